@@ -33,31 +33,31 @@ pub(crate) fn run(arguments: &Arguments) {
     println!(
         "{tasks} tasks, {rounds} rounds; microseconds of the leader's processor for one run that is given away (median)"
     );
-    for (what, members, capacity, run_on) in [
+    for (case, members, capacity, run_on) in [
         ("room for all, 5 members", 5, tasks, RunOn::default()),
         ("room for all, 20 members of capacity 64", 20, 64, RunOn::default()),
         ("room for all, spread", 20, 64, RunOn { spread: true, ..RunOn::default() }),
         ("5 members of capacity 8", 5, 8, RunOn::default()),
     ] {
-        let mut begins = Vec::new();
-        let mut ends = Vec::new();
+        let mut startup_times = Vec::new();
+        let mut reassign_times = Vec::new();
         for round in 0..rounds {
-            let mut site = Site::new(tasks, members, capacity, &run_on, round);
-            let (started, took) = site.begin();
-            begins.push(per(took, started.len()));
+            let mut site = Fixture::new(tasks, members, capacity, &run_on, round);
+            let (started, took) = site.become_leader();
+            startup_times.push(micros_per_run(took, started.len()));
             if started.len() < tasks {
-                let (count, took) = site.go_on(started);
-                ends.push(per(took, count));
+                let (count, took) = site.finish_all(started);
+                reassign_times.push(micros_per_run(took, count));
             }
         }
-        println!("  {what:<42} a leader begins  {:9.1}", median(&mut begins));
-        if !ends.is_empty() {
-            println!("  {what:<42} a run ends, the next begins  {:9.1}", median(&mut ends));
+        println!("  {case:<42} a leader begins  {:9.1}", median(&mut startup_times));
+        if !reassign_times.is_empty() {
+            println!("  {case:<42} a run ends, the next begins  {:9.1}", median(&mut reassign_times));
         }
     }
 }
 
-fn per(took: Duration, count: usize) -> f64 {
+fn micros_per_run(took: Duration, count: usize) -> f64 {
     took.as_secs_f64() * 1e6 / count.max(1) as f64
 }
 
@@ -66,12 +66,12 @@ fn median(values: &mut [f64]) -> f64 {
     values[values.len() / 2]
 }
 
-struct Site {
+struct Fixture {
     tasks: Tasks,
     mono: Duration,
 }
 
-impl Site {
+impl Fixture {
     fn new(count: usize, members: usize, capacity: usize, run_on: &RunOn, seed: usize) -> Self {
         let seed = [u8::try_from(seed % 256).unwrap_or_default(); 32];
         let specs = (0..count).map(|number| spec(number, run_on)).collect();
@@ -79,7 +79,7 @@ impl Site {
         let executor = || Executor { labels: BTreeMap::new(), capacity };
         let mut assigner = Assigner::new(id(0), executor());
         assigner.handle_members((1..members).map(|member| (id(member), executor())).collect());
-        tasks.delegate_with(assigner);
+        tasks.enable_delegation(assigner);
         Self { tasks, mono: Duration::from_secs(1000) }
     }
 
@@ -88,29 +88,29 @@ impl Site {
     }
 
     /// Starts the runs of a new leader. Returns them and the time that this took.
-    fn begin(&mut self) -> (Vec<RunId>, Duration) {
-        let begun = Instant::now();
+    fn become_leader(&mut self) -> (Vec<RunId>, Duration) {
+        let started_at = Instant::now();
         self.tasks.handle_lease(Epoch(7), Vec::new(), self.moment());
-        (self.started(), begun.elapsed())
+        (self.drain_started_runs(), started_at.elapsed())
     }
 
     /// Finishes runs one at a time until every task has run.
-    fn go_on(&mut self, mut running: Vec<RunId>) -> (usize, Duration) {
+    fn finish_all(&mut self, mut running: Vec<RunId>) -> (usize, Duration) {
         let (mut count, mut took) = (0, Duration::ZERO);
         while let Some(run) = running.pop() {
             self.mono += Duration::from_millis(1);
             let at = self.moment();
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.tasks.handle_run_finished(run, Outcome::Success, at);
-            let next = self.started();
-            took += begun.elapsed();
+            let next = self.drain_started_runs();
+            took += started_at.elapsed();
             count += next.len();
             running.extend(next);
         }
         (count, took)
     }
 
-    fn started(&mut self) -> Vec<RunId> {
+    fn drain_started_runs(&mut self) -> Vec<RunId> {
         self.tasks.process_changes(self.moment());
         let mut runs = Vec::new();
         while let Some(output) = self.tasks.poll_output() {

@@ -9,9 +9,9 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::failover_arguments::Arguments;
-use crate::rounds::{Fault, once};
+use crate::rounds::{Fault, measure_round};
 use crate::support::report::{Report, Summary, round};
-use crate::support::site::Site;
+use crate::support::site::BenchCluster;
 use crate::support::wait::sleep;
 
 const NODES: usize = 3;
@@ -43,23 +43,23 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     println!("  {:<8} {:>8} {:>8}   longest pause in steps of {STEP:?} that ..", "profile", "median", "worst");
     println!("  {:<8} {:>8} {:>8}   {:>16} {:>20}", "", "", "", "nobody noticed", "no other took over");
     for (profile, floor) in PROFILES {
-        let mut site = Site::found(NODES, profile);
-        let times: Vec<Duration> = (0..rounds).map(|_| once(&mut site, Fault::Host)).collect();
+        let mut site = BenchCluster::bootstrap(NODES, profile);
+        let times: Vec<Duration> = (0..rounds).map(|_| measure_round(&mut site, Fault::Host)).collect();
         let Summary { median, worst, .. } = Summary::of(&times);
         let mut tried = Vec::new();
         let (mut unnoticed, mut tolerated) = (Duration::ZERO, Duration::ZERO);
         let (mut all_unnoticed, mut all_tolerated) = (true, true);
         let mut pause = (floor / 2).max(STEP);
-        let mut lost = 0;
+        let mut failed_lengths = 0;
         // Stop after two lengths in a row that no leader survived, because none would survive longer ones.
-        while lost < 2 {
-            let Outcomes { undisturbed, same_leader } = pauses(&mut site, pause);
+        while failed_lengths < 2 {
+            let Outcomes { undisturbed, same_leader } = measure_pauses(&mut site, pause);
             tried.push(json!([round(pause.as_secs_f64()), undisturbed, same_leader]));
             all_unnoticed &= undisturbed == TRIALS;
             all_tolerated &= undisturbed + same_leader == TRIALS;
             unnoticed = if all_unnoticed { pause } else { unnoticed };
             tolerated = if all_tolerated { pause } else { tolerated };
-            lost = if undisturbed + same_leader == 0 { lost + 1 } else { 0 };
+            failed_lengths = if undisturbed + same_leader == 0 { failed_lengths + 1 } else { 0 };
             pause += STEP;
         }
         let (unnoticed, tolerated) = (round(unnoticed.as_secs_f64()), round(tolerated.as_secs_f64()));
@@ -76,17 +76,17 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
 }
 
 /// Stops the leader for this long, several times.
-fn pauses(site: &mut Site, pause: Duration) -> Outcomes {
+fn measure_pauses(site: &mut BenchCluster, pause: Duration) -> Outcomes {
     let mut outcomes = Outcomes::default();
     for _ in 0..TRIALS {
-        let before = site.calm();
+        let before = site.wait_until_stable();
         sleep(crate::support::wait::random(Duration::from_millis(500)));
-        site[before.leader].strike(Signal::STOP);
+        site[before.leader].signal_agent(Signal::STOP);
         sleep(pause);
-        site[before.leader].strike(Signal::CONT);
+        site[before.leader].signal_agent(Signal::CONT);
         // The effects are visible after this time.
         sleep(Duration::from_millis(1_500));
-        let after = site.calm();
+        let after = site.wait_until_stable();
         outcomes.undisturbed += usize::from(after == before);
         outcomes.same_leader += usize::from(after.leader == before.leader && after.epoch != before.epoch);
     }

@@ -8,7 +8,7 @@ use test_support::Running;
 
 use crate::failover_arguments::Arguments;
 use crate::support::report::{Report, round};
-use crate::support::site::Site;
+use crate::support::site::BenchCluster;
 use crate::support::wait::sleep;
 
 const LOSSES: [u32; 3] = [0, 10, 20];
@@ -22,27 +22,28 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
         "  {:<24} {:>3} {:>12} {:>12} {:>12} {:>12} {:>10}",
         "disturbance", "N", "new leaders", "suspicions", "refutations", "held as down", "late by s"
     );
-    let mut lossy: Vec<(u32, Site)> = Vec::new();
+    let mut lossy: Vec<(u32, BenchCluster)> = Vec::new();
     for percent in LOSSES {
         for &nodes in &arguments.nodes {
-            let site = Site::found(nodes, &arguments.profile);
+            let site = BenchCluster::bootstrap(nodes, &arguments.profile);
             lossy.push((percent, site));
         }
     }
     for (percent, site) in &lossy {
-        site.net.lose(*percent);
+        site.net.set_packet_loss(*percent);
     }
     watch(arguments, report, &lossy.iter().map(|(p, site)| (format!("{p} % loss"), site)).collect::<Vec<_>>());
     drop(lossy);
-    let sites: Vec<Site> = arguments.nodes.iter().map(|nodes| Site::found(*nodes, &arguments.profile)).collect();
+    let sites: Vec<BenchCluster> =
+        arguments.nodes.iter().map(|nodes| BenchCluster::bootstrap(*nodes, &arguments.profile)).collect();
     let spinners = Spinners::start();
     let name = format!("{} busy loops", spinners.0.len());
     watch(arguments, report, &sites.iter().map(|site| (name.clone(), site)).collect::<Vec<_>>());
 }
 
-fn watch(arguments: &Arguments, report: &mut Report, sites: &[(String, &Site)]) {
+fn watch(arguments: &Arguments, report: &mut Report, sites: &[(String, &BenchCluster)]) {
     const COUNTERS: [&str; 3] = ["suspicions_total", "refutations_total", "identity_renewals_total"];
-    let count = |site: &Site| COUNTERS.map(|name| site.counter(name));
+    let count = |site: &BenchCluster| COUNTERS.map(|name| site.counter(name));
     let before: Vec<_> = sites.iter().map(|(_, site)| (site.run_starts().len(), count(site))).collect();
     sleep(Duration::from_secs_f64(arguments.minutes * 60.0));
     for ((name, site), (run_starts, counters)) in sites.iter().zip(before) {

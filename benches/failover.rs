@@ -9,7 +9,7 @@ use crate::{curve, disturb, idle, rounds};
 
 /// Measures and prints.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    if let Some(what) = net::lacking() {
+    if let Some(what) = net::missing_prerequisites() {
         eprintln!("scripts/bench/failover gives each agent a network namespace of its own, and cannot: {what}");
         return ExitCode::from(2);
     }

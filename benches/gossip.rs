@@ -12,13 +12,13 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use test_support::Shape;
-use test_support::net::Island;
+use test_support::SiteConfig;
+use test_support::net::LoopbackNamespace;
 
 use crate::program::{LogEvent, Program, SEEDS, api, gossip, name, number, seeds};
 use crate::serf::Serf;
 use crate::support::agent::MeasuredAgent;
-use crate::support::report::{Report, Summary, load, round, with};
+use crate::support::report::{Report, Summary, load, merge, round};
 use crate::support::run_starts::now;
 use crate::support::wait::{random, sleep, until};
 use crate::support::{net, process};
@@ -51,7 +51,7 @@ pub(crate) struct Arguments {
 
 /// The measurements of one size.
 #[derive(Debug, Default)]
-struct Figures {
+struct Measurements {
     full_view: Vec<Duration>,
     all_down: Vec<Duration>,
     /// Bytes and packets per agent and second.
@@ -71,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         load(),
         arguments.profile
     );
-    let island = net::island();
+    let island = net::isolated_loopback();
     if island.is_none() {
         println!("without root and ip (iproute2): on the machine's own loopback, the traffic is not counted");
     }
@@ -92,19 +92,19 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let mut programs: Vec<Box<dyn Program>> = vec![Box::new(Quorate::new(&arguments.profile))];
     match serf {
         Ok(serf) => programs.push(Box::new(serf)),
-        Err(why) => println!("  serf: not available ({why})"),
+        Err(reason) => println!("  serf: not available ({reason})"),
     }
     for &nodes in &arguments.nodes {
         let mut first: Option<(f64, f64)> = None;
         for program in &mut programs {
-            let mut figures = Figures::default();
+            let mut measurements = Measurements::default();
             for start in 0..starts {
                 let seconds = if start == 0 { Some(seconds) } else { None };
-                one(program.as_mut(), nodes, island.as_ref(), seconds, &mut figures);
+                measure_once(program.as_mut(), nodes, island.as_ref(), seconds, &mut measurements);
                 program.clear();
             }
-            let line = show(program.name(), nodes, &figures);
-            let medians = (Summary::of(&figures.full_view).median, Summary::of(&figures.all_down).median);
+            let line = print_row(program.name(), nodes, &measurements);
+            let medians = (Summary::of(&measurements.full_view).median, Summary::of(&measurements.all_down).median);
             let ratio = match first {
                 Some((view, down)) => {
                     println!(
@@ -117,7 +117,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
                 None => json!({}),
             };
             first = first.or(Some(medians));
-            report.add("gossip", &with(with(line, &ratio), &json!({ "profile": arguments.profile })));
+            report.add("gossip", &merge(merge(line, &ratio), &json!({ "profile": arguments.profile })));
         }
     }
     println!("  aim at 50: full view below 2 s in every run, death seen by all below 2.5 s");
@@ -126,13 +126,13 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn show(name: &str, nodes: usize, figures: &Figures) -> Value {
-    let (view, down) = (Summary::of(&figures.full_view), Summary::of(&figures.all_down));
+fn print_row(name: &str, nodes: usize, measurements: &Measurements) -> Value {
+    let (view, down) = (Summary::of(&measurements.full_view), Summary::of(&measurements.all_down));
     let pair = |summary: Summary| format!("{:.2} / {:.2}", summary.median, summary.worst);
-    let (bytes, packets) = figures.traffic.unwrap_or_default();
+    let (bytes, packets) = measurements.traffic.unwrap_or_default();
     let each = |kib: u64| kib as f64 / 1024.0 / nodes as f64;
-    let (resident, proportional) = (each(figures.memory.0), each(figures.memory.1));
-    let cpu = figures.cpu;
+    let (resident, proportional) = (each(measurements.memory.0), each(measurements.memory.1));
+    let cpu = measurements.cpu;
     println!(
         "  {name:<8} {nodes:>3} {:>19} {:>19} {bytes:>11.0} {packets:>11.1} {cpu:>9.2} {resident:>11.2} {proportional:>11.2}",
         pair(view),
@@ -146,71 +146,84 @@ fn show(name: &str, nodes: usize, figures: &Figures) -> Value {
 }
 
 /// Measures a cold start, an idle period and an agent failure.
-fn one(program: &mut dyn Program, nodes: usize, island: Option<&Island>, idle: Option<f64>, figures: &mut Figures) {
-    let (lines, heard) = mpsc::channel();
-    let begun = now();
+fn measure_once(
+    program: &mut dyn Program,
+    nodes: usize,
+    island: Option<&LoopbackNamespace>,
+    idle: Option<f64>,
+    measurements: &mut Measurements,
+) {
+    let (log_tx, log_rx) = mpsc::channel();
+    let started_at = now();
     for number in 0..nodes {
-        let log = program.start(number, nodes, island.map(Island::name));
-        let lines = lines.clone();
+        let log = program.start(number, nodes, island.map(LoopbackNamespace::name));
+        let log_tx = log_tx.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(log).lines() {
                 let Ok(line) = line else { return };
-                if lines.send((number, now(), line)).is_err() {
+                if log_tx.send((number, now(), line)).is_err() {
                     return;
                 }
             }
         });
     }
     let mut seen = BTreeSet::new();
-    let mut last = begun;
-    let listen = |wanted: LogEvent, seen: &mut BTreeSet<(usize, usize)>, last: &mut Duration, program: &dyn Program| {
-        for (number, at, line) in drain(&heard) {
-            let said = program.parse(&line).filter(|(word, of)| *word == wanted && *of != number);
-            if let Some((_, of)) = said
-                && seen.insert((number, of))
-            {
-                *last = at;
+    let mut last = started_at;
+    let listen =
+        |expected: LogEvent, seen: &mut BTreeSet<(usize, usize)>, last: &mut Duration, program: &dyn Program| {
+            for (number, at, line) in drain(&log_rx) {
+                let parsed = program.parse(&line).filter(|(event, member)| *event == expected && *member != number);
+                if let Some((_, member)) = parsed
+                    && seen.insert((number, member))
+                {
+                    *last = at;
+                }
             }
-        }
-    };
+        };
     until("every agent lists every other", Duration::from_millis(20), || {
         listen(LogEvent::Alive, &mut seen, &mut last, program);
         seen.len() == nodes * (nodes - 1)
     });
-    figures.full_view.push(last - begun);
+    measurements.full_view.push(last - started_at);
     sleep(Duration::from_secs(3));
     if let Some(seconds) = idle {
-        watch(program, nodes, island, seconds, figures);
+        measure_idle(program, nodes, island, seconds, measurements);
     }
     sleep(random(Duration::from_secs(1)));
     listen(LogEvent::Down, &mut BTreeSet::new(), &mut last, program);
     // With N = 3 this is an initial voter, otherwise an agent that joined later.
     let victim = nodes - 1;
     let pids = program.pids(victim);
-    let struck = now();
+    let killed_at = now();
     pids.into_iter().rev().for_each(|pid| process::signal(pid, Signal::KILL));
     let mut seen = BTreeSet::new();
     until("all see the death", Duration::from_millis(20), || {
         listen(LogEvent::Down, &mut seen, &mut last, program);
-        seen.iter().filter(|(_, of)| *of == victim).count() == nodes - 1
+        seen.iter().filter(|(_, member)| *member == victim).count() == nodes - 1
     });
-    figures.all_down.push(last - struck);
+    measurements.all_down.push(last - killed_at);
 }
 
-fn watch(program: &mut dyn Program, nodes: usize, island: Option<&Island>, seconds: f64, figures: &mut Figures) {
+fn measure_idle(
+    program: &mut dyn Program,
+    nodes: usize,
+    island: Option<&LoopbackNamespace>,
+    seconds: f64,
+    measurements: &mut Measurements,
+) {
     // By then the announcements after the cold start have ended.
     sleep(Duration::from_secs(5));
     let pids: Vec<u32> = (0..nodes).flat_map(|number| program.pids(number)).collect();
     let cpu = || pids.iter().map(|pid| process::cpu(*pid)).sum::<Duration>();
-    let carried = || island.map(Island::carried);
-    let (before, used, begun) = (carried(), cpu(), now());
+    let traffic = || island.map(LoopbackNamespace::traffic);
+    let (before, used, started_at) = (traffic(), cpu(), now());
     sleep(Duration::from_secs_f64(seconds));
-    let took = (now() - begun).as_secs_f64();
-    figures.cpu = (cpu() - used).as_secs_f64() / took * 100.0;
+    let took = (now() - started_at).as_secs_f64();
+    measurements.cpu = (cpu() - used).as_secs_f64() / took * 100.0;
     let rate = |now: u64, before: u64| (now - before) as f64 / took / nodes as f64;
-    figures.traffic = before.zip(carried()).map(|(before, now)| (rate(now.0, before.0), rate(now.1, before.1)));
+    measurements.traffic = before.zip(traffic()).map(|(before, now)| (rate(now.0, before.0), rate(now.1, before.1)));
     let memory = pids.iter().map(|pid| process::memory(*pid));
-    figures.memory = memory.fold((0, 0), |sum, one| (sum.0 + one.resident, sum.1 + one.proportional));
+    measurements.memory = memory.fold((0, 0), |sum, one| (sum.0 + one.resident, sum.1 + one.proportional));
 }
 
 fn drain<T>(receiver: &Receiver<T>) -> impl Iterator<Item = T> {
@@ -219,14 +232,14 @@ fn drain<T>(receiver: &Receiver<T>) -> impl Iterator<Item = T> {
 
 /// The Quorate agents under measurement.
 struct Quorate {
-    shape: Shape,
+    config: SiteConfig,
     agents: Vec<MeasuredAgent>,
     dir: Option<tempfile::TempDir>,
 }
 
 impl Quorate {
     fn new(profile: &str) -> Self {
-        Self { shape: Shape::new("bench", SEEDS, profile, "1h"), agents: Vec::new(), dir: None }
+        Self { config: SiteConfig::new("bench", SEEDS, profile, "1h"), agents: Vec::new(), dir: None }
     }
 }
 
@@ -238,11 +251,11 @@ impl Program for Quorate {
     fn start(&mut self, number: usize, nodes: usize, namespace: Option<&str>) -> Box<dyn Read + Send> {
         let make = || tempfile::Builder::new().prefix("quorate-bench-").tempdir().expect("make a directory");
         let dir = self.dir.get_or_insert_with(make);
-        self.shape.expect = SEEDS.min(nodes);
+        self.config.expect = SEEDS.min(nodes);
         let join: Vec<String> = seeds(nodes).map(|seed| seed.to_string()).collect();
         let namespace = namespace.map(str::to_owned);
         let mut agent = MeasuredAgent::new(&name(number), dir.path(), gossip(number), api(number), namespace);
-        agent.configure(&self.shape, &join, None);
+        agent.configure(&self.config, &join, None);
         let log = agent.start_piped();
         self.agents.push(agent);
         Box::new(log)
@@ -253,10 +266,10 @@ impl Program for Quorate {
     }
 
     fn parse(&self, line: &str) -> Option<(LogEvent, usize)> {
-        let word = [("member is alive", LogEvent::Alive), ("member is down", LogEvent::Down)];
-        let (_, word) = word.into_iter().find(|(text, _)| line.contains(text))?;
+        let patterns = [("member is alive", LogEvent::Alive), ("member is down", LogEvent::Down)];
+        let (_, event) = patterns.into_iter().find(|(text, _)| line.contains(text))?;
         let (_, rest) = line.split_once("member=")?;
-        Some((word, number(rest.split_whitespace().next()?)?))
+        Some((event, number(rest.split_whitespace().next()?)?))
     }
 
     fn clear(&mut self) {

@@ -9,7 +9,7 @@ use crate::failover_arguments::Arguments;
 use crate::support::process;
 use crate::support::report::{Report, round};
 use crate::support::run_starts::now;
-use crate::support::site::Site;
+use crate::support::site::BenchCluster;
 use crate::support::wait::sleep;
 
 /// Bytes of the IPv4 and UDP headers.
@@ -17,17 +17,18 @@ const HEADERS: f64 = 28.0;
 
 /// Prints the table of the three agents.
 pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
-    let mut site = Site::found(3, &arguments.profile);
-    let leader = site.calm().leader;
+    let mut site = BenchCluster::bootstrap(3, &arguments.profile);
+    let leader = site.wait_until_stable().leader;
     // Wait for join activity to stop and unused threads to exit. Their CPU time would be missing from the second sum.
     sleep(Duration::from_secs(15));
     let pids: Vec<Vec<u32>> = (0..site.len()).map(|number| site[number].pids()).collect();
     let cpu = || pids.iter().map(|pids| pids.iter().map(|pid| process::cpu(*pid)).sum()).collect::<Vec<Duration>>();
     let threads = || pids.iter().map(|pids| by_thread(pids)).collect::<Vec<_>>();
-    let traffic = || (0..site.len()).map(|n| sent(&site, n)).collect::<Vec<_>>();
-    let (packets, names, used, begun) = (traffic(), threads(), cpu(), now());
+    let traffic = || (0..site.len()).map(|n| sent_traffic(&site, n)).collect::<Vec<_>>();
+    let (traffic_before, threads_before, cpu_before, started_at) = (traffic(), threads(), cpu(), now());
     sleep(Duration::from_secs_f64(arguments.seconds));
-    let (took, used_then, names_then, packets_then) = ((now() - begun).as_secs_f64(), cpu(), threads(), traffic());
+    let (took, cpu_after, threads_after, traffic_after) =
+        ((now() - started_at).as_secs_f64(), cpu(), threads(), traffic());
     println!("\nAn idle agent of three, guardian included, over {took:.0} s");
     println!("  aim: below 0.3 % of a core and 1,200 B/s of datagrams");
     println!(
@@ -35,13 +36,13 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
         "agent", "CPU %", "agent MiB", "guardian MiB", "sum MiB", "shared once MiB", "sent packets/s", "sent B/s (UDP)"
     );
     for number in 0..site.len() {
-        let percent = (used_then[number].saturating_sub(used[number])).as_secs_f64() / took * 100.0;
+        let percent = (cpu_after[number].saturating_sub(cpu_before[number])).as_secs_f64() / took * 100.0;
         let memory: Vec<process::Memory> = pids[number].iter().map(|pid| process::memory(*pid)).collect();
         let mib = |kib: u64| kib as f64 / 1024.0;
         let resident: Vec<f64> = memory.iter().map(|memory| mib(memory.resident)).collect();
         let sum: f64 = resident.iter().sum();
         let shared_once = mib(memory.iter().map(|memory| memory.proportional).sum());
-        let rate = |index: usize| (packets_then[number][index] - packets[number][index]) / took;
+        let rate = |index: usize| (traffic_after[number][index] - traffic_before[number][index]) / took;
         let (sent_packets, sent_bytes) = (rate(0), rate(1));
         let role = if number == leader { "leader" } else { "follower" };
         let of = |index: usize| resident.get(index).copied().unwrap_or(0.0);
@@ -51,10 +52,10 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
             of(0),
             of(1),
         );
-        let mut threads: Vec<(String, f64)> = names_then[number]
+        let mut threads: Vec<(String, f64)> = threads_after[number]
             .iter()
             .map(|(name, used)| {
-                let before = names[number].get(name).copied().unwrap_or_default();
+                let before = threads_before[number].get(name).copied().unwrap_or_default();
                 (name.clone(), used.saturating_sub(before).as_secs_f64() / took * 100.0)
             })
             .collect();
@@ -74,7 +75,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     }
 }
 
-fn sent(site: &Site, number: usize) -> [f64; 2] {
+fn sent_traffic(site: &BenchCluster, number: usize) -> [f64; 2] {
     ["packets_total", "packet_bytes_total"].map(|name| site[number].counter(name, "direction=\"out\""))
 }
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use rustix::process::Signal;
 use serde_json::json;
-use test_support::Shape;
+use test_support::SiteConfig;
 
 use crate::support::agent::MeasuredAgent;
-use crate::support::report::{Report, Summary, load, round, with};
+use crate::support::report::{Report, Summary, load, merge, round};
 use crate::support::run_starts::{self, now};
 use crate::support::wait::{random, sleep, until};
 
@@ -97,23 +97,28 @@ struct Outcome {
 
 /// Measures and prints.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
-    let mut courses = Vec::new();
+    let mut scenarios = Vec::new();
     let mut port = arguments.port;
     for &strike in &arguments.strikes {
         for &nodes in &arguments.nodes {
             for &run in &arguments.run {
-                courses.push(Scenario { nodes, strike, run, port });
+                scenarios.push(Scenario { nodes, strike, run, port });
                 port += PORTS * 2;
             }
         }
     }
-    println!("load average {} at the start; profile {}; {} clusters at once", load(), arguments.profile, courses.len());
+    println!(
+        "load average {} at the start; profile {}; {} clusters at once",
+        load(),
+        arguments.profile,
+        scenarios.len()
+    );
     println!("\nFrom the strike to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
     println!("  strike     N   run   median      p99    worst   slow   claims given up, failed");
     let mut report = Report::default();
     std::thread::scope(|scope| {
-        let running: Vec<_> = courses.iter().map(|scenario| scope.spawn(|| measure(scenario, arguments))).collect();
-        for (scenario, running) in courses.iter().zip(running) {
+        let running: Vec<_> = scenarios.iter().map(|scenario| scope.spawn(|| measure(scenario, arguments))).collect();
+        for (scenario, running) in scenarios.iter().zip(running) {
             match running.join() {
                 Ok(outcome) => print(scenario, &outcome, arguments, &mut report),
                 Err(_) => {
@@ -143,64 +148,66 @@ fn print(scenario: &Scenario, outcome: &Outcome, arguments: &Arguments, report: 
         "strike": strike, "nodes": nodes, "run": scenario.run, "profile": arguments.profile, "slow": slow_count,
         "claims_given_up": contentions, "claims_failed": failed_claims, "all_s": all,
     });
-    report.add("kills", &with(line, &summary.json()));
+    report.add("kills", &merge(line, &summary.json()));
 }
 
 fn measure(scenario: &Scenario, arguments: &Arguments) -> Outcome {
     let dir = tempfile::Builder::new().prefix("quorate-kills-").tempdir().expect("make a directory");
     let record = dir.path().join("marks");
-    let mut agents = found(scenario, arguments, dir.path(), &record);
+    let mut agents = bootstrap(scenario, arguments, dir.path(), &record);
     let mut outcome = Outcome::default();
     for number in 0..arguments.rounds {
-        let leader = calm(&agents, &record);
+        let leader = wait_until_stable(&agents, &record);
         let spread = Duration::from_secs_f64((arguments.to - arguments.from).max(0.0));
         sleep(Duration::from_secs_f64(arguments.from) + random(spread));
         // Leadership may have returned to a lower ID in the meantime.
-        let leader = if calm(&agents, &record) == leader { leader } else { calm(&agents, &record) };
-        once(scenario, number, leader, &mut agents, &record, &mut outcome);
+        let leader =
+            if wait_until_stable(&agents, &record) == leader { leader } else { wait_until_stable(&agents, &record) };
+        measure_round(scenario, number, leader, &mut agents, &record, &mut outcome);
     }
     outcome
 }
 
-fn found(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<MeasuredAgent> {
-    let at = |number: usize, of: u16| {
-        let port = scenario.port + of + u16::try_from(number).expect("few agents");
+fn bootstrap(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Path) -> Vec<MeasuredAgent> {
+    let address = |number: usize, offset: u16| {
+        let port = scenario.port + offset + u16::try_from(number).expect("few agents");
         std::net::SocketAddr::from(([127, 0, 0, 1], port))
     };
     // This task never ends by itself.
     let hangs = "\ntask {\n  name    = \"hangs\"\n  command = [\"sleep\", \"100000\"]\n}\n";
     let more = if scenario.run { hangs.to_owned() } else { String::new() };
-    let shape = Shape { more, ..Shape::new("bench", scenario.nodes, &arguments.profile, "10s") };
-    let join: Vec<String> = (0..scenario.nodes).map(|number| at(number, PORTS).to_string()).collect();
-    let agent = |number| MeasuredAgent::new(&format!("a{}", number + 1), dir, at(number, PORTS), at(number, 0), None);
+    let config = SiteConfig { more, ..SiteConfig::new("bench", scenario.nodes, &arguments.profile, "10s") };
+    let join: Vec<String> = (0..scenario.nodes).map(|number| address(number, PORTS).to_string()).collect();
+    let agent =
+        |number| MeasuredAgent::new(&format!("a{}", number + 1), dir, address(number, PORTS), address(number, 0), None);
     let mut agents: Vec<MeasuredAgent> = (0..scenario.nodes).map(agent).collect();
     for agent in &mut agents {
-        agent.configure(&shape, &join, Some(record));
+        agent.configure(&config, &join, Some(record));
         agent.start();
     }
     agents
 }
 
 /// Waits until all agents see each other as alive and follow one leader, which has run its task.
-fn calm(agents: &[MeasuredAgent], record: &Path) -> usize {
+fn wait_until_stable(agents: &[MeasuredAgent], record: &Path) -> usize {
     let mut leader = None;
     until("all agents are alive and follow one leader", Duration::from_millis(100), || {
         let views: Option<Vec<_>> = agents.iter().map(MeasuredAgent::view).collect();
         let Some(views) = views else { return false };
         let Some(first) = views.first() else { return false };
-        let one = |view: &test_support::bodies::Cluster| {
+        let agrees = |view: &test_support::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch
                 && view.members.iter().filter(|member| member.healthy).count() == agents.len()
         };
         leader = agents.iter().position(|agent| Some(&agent.id) == first.leader.as_ref());
-        views.iter().all(one) && run_starts::read(record).iter().any(|mark| mark.epoch == first.epoch)
+        views.iter().all(agrees) && run_starts::read(record).iter().any(|mark| mark.epoch == first.epoch)
     });
     leader.expect("the wait has ended")
 }
 
-fn once(
+fn measure_round(
     scenario: &Scenario,
     number: usize,
     leader: usize,
@@ -212,26 +219,26 @@ fn once(
     let logs: Vec<u64> = agents.iter().map(MeasuredAgent::log_length).collect();
     let id = agents[leader].id.clone();
     agents[leader].pids();
-    let struck = now();
+    let injected_at = now();
     match scenario.strike {
-        Fault::Kill => agents[leader].strike(Signal::KILL),
-        Fault::Abort => agents[leader].strike(Signal::ABORT),
+        Fault::Kill => agents[leader].signal_agent(Signal::KILL),
+        Fault::Abort => agents[leader].signal_agent(Signal::ABORT),
         Fault::Guardian => agents[leader].signal_guardian(Signal::KILL),
-        Fault::Host => agents[leader].die(),
+        Fault::Host => agents[leader].kill_with_guardian(),
     }
     let mut next = None;
     until("the next leader runs its task", Duration::from_millis(2), || {
         next = run_starts::read(record).into_iter().find(|mark| mark.epoch > before && mark.agent != id);
         next.is_some()
     });
-    let took = next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(struck));
+    let took = next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(injected_at));
     outcome.times.push(took);
     let mut report = String::new();
     for (agent, log) in agents.iter().zip(logs).filter(|(agent, _)| agent.id != id) {
-        let news = agent.log_since(log);
-        outcome.contentions += news.matches("claim abandoned").count();
-        outcome.failed_claims += news.matches("claim failed").count();
-        for line in news.lines() {
+        let new_log = agent.log_since(log);
+        outcome.contentions += new_log.matches("claim abandoned").count();
+        outcome.failed_claims += new_log.matches("claim failed").count();
+        for line in new_log.lines() {
             writeln!(report, "      {}: {line}", agent.id).expect("text");
         }
     }
@@ -240,5 +247,5 @@ fn once(
         let seconds = took.as_secs_f64();
         outcome.slow.push(format!("    round {number}, {id} struck: {seconds:.3} s\n{report}"));
     }
-    agents[leader].revive();
+    agents[leader].restart_after_exit();
 }

@@ -48,12 +48,12 @@ enum Benchmark {
 
 fn main() -> ExitCode {
     // Cargo adds the argument `--bench`.
-    let words: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
-    match words.get(1).map(String::as_str) {
+    let argv: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
+    match argv.get(1).map(String::as_str) {
         Some("mark") => {
             #[expect(clippy::disallowed_methods, reason = "this is the task; the agent tells it the epoch so")]
             let epoch = std::env::var("QUORATE_EPOCH").unwrap_or_default();
-            return match support::run_starts::leave(&words[2..], &epoch) {
+            return match support::run_starts::append(&argv[2..], &epoch) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
                     eprintln!("leave a mark: {error}");
@@ -64,7 +64,7 @@ fn main() -> ExitCode {
         Some("spin") => disturb::spin(),
         _ => {}
     }
-    let arguments = Arguments::parse_from(words);
+    let arguments = Arguments::parse_from(argv);
     support::wait::install_signal_handlers();
     match arguments.what {
         Benchmark::Assign(arguments) => {

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::failover_arguments::Arguments;
-use crate::support::report::{Report, Summary, round, with};
-use crate::support::site::Site;
+use crate::support::report::{Report, Summary, merge, round};
+use crate::support::site::BenchCluster;
 
 /// The fault to inject on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,13 +47,13 @@ impl Fault {
     }
 
     /// Returns the target median and 99th percentile, in seconds.
-    fn aim(self) -> (f64, f64) {
+    fn target(self) -> (f64, f64) {
         if self == Self::Term { (0.1, 0.1) } else { (1.5, 2.5) }
     }
 }
 
 /// Values of other programs for comparison, in seconds, measured on a similar machine.
-const OTHERS: [(&str, &str); 4] = [
+const BASELINES: [(&str, &str); 4] = [
     ("Serf, detection alone", "5.3"),
     ("Consul session lock, as CTS Enterprise uses it", "25 to 42"),
     ("etcd lease of 2 s", "1.9"),
@@ -65,46 +65,46 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     println!("\nFrom the strike to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
     println!("  {:<30} {:>3} {:>8} {:>8} {:>8}   aim: median, p99", "strike", "N", "median", "p99", "worst");
     for &nodes in &arguments.nodes {
-        let mut site = Site::found(nodes, &arguments.profile);
+        let mut site = BenchCluster::bootstrap(nodes, &arguments.profile);
         for strike in Fault::ALL {
-            let times: Vec<Duration> = (0..arguments.rounds).map(|_| once(&mut site, strike)).collect();
+            let times: Vec<Duration> = (0..arguments.rounds).map(|_| measure_round(&mut site, strike)).collect();
             let summary = Summary::of(&times);
             let Summary { median, p99, worst, .. } = summary;
-            let aim = strike.aim();
+            let target = strike.target();
             println!(
                 "  {:<30} {nodes:>3} {median:>8.3} {p99:>8.3} {worst:>8.3}   {}, {}{}",
                 strike.name(),
-                aim.0,
-                aim.1,
-                if median < aim.0 && p99 < aim.1 { "" } else { "  missed" }
+                target.0,
+                target.1,
+                if median < target.0 && p99 < target.1 { "" } else { "  missed" }
             );
             let all: Vec<f64> = times.iter().map(|time| round(time.as_secs_f64())).collect();
             let line = json!({ "strike": strike.word(), "nodes": nodes, "profile": arguments.profile, "all_s": all });
-            report.add("failover", &with(line, &summary.json()));
+            report.add("failover", &merge(line, &summary.json()));
         }
     }
     println!("  To be beaten:");
-    for (name, seconds) in OTHERS {
+    for (name, seconds) in BASELINES {
         println!("    {name:<50} {seconds}");
     }
 }
 
 /// Injects one fault, measures the failover, and restores the failed agent.
-pub(crate) fn once(site: &mut Site, strike: Fault) -> Duration {
-    let mut struck = 0;
-    let took = site.fail_over(|site, leader| {
-        struck = leader;
+pub(crate) fn measure_round(site: &mut BenchCluster, strike: Fault) -> Duration {
+    let mut victim = 0;
+    let took = site.measure_failover(|site, leader| {
+        victim = leader;
         match strike {
-            Fault::Kill => site[leader].strike(Signal::KILL),
-            Fault::Host => site[leader].die(),
-            Fault::Term => site[leader].strike(Signal::TERM),
+            Fault::Kill => site[leader].signal_agent(Signal::KILL),
+            Fault::Host => site[leader].kill_with_guardian(),
+            Fault::Term => site[leader].signal_agent(Signal::TERM),
             Fault::Cut => site.net.cut(leader),
         }
     });
     if strike == Fault::Cut {
-        site.net.heal(struck);
+        site.net.heal(victim);
     } else {
-        site[struck].revive();
+        site[victim].restart_after_exit();
     }
     took
 }

@@ -54,9 +54,9 @@ fn unpack(dir: &Path) -> Result<(), String> {
         "Debug::NoLocking=1".to_owned(),
         "APT::Sandbox::User=root".to_owned(),
     ];
-    let apt = |words: &[&str]| {
+    let apt = |args: &[&str]| {
         let options = options.iter().flat_map(|option| ["-o", option]);
-        output(Command::new("apt-get").arg("-qq").args(options).args(words).current_dir(dir))
+        output(Command::new("apt-get").arg("-qq").args(options).args(args).current_dir(dir))
     };
     apt(&["update"])?;
     apt(&["download", "serf"])?;
@@ -100,10 +100,10 @@ impl Program for Serf {
     }
 
     fn parse(&self, line: &str) -> Option<(LogEvent, usize)> {
-        let words = [("EventMemberJoin: ", LogEvent::Alive), ("EventMemberFailed: ", LogEvent::Down)];
-        let find = |(text, word): (&str, LogEvent)| Some((line.split_once(text)?.1, word));
-        let (rest, word) = words.into_iter().find_map(find)?;
-        Some((word, number(rest.split_whitespace().next()?)?))
+        let patterns = [("EventMemberJoin: ", LogEvent::Alive), ("EventMemberFailed: ", LogEvent::Down)];
+        let find = |(text, event): (&str, LogEvent)| Some((line.split_once(text)?.1, event));
+        let (rest, event) = patterns.into_iter().find_map(find)?;
+        Some((event, number(rest.split_whitespace().next()?)?))
     }
 
     fn clear(&mut self) {

@@ -14,14 +14,16 @@ fn main() -> io::Result<()> {
     // Detects when the repository is removed or replaced.
     let repository = [".git/config", ".git"].into_iter().find(|file| Path::new(file).is_file());
     println!("cargo::rerun-if-changed={}", repository.unwrap_or("src/build.rs"));
-    let given = env::var_os("QUORATE_COMMIT").and_then(|commit| commit.into_string().ok()).filter(|it| !it.is_empty());
-    let git = |words: &[&str]| repository.and_then(|_| output_of_git(words));
-    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| given.is_none() && Path::new(log).is_file());
-    let file = if let Some(log) = log {
+    let commit_override =
+        env::var_os("QUORATE_COMMIT").and_then(|commit| commit.into_string().ok()).filter(|it| !it.is_empty());
+    let git = |args: &[&str]| repository.and_then(|_| git_output(args));
+    let reflog = git(&["rev-parse", "--git-path", "logs/HEAD"])
+        .filter(|reflog| commit_override.is_none() && Path::new(reflog).is_file());
+    let file = if let Some(reflog) = reflog {
         // The path is relative to `main.rs`, so it stays valid if the repository moves.
-        Path::new("..").join(log)
+        Path::new("..").join(reflog)
     } else {
-        let commit = given.or_else(|| git(&["rev-parse", "HEAD"])).unwrap_or_default();
+        let commit = commit_override.or_else(|| git(&["rev-parse", "HEAD"])).unwrap_or_default();
         if let Some(index) = git(&["rev-parse", "--git-path", "index"]) {
             println!("cargo::rerun-if-changed={index}");
         }
@@ -33,7 +35,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-fn output_of_git(words: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(words).output().ok().filter(|output| output.status.success())?;
+fn git_output(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

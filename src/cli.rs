@@ -132,25 +132,25 @@ enum Command {
 
 /// Runs the command line `args`, which starts with the binary name, and returns the exit code.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let given: Vec<OsString> = args.into_iter().collect();
-    let program = Program::from_argv0(given.first().map_or_else(|| OsStr::new(""), OsString::as_os_str));
-    let args = argv::normalize(given.clone());
+    let raw_args: Vec<OsString> = args.into_iter().collect();
+    let program = Program::from_argv0(raw_args.first().map_or_else(|| OsStr::new(""), OsString::as_os_str));
+    let args = argv::normalize(raw_args.clone());
     if args.len() <= 1 {
         output::print_stderr(&program.substitute_name(&help()));
-        return Exit::Missing.into();
+        return Exit::MissingArgument.into();
     }
-    match program.legacy_usage(&given, &args) {
+    match program.legacy_usage(&raw_args, &args) {
         Some(LegacyUsage::Deprecated(text)) => output::print_stderr(&text),
-        Some(LegacyUsage::Refused(text)) => {
+        Some(LegacyUsage::Rejected(text)) => {
             output::print_stderr(&text);
-            return Exit::Flags.into();
+            return Exit::InvalidFlags.into();
         }
         None => {}
     }
     let group = args.get(1).and_then(|arg| arg.to_str()).map(str::to_owned);
     match Cli::try_parse_from(args) {
         Ok(cli) => dispatch(cli.command, program),
-        Err(error) => report_parse_error(&error, group.as_deref(), &given, program).into(),
+        Err(error) => report_parse_error(&error, group.as_deref(), &raw_args, program).into(),
     }
 }
 
@@ -201,11 +201,11 @@ fn suggestion(args: &[OsString]) -> Option<String> {
 }
 
 /// Prints help, or clap's error. An unknown command gets a suggestion, or else the help for its command group.
-fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsString], program: Program) -> Exit {
+fn report_parse_error(error: &clap::Error, group_name: Option<&str>, raw_args: &[OsString], program: Program) -> Exit {
     let text = program.substitute_name(&error.render().to_string());
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            match output::print_stdout(&with_defaults(&mark_name_required(&text), first)) {
+            match output::print_stdout(&with_defaults(&mark_name_required(&text), group_name)) {
                 Ok(()) => Exit::Ok,
                 Err(failure) => failure.exit,
             }
@@ -213,13 +213,13 @@ fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsStrin
         ErrorKind::InvalidSubcommand => {
             let mut cli = Cli::command();
             cli.build();
-            let group = first.and_then(|name| cli.find_subcommand_mut(name));
-            let known =
-                suggestion(given).unwrap_or_else(|| group.map_or_else(help, |group| group.render_help().to_string()));
+            let group = group_name.and_then(|name| cli.find_subcommand_mut(name));
+            let hint = suggestion(raw_args)
+                .unwrap_or_else(|| group.map_or_else(help, |group| group.render_help().to_string()));
             output::print_stderr(&format!(
                 "{}\n\n{}",
                 text.lines().next().unwrap_or_default(),
-                program.substitute_name(&known)
+                program.substitute_name(&hint)
             ));
             Exit::UnknownCommand
         }
@@ -227,19 +227,19 @@ fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsStrin
         | ErrorKind::MissingSubcommand
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             output::print_stderr(&text);
-            Exit::Missing
+            Exit::MissingArgument
         }
         _ => {
             output::print_stderr(&format!("==> Error: unsupported arguments in flags\n{text}"));
             // A leading flag implies `start`, but `-status` or `-verison` was meant as another command.
             if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
                 && error.kind() == ErrorKind::UnknownArgument
-                && given.get(1).is_some_and(|arg| arg == flag.as_str() || arg.to_str() == flag.strip_prefix('-'))
-                && let Some(suggestion) = suggestion(given)
+                && raw_args.get(1).is_some_and(|arg| arg == flag.as_str() || arg.to_str() == flag.strip_prefix('-'))
+                && let Some(suggestion) = suggestion(raw_args)
             {
                 output::print_stderr(&program.substitute_name(&suggestion));
             }
-            Exit::Flags
+            Exit::InvalidFlags
         }
     }
 }
@@ -259,24 +259,26 @@ fn with_defaults(help: &str, group: Option<&str>) -> String {
     if group != Some("task") {
         return help.to_owned();
     }
-    let line = |line: &str| {
-        let known = [("--auto-approve", "false"), ("--http-addr", address::DEFAULT), ("--ssl-verify", "true")];
-        let flag = known.iter().find(|(flag, _)| {
-            line.trim_start()
+    let annotate_line = |annotate_line: &str| {
+        let defaults = [("--auto-approve", "false"), ("--http-addr", address::DEFAULT), ("--ssl-verify", "true")];
+        let flag = defaults.iter().find(|(flag, _)| {
+            annotate_line
+                .trim_start()
                 .strip_prefix(flag)
                 .is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_alphanumeric()))
         });
         match flag {
             Some((flag, default)) => {
-                let indent = &line[..line.len() - line.trim_start().len()];
+                let indent = &annotate_line[..annotate_line.len() - annotate_line.trim_start().len()];
                 format!("{indent}{flag} [Default: {default}]\n")
             }
             None => {
-                line.replace(&format!(" [default: {}]", address::DEFAULT), "").replace(" [default: true]", "") + "\n"
+                annotate_line.replace(&format!(" [default: {}]", address::DEFAULT), "").replace(" [default: true]", "")
+                    + "\n"
             }
         }
     };
-    help.lines().map(line).collect()
+    help.lines().map(annotate_line).collect()
 }
 
 #[cfg(test)]

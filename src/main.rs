@@ -9,17 +9,17 @@ const COMMIT: Option<Commit> = build_commit::last_in_reflog(include_bytes!(env!(
 
 fn main() -> ExitCode {
     // Dispatch this first: the guardian must stay small and takes none of the CLI's options.
-    if std::env::args_os().nth(1).is_some_and(|word| word == "guardian") {
+    if std::env::args_os().nth(1).is_some_and(|arg| arg == "guardian") {
         return quorate::guardian::main();
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == quorate::guardian::reaper::COMMAND) {
+    if std::env::args_os().nth(1).is_some_and(|arg| arg == quorate::guardian::reaper::COMMAND) {
         return quorate::guardian::reaper::main();
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == "state-relay") {
+    if std::env::args_os().nth(1).is_some_and(|arg| arg == "state-relay") {
         return quorate::daemon::state_relay::main();
     }
-    if let Some(ours) = COMMIT {
-        build_commit::set(ours);
+    if let Some(commit) = COMMIT {
+        build_commit::set(commit);
     }
     quorate::cli::run(std::env::args_os())
 }

@@ -16,7 +16,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
     ("delegation", &["cluster", "definition", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "definition", "records", "task"]),     // One layer with `records`, which names its types.
-    ("roster", &["definition", "revision", "rules", "task"]),
+    ("registry", &["definition", "revision", "rules", "task"]),
     ("rollout", &["access", "definition", "ids", "parts", "rules"]),
     ("parts", &[]),
     ("plan", &["definition", "revision", "task"]),
@@ -38,7 +38,7 @@ const CORE: &[(&str, &[&str])] = &[
             "plan",
             "revision",
             "rollout",
-            "roster",
+            "registry",
             "task",
             "workspace",
         ],
@@ -62,7 +62,7 @@ const CORE: &[(&str, &[&str])] = &[
             "records",
             "revision",
             "rollout",
-            "roster",
+            "registry",
             "rules",
             "task",
             "workspace",

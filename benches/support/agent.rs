@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use test_support::bodies::Cluster;
-use test_support::{Agent, ApiClient, Shape};
+use test_support::{Agent, ApiClient, SiteConfig};
 
 use super::process;
 
@@ -49,7 +49,7 @@ impl MeasuredAgent {
     }
 
     /// Writes the configuration. With `record`, adds a task that logs its start time to that file.
-    pub(crate) fn configure(&self, shape: &Shape, join: &[String], record: Option<&Path>) {
+    pub(crate) fn configure(&self, config: &SiteConfig, join: &[String], record: Option<&Path>) {
         let task = record.map(|record| {
             let exe = std::env::current_exe().expect("this program");
             let script = r#"exec "$0" mark "$1" "$AGENT""#;
@@ -58,7 +58,7 @@ impl MeasuredAgent {
             // Without a condition it runs once for every leader.
             format!("\ntask {{\n  name    = \"mark\"\n  command = {words:?}\n  {env}\n}}\n")
         });
-        let text = shape.head(self, join) + &task.unwrap_or_default() + &shape.more;
+        let text = config.head(self, join) + &task.unwrap_or_default() + &config.more;
         std::fs::write(self.config(), text).expect("write the configuration");
     }
 
@@ -69,12 +69,12 @@ impl MeasuredAgent {
     }
 
     /// Sends a signal to the agent's process only.
-    pub(crate) fn strike(&self, signal: Signal) {
+    pub(crate) fn signal_agent(&self, signal: Signal) {
         self.process().signal(signal);
     }
 
     /// SIGKILL for the guardian and the process, as when a host dies.
-    pub(crate) fn die(&mut self) {
+    pub(crate) fn kill_with_guardian(&mut self) {
         let pids = self.pids();
         // Stop the agent first. Otherwise the one that is killed later could tell the other agents about the death.
         pids.iter().take(1).for_each(|agent| process::signal(*agent, Signal::STOP));
@@ -84,7 +84,7 @@ impl MeasuredAgent {
     }
 
     /// Waits for the process to exit, and restarts it.
-    pub(crate) fn revive(&mut self) {
+    pub(crate) fn restart_after_exit(&mut self) {
         self.wait_end();
         self.guardian = None;
         self.start();
@@ -120,12 +120,14 @@ impl MeasuredAgent {
     }
 
     fn body(&self, path: &str) -> Option<String> {
-        self.ask("GET", path, Duration::from_secs(3)).filter(|answer| answer.status == 200).map(|answer| answer.body)
+        self.ask("GET", path, Duration::from_secs(3))
+            .filter(|response| response.status == 200)
+            .map(|response| response.body)
     }
 }
 
 impl Drop for MeasuredAgent {
     fn drop(&mut self) {
-        self.die();
+        self.kill_with_guardian();
     }
 }

@@ -5,13 +5,13 @@
 
 use std::process::{Command, Stdio};
 
-use test_support::net::{Island, Net, nft};
+use test_support::net::{LoopbackNamespace, Net, nft};
 
 /// Hosts with the addresses 10.77.0.1, .2, .. and their link faults. Removed on drop.
 #[derive(Debug)]
-pub(crate) struct Cables(Net);
+pub(crate) struct FaultyNetwork(Net);
 
-impl Cables {
+impl FaultyNetwork {
     pub(crate) fn new(hosts: usize) -> Self {
         let net = Net::new(hosts);
         let rules = "table netdev bench {\n chain in { type filter hook ingress device \"eth0\" priority 0; }\n\
@@ -36,7 +36,7 @@ impl Cables {
     }
 
     /// Every host loses this share of the UDP and TCP packets that are sent to it.
-    pub(crate) fn lose(&self, percent: u32) {
+    pub(crate) fn set_packet_loss(&self, percent: u32) {
         let rule =
             format!("add rule netdev bench in ip protocol {{ udp, tcp }} numgen random mod 100 < {percent} drop");
         self.0.hosts().filter(|_| percent > 0).for_each(|host| nft(&host, &rule));
@@ -44,12 +44,12 @@ impl Cables {
 }
 
 /// A loopback whose traffic can be counted. `None` without root or `ip`: then the benchmark uses that of the machine.
-pub(crate) fn island() -> Option<Island> {
-    (is_root() && is_installed("ip")).then(Island::create)
+pub(crate) fn isolated_loopback() -> Option<LoopbackNamespace> {
+    (is_root() && is_installed("ip")).then(LoopbackNamespace::create)
 }
 
 /// The missing prerequisites of simulated hosts, in one line, or `None`.
-pub(crate) fn lacking() -> Option<String> {
+pub(crate) fn missing_prerequisites() -> Option<String> {
     if !is_root() {
         return Some("network namespaces need root: run it as root".to_owned());
     }

@@ -57,7 +57,7 @@ impl Summary {
 }
 
 /// Merges two objects.
-pub(crate) fn with(mut left: Value, right: &Value) -> Value {
+pub(crate) fn merge(mut left: Value, right: &Value) -> Value {
     if let (Some(left), Some(right)) = (left.as_object_mut(), right.as_object()) {
         left.extend(right.clone());
     }

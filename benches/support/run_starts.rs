@@ -25,9 +25,9 @@ pub(crate) fn now() -> Duration {
 }
 
 /// Runs the task: appends one line. `words` are the file and the agent.
-pub(crate) fn leave(words: &[String], epoch: &str) -> std::io::Result<()> {
+pub(crate) fn append(args: &[String], epoch: &str) -> std::io::Result<()> {
     let at = now().as_nanos();
-    let [file, agent] = words else { return Err(std::io::Error::other("mark FILE AGENT")) };
+    let [file, agent] = args else { return Err(std::io::Error::other("mark FILE AGENT")) };
     let mut file = std::fs::OpenOptions::new().create(true).append(true).open(file)?;
     file.write_all(format!("{at} {epoch} {agent}\n").as_bytes())
 }

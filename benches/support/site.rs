@@ -4,19 +4,19 @@ use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use test_support::Shape;
+use test_support::SiteConfig;
 use test_support::net::Net;
 
 use super::agent::MeasuredAgent;
-use super::net::Cables;
+use super::net::FaultyNetwork;
 use super::run_starts::{self, RunStart, now};
 use super::wait::{random, until};
 
 /// Agents `a1`, `a2`, .. as number 0, 1, .. The agents are dropped first, then their hosts, then their files.
 #[derive(Debug)]
-pub(crate) struct Site {
+pub(crate) struct BenchCluster {
     agents: Vec<MeasuredAgent>,
-    pub(crate) net: Cables,
+    pub(crate) net: FaultyNetwork,
     dir: tempfile::TempDir,
 }
 
@@ -28,26 +28,26 @@ pub(crate) struct StableCluster {
     pub(crate) epoch: u64,
 }
 
-impl Index<usize> for Site {
+impl Index<usize> for BenchCluster {
     type Output = MeasuredAgent;
     fn index(&self, number: usize) -> &MeasuredAgent {
         &self.agents[number]
     }
 }
 
-impl IndexMut<usize> for Site {
+impl IndexMut<usize> for BenchCluster {
     fn index_mut(&mut self, number: usize) -> &mut MeasuredAgent {
         &mut self.agents[number]
     }
 }
 
-impl Site {
+impl BenchCluster {
     /// Starts `nodes` initial voters together and waits until all follow one leader.
-    pub(crate) fn found(nodes: usize, profile: &str) -> Self {
+    pub(crate) fn bootstrap(nodes: usize, profile: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir().expect("make a directory");
-        let net = Cables::new(nodes);
+        let net = FaultyNetwork::new(nodes);
         // Leadership must not return to a lower ID during a measurement.
-        let shape = Shape::new("bench", nodes, profile, "1h");
+        let config = SiteConfig::new("bench", nodes, profile, "1h");
         let join: Vec<String> = (0..nodes).map(|number| Net::gossip(number).to_string()).collect();
         let http = ([127, 0, 0, 1], 8558).into();
         let agent = |number| {
@@ -57,10 +57,10 @@ impl Site {
         let agents = (0..nodes).map(agent).collect();
         let mut site = Self { agents, net, dir };
         for agent in &mut site.agents {
-            agent.configure(&shape, &join, Some(&record(site.dir.path())));
+            agent.configure(&config, &join, Some(&record_path(site.dir.path())));
             agent.start();
         }
-        site.calm();
+        site.wait_until_stable();
         site
     }
 
@@ -70,18 +70,18 @@ impl Site {
 
     /// Returns every run of the task so far: one per leadership term.
     pub(crate) fn run_starts(&self) -> Vec<RunStart> {
-        run_starts::read(&record(self.dir.path()))
+        run_starts::read(&record_path(self.dir.path()))
     }
 
     /// Waits until all agents see each other as alive and follow one leader, which has run its task.
-    pub(crate) fn calm(&self) -> StableCluster {
+    pub(crate) fn wait_until_stable(&self) -> StableCluster {
         let mut found = None;
-        let mut look = || {
-            found = self.look();
-            found.is_some_and(|calm| self.run_starts().iter().any(|mark| mark.epoch == calm.epoch))
+        let mut is_stable = || {
+            found = self.check_stable();
+            found.is_some_and(|cluster| self.run_starts().iter().any(|mark| mark.epoch == cluster.epoch))
         };
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            until("all agents are alive and follow one leader", Duration::from_millis(50), &mut look);
+            until("all agents are alive and follow one leader", Duration::from_millis(50), &mut is_stable);
         }));
         if let Err(panic) = outcome {
             for agent in &self.agents {
@@ -92,11 +92,11 @@ impl Site {
         found.expect("the wait has ended")
     }
 
-    fn look(&self) -> Option<StableCluster> {
+    fn check_stable(&self) -> Option<StableCluster> {
         let views: Option<Vec<_>> = self.agents.iter().map(MeasuredAgent::view).collect();
         let views = views?;
         let first = views.first()?;
-        let full = |view: &test_support::bodies::Cluster| {
+        let agrees = |view: &test_support::bodies::Cluster| {
             view.leader.is_some()
                 && view.leader == first.leader
                 && view.epoch == first.epoch
@@ -104,23 +104,23 @@ impl Site {
                 && view.members.iter().filter(|member| member.healthy).count() == self.agents.len()
         };
         let leader = self.agents.iter().position(|agent| Some(&agent.id) == first.leader.as_ref())?;
-        views.iter().all(full).then_some(StableCluster { leader, epoch: first.epoch })
+        views.iter().all(agrees).then_some(StableCluster { leader, epoch: first.epoch })
     }
 
     /// Injects a fault on the leader at a random moment. Returns the time until the next leader's first run started.
-    pub(crate) fn fail_over(&mut self, strike: impl FnOnce(&mut Self, usize)) -> Duration {
-        let before = self.calm();
+    pub(crate) fn measure_failover(&mut self, inject_fault: impl FnOnce(&mut Self, usize)) -> Duration {
+        let before = self.wait_until_stable();
         super::wait::sleep(random(Duration::from_secs(1)));
         self[before.leader].pids();
-        let struck = now();
-        strike(self, before.leader);
+        let injected_at = now();
+        inject_fault(self, before.leader);
         let id = self[before.leader].id.clone();
         let mut next = None;
         until("the next leader runs its task", Duration::from_millis(2), || {
             next = self.run_starts().into_iter().find(|mark| mark.epoch > before.epoch && mark.agent != id);
             next.is_some()
         });
-        next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(struck))
+        next.map_or(Duration::ZERO, |mark| mark.at.saturating_sub(injected_at))
     }
 
     /// The sum of a counter over all agents.
@@ -129,6 +129,6 @@ impl Site {
     }
 }
 
-fn record(dir: &Path) -> PathBuf {
+fn record_path(dir: &Path) -> PathBuf {
     dir.join("marks")
 }

@@ -20,10 +20,10 @@ pub(crate) fn install_signal_handlers() {
 }
 
 /// Waits until the condition holds.
-pub(crate) fn until(what: &str, pause: Duration, mut condition: impl FnMut() -> bool) {
-    let begun = now();
+pub(crate) fn until(description: &str, pause: Duration, mut condition: impl FnMut() -> bool) {
+    let started_at = now();
     while !condition() {
-        assert!(now() - begun < LIMIT, "waited {LIMIT:?} in vain until {what}");
+        assert!(now() - started_at < LIMIT, "waited {LIMIT:?} in vain until {description}");
         sleep(pause);
     }
 }
@@ -33,11 +33,11 @@ pub(crate) fn sleep(time: Duration) {
     let end = now() + time;
     loop {
         assert!(!INTERRUPTED.get().is_some_and(|flag| flag.load(Ordering::Relaxed)), "interrupted");
-        let left = end.saturating_sub(now());
-        if left.is_zero() {
+        let remaining = end.saturating_sub(now());
+        if remaining.is_zero() {
             return;
         }
-        std::thread::sleep(left.min(Duration::from_millis(200)));
+        std::thread::sleep(remaining.min(Duration::from_millis(200)));
     }
 }
 

@@ -21,13 +21,13 @@ use crate::hex;
 /// The prefix of every envelope. No JSON or other register value starts with these bytes, even one that starts with
 /// `Q`.
 const MAGIC: [u8; 4] = [b'Q', b'r', b'R', 1];
-const ID: usize = 8;
-const NONCE: usize = 24;
-const HEADER: usize = MAGIC.len() + ID + NONCE;
+const KEY_ID_LEN: usize = 8;
+const NONCE_LEN: usize = 24;
+const HEADER_LEN: usize = MAGIC.len() + KEY_ID_LEN + NONCE_LEN;
 /// The number of bytes that an envelope adds to its value.
-pub const OVERHEAD: usize = HEADER + 16;
+pub const OVERHEAD: usize = HEADER_LEN + 16;
 /// How many bytes at the start of an envelope identify its key.
-pub const KEY_PREFIX_LEN: usize = MAGIC.len() + ID;
+pub const KEY_PREFIX_LEN: usize = MAGIC.len() + KEY_ID_LEN;
 
 /// Context strings for key derivation. Each purpose has its own, so that the derived keys are independent.
 const SEAL_CONTEXT: &str = "quorate 2026 v1 at rest key";
@@ -42,20 +42,20 @@ pub fn derive_storage_key(key: &[u8; 32]) -> [u8; 32] {
 
 /// Identifies a key without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyId([u8; ID]);
+pub struct KeyId([u8; KEY_ID_LEN]);
 
 impl KeyId {
     /// Returns the ID of an at-rest key.
     pub fn from_key(key: &[u8; 32]) -> Self {
-        let mut id = [0; ID];
-        id.copy_from_slice(&blake3::derive_key(ID_CONTEXT, key)[..ID]);
+        let mut id = [0; KEY_ID_LEN];
+        id.copy_from_slice(&blake3::derive_key(ID_CONTEXT, key)[..KEY_ID_LEN]);
         Self(id)
     }
 
     /// Returns the ID of the key that encrypted a stored value, or `None` if the value is not encrypted. Needs only the
     /// first [`KEY_PREFIX_LEN`] bytes.
-    pub fn from_envelope(start: &[u8]) -> Option<Self> {
-        let id = start.strip_prefix(&MAGIC)?.get(..ID)?;
+    pub fn from_envelope(prefix: &[u8]) -> Option<Self> {
+        let id = prefix.strip_prefix(&MAGIC)?.get(..KEY_ID_LEN)?;
         id.try_into().ok().map(Self)
     }
 }
@@ -102,24 +102,24 @@ pub enum OpenError {
     NoKey(KeyId),
     /// The envelope was modified or truncated, or belongs to another register.
     #[error("it cannot be decrypted: the data was changed or belongs to another register")]
-    Broken,
+    Corrupt,
 }
 
 impl Keys {
     /// Creates a key set. Every key can decrypt. If encryption is enabled, the first key also encrypts.
-    pub fn new(keys: &[[u8; 32]], seals: bool) -> Self {
+    pub fn new(keys: &[[u8; 32]], encrypts: bool) -> Self {
         let derive = |key: &[u8; 32]| DerivedKeys {
             id: KeyId::from_key(key),
             cipher_key: blake3::derive_key(SEAL_CONTEXT, key),
             nonce_key: blake3::derive_key(NONCE_CONTEXT, key),
         };
-        Self { keys: keys.iter().map(derive).collect(), encrypts: seals }
+        Self { keys: keys.iter().map(derive).collect(), encrypts }
     }
 
     /// Adds decrypt-only keys.
     #[must_use]
-    pub fn with_decryption_keys(mut self, more: &[[u8; 32]]) -> Self {
-        self.keys.extend(Self::new(more, false).keys);
+    pub fn with_decryption_keys(mut self, extra_keys: &[[u8; 32]]) -> Self {
+        self.keys.extend(Self::new(extra_keys, false).keys);
         self
     }
 
@@ -151,14 +151,14 @@ impl Keys {
         let mut envelope = Vec::with_capacity(value.len() + OVERHEAD);
         envelope.extend_from_slice(&MAGIC);
         envelope.extend_from_slice(&key.id.0);
-        envelope.extend_from_slice(&hash.finalize().as_bytes()[..NONCE]);
+        envelope.extend_from_slice(&hash.finalize().as_bytes()[..NONCE_LEN]);
         let cipher = XChaCha20Poly1305::new(&key.cipher_key.into());
         let aad = aad(&envelope, name);
         let payload = Payload { msg: &value, aad: &aad };
         // Encryption fails only for values over 256 GiB.
-        match cipher.encrypt(XNonce::from_slice(&envelope[HEADER - NONCE..]), payload) {
-            Ok(sealed) => {
-                envelope.extend_from_slice(&sealed);
+        match cipher.encrypt(XNonce::from_slice(&envelope[HEADER_LEN - NONCE_LEN..]), payload) {
+            Ok(ciphertext) => {
+                envelope.extend_from_slice(&ciphertext);
                 envelope
             }
             Err(_) => value,
@@ -170,28 +170,28 @@ impl Keys {
         if !is_sealed(&stored) {
             return Ok(stored);
         }
-        let (header, sealed) = stored.split_at_checked(HEADER).ok_or(OpenError::Broken)?;
+        let (header, ciphertext) = stored.split_at_checked(HEADER_LEN).ok_or(OpenError::Corrupt)?;
         let nonce = &header[KEY_PREFIX_LEN..];
         let key = self.key_for(header)?;
         let cipher = XChaCha20Poly1305::new(&key.cipher_key.into());
-        let payload = Payload { msg: sealed, aad: &aad(header, name) };
-        cipher.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| OpenError::Broken)
+        let payload = Payload { msg: ciphertext, aad: &aad(header, name) };
+        cipher.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| OpenError::Corrupt)
     }
 
     /// Checks that the key for a stored value is available. Inspects only the first [`KEY_PREFIX_LEN`] bytes.
-    pub fn check(&self, start: &[u8]) -> Result<(), OpenError> {
-        if is_sealed(start) { self.key_for(start).map(drop) } else { Ok(()) }
+    pub fn check(&self, prefix: &[u8]) -> Result<(), OpenError> {
+        if is_sealed(prefix) { self.key_for(prefix).map(drop) } else { Ok(()) }
     }
 
-    fn key_for(&self, start: &[u8]) -> Result<&DerivedKeys, OpenError> {
-        let id = KeyId::from_envelope(start).ok_or(OpenError::Broken)?;
+    fn key_for(&self, prefix: &[u8]) -> Result<&DerivedKeys, OpenError> {
+        let id = KeyId::from_envelope(prefix).ok_or(OpenError::Corrupt)?;
         self.keys.iter().find(|key| key.id == id).ok_or(OpenError::NoKey(id))
     }
 
     /// Whether a stored value needs no rewrite: it is encrypted with the current key, or is plaintext while encryption
     /// is disabled. The first [`KEY_PREFIX_LEN`] bytes are enough.
-    pub fn is_current(&self, start: &[u8]) -> bool {
-        is_sealed(start) == self.primary_id().is_some() && KeyId::from_envelope(start) == self.primary_id()
+    pub fn is_current(&self, prefix: &[u8]) -> bool {
+        is_sealed(prefix) == self.primary_id().is_some() && KeyId::from_envelope(prefix) == self.primary_id()
     }
 }
 
@@ -214,12 +214,14 @@ mod tests {
     #[test]
     fn an_envelope_opens_with_any_of_the_keys_and_seals_with_the_first() {
         let (old, new) = (Keys::new(&[[1; 32]], true), Keys::new(&[[2; 32], [1; 32]], true));
-        let sealed = old.encrypt("a", VALUE.to_vec());
-        assert_eq!(sealed.len(), VALUE.len() + OVERHEAD);
-        assert!(!sealed.windows(7).any(|part| part == b"lineage"));
-        assert_eq!(new.decrypt("a", sealed.clone()).unwrap(), VALUE);
+        let ciphertext = old.encrypt("a", VALUE.to_vec());
+        assert_eq!(ciphertext.len(), VALUE.len() + OVERHEAD);
+        assert!(!ciphertext.windows(7).any(|part| part == b"lineage"));
+        assert_eq!(new.decrypt("a", ciphertext.clone()).unwrap(), VALUE);
         assert!(
-            old.is_current(&sealed) && !new.is_current(&sealed) && new.is_current(&new.encrypt("a", VALUE.to_vec()))
+            old.is_current(&ciphertext)
+                && !new.is_current(&ciphertext)
+                && new.is_current(&new.encrypt("a", VALUE.to_vec()))
         );
         let error = old.decrypt("a", new.encrypt("a", VALUE.to_vec())).unwrap_err();
         assert!(matches!(error, OpenError::NoKey(_)), "{error}");
@@ -241,15 +243,15 @@ mod tests {
     #[test]
     fn a_changed_or_moved_envelope_is_refused() {
         let keys = Keys::new(&[[1; 32]], true);
-        let sealed = keys.encrypt("a", VALUE.to_vec());
-        assert_eq!(keys.decrypt("b", sealed.clone()), Err(OpenError::Broken));
-        for at in 12..sealed.len() {
-            let mut changed = sealed.clone();
+        let ciphertext = keys.encrypt("a", VALUE.to_vec());
+        assert_eq!(keys.decrypt("b", ciphertext.clone()), Err(OpenError::Corrupt));
+        for at in 12..ciphertext.len() {
+            let mut changed = ciphertext.clone();
             changed[at] ^= 1;
-            assert_eq!(keys.decrypt("a", changed), Err(OpenError::Broken), "byte {at}");
+            assert_eq!(keys.decrypt("a", changed), Err(OpenError::Corrupt), "byte {at}");
         }
-        for length in 4..sealed.len() {
-            assert!(keys.decrypt("a", sealed[..length].to_vec()).is_err(), "{length} bytes");
+        for length in 4..ciphertext.len() {
+            assert!(keys.decrypt("a", ciphertext[..length].to_vec()).is_err(), "{length} bytes");
         }
     }
 
@@ -266,19 +268,19 @@ mod tests {
     #[test]
     fn the_start_of_an_envelope_says_whether_there_is_a_key_for_it() {
         let (old, new) = (Keys::new(&[[1; 32]], true), Keys::new(&[[2; 32]], true));
-        let sealed = old.encrypt("a", VALUE.to_vec());
-        let start = &sealed[..KEY_PREFIX_LEN];
-        assert_eq!(KeyId::from_envelope(start), Some(KeyId::from_key(&[1; 32])));
+        let ciphertext = old.encrypt("a", VALUE.to_vec());
+        let prefix = &ciphertext[..KEY_PREFIX_LEN];
+        assert_eq!(KeyId::from_envelope(prefix), Some(KeyId::from_key(&[1; 32])));
         assert_eq!((KeyId::from_envelope(VALUE), old.primary_id()), (None, Some(KeyId::from_key(&[1; 32]))));
-        assert_eq!((old.check(start), new.check(VALUE)), (Ok(()), Ok(())));
-        assert_eq!(new.check(start), Err(OpenError::NoKey(KeyId::from_key(&[1; 32]))));
-        assert!(old.is_current(start) && !new.is_current(start));
+        assert_eq!((old.check(prefix), new.check(VALUE)), (Ok(()), Ok(())));
+        assert_eq!(new.check(prefix), Err(OpenError::NoKey(KeyId::from_key(&[1; 32]))));
+        assert!(old.is_current(prefix) && !new.is_current(prefix));
         // Truncated within the key ID: still an envelope, but with no known key.
-        assert_eq!(old.check(&start[..KEY_PREFIX_LEN - 1]), Err(OpenError::Broken));
-        assert!(!old.is_current(&start[..KEY_PREFIX_LEN - 1]));
+        assert_eq!(old.check(&prefix[..KEY_PREFIX_LEN - 1]), Err(OpenError::Corrupt));
+        assert!(!old.is_current(&prefix[..KEY_PREFIX_LEN - 1]));
         let both = new.with_decryption_keys(&[[1; 32]]);
         assert_eq!(
-            (both.decrypt("a", sealed), both.primary_id()),
+            (both.decrypt("a", ciphertext), both.primary_id()),
             (Ok(VALUE.to_vec()), Some(KeyId::from_key(&[2; 32])))
         );
     }

@@ -44,7 +44,7 @@ pub struct MemberReport {
     /// Milliseconds until the member's data directory is no longer considered new. Zero for an old one.
     pub new_for_ms: u32,
     /// The member waits for the leader's permission to become ready.
-    pub asks_readiness: bool,
+    pub requests_readiness: bool,
     /// The member cannot store writes.
     pub disk_full: bool,
     /// The voters that do not respond to the member's probes.
@@ -61,7 +61,7 @@ pub struct LeaderReport {
     /// Whether the receiver may become ready, or what it waits for. `None` if it did not ask.
     pub readiness: Option<Result<(), String>>,
     /// Why a live member with a lower ID is not the leader.
-    pub lower_id: Option<String>,
+    pub lower_id_reason: Option<String>,
     /// The replication faults, as many as fit the datagram.
     pub faults: Vec<Fault>,
 }

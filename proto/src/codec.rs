@@ -59,32 +59,32 @@ pub fn decode_prefix<T: Wire>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
 }
 
 fn decode_limited<T: Wire, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    let (value, used): (T, usize) =
+    let (value, consumed): (T, usize) =
         bincode::decode_from_slice(bytes, config::<LIMIT>()).map_err(|e| CodecError::Decode(e.to_string()))?;
-    let mut same = ComparingWriter { rest: &bytes[..used] };
-    match bincode::encode_into_writer(&value, &mut same, config::<LIMIT>()) {
-        Ok(()) if same.rest.is_empty() => Ok((value, used)),
+    let mut comparer = ComparingWriter { remaining: &bytes[..consumed] };
+    match bincode::encode_into_writer(&value, &mut comparer, config::<LIMIT>()) {
+        Ok(()) if comparer.remaining.is_empty() => Ok((value, consumed)),
         _ => Err(CodecError::NotCanonical),
     }
 }
 
-fn reject_trailing<T>(bytes: &[u8], (value, used): (T, usize)) -> Result<T, CodecError> {
-    match bytes.len() - used {
+fn reject_trailing<T>(bytes: &[u8], (value, consumed): (T, usize)) -> Result<T, CodecError> {
+    match bytes.len() - consumed {
         0 => Ok(value),
-        left => Err(CodecError::Trailing(left)),
+        trailing_len => Err(CodecError::Trailing(trailing_len)),
     }
 }
 
 /// A writer that compares the new encoding with the bytes that were read, without a copy.
 struct ComparingWriter<'a> {
-    rest: &'a [u8],
+    remaining: &'a [u8],
 }
 
 impl bincode::enc::write::Writer for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
-        match self.rest.strip_prefix(bytes) {
-            Some(rest) => {
-                self.rest = rest;
+        match self.remaining.strip_prefix(bytes) {
+            Some(remaining) => {
+                self.remaining = remaining;
                 Ok(())
             }
             None => Err(bincode::error::EncodeError::Other("differs")),

@@ -16,19 +16,19 @@ use crate::noise::{Channel, Handshake};
 use crate::seal::{DATAGRAM_MAX, Decryptor, DropReason, Key, Kind};
 
 /// The cluster name that the inputs target. Its key is the bytes 0 to 31.
-const NAME: &str = "edge";
+const CLUSTER_NAME: &str = "edge";
 
 /// Fuzzes a raw datagram.
 pub fn datagram(bytes: &[u8]) -> bool {
     let mut accepted = false;
     for key in [None, key()] {
-        let mut decryptor = Decryptor::new(NAME, key.as_ref());
-        if let Ok(opened) = decryptor.decrypt(bytes) {
+        let mut decryptor = Decryptor::new(CLUSTER_NAME, key.as_ref());
+        if let Ok(decrypted) = decryptor.decrypt(bytes) {
             accepted = true;
-            assert!(bytes.len() <= DATAGRAM_MAX && opened.plain.len() < bytes.len());
+            assert!(bytes.len() <= DATAGRAM_MAX && decrypted.plaintext.len() < bytes.len());
             assert_eq!(decryptor.decrypt(bytes), Err(DropReason::Replayed), "a datagram is accepted once");
-            if opened.kind != Kind::Gossip {
-                control_message(&opened.plain);
+            if decrypted.kind != Kind::Gossip {
+                control_message(&decrypted.plaintext);
             }
         }
     }
@@ -48,41 +48,48 @@ pub fn control_message(bytes: &[u8]) -> bool {
 pub fn control_stream(bytes: &[u8]) -> bool {
     let Some((&chunk_size, bytes)) = bytes.split_first() else { return false };
     let chunk_size = usize::from(chunk_size).max(1);
-    let plain = connection(bytes, chunk_size, None);
-    let sealed = connection(bytes, chunk_size, key().as_ref());
-    assert!(!sealed, "a frame got through without the key");
-    plain
+    let plaintext_accepted = fuzz_connection(bytes, chunk_size, None);
+    let encrypted_accepted = fuzz_connection(bytes, chunk_size, key().as_ref());
+    assert!(!encrypted_accepted, "a frame got through without the key");
+    plaintext_accepted
 }
 
 /// Gives the bytes to a responder, and then to a channel after a real handshake. Returns whether it read a frame.
-fn connection(bytes: &[u8], chunk_size: usize, key: Option<&Key>) -> bool {
-    let (Ok(mut dialled), Ok(mut asked), Ok(mut fuzzed)) =
-        (Handshake::initiator(NAME, key), Handshake::responder(NAME, key), Handshake::responder(NAME, key))
-    else {
+fn fuzz_connection(bytes: &[u8], chunk_size: usize, key: Option<&Key>) -> bool {
+    let (Ok(mut initiator), Ok(mut responder), Ok(mut fuzzed_responder)) = (
+        Handshake::initiator(CLUSTER_NAME, key),
+        Handshake::responder(CLUSTER_NAME, key),
+        Handshake::responder(CLUSTER_NAME, key),
+    ) else {
         return false;
     };
-    let mut frames = false;
-    if bytes.chunks(chunk_size).all(|part| fuzzed.feed(part).is_ok()) && fuzzed.poll_output().is_some() {
-        frames |= fuzzed.finish().is_ok_and(|mut channel| drain(&mut channel));
+    let mut received_frame = false;
+    if bytes.chunks(chunk_size).all(|part| fuzzed_responder.feed(part).is_ok())
+        && fuzzed_responder.poll_output().is_some()
+    {
+        received_frame |= fuzzed_responder.finish().is_ok_and(|mut channel| drain(&mut channel));
     }
-    let hello = dialled.poll_output().unwrap_or_default();
-    assert!(asked.feed(&hello).is_ok() && asked.poll_output().is_some(), "the responder rejected a valid hello");
-    if let Ok(mut channel) = asked.finish() {
+    let hello = initiator.poll_output().unwrap_or_default();
+    assert!(
+        responder.feed(&hello).is_ok() && responder.poll_output().is_some(),
+        "the responder rejected a valid hello"
+    );
+    if let Ok(mut channel) = responder.finish() {
         for part in bytes.chunks(chunk_size) {
             channel.feed(part);
-            frames |= drain(&mut channel);
+            received_frame |= drain(&mut channel);
         }
     }
-    frames
+    received_frame
 }
 
 fn drain(channel: &mut Channel) -> bool {
-    let mut any = false;
+    let mut received_frame = false;
     while let Ok(Some(frame)) = channel.next_frame() {
-        any = true;
+        received_frame = true;
         control_message(&frame);
     }
-    any
+    received_frame
 }
 
 /// Checks that an accepted value re-encodes to the same bytes.

@@ -24,11 +24,11 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const OURS: Self = Self { min: 1, max: 8 };
+    pub const SUPPORTED: Self = Self { min: 1, max: 8 };
 
     /// Whether a member supports compact messages: [`crate::message::Renewal`], and a gossip Ack that identifies its
     /// sender by a short tag.
-    pub const fn has_short_forms(self) -> bool {
+    pub const fn has_compact_messages(self) -> bool {
         self.max >= 2
     }
 

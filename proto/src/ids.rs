@@ -45,14 +45,15 @@ impl MemberId {
         if text.len() > MEMBER_ID_MAX {
             return Err(MemberIdError::TooLong(text.len()));
         }
-        if let Some(bad) = text.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))) {
-            return Err(MemberIdError::Character(bad));
+        if let Some(invalid_char) = text.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')))
+        {
+            return Err(MemberIdError::Character(invalid_char));
         }
-        let mut start = [0; 8];
-        for (to, from) in start.iter_mut().zip(text.bytes()) {
+        let mut prefix_bytes = [0; 8];
+        for (to, from) in prefix_bytes.iter_mut().zip(text.bytes()) {
             *to = from;
         }
-        Ok(Self { prefix: u64::from_be_bytes(start), text: text.into() })
+        Ok(Self { prefix: u64::from_be_bytes(prefix_bytes), text: text.into() })
     }
 
     /// Returns the ID as a string.

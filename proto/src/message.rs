@@ -26,9 +26,9 @@ pub struct Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct Commits {
     /// The count just after startup, which is itself a transaction.
-    pub started: u64,
+    pub at_startup: u64,
     /// A lower bound on the current count. It includes all transactions that the message depends on.
-    pub now: u64,
+    pub current: u64,
 }
 
 /// The start of every control message (docs/protocol.md, "Messages").
@@ -134,7 +134,7 @@ pub struct Register {
     /// The key: `voters`, `run/<task>`, ...
     pub key: String,
     /// The version of the write that stored the value.
-    pub stamp: WriteVersion,
+    pub version: WriteVersion,
     /// The value, or `None` for a tombstone.
     pub value: Option<Value>,
 }
@@ -180,7 +180,7 @@ impl From<&Entry> for Put {
 
 /// Why a request was rejected. A rejection does not change the receiver's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub enum RefuseReason {
+pub enum RejectReason {
     /// An equal or higher epoch was already promised.
     Promised,
     /// A lease granted to another agent has not expired.
@@ -215,9 +215,9 @@ pub struct Voter {
 pub struct TombstoneWatermark {
     /// A register with a version up to this one is out of date: its key was deleted, or written again with a higher
     /// version.
-    pub upto: WriteVersion,
+    pub obsolete_up_to: WriteVersion,
     /// Registers with a version up to this one are removed; never above `upto`.
-    pub forgotten: WriteVersion,
+    pub collected_up_to: WriteVersion,
 }
 
 /// Encodes the value of the [`VOTERS_KEY`] register.
@@ -231,7 +231,7 @@ pub fn decode_voters(bytes: &[u8]) -> Result<(Voters, TombstoneWatermark), Codec
         return Ok((voters, TombstoneWatermark::default()));
     }
     let (voters, watermark): (Voters, TombstoneWatermark) = codec::decode_frame(bytes)?;
-    if watermark == TombstoneWatermark::default() || watermark.forgotten > watermark.upto {
+    if watermark == TombstoneWatermark::default() || watermark.collected_up_to > watermark.obsolete_up_to {
         return Err(CodecError::NotCanonical);
     }
     Ok((voters, watermark))
@@ -251,9 +251,9 @@ pub struct Proposal {
     /// The configured number of initial voters.
     pub expect: u16,
     /// Hash of the sorted seed list, which is identical on all bootstrapping agents.
-    pub seeds: [u8; 16],
+    pub seeds_hash: [u8; 16],
     /// The initial voters, sorted by ID. There are exactly `expect` of them.
-    pub founders: Vec<Voter>,
+    pub bootstrap_voters: Vec<Voter>,
 }
 
 /// The body of a control message. Urgent messages are small and time-critical. Bulk messages may be large.
@@ -293,7 +293,7 @@ pub enum Body {
         /// The lease duration D, which the voter measures from when it sends this grant.
         lease_ms: u32,
         /// A hash of the voter's register index. If it equals the candidate's, there are no registers to fetch.
-        index: [u8; 16],
+        index_hash: [u8; 16],
     },
     /// Urgent: rejects a request. A candidate or leader whose epoch is below `promised` steps down (R10).
     Refuse {
@@ -308,7 +308,7 @@ pub enum Body {
         /// The sender's remaining lease or quiet period, in milliseconds.
         remaining_ms: u32,
         /// The reason for the rejection.
-        reason: RefuseReason,
+        reason: RejectReason,
     },
     /// Urgent, from the leader to voters and learners: asserts leadership and extends the lease.
     Renew {
@@ -373,7 +373,7 @@ pub enum Body {
         round: Round,
         /// The requester's [`BUCKETS`] hashes, each over one bucket's (key, version) pairs. An optional cursor follows,
         /// in which every byte is the index of the first requested bucket.
-        have: Vec<[u8; 12]>,
+        bucket_hashes: Vec<[u8; 12]>,
     },
     /// Bulk: the response to [`Body::Pull`]. Values keep their version.
     Values {
@@ -394,7 +394,7 @@ pub enum Body {
         /// The configured number of initial voters.
         expect: u16,
         /// Hash of the seed list.
-        seeds: [u8; 16],
+        seeds_hash: [u8; 16],
         /// The accepted proposal. A data directory only ever accepts one.
         accepted: Option<Proposal>,
         /// The agents known to have accepted the same proposal, including the sender.
@@ -422,7 +422,7 @@ pub enum Body {
         boot: BootNonce,
         /// The directory's transaction count as the sender knows it, or zero if another process with the same directory
         /// is alive.
-        known: u64,
+        known_commits: u64,
     },
     /// Urgent, from the leader or its guardian to all members: the lease holder has stepped down, but its runs may
     /// still be terminating (R16). Frees the leases granted to it, like [`Body::Release`], which follows once the runs
@@ -446,7 +446,7 @@ pub enum Body {
     /// An agent of a replaced cluster stops permanently.
     Replaced {
         /// The replaced clusters.
-        lost: Vec<ClusterId>,
+        replaced_clusters: Vec<ClusterId>,
         /// The first epoch after the restore.
         epoch: Epoch,
     },
@@ -456,7 +456,7 @@ pub enum Body {
         /// The leader's epoch.
         epoch: Epoch,
         /// The learners to relay to.
-        share: LearnerShard,
+        shard: LearnerShard,
     },
     /// Urgent, from a relay to learners: forwards the leader's [`Body::Renew`]. Has no response.
     RelayedRenew {

@@ -36,10 +36,10 @@ pub const HANDSHAKE_MAX: usize = 64;
 /// The Noise protocol used with a key.
 pub const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 
-const HELLO: usize = 4;
-const NAME_HASH: usize = 16;
+const HELLO_LEN: usize = 4;
+const NAME_HASH_LEN: usize = 16;
 /// An ephemeral public key and the tag of an empty payload.
-const NOISE_MESSAGE: usize = 32 + 16;
+const NOISE_MESSAGE_LEN: usize = 32 + 16;
 const PSK_CONTEXT: &str = "quorate 2026 v1 control connection psk";
 const PROLOGUE: &[u8] = b"quorate control";
 
@@ -90,7 +90,7 @@ impl HandshakeError {
 pub struct Handshake {
     secret: Secret,
     name: String,
-    name_hash: [u8; NAME_HASH],
+    name_hash: [u8; NAME_HASH_LEN],
     initiator: bool,
     peer_verified: bool,
     key_fingerprint: Option<Fingerprint>,
@@ -124,7 +124,7 @@ impl Handshake {
         Self::with_secret(cluster_name, secret, false, None)
     }
 
-    fn with_secret(cluster_name: &str, secret: Secret, initiator: bool, by: Option<Fingerprint>) -> Self {
+    fn with_secret(cluster_name: &str, secret: Secret, initiator: bool, key_fingerprint: Option<Fingerprint>) -> Self {
         let (name, name_hash) = (cluster_name.to_owned(), name_hash(cluster_name));
         Self {
             secret,
@@ -132,7 +132,7 @@ impl Handshake {
             name_hash,
             initiator,
             peer_verified: false,
-            key_fingerprint: by,
+            key_fingerprint,
             input: BytesMut::new(),
             output: None,
         }
@@ -170,12 +170,12 @@ impl Handshake {
             return Ok(());
         }
         self.check_hello()?;
-        let size = HELLO + self.body_size();
+        let size = HELLO_LEN + self.body_size();
         if self.input.len() < size {
             return Ok(());
         }
         let message = self.input.split_to(size);
-        self.read_handshake(&message[HELLO..])?;
+        self.read_handshake(&message[HELLO_LEN..])?;
         self.peer_verified = true;
         if self.initiator { Ok(()) } else { self.write_handshake() }
     }
@@ -208,7 +208,7 @@ impl Handshake {
 
     /// Returns the size of a handshake message after its four-byte hello.
     fn body_size(&self) -> usize {
-        if self.is_sealed() { NOISE_MESSAGE } else { NAME_HASH }
+        if self.is_sealed() { NOISE_MESSAGE_LEN } else { NAME_HASH_LEN }
     }
 
     fn is_sealed(&self) -> bool {
@@ -217,7 +217,7 @@ impl Handshake {
 
     /// Rejects at the first wrong byte, because a peer with another protocol may send less than a whole hello.
     fn check_hello(&self) -> Result<(), HandshakeError> {
-        let hello = &self.input[..self.input.len().min(HELLO)];
+        let hello = &self.input[..self.input.len().min(HELLO_LEN)];
         if hello.iter().zip(MAGIC).any(|(got, want)| *got != want) {
             return Err(HandshakeError::Magic);
         }
@@ -231,26 +231,26 @@ impl Handshake {
         }
     }
 
-    fn read_handshake(&mut self, rest: &[u8]) -> Result<(), HandshakeError> {
+    fn read_handshake(&mut self, body: &[u8]) -> Result<(), HandshakeError> {
         let mut payload = [0; HANDSHAKE_MAX];
-        let mut found = None;
+        let mut matching_key = None;
         match &mut self.secret {
             Secret::One(state) => {
-                return state.read_message(rest, &mut payload).map(|_| ()).map_err(|_| HandshakeError::BadSeal);
+                return state.read_message(body, &mut payload).map(|_| ()).map_err(|_| HandshakeError::BadSeal);
             }
-            Secret::None if *rest == self.name_hash => return Ok(()),
+            Secret::None if *body == self.name_hash => return Ok(()),
             Secret::None => return Err(HandshakeError::ForeignCluster),
             Secret::AnyOf(ring) => {
                 for (fingerprint, key) in ring.fingerprints().zip(ring.keys()) {
                     let mut state = build_noise_state(&self.name, key, &self.name_hash, self.initiator, None)?;
-                    if state.read_message(rest, &mut payload).is_ok() {
-                        found = Some((fingerprint, state));
+                    if state.read_message(body, &mut payload).is_ok() {
+                        matching_key = Some((fingerprint, state));
                         break;
                     }
                 }
             }
         }
-        let (fingerprint, state) = found.ok_or(HandshakeError::BadSeal)?;
+        let (fingerprint, state) = matching_key.ok_or(HandshakeError::BadSeal)?;
         self.key_fingerprint = Some(fingerprint);
         self.secret = Secret::One(Box::new(state));
         Ok(())
@@ -276,19 +276,20 @@ impl Handshake {
 fn build_noise_state(
     cluster_name: &str,
     key: &Key,
-    name_hash: &[u8; NAME_HASH],
+    name_hash: &[u8; NAME_HASH_LEN],
     initiator: bool,
     ephemeral: Option<&[u8; 32]>,
 ) -> Result<HandshakeState, HandshakeError> {
-    let failed = |e: snow::Error| HandshakeError::Noise(e.to_string());
+    let noise_error = |e: snow::Error| HandshakeError::Noise(e.to_string());
     let psk = key.derive(PSK_CONTEXT, &[cluster_name.as_bytes()]);
     let prologue = [PROLOGUE, &MAGIC, &[VERSION, MODE_SEALED], name_hash].concat();
-    let pattern = NOISE_PATTERN.parse().map_err(failed)?;
-    let mut builder = snow::Builder::new(pattern).prologue(&prologue).and_then(|b| b.psk(0, &psk)).map_err(failed)?;
+    let pattern = NOISE_PATTERN.parse().map_err(noise_error)?;
+    let mut builder =
+        snow::Builder::new(pattern).prologue(&prologue).and_then(|b| b.psk(0, &psk)).map_err(noise_error)?;
     if let Some(ephemeral) = ephemeral {
         builder = builder.fixed_ephemeral_key_for_testing_only(ephemeral);
     }
-    if initiator { builder.build_initiator() } else { builder.build_responder() }.map_err(failed)
+    if initiator { builder.build_initiator() } else { builder.build_responder() }.map_err(noise_error)
 }
 
 /// Removes one frame or record from the front of `input`, if it is complete. Its big-endian length prefix has `width`

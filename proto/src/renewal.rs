@@ -51,7 +51,7 @@ mod tests {
 
     fn message(body: Body) -> Message {
         let voters = WriteVersion { epoch: Epoch(7), seq: Seq(1) };
-        let commits = Commits { started: 40, now: 300 };
+        let commits = Commits { at_startup: 40, current: 300 };
         Message { header: Header { cluster: Some(ClusterId([1; 16])), from: process("a", 1), voters, commits }, body }
     }
 

@@ -56,7 +56,7 @@ use window::Sessions;
 /// Maximum datagram size, including the envelope. Fits the minimum IPv6 MTU with room for a tunnel.
 pub const DATAGRAM_MAX: usize = 1_200;
 /// Largest plaintext (kind and body) that fits a datagram in either mode.
-pub const PLAIN_MAX: usize = DATAGRAM_MAX - HEADER - TAG;
+pub const PLAINTEXT_MAX: usize = DATAGRAM_MAX - HEADER_LEN - TAG_LEN;
 /// The first bytes of every datagram and every control connection.
 pub const MAGIC: [u8; 2] = *b"Qr";
 /// Version of the envelope, the frames and the messages in them.
@@ -73,13 +73,13 @@ pub(crate) const MODE_PLAIN: u8 = 0;
 /// Mode byte: encrypted with a group key.
 pub(crate) const MODE_SEALED: u8 = 1;
 
-const HEADER: usize = 20;
-const TAG: usize = 16;
-const CHECK: usize = 8;
-const SESSION: std::ops::Range<usize> = 4..12;
+const HEADER_LEN: usize = 20;
+const TAG_LEN: usize = 16;
+const CHECKSUM_LEN: usize = 8;
+const SESSION_RANGE: std::ops::Range<usize> = 4..12;
 /// The offset in a session ID of the hint, the byte that identifies the encryption key.
-const HINT: usize = 7;
-const COUNTER: std::ops::Range<usize> = 12..20;
+const HINT_OFFSET: usize = 7;
+const COUNTER_RANGE: std::ops::Range<usize> = 12..20;
 
 /// The type of a datagram's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,7 +117,7 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// Does not fit a datagram: send it over the control connection.
-    #[error("{0} bytes exceed the maximum datagram payload of {PLAIN_MAX}")]
+    #[error("{0} bytes exceed the maximum datagram payload of {PLAINTEXT_MAX}")]
     TooLarge(usize),
     /// The plaintext does not start with a known kind. This is a bug.
     #[error("the plaintext does not start with a known kind")]
@@ -188,7 +188,7 @@ pub struct DecryptedDatagram {
     /// The type of the body.
     pub kind: Kind,
     /// The body, without the kind byte.
-    pub plain: Vec<u8>,
+    pub plaintext: Vec<u8>,
     /// The key that encrypted the datagram, or `None` if it was unencrypted.
     pub key_fingerprint: Option<Fingerprint>,
 }
@@ -208,23 +208,23 @@ impl Encryptor {
 
     /// Creates an encryptor whose session ID ends with a hint byte, from which receivers can identify the key.
     pub(crate) fn with_hint(cluster_name: &str, key: Option<&Key>, mut session: [u8; 8]) -> Self {
-        let group = ClusterSecret::new(cluster_name, key);
-        if let Some(hint) = group.hint(session) {
-            session[HINT] = hint;
+        let cluster_secret = ClusterSecret::new(cluster_name, key);
+        if let Some(hint) = cluster_secret.hint(session) {
+            session[HINT_OFFSET] = hint;
         }
-        Self { secret: group.session_secret(session), session, counter: 0 }
+        Self { secret: cluster_secret.session_secret(session), session, counter: 0 }
     }
 
     /// Builds a datagram from a body of the given kind, encrypted if there is a key.
     pub fn encrypt(&mut self, kind: Kind, body: &[u8]) -> Result<Vec<u8>, SealError> {
         let size = body.len() + 1;
-        if size > PLAIN_MAX {
+        if size > PLAINTEXT_MAX {
             return Err(SealError::TooLarge(size));
         }
         let counter = self.counter.checked_add(1).ok_or(SealError::Exhausted)?;
         self.counter = counter;
 
-        let mut datagram = Vec::with_capacity(HEADER + size + TAG);
+        let mut datagram = Vec::with_capacity(HEADER_LEN + size + TAG_LEN);
         datagram.extend_from_slice(&MAGIC);
         datagram.push(VERSION);
         datagram.push(self.secret.mode());
@@ -237,9 +237,9 @@ impl Encryptor {
     }
 
     /// Builds a datagram from a plaintext whose first byte is the kind, as produced by the cluster state machine.
-    pub fn encrypt_tagged(&mut self, plain: &[u8]) -> Result<Vec<u8>, SealError> {
-        let (&first, body) = plain.split_first().ok_or(SealError::Kind)?;
-        self.encrypt(Kind::from_byte(first).ok_or(SealError::Kind)?, body)
+    pub fn encrypt_tagged(&mut self, plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
+        let (&kind_byte, body) = plaintext.split_first().ok_or(SealError::Kind)?;
+        self.encrypt(Kind::from_byte(kind_byte).ok_or(SealError::Kind)?, body)
     }
 }
 
@@ -255,9 +255,9 @@ pub const DECRYPT_ATTEMPTS_MAX: u32 = 512;
 
 /// Authenticates and decrypts datagrams from any number of senders.
 pub struct Decryptor {
-    name: String,
+    cluster_name: String,
     /// One entry per key, the primary first. If encryption is disabled, a single entry without a key.
-    groups: Vec<ClusterSecret>,
+    cluster_secrets: Vec<ClusterSecret>,
     sessions: Sessions,
     attempts_left: u32,
 }
@@ -271,21 +271,21 @@ impl Decryptor {
     /// Creates a decryptor that accepts any key in the keyring. `None` disables encryption.
     pub fn with_ring(cluster_name: &str, ring: Option<&Ring>) -> Self {
         let mut this = Self {
-            name: cluster_name.to_owned(),
-            groups: Vec::new(),
+            cluster_name: cluster_name.to_owned(),
+            cluster_secrets: Vec::new(),
             sessions: Sessions::default(),
             attempts_left: DECRYPT_ATTEMPTS_MAX,
         };
         match ring {
             Some(ring) => this.set_ring(ring),
-            None => this.groups.push(ClusterSecret::new(cluster_name, None)),
+            None => this.cluster_secrets.push(ClusterSecret::new(cluster_name, None)),
         }
         this
     }
 
     /// Replaces the keyring and evicts the sessions of removed keys.
     pub fn set_ring(&mut self, ring: &Ring) {
-        self.groups = ring.keys().map(|key| ClusterSecret::new(&self.name, Some(key))).collect();
+        self.cluster_secrets = ring.keys().map(|key| ClusterSecret::new(&self.cluster_name, Some(key))).collect();
         self.sessions.retain(|fingerprint| fingerprint.is_none_or(|fingerprint| ring.contains(fingerprint)));
     }
 
@@ -301,7 +301,7 @@ impl Decryptor {
         if datagram.len() > DATAGRAM_MAX {
             return Err(DropReason::TooLarge);
         }
-        let Some((header, rest)) = datagram.split_first_chunk::<HEADER>() else {
+        let Some((header, payload)) = datagram.split_first_chunk::<HEADER_LEN>() else {
             return Err(DropReason::TooShort);
         };
         if header[..2] != MAGIC {
@@ -311,30 +311,30 @@ impl Decryptor {
             return Err(DropReason::Version);
         }
         match header[3] {
-            mode if mode == self.groups[0].mode() => {}
+            mode if mode == self.cluster_secrets[0].mode() => {}
             MODE_PLAIN => return Err(DropReason::Plain),
             _ => return Err(DropReason::UnknownKey),
         }
         let mut session = [0; 8];
-        session.copy_from_slice(&header[SESSION]);
+        session.copy_from_slice(&header[SESSION_RANGE]);
         let mut counter = [0; 8];
-        counter.copy_from_slice(&header[COUNTER]);
+        counter.copy_from_slice(&header[COUNTER_RANGE]);
         let counter = u64::from_be_bytes(counter);
 
-        let (mut plain, secret) = match self.sessions.secret(session) {
-            Some(known) => {
-                let known = known.clone();
-                (known.decrypt(header, rest)?, known)
+        let (mut plaintext, secret) = match self.sessions.secret(session) {
+            Some(cached_secret) => {
+                let cached_secret = cached_secret.clone();
+                (cached_secret.decrypt(header, payload)?, cached_secret)
             }
-            None => self.decrypt_first(session, header, rest)?,
+            None => self.decrypt_first(session, header, payload)?,
         };
-        let by = secret.key_fingerprint();
+        let key_fingerprint = secret.key_fingerprint();
         if !self.sessions.accept(session, secret, counter) {
             return Err(DropReason::Replayed);
         }
-        let kind = plain.first().copied().and_then(Kind::from_byte).ok_or(DropReason::Kind)?;
-        plain.remove(0);
-        Ok(DecryptedDatagram { kind, plain, key_fingerprint: by })
+        let kind = plaintext.first().copied().and_then(Kind::from_byte).ok_or(DropReason::Kind)?;
+        plaintext.remove(0);
+        Ok(DecryptedDatagram { kind, plaintext, key_fingerprint })
     }
 
     /// Decrypts the first datagram of a session. The last byte of the session ID (the hint) identifies the key, at the
@@ -343,27 +343,29 @@ impl Decryptor {
     fn decrypt_first(
         &mut self,
         session: [u8; 8],
-        header: &[u8; HEADER],
-        rest: &[u8],
+        header: &[u8; HEADER_LEN],
+        payload: &[u8],
     ) -> Result<(Vec<u8>, Secret), DropReason> {
-        if rest.len() <= self.groups[0].trailer_len() {
+        if payload.len() <= self.cluster_secrets[0].trailer_len() {
             return Err(DropReason::TooShort);
         }
-        let hinted = |group: &ClusterSecret| group.hint(session).is_none_or(|hint| hint == session[HINT]);
-        for group in self.groups.iter().filter(|group| hinted(group)) {
-            let secret = group.session_secret(session);
-            match secret.decrypt(header, rest) {
-                Ok(plain) => return Ok((plain, secret)),
-                Err(reason) if group.mode() == MODE_PLAIN => return Err(reason),
+        let matches_hint = |cluster_secret: &ClusterSecret| {
+            cluster_secret.hint(session).is_none_or(|hint| hint == session[HINT_OFFSET])
+        };
+        for cluster_secret in self.cluster_secrets.iter().filter(|cluster_secret| matches_hint(cluster_secret)) {
+            let secret = cluster_secret.session_secret(session);
+            match secret.decrypt(header, payload) {
+                Ok(plaintext) => return Ok((plaintext, secret)),
+                Err(reason) if cluster_secret.mode() == MODE_PLAIN => return Err(reason),
                 Err(_) => {}
             }
         }
-        for group in self.groups.iter().filter(|group| !hinted(group)) {
-            let Some(left) = self.attempts_left.checked_sub(1) else { break };
-            self.attempts_left = left;
-            let secret = group.session_secret(session);
-            if let Ok(plain) = secret.decrypt(header, rest) {
-                return Ok((plain, secret));
+        for cluster_secret in self.cluster_secrets.iter().filter(|cluster_secret| !matches_hint(cluster_secret)) {
+            let Some(remaining) = self.attempts_left.checked_sub(1) else { break };
+            self.attempts_left = remaining;
+            let secret = cluster_secret.session_secret(session);
+            if let Ok(plaintext) = secret.decrypt(header, payload) {
+                return Ok((plaintext, secret));
             }
         }
         Err(DropReason::UnknownKey)

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{
-    Body, Commits, Header, Message, Process, Proposal, Put, RefuseReason, Register, Round, Value, Voter, Voters,
+    Body, Commits, Header, Message, Process, Proposal, Put, Register, RejectReason, Round, Value, Voter, Voters,
 };
 use quorate_proto::{
     BlobHash, BootNonce, ClusterId, Epoch, Generation, Identity, Instance, MemberId, Seq, WriteVersion,
@@ -42,12 +42,9 @@ fn process() -> impl Strategy<Value = Process> {
 }
 
 fn proposal() -> impl Strategy<Value = Proposal> {
-    (text(), any::<u16>(), any::<[u8; 16]>(), vec(voter(), 0..4)).prop_map(|(name, expect, seeds, founders)| Proposal {
-        name,
-        expect,
-        seeds,
-        founders,
-    })
+    (text(), any::<u16>(), any::<[u8; 16]>(), vec(voter(), 0..4)).prop_map(
+        |(name, expect, seeds_hash, bootstrap_voters)| Proposal { name, expect, seeds_hash, bootstrap_voters },
+    )
 }
 
 fn value() -> impl Strategy<Value = Option<Value>> {
@@ -56,14 +53,14 @@ fn value() -> impl Strategy<Value = Option<Value>> {
     option::of(prop_oneof![inline, blob])
 }
 
-fn reason() -> impl Strategy<Value = RefuseReason> {
+fn reason() -> impl Strategy<Value = RejectReason> {
     prop::sample::select(vec![
-        RefuseReason::Promised,
-        RefuseReason::LeaseRuns,
-        RefuseReason::Quiet,
-        RefuseReason::NotAVoter,
-        RefuseReason::Jump,
-        RefuseReason::Disk,
+        RejectReason::Promised,
+        RejectReason::LeaseRuns,
+        RejectReason::Quiet,
+        RejectReason::NotAVoter,
+        RejectReason::Jump,
+        RejectReason::Disk,
     ])
 }
 
@@ -74,16 +71,16 @@ fn body() -> impl Strategy<Value = Body> {
     let index = any::<[u8; 16]>;
     let ms = any::<u32>;
     let entry = (text(), value()).prop_map(|(key, value)| Put { key, value });
-    let register = (text(), stamp(), value()).prop_map(|(key, stamp, value)| Register { key, stamp, value });
+    let register = (text(), stamp(), value()).prop_map(|(key, version, value)| Register { key, version, value });
     prop_oneof![
         (epoch(), round()).prop_map(|(epoch, round)| Body::PreClaim { epoch, round }),
         (epoch(), round()).prop_map(|(epoch, round)| Body::PreGrant { epoch, round }),
         (epoch(), ms(), round()).prop_map(|(epoch, lease_ms, round)| Body::Claim { epoch, lease_ms, round }),
-        (epoch(), round(), ms(), index()).prop_map(|(epoch, round, lease_ms, index)| Body::Grant {
+        (epoch(), round(), ms(), index()).prop_map(|(epoch, round, lease_ms, index_hash)| Body::Grant {
             epoch,
             round,
             lease_ms,
-            index
+            index_hash
         }),
         (epoch(), round(), epoch(), option::of(id()), ms(), reason()).prop_map(
             |(epoch, round, promised, holder, remaining_ms, reason)| Body::Refuse {
@@ -103,22 +100,28 @@ fn body() -> impl Strategy<Value = Body> {
         (epoch(), seq()).prop_map(|(epoch, seq)| Body::Ack { epoch, seq }),
         (epoch(), process(), option::of(id()), any::<bool>())
             .prop_map(|(epoch, holder, successor, leaving)| Body::Release { epoch, holder, successor, leaving }),
-        (epoch(), round(), vec(any::<[u8; 12]>(), 0..4)).prop_map(|(epoch, round, have)| Body::Pull {
+        (epoch(), round(), vec(any::<[u8; 12]>(), 0..4)).prop_map(|(epoch, round, bucket_hashes)| Body::Pull {
             epoch,
             round,
-            have
+            bucket_hashes
         }),
         (epoch(), round(), vec(register, 0..4), any::<bool>())
             .prop_map(|(epoch, round, registers, complete)| Body::Values { epoch, round, registers, complete }),
         (text(), any::<u16>(), index(), option::of(proposal()), vec(id(), 0..4)).prop_map(
-            |(name, expect, seeds, accepted, acceptances)| Body::Found { name, expect, seeds, accepted, acceptances }
+            |(name, expect, seeds_hash, accepted, acceptances)| Body::Found {
+                name,
+                expect,
+                seeds_hash,
+                accepted,
+                acceptances
+            }
         ),
         proposal().prop_map(|proposal| Body::Formed { proposal }),
         voter().prop_map(|Voter { id, instance }| Body::Conflict { id, instance }),
-        (process(), number()).prop_map(|(Process { instance, boot, .. }, known)| Body::OldCopy {
+        (process(), number()).prop_map(|(Process { instance, boot, .. }, known_commits)| Body::OldCopy {
             instance,
             boot,
-            known
+            known_commits
         }),
         (epoch(), process(), any::<bool>()).prop_map(|(epoch, holder, dead)| Body::LeaseEnded { epoch, holder, dead }),
         process().prop_map(|holder| Body::RunsEnded { holder }),
@@ -127,7 +130,7 @@ fn body() -> impl Strategy<Value = Body> {
 }
 
 fn message() -> impl Strategy<Value = Message> {
-    let commits = (number(), number()).prop_map(|(started, now)| Commits { started, now });
+    let commits = (number(), number()).prop_map(|(at_startup, current)| Commits { at_startup, current });
     (option::of(any::<[u8; 16]>()), process(), stamp(), commits, body()).prop_map(
         |(cluster, from, voters, commits, body)| Message {
             header: Header { cluster: cluster.map(ClusterId), from, voters, commits },

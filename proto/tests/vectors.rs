@@ -11,7 +11,7 @@ use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, Mem
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{
-    Body, Commits, Header, LearnerShard, Message, Process, Proposal, Put, RefuseReason, Register, Renewal, Round,
+    Body, Commits, Header, LearnerShard, Message, Process, Proposal, Put, Register, RejectReason, Renewal, Round,
     Value, Voter, Voters,
 };
 use quorate_proto::noise::Handshake;
@@ -45,7 +45,7 @@ fn golden_bytes_decode_to_the_values_they_came_from() {
     let key = key();
     for (name, key) in [("datagram/sealed", Some(&key)), ("datagram/plain", None)] {
         let opened = Decryptor::new("edge", key).decrypt(&golden(name)).unwrap();
-        assert_eq!((opened.kind, opened.plain), (Kind::Control, b"hello".to_vec()), "{name}");
+        assert_eq!((opened.kind, opened.plaintext), (Kind::Control, b"hello".to_vec()), "{name}");
     }
     let mut handshake = Handshake::responder("edge", None).unwrap();
     handshake.feed(&golden("hello/plain")).unwrap();
@@ -125,7 +125,7 @@ fn header() -> Header {
         cluster: Some(ClusterId([0xc1; 16])),
         from: process("a"),
         voters: stamp(7, 1),
-        commits: Commits { started: 40, now: 300 },
+        commits: Commits { at_startup: 40, current: 300 },
     }
 }
 
@@ -140,7 +140,12 @@ fn renewal() -> Renewal {
 }
 
 fn proposal() -> Proposal {
-    Proposal { name: "edge".to_owned(), expect: 2, seeds: [0x5e; 16], founders: vec![voter("a"), voter("b")] }
+    Proposal {
+        name: "edge".to_owned(),
+        expect: 2,
+        seeds_hash: [0x5e; 16],
+        bootstrap_voters: vec![voter("a"), voter("b")],
+    }
 }
 
 fn identity(address: &str) -> Identity {
@@ -160,8 +165,8 @@ fn identity(address: &str) -> Identity {
 
 /// One of each body, and of each reason to reject. The match makes a new variant fail to compile here.
 fn bodies() -> Vec<(String, Body)> {
-    let (epoch, round, index) = (Epoch(7), Round(300), [0x1d; 16]);
-    let refuse = |reason: RefuseReason| Body::Refuse {
+    let (epoch, round, index_hash) = (Epoch(7), Round(300), [0x1d; 16]);
+    let refuse = |reason: RejectReason| Body::Refuse {
         epoch,
         round,
         promised: Epoch(8),
@@ -171,11 +176,11 @@ fn bodies() -> Vec<(String, Body)> {
     };
     let put = |key: &str, value: Option<Value>| Put { key: key.to_owned(), value };
     let large = Value::Blob { hash: BlobHash([0xb1; 32]), len: 70_000 };
-    let register = Register { key: "run/x".to_owned(), stamp: stamp(6, 2), value: None };
+    let register = Register { key: "run/x".to_owned(), version: stamp(6, 2), value: None };
     let found = |accepted: Option<Proposal>, acceptances: Vec<MemberId>| Body::Found {
         name: "edge".to_owned(),
         expect: 2,
-        seeds: [0x5e; 16],
+        seeds_hash: [0x5e; 16],
         accepted,
         acceptances,
     };
@@ -183,13 +188,13 @@ fn bodies() -> Vec<(String, Body)> {
         Body::PreClaim { epoch, round },
         Body::PreGrant { epoch, round },
         Body::Claim { epoch, lease_ms: 1_050, round },
-        Body::Grant { epoch, round, lease_ms: 1_050, index },
-        refuse(RefuseReason::Promised),
-        refuse(RefuseReason::LeaseRuns),
-        refuse(RefuseReason::Quiet),
-        refuse(RefuseReason::NotAVoter),
-        refuse(RefuseReason::Jump),
-        refuse(RefuseReason::Disk),
+        Body::Grant { epoch, round, lease_ms: 1_050, index_hash },
+        refuse(RejectReason::Promised),
+        refuse(RejectReason::LeaseRuns),
+        refuse(RejectReason::Quiet),
+        refuse(RejectReason::NotAVoter),
+        refuse(RejectReason::Jump),
+        refuse(RejectReason::Disk),
         Body::Renew { epoch, round, committed: Seq(4) },
         Body::Renewed { epoch, round, lease_ms: 1_050, clock_ms: 5_000_000_000, applied: Seq(4) },
         Body::Write {
@@ -199,17 +204,17 @@ fn bodies() -> Vec<(String, Body)> {
         },
         Body::Ack { epoch, seq: Seq(5) },
         Body::Release { epoch, holder: process("a"), successor: Some(id("b")), leaving: true },
-        Body::Pull { epoch, round, have: vec![[0xbc; 12], [0xbd; 12]] },
+        Body::Pull { epoch, round, bucket_hashes: vec![[0xbc; 12], [0xbd; 12]] },
         Body::Values { epoch, round, registers: vec![register], complete: true },
         found(None, Vec::new()),
         found(Some(proposal()), vec![id("a"), id("b")]),
         Body::Formed { proposal: proposal() },
         Body::Conflict { id: id("a"), instance: Instance([0x61; 16]) },
-        Body::OldCopy { instance: Instance([0x61; 16]), boot: BootNonce([0xb0; 16]), known: 300 },
+        Body::OldCopy { instance: Instance([0x61; 16]), boot: BootNonce([0xb0; 16]), known_commits: 300 },
         Body::LeaseEnded { epoch, holder: process("a"), dead: true },
         Body::RunsEnded { holder: process("a") },
-        Body::Replaced { lost: vec![ClusterId([0xc1; 16])], epoch },
-        Body::Relay { epoch, share: LearnerShard { index: 1, count: 4 } },
+        Body::Replaced { replaced_clusters: vec![ClusterId([0xc1; 16])], epoch },
+        Body::Relay { epoch, shard: LearnerShard { index: 1, count: 4 } },
         Body::RelayedRenew { leader: process("a"), epoch, committed: Seq(5) },
         Body::RelayedWrite { leader: process("a"), epoch, seq: Seq(5), entries: vec![put("gone", None)] },
         Body::RunSucceeded { run: [0x72; 16], ticket: Some(9) },
@@ -217,7 +222,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Autopilot(AutopilotMessage::Echo { protocol: Protocol::Udp, padding: vec![0; 3] }),
         Body::Autopilot(AutopilotMessage::Member(MemberReport {
             new_for_ms: 600_000,
-            asks_readiness: true,
+            requests_readiness: true,
             disk_full: false,
             unreachable: vec![(voter("b").id, Protocol::Tcp)],
             reaches_voters: false,
@@ -225,7 +230,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Autopilot(AutopilotMessage::Leader(LeaderReport {
             epoch: Epoch(7),
             readiness: Some(Err("b is down".to_owned())),
-            lower_id: None,
+            lower_id_reason: None,
             faults: vec![Fault { member: voter("b").id, peer: voter("a").id, cause: Cause::Network(Protocol::Tcp) }],
         })),
     ]

@@ -32,7 +32,7 @@ use tracing::{debug, info, warn};
 pub use self::token_store::{CreatedToken, NewToken, TokenStoreError};
 
 /// Key prefix of tokens in the replicated store.
-const TOKEN: &str = "token/";
+const TOKEN_PREFIX: &str = "token/";
 /// Interval at which an agent checks its local replica for token changes. Each check reads only the key index.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval for deleting expired tokens and persisting last-used times.
@@ -42,9 +42,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Granularity of last-used times, so that each token costs at most one write per hour.
 const HOUR: i64 = 3600;
 /// Maximum number of tokens read from one usage report.
-const USES_MAX: usize = 10_000;
+const USAGE_REPORT_MAX: usize = 10_000;
 /// Path for reporting token usage to the leader. Served only on the control connection.
-pub const USED_PATH: &str = "/internal/tokens-used";
+pub const TOKEN_USAGE_PATH: &str = "/internal/tokens-used";
 
 /// Authenticates callers and resolves their roles.
 #[derive(Debug)]
@@ -55,11 +55,11 @@ pub struct Authorizer {
     lockout: Mutex<Lockout>,
     /// Local token usage that is not persisted yet: the hour of last use, by accessor.
     pending_usage: Mutex<BTreeMap<String, i64>>,
-    registers: Option<Registers>,
+    store: Option<StoreHandles>,
 }
 
 #[derive(Debug)]
-struct Registers {
+struct StoreHandles {
     replica: Replica,
     lease: watch::Receiver<Option<Lease>>,
     /// The versions of the cached tokens. The lock also serializes reloads and updates of the cache.
@@ -74,7 +74,7 @@ impl Authorizer {
 
     /// Creates an authorizer backed by the replicated store. It has no tokens until [`Self::run`] loads them.
     pub fn new(rules: Option<AccessRules>, replica: Replica, lease: watch::Receiver<Option<Lease>>) -> Self {
-        Self::from_parts(rules, Some(Registers { replica, lease, cached_versions: AsyncMutex::default() }))
+        Self::from_parts(rules, Some(StoreHandles { replica, lease, cached_versions: AsyncMutex::default() }))
     }
 
     /// Creates an authorizer with a fixed set of tokens, for API tests.
@@ -82,13 +82,13 @@ impl Authorizer {
         Self { token_table: watch::Sender::new(Arc::new(token_table)), ..Self::from_parts(Some(rules), None) }
     }
 
-    fn from_parts(rules: Option<AccessRules>, registers: Option<Registers>) -> Self {
+    fn from_parts(rules: Option<AccessRules>, store: Option<StoreHandles>) -> Self {
         Self {
             rules,
             token_table: watch::Sender::default(),
             lockout: Mutex::default(),
             pending_usage: Mutex::default(),
-            registers,
+            store,
         }
     }
 
@@ -112,7 +112,7 @@ impl Authorizer {
         let Some(rules) = &self.rules else { return Ok((identity.clone(), ScopedRoles::unrestricted())) };
         let now = now();
         let token_table = self.token_table();
-        let admitted = rules.admit(identity, &token_table, now)?;
+        let admitted = rules.authenticate(identity, &token_table, now)?;
         if let Identity::Token(token) = &admitted.0 {
             let hour = now - now.rem_euclid(HOUR);
             if token_table.get(&token.accessor).is_some_and(|record| record.used < Some(hour)) {
@@ -152,11 +152,11 @@ impl Authorizer {
     /// Keeps the token table in sync with the store.
     pub async fn run(
         self: Arc<Self>,
-        me: quorate_proto::MemberId,
+        local_id: quorate_proto::MemberId,
         views: watch::Receiver<Arc<View>>,
         control: Control,
     ) {
-        let Some(registers) = &self.registers else { return };
+        let Some(store) = &self.store else { return };
         if self.rules.is_none() {
             return;
         }
@@ -166,32 +166,32 @@ impl Authorizer {
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = refresh.tick() => self.reload_if_changed(registers).await,
-                _ = sweep.tick() => self.sweep(&me, &views, &control).await,
+                _ = refresh.tick() => self.reload_if_changed(store).await,
+                _ = sweep.tick() => self.sweep(&local_id, &views, &control).await,
             }
         }
     }
 
     /// Reloads the tokens immediately. A new leader calls this before it serves any request.
     pub async fn refresh(&self) {
-        if let Some(registers) = self.registers.as_ref().filter(|_| self.rules.is_some()) {
-            self.reload_if_changed(registers).await;
+        if let Some(store) = self.store.as_ref().filter(|_| self.rules.is_some()) {
+            self.reload_if_changed(store).await;
         }
     }
 
-    async fn reload_if_changed(&self, registers: &Registers) {
-        let mut known = registers.cached_versions.lock().await;
-        let index = registers.replica.list_versions(TOKEN).await;
-        let stamps: Vec<(String, WriteVersion)> = index.into_iter().map(|entry| (entry.key, entry.version)).collect();
-        if *known == stamps {
+    async fn reload_if_changed(&self, store: &StoreHandles) {
+        let mut cached_versions = store.cached_versions.lock().await;
+        let index = store.replica.list_versions(TOKEN_PREFIX).await;
+        let versions: Vec<(String, WriteVersion)> = index.into_iter().map(|entry| (entry.key, entry.version)).collect();
+        if *cached_versions == versions {
             return;
         }
-        match registers.replica.list(TOKEN).await {
-            Ok(found) => {
-                self.set_token_table(decode_tokens(found));
-                *known = stamps;
+        match store.replica.list(TOKEN_PREFIX).await {
+            Ok(entries) => {
+                self.set_token_table(decode_tokens(entries));
+                *cached_versions = versions;
             }
-            Err(why) => warn!(reason = %why, "failed to read tokens; cached tokens remain valid"),
+            Err(error) => warn!(reason = %error, "failed to read tokens; cached tokens remain valid"),
         }
     }
 
@@ -201,28 +201,28 @@ impl Authorizer {
     }
 
     /// On the leader, deletes expired tokens and persists usage. On a follower, reports usage to the leader.
-    async fn sweep(&self, me: &quorate_proto::MemberId, views: &watch::Receiver<Arc<View>>, control: &Control) {
-        let used = std::mem::take(&mut *self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner));
+    async fn sweep(&self, local_id: &quorate_proto::MemberId, views: &watch::Receiver<Arc<View>>, control: &Control) {
+        let usage = std::mem::take(&mut *self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner));
         if self.leadership().is_some() {
-            match self.write_sweep(used).await {
+            match self.write_sweep(usage).await {
                 Ok(0) => {}
-                Ok(gone) => info!(tokens = gone, "expired tokens deleted"),
+                Ok(deleted_count) => info!(tokens = deleted_count, "expired tokens deleted"),
                 Err(error) => debug!(%error, "failed to store token last-used times"),
             }
             return;
         }
-        if used.is_empty() {
+        if usage.is_empty() {
             return;
         }
         let leader =
-            views.borrow().members.iter().find(|member| member.leader && member.id != *me).map(|m| m.gossip_addr);
+            views.borrow().members.iter().find(|member| member.leader && member.id != *local_id).map(|m| m.gossip_addr);
         let Some(leader) = leader else { return };
         let request = ApiRequest {
             method: "PUT".to_owned(),
-            target: USED_PATH.to_owned(),
-            body: serde_json::to_vec(&used).unwrap_or_default(),
+            target: TOKEN_USAGE_PATH.to_owned(),
+            body: serde_json::to_vec(&usage).unwrap_or_default(),
             request_id: String::new(),
-            caller: Caller::member(me),
+            caller: Caller::member(local_id),
         };
         // If the report is lost, the next use of the token is reported again.
         drop(control.request(leader, request, REPORT_TIMEOUT).await);
@@ -230,15 +230,15 @@ impl Authorizer {
 
     /// Records a token usage report from another agent.
     pub fn record_usage(&self, body: &[u8]) {
-        let Ok(reported) = serde_json::from_slice::<BTreeMap<String, i64>>(body) else { return };
+        let Ok(report) = serde_json::from_slice::<BTreeMap<String, i64>>(body) else { return };
         let (token_table, now) = (self.token_table(), now());
-        let mut used = self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner);
-        for (accessor, hour) in reported.into_iter().take(USES_MAX) {
+        let mut usage = self.pending_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        for (accessor, hour) in report.into_iter().take(USAGE_REPORT_MAX) {
             // The other agent's clock may be wrong, so clamp the time to the last two hours on the local clock.
             let hour = hour.clamp(now - 2 * HOUR, now);
             let hour = hour - hour.rem_euclid(HOUR);
             if token_table.get(&accessor).is_some_and(|record| record.used < Some(hour)) {
-                used.insert(accessor, hour);
+                usage.insert(accessor, hour);
             }
         }
     }
@@ -250,9 +250,9 @@ fn now() -> i64 {
 }
 
 /// Decodes stored tokens, skipping unreadable ones.
-fn decode_tokens(found: Vec<(String, Vec<u8>)>) -> BTreeMap<String, TokenRecord> {
-    let read = |(key, value): (String, Vec<u8>)| {
-        let accessor = key.strip_prefix(TOKEN)?.to_owned();
+fn decode_tokens(entries: Vec<(String, Vec<u8>)>) -> BTreeMap<String, TokenRecord> {
+    let decode = |(key, value): (String, Vec<u8>)| {
+        let accessor = key.strip_prefix(TOKEN_PREFIX)?.to_owned();
         match serde_json::from_slice(&value) {
             Ok(record) => Some((accessor, record)),
             Err(error) => {
@@ -261,5 +261,5 @@ fn decode_tokens(found: Vec<(String, Vec<u8>)>) -> BTreeMap<String, TokenRecord>
             }
         }
     };
-    found.into_iter().filter_map(read).collect_map()
+    entries.into_iter().filter_map(decode).collect_map()
 }

@@ -20,9 +20,9 @@ pub use self::saves::Saves;
 /// Chunk size for snapshot transfers between agents.
 pub const CHUNK_SIZE: usize = 2 << 20;
 /// Idle timeout of a transfer.
-const IDLE_MAX: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval for checking the idle timeout.
-const IDLE_CHECK: Duration = Duration::from_secs(5);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An error from saving or restoring a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,15 +41,17 @@ pub enum BackupError {
     Unreadable(String),
     /// The outcome of the restore is unknown. Only the next leader can report it.
     #[error("the leader changed at the end of the restore")]
-    Unknown,
+    OutcomeUnknown,
 }
 
 impl From<ProposeError> for BackupError {
     /// Converts the error of a write that does not commit the restore.
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::NotLeader | ProposeError::Unknown => Self::Interrupted,
-            ProposeError::Refused(why) => Self::Conflict(format!("the cluster cannot store the snapshot: {why}")),
+            ProposeError::NotLeader | ProposeError::OutcomeUnknown => Self::Interrupted,
+            ProposeError::Rejected(reason) => {
+                Self::Conflict(format!("the cluster cannot store the snapshot: {reason}"))
+            }
         }
     }
 }

@@ -26,9 +26,9 @@ pub fn stored_id(path: &Path) -> Option<MemberId> {
 /// Checks that the gossip (UDP) and control (TCP) listeners can bind.
 pub fn network(bind: SocketAddr, advertise: Option<SocketAddr>) -> Result<(), StartError> {
     let bind = if advertise.is_some() { address::bind_address(bind, advertise, &[]) } else { bind };
-    let refused = |what| move |source| StartError::Bind { addr: bind, what, source };
-    gossip::bind(bind).map_err(refused("gossip (UDP)"))?;
-    TcpListener::bind(bind).map_err(refused("control (TCP)"))?;
+    let bind_error = |listener| move |source| StartError::Bind { addr: bind, what: listener, source };
+    gossip::bind(bind).map_err(bind_error("gossip (UDP)"))?;
+    TcpListener::bind(bind).map_err(bind_error("control (TCP)"))?;
     Ok(())
 }
 
@@ -40,22 +40,24 @@ pub fn directory(path: &Path) -> std::io::Result<()> {
 /// Returns local problems with the user, directory or executable that would prevent a task from running. `path` is the
 /// executable search path.
 pub fn task_problems(spec: &TaskSpec, path: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    found
+    let mut problems = Vec::new();
+    problems
         .extend(spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err()).map(|error| error.to_string()));
     let dir = &spec.working_dir;
-    found.extend(directory(dir).err().map(|error| format!("its directory {} cannot be used: {error}", dir.display())));
+    problems
+        .extend(directory(dir).err().map(|error| format!("its directory {} cannot be used: {error}", dir.display())));
     if let Work::Command { argv } = &spec.work {
-        found.extend(argv.first().and_then(|name| check_program(name, path).err()).map(|error| error.to_string()));
+        problems.extend(argv.first().and_then(|name| check_program(name, path).err()).map(|error| error.to_string()));
     }
-    found
+    problems
 }
 
 /// Returns local problems with the user or executable of an inventory command.
 pub fn inventory_problems(inventory: &quorate_source::inventory::Settings, path: &str) -> Vec<String> {
-    let user =
+    let user_error =
         inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err()).map(|error| error.to_string());
-    user.into_iter()
+    user_error
+        .into_iter()
         .chain(
             inventory.command().first().and_then(|name| check_program(name, path).err()).map(|error| error.to_string()),
         )

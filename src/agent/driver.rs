@@ -25,7 +25,7 @@ use quorate_core::coordinator;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::rules::Rules;
 use quorate_core::task::SchedulerSettings;
-use quorate_peer::api_request::Forwarded;
+use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::identity::AgentRole;
 use quorate_run::state::RunCredentials;
 use quorate_run::state::service::ClusterState;
@@ -36,17 +36,17 @@ use self::event_loop::{EventLoop, Queues};
 use self::execution::Execution;
 use self::peer_handle::PeerHandle;
 use self::probes::Probes;
-use self::publish::Published;
+use self::publish::Publisher;
 use self::services::Services;
 use self::sources::Sources;
 pub use self::start::{Seeds, StartError};
 use super::handle::Handle;
-use super::notices;
+use super::notifications;
 use super::settings::{Mode, Settings};
 use super::watchdog::Watchdog;
 
 /// Capacity of the API request queue.
-const REQUEST_QUEUE: usize = 256;
+const REQUEST_QUEUE_CAPACITY: usize = 256;
 
 /// An error that stops a running agent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,7 +65,7 @@ pub struct Agent {
     /// The API's handle to the agent.
     pub handle: Handle,
     /// Requests forwarded by other agents, which the `api` module serves.
-    pub forwarded: mpsc::Receiver<Forwarded>,
+    pub forwarded: mpsc::Receiver<ForwardedRequest>,
     /// Serves Terraform state to runs. Its listener's address is published through `state_listener_addr`.
     pub state: Arc<ClusterState>,
     /// The credentials with which runs access their Terraform state.
@@ -86,35 +86,36 @@ pub struct Agent {
 
 impl Agent {
     /// Starts all components. The seeds are the core's only source of randomness.
-    pub async fn start(settings: Settings, seed: Seeds) -> Result<Self, StartError> {
-        let (peer, channels) = PeerHandle::start(&settings, &seed).await?;
-        let published = Published::new(&settings, &peer);
-        let senders = notices::senders(&settings).map_err(|(name, why)| StartError::Notify { name, why })?;
-        let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE);
-        let services = Services::start(&settings, &peer, &published, requests.clone());
-        let (execution, from_execution) =
-            Execution::start(&settings, &seed, &peer, &published, &services, channels.runs)?;
-        let (sources, updates) = Sources::start(&settings, &seed, execution.runner.clone()).await;
-        let (reload, hang_up) = mpsc::channel(1);
+    pub async fn start(settings: Settings, seeds: Seeds) -> Result<Self, StartError> {
+        let (peer, channels) = PeerHandle::start(&settings, &seeds).await?;
+        let publisher = Publisher::new(&settings, &peer);
+        let senders =
+            notifications::senders(&settings).map_err(|(name, reason)| StartError::Notify { name, why: reason })?;
+        let (requests, request_queue) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let services = Services::start(&settings, &peer, &publisher, requests.clone());
+        let (execution, run_channels) =
+            Execution::start(&settings, &seeds, &peer, &publisher, &services, channels.run_requests)?;
+        let (sources, updates) = Sources::start(&settings, &seeds, execution.runner.clone()).await;
+        let (reload, reload_signal) = mpsc::channel(1);
         let shutdown = CancellationToken::new();
         let watchdog = Watchdog { replica: peer.replica.clone(), requests: requests.clone() };
         let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
         let authorizer = services.authorizer.clone();
-        let handle = services.handle(&settings, &peer, &published, from_execution.log_reader, requests, senders);
+        let handle = services.into_handle(&settings, &peer, &publisher, run_channels.log_reader, requests, senders);
         let handle = Handle { sources: sources.registry.clone(), ..handle };
-        let may_take_over = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
-        let (registry, members) = (&sources.registry, handle.member_health.clone());
-        let probes = Probes::start(&settings, &peer, &execution, registry, members.filter(|_| may_take_over));
+        let can_lead = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
+        let (registry, member_health) = (&sources.registry, handle.member_health.clone());
+        let probes = Probes::start(&settings, &peer, &execution, registry, member_health.filter(|_| can_lead));
         let queues = Queues {
             peer_events: channels.peer_events,
             requests: request_queue,
-            calls: from_execution.calls,
-            reload_signal: hang_up,
+            calls: run_channels.calls,
+            reload_signal,
             shutdown: shutdown.clone(),
-            failed: channels.failed,
-            guardian: from_execution.guardian,
-            successes: from_execution.successes,
-            death_notice: channels.death_notice,
+            store_failures: channels.store_failures,
+            guardian: run_channels.guardian,
+            successes: run_channels.successes,
+            death_notification: channels.death_notification,
             updates,
             probes,
         };
@@ -123,14 +124,14 @@ impl Agent {
             let working_dir = settings.runs.working_dir.clone();
             runtime::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
         }
-        let event_loop = EventLoop::new(settings, &seed, peer, authorizer, execution, sources, published);
+        let event_loop = EventLoop::new(settings, &seeds, peer, authorizer, execution, sources, publisher);
         Ok(Self {
             handle,
             forwarded: channels.forwarded,
             state,
             credentials,
-            state_listener_addr: from_execution.state_listener_addr,
-            state_socket: from_execution.state_socket,
+            state_listener_addr: run_channels.state_listener_addr,
+            state_socket: run_channels.state_socket,
             watchdog,
             reload,
             shutdown,
@@ -141,25 +142,26 @@ impl Agent {
 
 /// Builds the coordinator's settings. `delegation_enabled` also implies that this agent is an executor.
 fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordinator::Settings {
-    let committing = settings.runs.terraform.providers.iter().filter(|provider| provider.flag("auto_commit"));
+    let auto_commit_providers =
+        settings.runs.terraform.providers.iter().filter(|provider| provider.flag("auto_commit"));
     coordinator::Settings {
-        me: settings.id.clone(),
+        local_id: settings.id.clone(),
         mode: settings.mode.clone(),
         clustered: settings.network.is_some(),
         is_witness: settings.cluster.role == AgentRole::Witness,
-        keeps_states: execution::stores_states(settings) && settings.runs.terraform.backend.is_none(),
+        stores_terraform_state: execution::stores_states(settings) && settings.runs.terraform.backend.is_none(),
         tasks: SchedulerSettings {
             max_parallel: settings.tasks.max_parallel,
             run_all_on_failover: settings.tasks.run_all_on_failover,
         },
         executor: delegation_enabled.then(|| settings.runs.executor.clone()),
         delegation: DelegationTiming::from_lease_timing(&settings.cluster.timing.lease),
-        machine: quorate_core::roster::Machine {
+        machine: quorate_core::registry::LocalSettings {
             is_clustered: settings.network.is_some(),
             working_dir: settings.runs.working_dir.clone(),
             providers: quorate_run::revisions::providers(&settings.runs.terraform),
         },
-        committing_providers: committing.map(quorate_terraform::Provider::id).collect_set(),
+        auto_commit_providers: auto_commit_providers.map(quorate_terraform::Provider::id).collect_set(),
         rules: Rules::default(),
     }
 }

@@ -31,12 +31,16 @@ const REASON_MAX: usize = 200;
 struct StoredLeadership {
     epoch: u64,
     leader: String,
-    from: i64,
+    #[serde(rename = "from")]
+    started_at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    until: Option<i64>,
-    why: String,
+    #[serde(rename = "until")]
+    ended_at: Option<i64>,
+    #[serde(rename = "why")]
+    election_reason: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    end: String,
+    #[serde(rename = "end")]
+    end_reason: String,
 }
 
 impl StoredLeadership {
@@ -44,28 +48,28 @@ impl StoredLeadership {
         Entry::new(key(Epoch(self.epoch)), serde_json::to_vec(self).ok())
     }
 
-    fn read(self) -> Option<PastLeader> {
+    fn into_past_leader(self) -> Option<PastLeader> {
         Some(PastLeader {
             leader: MemberId::new(self.leader).ok()?,
             epoch: Epoch(self.epoch),
-            from: DateTime::from_timestamp_millis(self.from)?,
-            until: self.until.and_then(DateTime::from_timestamp_millis),
-            why: self.why,
-            end: self.end,
+            started_at: DateTime::from_timestamp_millis(self.started_at)?,
+            ended_at: self.ended_at.and_then(DateTime::from_timestamp_millis),
+            election_reason: self.election_reason,
+            end_reason: self.end_reason,
         })
     }
 }
 
 impl From<&PastLeader> for StoredLeadership {
-    fn from(of: &PastLeader) -> Self {
-        let short = |text: &str| text[..text.floor_char_boundary(REASON_MAX)].to_owned();
+    fn from(term: &PastLeader) -> Self {
+        let truncate = |text: &str| text[..text.floor_char_boundary(REASON_MAX)].to_owned();
         Self {
-            epoch: of.epoch.0,
-            leader: of.leader.to_string(),
-            from: of.from.timestamp_millis(),
-            until: of.until.map(|until| until.timestamp_millis()),
-            why: short(&of.why),
-            end: short(&of.end),
+            epoch: term.epoch.0,
+            leader: term.leader.to_string(),
+            started_at: term.started_at.timestamp_millis(),
+            ended_at: term.ended_at.map(|until| until.timestamp_millis()),
+            election_reason: truncate(&term.election_reason),
+            end_reason: truncate(&term.end_reason),
         }
     }
 }
@@ -73,18 +77,20 @@ impl From<&PastLeader> for StoredLeadership {
 /// Returns the stored leadership terms that this agent has, oldest first.
 pub async fn load_all(replica: &Replica) -> Vec<PastLeader> {
     // Without the decryption key, return no history. It is only used for display.
-    let Ok(found) = replica.list(PREFIX).await else { return Vec::new() };
-    let stored = found.iter().filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.read());
+    let Ok(registers) = replica.list(PREFIX).await else { return Vec::new() };
+    let stored = registers
+        .iter()
+        .filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.into_past_leader());
     let mut stored: Vec<PastLeader> = stored.collect();
-    stored.order_by_key(|of| of.epoch);
+    stored.order_by_key(|term| term.epoch);
     stored
 }
 
 /// Returns the leader history record for this epoch and leader, if this agent has it.
 pub(super) async fn load_term(replica: &Replica, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
     let value = replica.get(&key(epoch)).await.ok()??;
-    let found = serde_json::from_slice::<StoredLeadership>(&value).ok()?.read()?;
-    (found.epoch == epoch && found.leader == *leader).then_some(found)
+    let term = serde_json::from_slice::<StoredLeadership>(&value).ok()?.into_past_leader()?;
+    (term.epoch == epoch && term.leader == *leader).then_some(term)
 }
 
 fn key(epoch: Epoch) -> String {
@@ -93,63 +99,76 @@ fn key(epoch: Epoch) -> String {
 
 /// Stores the new leadership term and how the previous one ended. The locally observed terms must be sorted oldest
 /// first.
-pub(super) async fn record_term(replica: Replica, own: PastLeader, seen: Arc<Vec<PastLeader>>) {
+pub(super) async fn record_term(replica: Replica, new_term: PastLeader, observed_terms: Arc<Vec<PastLeader>>) {
     tokio::time::sleep(WRITE_DELAY).await;
-    let entries: Vec<Entry> =
-        entries(&load_all(&replica).await, &own, &seen).iter().map(StoredLeadership::entry).collect();
-    match replica.propose(own.epoch, entries).await {
-        Ok(()) => debug!(epoch = %own.epoch, "stored leadership history"),
-        Err(error) => debug!(epoch = %own.epoch, %error, "failed to store leadership history"),
+    let entries: Vec<Entry> = terms_to_store(&load_all(&replica).await, &new_term, &observed_terms)
+        .iter()
+        .map(StoredLeadership::entry)
+        .collect();
+    match replica.propose(new_term.epoch, entries).await {
+        Ok(()) => debug!(epoch = %new_term.epoch, "stored leadership history"),
+        Err(error) => debug!(epoch = %new_term.epoch, %error, "failed to store leadership history"),
     }
 }
 
 /// Returns the entries to write: earlier open terms with their end filled in, observed terms that ended before they
 /// were stored, and the new term.
-fn entries(stored: &[PastLeader], own: &PastLeader, seen: &[PastLeader]) -> Vec<StoredLeadership> {
+fn terms_to_store(
+    stored: &[PastLeader],
+    new_term: &PastLeader,
+    observed_terms: &[PastLeader],
+) -> Vec<StoredLeadership> {
     let mut entries = Vec::new();
-    for open in stored.iter().filter(|of| of.until.is_none() && of.epoch < own.epoch) {
+    for open_term in stored.iter().filter(|term| term.ended_at.is_none() && term.epoch < new_term.epoch) {
         // If this agent missed the end of the term, the start of the next term is the best known bound.
-        let ended = seen.iter().rfind(|of| of.leader == open.leader && of.until.is_some_and(|until| until > open.from));
-        let next = stored.iter().find(|of| of.epoch > open.epoch).unwrap_or(own);
-        let until = ended.and_then(|of| of.until).unwrap_or(next.from).clamp(open.from, own.from.max(open.from));
-        let end = ended.map(|of| of.end.clone()).filter(|end| !end.is_empty());
-        let end = end.unwrap_or_else(|| match &next.leader {
-            leader if *leader == open.leader => {
+        let observed_term = observed_terms.iter().rfind(|term| {
+            term.leader == open_term.leader && term.ended_at.is_some_and(|until| until > open_term.started_at)
+        });
+        let next_term = stored.iter().find(|term| term.epoch > open_term.epoch).unwrap_or(new_term);
+        let ended_at = observed_term
+            .and_then(|term| term.ended_at)
+            .unwrap_or(next_term.started_at)
+            .clamp(open_term.started_at, new_term.started_at.max(open_term.started_at));
+        let end_reason = observed_term.map(|term| term.end_reason.clone()).filter(|end_reason| !end_reason.is_empty());
+        let end_reason = end_reason.unwrap_or_else(|| match &next_term.leader {
+            leader if *leader == open_term.leader => {
                 "it was re-elected later; the end of this term was not observed".to_owned()
             }
             // An election reason explains the end of a term only if it is about that term's leader.
-            _ if next.why.starts_with(open.leader.as_str()) => next.why.clone(),
+            _ if next_term.election_reason.starts_with(open_term.leader.as_str()) => next_term.election_reason.clone(),
             _ => "the end of this term was not observed".to_owned(),
         });
-        entries.push(StoredLeadership::from(&PastLeader { until: Some(until), end, ..open.clone() }));
+        entries.push(StoredLeadership::from(&PastLeader { ended_at: Some(ended_at), end_reason, ..open_term.clone() }));
     }
     // Terms shorter than `WRITE_DELAY`. Skip those before the latest stored entry, which an earlier leader omitted.
-    let newest = stored.iter().map(|of| of.epoch).max();
-    let short = seen.iter().filter(|of| of.until.is_some() && of.epoch < own.epoch && Some(of.epoch) > newest);
-    entries.extend(short.map(StoredLeadership::from));
-    entries.push(StoredLeadership::from(own));
+    let latest_stored_epoch = stored.iter().map(|term| term.epoch).max();
+    let short_terms = observed_terms.iter().filter(|term| {
+        term.ended_at.is_some() && term.epoch < new_term.epoch && Some(term.epoch) > latest_stored_epoch
+    });
+    entries.extend(short_terms.map(StoredLeadership::from));
+    entries.push(StoredLeadership::from(new_term));
     entries
 }
 
 /// Combines the stored leadership terms with those that this agent saw, oldest first. The stored ones come from the
 /// leaders themselves. The end of the latest is often known only from what this agent saw.
-pub fn merge_terms(stored: Vec<PastLeader>, seen: &[PastLeader]) -> Vec<PastLeader> {
-    let mut all = stored;
-    for of in seen {
-        match all.iter_mut().find(|known| known.epoch == of.epoch && known.leader == of.leader) {
-            Some(known) => {
-                if known.until.is_none() {
-                    known.until = of.until;
+pub fn merge_terms(stored: Vec<PastLeader>, observed_terms: &[PastLeader]) -> Vec<PastLeader> {
+    let mut merged = stored;
+    for term in observed_terms {
+        match merged.iter_mut().find(|existing| existing.epoch == term.epoch && existing.leader == term.leader) {
+            Some(existing) => {
+                if existing.ended_at.is_none() {
+                    existing.ended_at = term.ended_at;
                 }
-                if known.end.is_empty() && known.until.is_some() {
-                    known.end.clone_from(&of.end);
+                if existing.end_reason.is_empty() && existing.ended_at.is_some() {
+                    existing.end_reason.clone_from(&term.end_reason);
                 }
             }
-            None => all.push(of.clone()),
+            None => merged.push(term.clone()),
         }
     }
-    all.order_by_key(|of| (of.epoch, of.from));
-    all
+    merged.order_by_key(|term| (term.epoch, term.started_at));
+    merged
 }
 
 #[cfg(test)]
@@ -162,28 +181,28 @@ mod tests {
         DateTime::from_timestamp_millis(millis).unwrap()
     }
 
-    fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end: &str) -> PastLeader {
+    fn led(leader: &str, epoch: u64, from: i64, until: Option<i64>, end_reason: &str) -> PastLeader {
         PastLeader {
             leader: MemberId::new(leader).unwrap(),
             epoch: Epoch(epoch),
-            from: at(from),
-            until: until.map(at),
-            why: format!("why {epoch}"),
-            end: end.to_owned(),
+            started_at: at(from),
+            ended_at: until.map(at),
+            election_reason: format!("why {epoch}"),
+            end_reason: end_reason.to_owned(),
         }
     }
 
     #[test]
     fn a_leader_closes_open_leaderships_from_its_own_observations() {
         let stored = [led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
-        let own = led("a1", 3, 90, None, "");
-        let written = entries(&stored, &own, &[led("a2", 2, 21, Some(70), "a2 is down")]);
+        let new_term = led("a1", 3, 90, None, "");
+        let written = terms_to_store(&stored, &new_term, &[led("a2", 2, 21, Some(70), "a2 is down")]);
         assert_eq!(
             written,
-            [StoredLeadership::from(&led("a2", 2, 20, Some(70), "a2 is down")), StoredLeadership::from(&own)]
+            [StoredLeadership::from(&led("a2", 2, 20, Some(70), "a2 is down")), StoredLeadership::from(&new_term)]
         );
         // An agent that has just started saw nothing.
-        let written = entries(&stored, &own, &[]);
+        let written = terms_to_store(&stored, &new_term, &[]);
         assert_eq!(
             written[0],
             StoredLeadership::from(&led("a2", 2, 20, Some(90), "the end of this term was not observed"))
@@ -192,28 +211,31 @@ mod tests {
 
     #[test]
     fn a_leader_writes_those_that_ended_before_they_were_written() {
-        let (stored, own) = ([led("a1", 1, 10, Some(20), "it handed over")], led("a3", 4, 90, None, ""));
-        let seen =
+        let (stored, new_term) = ([led("a1", 1, 10, Some(20), "it handed over")], led("a3", 4, 90, None, ""));
+        let observed_terms =
             [led("a1", 1, 11, Some(20), ""), led("a2", 3, 30, Some(40), "a2 is down"), led("a3", 4, 90, None, "")];
-        let written = entries(&stored, &own, &seen);
-        assert_eq!(written, [StoredLeadership::from(&seen[1]), StoredLeadership::from(&own)]);
+        let written = terms_to_store(&stored, &new_term, &observed_terms);
+        assert_eq!(written, [StoredLeadership::from(&observed_terms[1]), StoredLeadership::from(&new_term)]);
     }
 
     #[test]
     fn stored_and_observed_leaderships_are_merged() {
         let stored = vec![led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
-        let seen = [led("a2", 2, 25, Some(70), "a2 is down"), led("a3", 9, 80, None, "")];
-        let all = merge_terms(stored, &seen);
-        assert_eq!(all[0].end, "it handed over");
-        assert_eq!((all[1].from, all[1].until, all[1].end.as_str()), (at(20), Some(at(70)), "a2 is down"));
-        assert_eq!((all.len(), all[2].epoch), (3, Epoch(9)));
+        let observed_terms = [led("a2", 2, 25, Some(70), "a2 is down"), led("a3", 9, 80, None, "")];
+        let merged = merge_terms(stored, &observed_terms);
+        assert_eq!(merged[0].end_reason, "it handed over");
+        assert_eq!(
+            (merged[1].started_at, merged[1].ended_at, merged[1].end_reason.as_str()),
+            (at(20), Some(at(70)), "a2 is down")
+        );
+        assert_eq!((merged.len(), merged[2].epoch), (3, Epoch(9)));
     }
 
     #[test]
     fn stored_leaderships_are_read_back() {
-        let of = led("a1", 7, 10, Some(20), "x");
-        assert_eq!(StoredLeadership::from(&of).read(), Some(of.clone()));
-        assert_eq!(StoredLeadership::from(&of).entry().key, "epochs/07");
+        let term = led("a1", 7, 10, Some(20), "x");
+        assert_eq!(StoredLeadership::from(&term).into_past_leader(), Some(term.clone()));
+        assert_eq!(StoredLeadership::from(&term).entry().key, "epochs/07");
         assert_eq!(StoredLeadership::from(&led("a1", 64 + 7, 1, None, "")).entry().key, "epochs/07");
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, Utc};
 use quorate_cluster::view::MemberChange;
-use quorate_core::coordinator::{Recap, TaskEvent};
+use quorate_core::coordinator::{EventReplay, TaskEvent};
 use quorate_proto::MemberId;
 
 use super::snapshot::ClusterSnapshot;
@@ -25,7 +25,7 @@ pub enum ClusterEvent {
         /// The leader.
         leader: MemberId,
         /// Why the agent became the leader, for display.
-        why: String,
+        reason: String,
     },
     /// The state of a member has changed, or the member is gone.
     Member(MemberChange),
@@ -39,9 +39,9 @@ pub struct Entry {
     /// The sequence number within the epoch.
     pub number: u64,
     /// When this agent saw it.
-    pub at: DateTime<Utc>,
+    pub observed_at: DateTime<Utc>,
     /// The event.
-    pub happened: ClusterEvent,
+    pub event: ClusterEvent,
 }
 
 /// The entries after a given one.
@@ -52,7 +52,7 @@ pub struct Batch {
     /// The entries in order.
     pub entries: Vec<Entry>,
     /// Entries in between are missing, because they are no longer stored.
-    pub gap: bool,
+    pub has_gap: bool,
     /// The number of the last entry that a client has seen after this batch.
     pub last_number: u64,
 }
@@ -63,11 +63,11 @@ struct Ring {
     epoch: Option<u64>,
     /// Whether this agent is the leader. The lease may be suspended for a moment, and then the numbers continue.
     is_leader: bool,
-    newest: u64,
+    last_number: u64,
     /// The previous epoch, whose run results are replayed.
     previous_epoch: Option<u64>,
     /// Whether some of the previous epoch's results are missing.
-    was_cut: bool,
+    is_replay_truncated: bool,
     entries: VecDeque<Entry>,
 }
 
@@ -84,35 +84,31 @@ impl EventStream {
     }
 
     /// Resets the stream when this agent becomes the leader in a new epoch.
-    pub(super) fn begin(&self, recap: Recap, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
-        let Recap {
-            epoch,
-            previous_epoch: former,
-            end_events: ended,
-            is_truncated: is_cut,
-            absent_members: absent,
-            holds_and_plans: standing,
-        } = recap;
+    pub(super) fn start_epoch(&self, recap: EventReplay, cluster: &ClusterSnapshot, now: DateTime<Utc>) {
+        let EventReplay { epoch, previous_epoch, end_events, is_truncated, absent_members, holds_and_plans } = recap;
         let mut ring = self.ring();
         *ring = Ring {
             epoch: Some(epoch.0),
             is_leader: cluster.is_leader,
-            previous_epoch: former,
-            was_cut: is_cut,
+            previous_epoch,
+            is_replay_truncated: is_truncated,
             ..Ring::default()
         };
-        for end in ended {
-            let at = end.result().map_or(now, |event| event.end_time.to_utc());
-            ring.push(ClusterEvent::Task(Box::new(end)), at);
+        for end_event in end_events {
+            let ended_at = end_event.result().map_or(now, |event| event.end_time.to_utc());
+            ring.push(ClusterEvent::Task(Box::new(end_event)), ended_at);
         }
         ring.push(
-            ClusterEvent::LeaderElected { leader: cluster.view.observer.clone(), why: cluster.leader_reason.clone() },
+            ClusterEvent::LeaderElected {
+                leader: cluster.view.observer.clone(),
+                reason: cluster.leader_reason.clone(),
+            },
             now,
         );
-        for change in absent {
+        for change in absent_members {
             ring.push(ClusterEvent::Member(change), now);
         }
-        for event in standing {
+        for event in holds_and_plans {
             ring.push(ClusterEvent::Task(Box::new(event)), now);
         }
     }
@@ -131,31 +127,33 @@ impl EventStream {
     /// Returns the entries after the given one, at most `max`. For an entry of an earlier epoch these are all stored
     /// entries. Without an entry the batch is empty, and later calls continue from it. `None` if this agent is not the
     /// leader.
-    pub fn entries_after(&self, entry: Option<(u64, u64)>, max: usize) -> Option<Batch> {
+    pub fn entries_after(&self, cursor: Option<(u64, u64)>, max: usize) -> Option<Batch> {
         let ring = self.ring();
         let epoch = ring.epoch.filter(|_| ring.is_leader)?;
-        let (from, gap) = match entry {
-            None => (ring.newest, false),
-            Some((of, number)) if of == epoch => {
-                let oldest = ring.entries.front().map_or(ring.newest, |entry| entry.number - 1);
-                (number.min(ring.newest), number < oldest || number > ring.newest)
+        let (after_number, has_gap) = match cursor {
+            None => (ring.last_number, false),
+            Some((cursor_epoch, number)) if cursor_epoch == epoch => {
+                let oldest = ring.entries.front().map_or(ring.last_number, |entry| entry.number - 1);
+                (number.min(ring.last_number), number < oldest || number > ring.last_number)
             }
-            Some((of, _)) => {
-                let is_older =
-                    ring.previous_epoch.is_some_and(|previous| of < previous || of == previous && ring.was_cut);
-                (0, is_older || ring.entries.front().is_some_and(|entry| entry.number > 1))
+            Some((cursor_epoch, _)) => {
+                let predates_replay = ring.previous_epoch.is_some_and(|previous| {
+                    cursor_epoch < previous || cursor_epoch == previous && ring.is_replay_truncated
+                });
+                (0, predates_replay || ring.entries.front().is_some_and(|entry| entry.number > 1))
             }
         };
-        let entries: Vec<Entry> = ring.entries.iter().filter(|entry| entry.number > from).take(max).cloned().collect();
-        let upto = entries.last().map_or(ring.newest, |entry| entry.number);
-        Some(Batch { epoch, entries, gap, last_number: upto })
+        let entries: Vec<Entry> =
+            ring.entries.iter().filter(|entry| entry.number > after_number).take(max).cloned().collect();
+        let last_number = entries.last().map_or(ring.last_number, |entry| entry.number);
+        Some(Batch { epoch, entries, has_gap, last_number })
     }
 }
 
 impl Ring {
-    fn push(&mut self, happened: ClusterEvent, now: DateTime<Utc>) {
-        self.newest += 1;
-        self.entries.push_back(Entry { number: self.newest, at: now, happened });
+    fn push(&mut self, event: ClusterEvent, now: DateTime<Utc>) {
+        self.last_number += 1;
+        self.entries.push_back(Entry { number: self.last_number, observed_at: now, event });
         if self.entries.len() > ENTRIES_MAX {
             self.entries.pop_front();
         }

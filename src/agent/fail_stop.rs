@@ -5,10 +5,10 @@
 //! not wait.
 
 /// Installs a panic hook that prints the message to standard error and then aborts with SIGABRT.
-pub fn on_panic() {
-    let usual = std::panic::take_hook();
+pub fn install_panic_hook() {
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        usual(panic);
+        previous_hook(panic);
         std::process::abort();
     }));
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_cluster::Lease;
 pub use quorate_core::access::Caller;
-pub use quorate_peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
-pub use quorate_peer::forward::Forward;
+pub use quorate_peer::api_request::{ApiRequest, ApiResponse, ForwardError, ForwardedRequest};
+pub use quorate_peer::forward::ForwardRequest;
 pub use quorate_report::health::{Check, Health};
 pub use quorate_report::metrics::text::MetricsText;
 pub use quorate_report::tasks_snapshot::{ExecutorView, SourceFault, SourceReport, TasksSnapshot};
@@ -20,11 +20,11 @@ use super::backup::Backup;
 use super::event_stream::EventStream;
 use super::keyring;
 use super::member_health::MemberHealthService;
-pub use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
+pub use super::past_leader::{PAST_LEADERS_MAX, PastLeader};
 use super::request;
 pub use super::request::{
-    AgentRequestError, CancelledReport, ChangeError, ChangeResponse, FromResponse, InputsView, LastKnown, Message,
-    Plan, ReloadReport, ReplyTo, Request, RunMode,
+    AgentRequestError, CancellationReport, ChangeError, ChangeResponse, FromResponse, InputsView, LastKnownTasks,
+    Message, Plan, ReloadReport, ReplyTo, Request, RunMode,
 };
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
@@ -40,7 +40,7 @@ pub struct Handle {
     /// The requests to the agent. The queue is bounded, so the API waits when it is full.
     pub requests: mpsc::Sender<Message>,
     /// Requests to forward to the leader while this agent is a follower.
-    pub to_leader: mpsc::Sender<Forward>,
+    pub to_leader: mpsc::Sender<ForwardRequest>,
     /// The Terraform state service, or `None` if the cluster does not store state.
     pub state: Option<Arc<ClusterState>>,
     /// Saves and restores snapshots. `None` if this agent stores no data.
@@ -56,7 +56,7 @@ pub struct Handle {
     /// The health of the members, and past leaders.
     pub member_health: Option<Arc<MemberHealthService>>,
     /// Converts the task objects of the API to definitions and back.
-    pub objects: Arc<dyn TaskObjects>,
+    pub task_objects: Arc<dyn TaskObjects>,
     /// Prometheus text, rendered at each call.
     pub metrics: Arc<dyn MetricsText>,
     /// Authenticates callers and resolves their roles.
@@ -81,7 +81,7 @@ impl Handle {
     pub async fn request<T: FromResponse>(&self, request: Request) -> Result<T, AgentRequestError> {
         tokio::time::timeout(REQUEST_TIMEOUT, self.request_without_timeout(request))
             .await
-            .map_err(|_| AgentRequestError::NoAnswer)?
+            .map_err(|_| AgentRequestError::NoResponse)?
     }
 
     /// Sends a request to the coordinator with no timeout, for requests that may wait for a run to finish.
@@ -93,7 +93,7 @@ impl Handle {
     pub async fn send<T>(&self, message: impl FnOnce(ReplyTo<T>) -> Message) -> Result<T, AgentRequestError> {
         tokio::time::timeout(REQUEST_TIMEOUT, request::send(&self.requests, message))
             .await
-            .map_err(|_| AgentRequestError::NoAnswer)?
+            .map_err(|_| AgentRequestError::NoResponse)?
     }
 
     /// Returns the current cluster snapshot.
@@ -109,16 +109,16 @@ impl Handle {
     /// Returns the cluster as soon as its index is higher than `index`, or after `wait`.
     pub async fn cluster_after(&self, index: u64, wait: Duration) -> Arc<ClusterSnapshot> {
         let mut watch = self.snapshots.cluster.clone();
-        let passed = watch.wait_for(|snapshot| snapshot.view.index > index);
-        drop(tokio::time::timeout(wait, passed).await);
+        let index_advanced = watch.wait_for(|snapshot| snapshot.view.index > index);
+        drop(tokio::time::timeout(wait, index_advanced).await);
         self.cluster()
     }
 
     /// Waits up to `wait` for a leader to be known. Returns `false` if the agent has stopped.
     pub async fn wait_for_leader(&self, wait: Duration) -> bool {
         let mut watch = self.snapshots.cluster.clone();
-        let led = watch.wait_for(|snapshot| snapshot.view.leader.is_some());
-        !matches!(tokio::time::timeout(wait, led).await, Ok(Err(_)))
+        let leader_elected = watch.wait_for(|snapshot| snapshot.view.leader.is_some());
+        !matches!(tokio::time::timeout(wait, leader_elected).await, Ok(Err(_)))
     }
 
     /// Returns this agent's current task snapshot.

@@ -1,6 +1,6 @@
 //! Manages the cluster's gossip encryption keys.
 //!
-//! The agreed keys are stored in a register ([`quorate_core::keyring`]). Once it is on the local disk, [`follow`]
+//! The agreed keys are stored in a register ([`quorate_core::keyring`]). Once it is on the local disk, [`watch_register`]
 //! distributes the keys to every component that encrypts. [`KeyringService`] reports each member's keys and, on the
 //! leader, applies changes.
 
@@ -22,8 +22,8 @@ use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::at_rest::AtRest;
 use quorate_peer::control::Control;
 use quorate_peer::gossip::command::{Command, ProposeError};
+use quorate_peer::gossip_keys::{GossipKeys, decode_keyring};
 use quorate_peer::replica::{Replica, reencrypt_until_done};
-use quorate_peer::traffic_keys::{TrafficKeys, decode_keyring};
 use quorate_proto::at_rest::{KeyId, derive_storage_key};
 use quorate_proto::message::Entry;
 use quorate_proto::seal::{Fingerprint, Key};
@@ -40,20 +40,20 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Watches the keyring register and applies each new value to this agent's keys.
-pub async fn follow(
-    keys: TrafficKeys,
+pub async fn watch_register(
+    keys: GossipKeys,
     at_rest: AtRest,
-    mut agreed: watch::Receiver<Option<Vec<u8>>>,
+    mut register_rx: watch::Receiver<Option<Vec<u8>>>,
     commands: mpsc::Sender<Command>,
 ) {
-    while agreed.changed().await.is_ok() {
-        let value = agreed.borrow_and_update().clone();
-        let Some(agreed) = value.as_deref().and_then(decode_keyring) else { continue };
-        at_rest.update_keyring(Some(agreed.clone()), false);
-        let Some(ring) = keys.apply(agreed) else { continue };
+    while register_rx.changed().await.is_ok() {
+        let value = register_rx.borrow_and_update().clone();
+        let Some(cluster_keyring) = value.as_deref().and_then(decode_keyring) else { continue };
+        at_rest.update_keyring(Some(cluster_keyring.clone()), false);
+        let Some(ring) = keys.apply(cluster_keyring) else { continue };
         // Update the gossip thread first, so that no component uses a key before this agent can decrypt datagrams with
         // it.
-        drop(commands.send(Command::Ring(ring.clone())).await);
+        drop(commands.send(Command::SetKeyring(ring.clone())).await);
         keys.publish(ring);
     }
 }
@@ -86,7 +86,7 @@ pub enum KeyringError {
         "this cluster's traffic is not encrypted, so there are no keys. To enable encryption, generate a key \
          with `quorate keygen`, set `encrypt_file` in every agent's `gossip` block, and restart all agents"
     )]
-    Plain,
+    EncryptionDisabled,
     /// This agent is not the leader.
     #[error("this agent is not the leader")]
     NotLeader,
@@ -96,10 +96,10 @@ pub enum KeyringError {
          three steps, with a rolling restart after each: add the new key below the old one, move the new key \
          first, then remove the old key"
     )]
-    NoMajority,
+    RequiresQuorumMode,
     /// The change would not be safe, or there is no such key.
     #[error("{0}")]
-    Refused(#[from] KeyringChangeError),
+    Rejected(#[from] KeyringChangeError),
     /// Stored values could not be read without this key.
     #[error(
         "{count} stored value{} still encrypted at rest with {key} (such as {first}); the leader is \
@@ -123,18 +123,18 @@ pub enum KeyringError {
         "leadership was lost before the change was acknowledged; whether it took effect is unknown: see \
          `quorate keyring list`"
     )]
-    Lost,
+    LeadershipLost,
 }
 
 /// The result of a change.
 #[derive(Debug, Clone)]
-pub struct Changed {
+pub struct KeyringOutcome {
     /// The key.
     pub key: Fingerprint,
     /// `false` if the request was a no-op.
     pub changed: bool,
     /// Available members that had not seen the change in time.
-    pub waiting: Vec<MemberId>,
+    pub pending_members: Vec<MemberId>,
     /// Warnings for the operator.
     pub warnings: Vec<String>,
 }
@@ -151,7 +151,7 @@ pub struct MemberKeys {
 /// Serves keyring requests. Each agent has one.
 #[derive(Debug)]
 pub struct KeyringService {
-    keys: TrafficKeys,
+    keys: GossipKeys,
     replica: Replica,
     lease: watch::Receiver<Option<Lease>>,
     views: watch::Receiver<Arc<View>>,
@@ -163,7 +163,7 @@ pub struct KeyringService {
 impl KeyringService {
     /// Creates the service. `lease` tracks this agent's lease.
     pub fn new(
-        keys: TrafficKeys,
+        keys: GossipKeys,
         replica: Replica,
         lease: watch::Receiver<Option<Lease>>,
         views: watch::Receiver<Arc<View>>,
@@ -186,94 +186,94 @@ impl KeyringService {
 
     /// Lists every member's keys, querying available members concurrently.
     pub async fn list(&self) -> Result<Vec<MemberKeys>, KeyringError> {
-        let own = self.keys.report().ok_or(KeyringError::Plain)?;
+        let local_report = self.keys.report().ok_or(KeyringError::EncryptionDisabled)?;
         let view = self.views.borrow().clone();
-        let matters = |member: &&MemberView| member.state != MemberState::Left || member.voter;
-        let members: Vec<MemberView> = view.members.iter().filter(matters).cloned().collect();
-        let listed = members.into_iter().map(async |member| {
-            let standing = match member.state {
-                _ if member.id == view.observer => MemberKeyState::Reported(own.clone()),
-                MemberState::Alive | MemberState::Suspect => self.request(&view.observer, &member).await,
-                MemberState::Down | MemberState::Left => MemberKeyState::Away,
+        let is_relevant = |member: &&MemberView| member.state != MemberState::Left || member.voter;
+        let members: Vec<MemberView> = view.members.iter().filter(is_relevant).cloned().collect();
+        let queries = members.into_iter().map(async |member| {
+            let key_state = match member.state {
+                _ if member.id == view.observer => MemberKeyState::Reported(local_report.clone()),
+                MemberState::Alive | MemberState::Suspect => self.query_member(&view.observer, &member).await,
+                MemberState::Down | MemberState::Left => MemberKeyState::Unavailable,
             };
-            MemberKeys { member, key_state: standing }
+            MemberKeys { member, key_state }
         });
-        Ok(join_all(listed).await)
+        Ok(join_all(queries).await)
     }
 
-    async fn request(&self, me: &MemberId, member: &MemberView) -> MemberKeyState {
-        let request = ApiRequest::from_member(me, "GET", PATH, Vec::new());
+    async fn query_member(&self, local_id: &MemberId, member: &MemberView) -> MemberKeyState {
+        let request = ApiRequest::from_member(local_id, "GET", PATH, Vec::new());
         match self.control.request(member.gossip_addr, request, MEMBER_TIMEOUT).await {
-            None => MemberKeyState::Silent("it is not responding".to_owned()),
-            Some(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).map_or_else(
-                |_| MemberKeyState::Silent("its response is invalid".to_owned()),
+            None => MemberKeyState::Unreported("it is not responding".to_owned()),
+            Some(response) if response.status == 200 => serde_json::from_slice(&response.body).map_or_else(
+                |_| MemberKeyState::Unreported("its response is invalid".to_owned()),
                 MemberKeyState::Reported,
             ),
-            Some(_) => MemberKeyState::Silent("it has an older version, which supports only one key".to_owned()),
+            Some(_) => MemberKeyState::Unreported("it has an older version, which supports only one key".to_owned()),
         }
     }
 
     async fn key_states(&self) -> Result<MemberKeyStates, KeyringError> {
-        let listed = self.list().await?;
-        Ok(listed.into_iter().map(|listed| (listed.member.id, listed.key_state)).collect_map())
+        let members = self.list().await?;
+        Ok(members.into_iter().map(|entry| (entry.member.id, entry.key_state)).collect_map())
     }
 
     /// Changes the cluster's keyring (leader only). With `force`, proceeds even if available members are not ready.
-    pub async fn change(&self, requested: KeyringRequest, force: bool) -> Result<Changed, KeyringError> {
+    pub async fn change(&self, request: KeyringRequest, force: bool) -> Result<KeyringOutcome, KeyringError> {
         if self.keys.ring().is_none() {
-            return Err(KeyringError::Plain);
+            return Err(KeyringError::EncryptionDisabled);
         }
         if self.views.borrow().mode == LeadershipMode::Alive {
-            return Err(KeyringError::NoMajority);
+            return Err(KeyringError::RequiresQuorumMode);
         }
-        let _turn = self.change_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         let epoch = self.leader_epoch().ok_or(KeyringError::NotLeader)?;
-        let stored = self.replica.get(REGISTER).await.map_err(|why| KeyringError::Failed(why.to_string()))?;
+        let stored = self.replica.get(REGISTER).await.map_err(|reason| KeyringError::Failed(reason.to_string()))?;
         let register = match stored {
             Some(value) => Some(
                 ClusterKeyring::decode(&value)
-                    .map_err(|why| KeyringError::Failed(format!("failed to read the keyring register: {why}")))?,
+                    .map_err(|reason| KeyringError::Failed(format!("failed to read the keyring register: {reason}")))?,
             ),
             None => None,
         };
-        let now = self.keys.base_keyring(register).ok_or(KeyringError::Plain)?;
-        let change = resolve(requested, &now)?;
-        let outcome = decide(&now, &change, &self.key_states().await?, force)?;
+        let current_keyring = self.keys.base_keyring(register).ok_or(KeyringError::EncryptionDisabled)?;
+        let change = resolve(request, &current_keyring)?;
+        let outcome = decide(&current_keyring, &change, &self.key_states().await?, force)?;
         let changed = outcome.next.is_some();
         if let Some(next) = outcome.next {
-            if let KeyringChange::Remove(print) = &change
-                && let Some(key) = now.ring.key(*print)
+            if let KeyringChange::Remove(fingerprint) = &change
+                && let Some(key) = current_keyring.ring.key(*fingerprint)
             {
                 wait_until_unused(&self.replica, key, epoch, PROPAGATION_TIMEOUT).await?;
             }
             let entry = Entry { key: REGISTER.to_owned(), value: Some(next.encode()) };
             self.replica.propose(epoch, vec![entry]).await.map_err(|error| match error {
                 ProposeError::NotLeader => KeyringError::NotLeader,
-                ProposeError::Refused(why) => KeyringError::Failed(why),
-                ProposeError::Unknown => KeyringError::Lost,
+                ProposeError::Rejected(reason) => KeyringError::Failed(reason),
+                ProposeError::OutcomeUnknown => KeyringError::LeadershipLost,
             })?;
             // Do this before any other write, so that new values use the new keys. In-flight values encrypted with the
             // old keys are still tracked.
             self.replica.at_rest().update_keyring(Some(next), true);
             runtime::spawn(reencrypt_until_done(self.replica.clone(), epoch));
         }
-        let waiting = self.wait_for_propagation(&change).await?;
-        Ok(Changed { key: change.key(), changed, waiting, warnings: outcome.warnings })
+        let pending_members = self.wait_for_propagation(&change).await?;
+        Ok(KeyringOutcome { key: change.key(), changed, pending_members, warnings: outcome.warnings })
     }
 
     /// Waits for a limited time until every available member has seen a change. Returns the members that have not.
     async fn wait_for_propagation(&self, change: &KeyringChange) -> Result<Vec<MemberId>, KeyringError> {
-        let begun = clock::now().mono;
+        let started_at = clock::now().mono;
         loop {
             let key_states = self.key_states().await?;
-            let waiting = key_states.into_iter().filter(|(_, key_state)| match key_state {
-                MemberKeyState::Reported(report) => !change.is_seen_in(report),
-                MemberKeyState::Silent(_) => true,
-                MemberKeyState::Away => false,
+            let pending_members = key_states.into_iter().filter(|(_, key_state)| match key_state {
+                MemberKeyState::Reported(report) => !change.is_applied_in(report),
+                MemberKeyState::Unreported(_) => true,
+                MemberKeyState::Unavailable => false,
             });
-            let waiting: Vec<MemberId> = waiting.map(|(id, _)| id).collect();
-            if waiting.is_empty() || clock::now().mono.saturating_sub(begun) >= PROPAGATION_TIMEOUT {
-                return Ok(waiting);
+            let pending_members: Vec<MemberId> = pending_members.map(|(id, _)| id).collect();
+            if pending_members.is_empty() || clock::now().mono.saturating_sub(started_at) >= PROPAGATION_TIMEOUT {
+                return Ok(pending_members);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -289,37 +289,45 @@ impl KeyringService {
 /// because such a value would become permanently unreadable.
 async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, max_wait: Duration) -> Result<(), KeyringError> {
     let id = KeyId::from_key(&derive_storage_key(key.bytes()));
-    let begun = clock::now().mono;
+    let started_at = clock::now().mono;
     loop {
-        let left = max_wait.saturating_sub(clock::now().mono.saturating_sub(begun));
-        let resealing = replica.clone();
+        let remaining = max_wait.saturating_sub(clock::now().mono.saturating_sub(started_at));
+        let task_replica = replica.clone();
         // The task keeps running after the timeout.
-        let resealing = runtime::spawn(async move { resealing.reencrypt(epoch).await });
-        drop(tokio::time::timeout(left, resealing).await);
-        let mut sealed = replica.entries_encrypted_with(id).await;
+        let reencryption = runtime::spawn(async move { task_replica.reencrypt(epoch).await });
+        drop(tokio::time::timeout(remaining, reencryption).await);
+        let mut encrypted_entries = replica.entries_encrypted_with(id).await;
         if replica.at_rest().is_in_flight(id) {
-            sealed.push("a write in progress".to_owned());
+            encrypted_entries.push("a write in progress".to_owned());
         }
-        let Some(first) = sealed.first().cloned() else { return Ok(()) };
-        if clock::now().mono.saturating_sub(begun) >= max_wait {
-            return Err(KeyringError::KeyInUse { key: Fingerprint::from_key(key), count: sealed.len(), first });
+        let Some(first) = encrypted_entries.first().cloned() else { return Ok(()) };
+        if clock::now().mono.saturating_sub(started_at) >= max_wait {
+            return Err(KeyringError::KeyInUse {
+                key: Fingerprint::from_key(key),
+                count: encrypted_entries.len(),
+                first,
+            });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn resolve(requested: KeyringRequest, now: &ClusterKeyring) -> Result<KeyringChange, KeyringChangeError> {
-    let print = |named: KeyReference, removed: &[Fingerprint]| match named {
+fn resolve(request: KeyringRequest, current_keyring: &ClusterKeyring) -> Result<KeyringChange, KeyringChangeError> {
+    let resolve_key = |reference: KeyReference, removed: &[Fingerprint]| match reference {
         KeyReference::Key(key) => Ok(Fingerprint::from_key(&key)),
-        KeyReference::Fingerprint(text) => match (find(&now.ring, &text), text.trim().parse::<Fingerprint>()) {
-            (Err(KeyringChangeError::Unknown(_)), Ok(gone)) if removed.contains(&gone) => Ok(gone),
-            (found, _) => found,
-        },
+        KeyReference::Fingerprint(text) => {
+            match (find(&current_keyring.ring, &text), text.trim().parse::<Fingerprint>()) {
+                (Err(KeyringChangeError::Unknown(_)), Ok(fingerprint)) if removed.contains(&fingerprint) => {
+                    Ok(fingerprint)
+                }
+                (result, _) => result,
+            }
+        }
     };
-    Ok(match requested {
+    Ok(match request {
         KeyringRequest::Install(key) => KeyringChange::Install(key),
-        KeyringRequest::Use(named) => KeyringChange::Use(print(named, &[])?),
-        KeyringRequest::Remove(named) => KeyringChange::Remove(print(named, &now.removed)?),
+        KeyringRequest::Use(reference) => KeyringChange::Use(resolve_key(reference, &[])?),
+        KeyringRequest::Remove(reference) => KeyringChange::Remove(resolve_key(reference, &current_keyring.removed)?),
     })
 }
 
@@ -338,8 +346,8 @@ mod tests {
     #[tokio::test]
     async fn a_key_that_still_seals_something_is_not_removed() {
         let epoch = Epoch(1);
-        let keys = TrafficKeys::new(Some(Ring::single(key(1))), None);
-        let (replica, fake) = fake_leader(AtRest::new(Source::Cluster { seals: true }, keys, None));
+        let keys = GossipKeys::new(Some(Ring::single(key(1))), None);
+        let (replica, fake) = fake_leader(AtRest::new(Source::Cluster { encrypts: true }, keys, None));
         replica.propose(epoch, vec![Entry::new("task/a", Some(b"text".to_vec()))]).await.unwrap();
         let ring = Ring::new([key(2), key(1)]).unwrap();
         replica.at_rest().update_keyring(Some(ClusterKeyring { revision: 1, ring, removed: Vec::new() }), true);
@@ -355,8 +363,8 @@ mod tests {
 
         // No stored value is encrypted with this key, but an in-flight write is.
         let in_flight = {
-            let old = TrafficKeys::new(Some(Ring::single(key(1))), None);
-            let at_rest = AtRest::new(Source::Cluster { seals: true }, old, None);
+            let old = GossipKeys::new(Some(Ring::single(key(1))), None);
+            let at_rest = AtRest::new(Source::Cluster { encrypts: true }, old, None);
             (at_rest.encrypt(Vec::new()), fake_leader(at_rest).0)
         };
         let ring = Ring::new([key(2), key(1)]).unwrap();

@@ -13,7 +13,7 @@ pub mod fail_stop;
 pub mod handle;
 pub mod keyring;
 pub mod member_health;
-mod notices;
+mod notifications;
 pub mod past_leader;
 pub mod request;
 pub mod settings;

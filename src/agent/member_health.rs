@@ -67,26 +67,30 @@ pub struct MemberHealth {
     pub commit: Option<String>,
     /// The status of the agent's local task files and Terraform binary. Older agents omit this.
     #[serde(default)]
-    pub survey: HealthReport,
+    #[serde(rename = "survey")]
+    pub health_report: HealthReport,
     /// Whether the agent is eligible to be the leader. Older agents omit this.
     #[serde(default)]
-    pub ability: Eligibility,
+    #[serde(rename = "ability")]
+    pub eligibility: Eligibility,
     /// The tasks whose requirements the agent does not meet. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<BlockedTasks>,
     /// The errors of failed dependency checks, by check name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub cannot_work: BTreeMap<String, String>,
+    #[serde(rename = "cannot_work")]
+    pub failed_checks: BTreeMap<String, String>,
     /// The tasks prepared for standby. Absent if the agent prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyReport>,
 }
 
 /// Classifies failed checks, given as name and error, by whether a file, connection or rate limit caused them.
-fn classify<'a>(failed: impl Iterator<Item = (&'a str, &'a str)>) -> CheckFailures {
-    let (limited, others): (Vec<_>, Vec<_>) = failed.partition(|(_, why)| Limit::from_error(why).is_some());
-    let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect_set();
-    CheckFailures { hit_limit: !limited.is_empty(), other_checks }
+fn classify<'a>(failed_checks: impl Iterator<Item = (&'a str, &'a str)>) -> CheckFailures {
+    let (limit_failures, other_failures): (Vec<_>, Vec<_>) =
+        failed_checks.partition(|(_, error)| Limit::from_error(error).is_some());
+    let other_checks = other_failures.into_iter().map(|(check, _)| check.to_owned()).collect_set();
+    CheckFailures { hit_limit: !limit_failures.is_empty(), other_checks }
 }
 
 /// The health of all members that responded, and its age.
@@ -122,7 +126,7 @@ impl MemberHealthService {
         metrics: Arc<dyn MetricsText>,
         control: Control,
         replica: Replica,
-        survey: watch::Receiver<HealthReport>,
+        health_report: watch::Receiver<HealthReport>,
     ) -> Self {
         Self {
             views,
@@ -130,7 +134,7 @@ impl MemberHealthService {
             metrics,
             control,
             replica,
-            health_report: survey,
+            health_report,
             registration_warning: watch::Sender::default(),
             cache: Mutex::default(),
         }
@@ -142,42 +146,44 @@ impl MemberHealthService {
     }
 
     /// Returns past leaders, oldest first: the stored list combined with those that this agent observed.
-    pub async fn leaderships(&self, seen: &[PastLeader]) -> Vec<PastLeader> {
-        epochs::merge_terms(epochs::load_all(&self.replica).await, seen)
+    pub async fn past_leaders(&self, observed_terms: &[PastLeader]) -> Vec<PastLeader> {
+        epochs::merge_terms(epochs::load_all(&self.replica).await, observed_terms)
     }
 
     /// Returns the stored leadership term for an epoch, or `None` if it has not replicated to this agent.
-    pub async fn leadership(&self, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
+    pub async fn stored_term(&self, leader: &MemberId, epoch: Epoch) -> Option<PastLeader> {
         epochs::load_term(&self.replica, leader, epoch).await
     }
 
     fn local_health(&self) -> MemberHealth {
-        let lease = self.metrics.lease_left();
+        let lease_remaining = self.metrics.lease_remaining();
         let zone = clock::local_zone();
-        let findings = self.health.borrow().findings.clone();
-        let failed = findings.results().filter_map(|(of, why)| Some((of.as_str().to_owned(), why?.to_owned())));
+        let findings = self.health.borrow().dependency_checks.clone();
+        let failed_checks = findings
+            .results()
+            .filter_map(|(dependency, error)| Some((dependency.as_str().to_owned(), error?.to_owned())));
         MemberHealth {
-            ability: self.own_eligibility(),
+            eligibility: self.local_eligibility(),
             blocked: Some(findings.blocked_tasks()),
-            cannot_work: failed.collect_map(),
+            failed_checks: failed_checks.collect_map(),
             standby: findings.standby.as_deref().cloned(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),
-            lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
-            not_ready: self.health.borrow().not_ready.clone(),
+            lease_left_ms: lease_remaining.map(|remaining| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)),
+            not_ready: self.health.borrow().not_ready_reason.clone(),
             certificate_expiry: self.metrics.api_certificate_expiry(),
             registration_warning: self.registration_warning.borrow().clone(),
             commit: quorate_base::build_commit::current().map(str::to_owned),
-            survey: self.health_report.borrow().clone(),
+            health_report: self.health_report.borrow().clone(),
         }
     }
 
-    fn own_eligibility(&self) -> Eligibility {
+    fn local_eligibility(&self) -> Eligibility {
         let health = self.health.borrow();
-        match health.findings.eligibility() {
-            Eligibility::Able | Eligibility::Unneeded if health.not_ready.is_some() => Eligibility::Unknown,
-            ability => ability,
+        match health.dependency_checks.eligibility() {
+            Eligibility::Able | Eligibility::Unneeded if health.not_ready_reason.is_some() => Eligibility::Unknown,
+            eligibility => eligibility,
         }
     }
 
@@ -185,23 +191,25 @@ impl MemberHealthService {
     /// executor.
     pub async fn eligibility_reports(&self) -> BTreeMap<MemberId, EligibilityReport> {
         let view = self.views.borrow().clone();
-        let me = &view.observer;
-        let delegates = self.health.borrow().findings.delegates;
-        let working = view.members.iter().filter(|it| (it.voter || delegates) && it.role == AgentRole::Agent);
-        let asked = working.filter(|it| it.id != *me && it.state == MemberState::Alive).map(async |member| {
-            let MemberHealth { ability, blocked, cannot_work, .. } =
-                self.request(me, member, ELIGIBILITY_TIMEOUT).await?;
-            let failures = classify(cannot_work.iter().map(|(check, why)| (check.as_str(), why.as_str())));
-            Some((member.id.clone(), EligibilityReport { eligibility: ability, blocked, failures }))
-        });
-        let others = join_all(asked).await;
-        let findings = self.health.borrow().findings.clone();
+        let local_id = &view.observer;
+        let delegation_enabled = self.health.borrow().dependency_checks.delegates_runs;
+        let candidates =
+            view.members.iter().filter(|it| (it.voter || delegation_enabled) && it.role == AgentRole::Agent);
+        let queries =
+            candidates.filter(|it| it.id != *local_id && it.state == MemberState::Alive).map(async |member| {
+                let MemberHealth { eligibility, blocked, failed_checks, .. } =
+                    self.query_member(local_id, member, ELIGIBILITY_TIMEOUT).await?;
+                let failures = classify(failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str())));
+                Some((member.id.clone(), EligibilityReport { eligibility, blocked, failures }))
+            });
+        let peer_reports = join_all(queries).await;
+        let findings = self.health.borrow().dependency_checks.clone();
         let blocked = Some(findings.blocked_tasks());
-        let failures = classify(findings.results().filter_map(|(check, why)| Some((check.as_str(), why?))));
-        others
+        let failures = classify(findings.results().filter_map(|(check, error)| Some((check.as_str(), error?))));
+        peer_reports
             .into_iter()
             .flatten()
-            .chain([(me.clone(), EligibilityReport { eligibility: self.own_eligibility(), blocked, failures })])
+            .chain([(local_id.clone(), EligibilityReport { eligibility: self.local_eligibility(), blocked, failures })])
             .collect_map()
     }
 
@@ -215,18 +223,19 @@ impl MemberHealthService {
     pub async fn all(&self) -> AllMemberHealth {
         let mut cached = self.cache.lock().await;
         let now = clock::now().mono;
-        if let Some((at, members)) = &*cached
-            && now.saturating_sub(*at) < CACHE_TTL
+        if let Some((cached_at, members)) = &*cached
+            && now.saturating_sub(*cached_at) < CACHE_TTL
         {
-            return AllMemberHealth { members: members.clone(), age: now.saturating_sub(*at) };
+            return AllMemberHealth { members: members.clone(), age: now.saturating_sub(*cached_at) };
         }
         let view = self.views.borrow().clone();
-        let others = view.members.iter().filter(|member| {
+        let peers = view.members.iter().filter(|member| {
             matches!(member.state, MemberState::Alive | MemberState::Suspect) && member.id != view.observer
         });
-        let asked = others
-            .map(async |member| Some((member.id.clone(), self.request(&view.observer, member, MEMBER_TIMEOUT).await?)));
-        let mut members: BTreeMap<MemberId, MemberHealth> = join_all(asked).await.into_iter().flatten().collect_map();
+        let queries = peers.map(async |member| {
+            Some((member.id.clone(), self.query_member(&view.observer, member, MEMBER_TIMEOUT).await?))
+        });
+        let mut members: BTreeMap<MemberId, MemberHealth> = join_all(queries).await.into_iter().flatten().collect_map();
         members.insert(view.observer.clone(), self.local_health());
         let members = Arc::new(members);
         *cached = Some((clock::now().mono, members.clone()));
@@ -234,8 +243,8 @@ impl MemberHealthService {
     }
 
     /// Queries one member. Returns `None` if it does not respond or runs an older version.
-    async fn request(&self, me: &MemberId, member: &MemberView, timeout: Duration) -> Option<MemberHealth> {
-        let request = ApiRequest::from_member(me, "GET", PATH, Vec::new());
+    async fn query_member(&self, local_id: &MemberId, member: &MemberView, timeout: Duration) -> Option<MemberHealth> {
+        let request = ApiRequest::from_member(local_id, "GET", PATH, Vec::new());
         let response = self.control.request(member.gossip_addr, request, timeout).await?;
         (response.status == 200).then(|| serde_json::from_slice(&response.body).ok()).flatten()
     }

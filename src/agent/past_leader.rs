@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use quorate_proto::{Epoch, MemberId};
 
 /// Maximum number of leadership terms that an agent keeps in memory.
-pub const LEADERSHIPS_MAX: usize = 100;
+pub const PAST_LEADERS_MAX: usize = 100;
 
 /// A leadership term, as observed by this agent or by the leader itself. A partitioned agent misses terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,11 +15,11 @@ pub struct PastLeader {
     /// claiming a higher one just then.
     pub epoch: Epoch,
     /// When the agent was first seen as the leader.
-    pub from: DateTime<Utc>,
+    pub started_at: DateTime<Utc>,
     /// When the term ended, or `None` if it is current.
-    pub until: Option<DateTime<Utc>>,
+    pub ended_at: Option<DateTime<Utc>>,
     /// Why the agent became the leader, for display.
-    pub why: String,
+    pub election_reason: String,
     /// Why the term ended, for display. Empty if the term is current or the reason is unknown.
-    pub end: String,
+    pub end_reason: String,
 }

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
 use quorate_core::coordinator::Deployment;
-pub use quorate_core::coordinator::{CancelledReport, ChangeError, ChangeResponse, InputsView, Plan, Request, RunMode};
+pub use quorate_core::coordinator::{
+    CancellationReport, ChangeError, ChangeResponse, InputsView, Plan, Request, RunMode,
+};
 use quorate_core::records::Pause;
+use quorate_core::registry::{self, DefinitionDiff, ReloadDiff};
 use quorate_core::rollout::wait::{self, InstanceLocation, WaitStatus};
-use quorate_core::roster::{self, DefinitionDiff, ReloadDiff};
 use quorate_core::task::manual::ManualResult;
 use quorate_core::task::{RunId, TaskName};
 use quorate_proto::MemberId;
@@ -30,15 +32,15 @@ pub enum Message {
     /// Read the configuration files again.
     Reload(ReplyTo<ReloadReport>),
     /// Another agent reports how its configuration differs from the leader's. Empty if they match again.
-    Differences(MemberId, BTreeMap<TaskName, DefinitionDiff>),
+    ConfigDifferences(MemberId, BTreeMap<TaskName, DefinitionDiff>),
     /// Read the plan of a task (leader only).
     ShowPlan(TaskName, ReplyTo<PlanDetail>),
     /// Read the stored files of a revision's module.
-    ReadModule(Arc<roster::TaskRevision>, ReplyTo<quorate_core::revision::RevisionContent>),
+    ReadModule(Arc<registry::TaskRevision>, ReplyTo<quorate_core::revision::RevisionContent>),
     /// Read the tasks from the local replica while there is no leader.
-    LastKnown(ReplyTo<LastKnown>),
+    LastKnown(ReplyTo<LastKnownTasks>),
     /// Check that the loop is responsive.
-    Pulse(ReplyTo<()>),
+    Ping(ReplyTo<()>),
 }
 
 /// An error from a request to the event loop.
@@ -46,13 +48,13 @@ pub enum Message {
 pub enum AgentRequestError {
     /// The agent responded with an error.
     #[error(transparent)]
-    Refused(#[from] ChangeError),
+    Rejected(#[from] ChangeError),
     /// The loop has exited. Nothing was done.
     #[error("this agent is stopping; nothing was done")]
     Stopping,
     /// The agent did not respond in time, or stopped meanwhile. Whether it did anything is unknown.
     #[error("the agent did not respond in time, so the outcome is unknown; check the status")]
-    NoAnswer,
+    NoResponse,
 }
 
 /// Sends a message and waits for its response, without a timeout.
@@ -62,7 +64,7 @@ pub(super) async fn send<T>(
 ) -> Result<T, AgentRequestError> {
     let (reply, response) = oneshot::channel();
     queue.send(message(reply)).await.map_err(|_| AgentRequestError::Stopping)?;
-    Ok(response.await.map_err(|_| AgentRequestError::NoAnswer)??)
+    Ok(response.await.map_err(|_| AgentRequestError::NoResponse)??)
 }
 
 /// Sends a coordinator request and waits for the response, without a timeout.
@@ -70,16 +72,16 @@ pub(super) async fn request<T: FromResponse>(
     queue: &mpsc::Sender<Message>,
     request: Request,
 ) -> Result<T, AgentRequestError> {
-    let answer = send(queue, |reply| Message::Request(request, reply)).await?;
+    let response = send(queue, |reply| Message::Request(request, reply)).await?;
     let mismatch =
         || ChangeError::Failed(format!("internal error: expected a response of type {}", std::any::type_name::<T>()));
-    Ok(T::from_response(answer).ok_or_else(mismatch)?)
+    Ok(T::from_response(response).ok_or_else(mismatch)?)
 }
 
 /// The content of one kind of [`ChangeResponse`].
 pub trait FromResponse: Sized {
     /// Extracts the content, or returns `None` for a different kind of response.
-    fn from_response(answer: ChangeResponse) -> Option<Self>;
+    fn from_response(response: ChangeResponse) -> Option<Self>;
 }
 
 /// For callers that only need to know that the request was served.
@@ -89,7 +91,7 @@ impl FromResponse for () {
     }
 }
 
-macro_rules! answers {
+macro_rules! impl_from_response {
     ($($content:ty: $($pattern:pat => $value:expr),+;)*) => {$(
         impl FromResponse for $content {
             fn from_response(answer: ChangeResponse) -> Option<Self> {
@@ -102,14 +104,14 @@ macro_rules! answers {
     )*};
 }
 
-answers! {
+impl_from_response! {
     Option<Plan>: ChangeResponse::Plan(plan) => Some(plan), ChangeResponse::Done => None;
     (RunId, ManualResult): ChangeResponse::Manual(run, result) => (run, result);
-    CancelledReport: ChangeResponse::Cancelled(report) => report;
+    CancellationReport: ChangeResponse::Cancelled(report) => report;
     Option<u64>: ChangeResponse::Ticket(ticket) => ticket, ChangeResponse::Done => None;
-    (PlanView, Option<u64>): ChangeResponse::Decided(plan, ticket) => (plan, ticket);
+    (PlanView, Option<u64>): ChangeResponse::PlanDecided(plan, ticket) => (plan, ticket);
     Deployment: ChangeResponse::Deployment(report) => report;
-    Option<String>: ChangeResponse::Held(why) => why;
+    Option<String>: ChangeResponse::Held(reason) => reason;
     Option<Arc<Pause>>: ChangeResponse::Pause(pause) => pause;
     quorate_core::rollout::Outputs: ChangeResponse::Outputs(outputs) => outputs;
     Result<WaitStatus, wait::WaitError>: ChangeResponse::Wait(status) => status;
@@ -122,20 +124,20 @@ answers! {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReloadReport {
     /// Whether this agent is the leader. Only then do task changes take effect immediately.
-    pub leading: bool,
+    pub is_leader: bool,
     /// The changes; none on a follower.
-    pub difference: ReloadDiff,
+    pub reload_diff: ReloadDiff,
     /// The differences between this agent's files and the leader's.
-    pub differs: BTreeMap<TaskName, DefinitionDiff>,
+    pub definition_diffs: BTreeMap<TaskName, DefinitionDiff>,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
 }
 
 /// The last known tasks, while there is no leader.
 #[derive(Debug, Clone)]
-pub struct LastKnown {
+pub struct LastKnownTasks {
     /// The tasks, read from the local replica.
     pub tasks: TasksSnapshot,
     /// The last moment at which they were known to be current.
-    pub since: DateTime<Utc>,
+    pub stale_since: DateTime<Utc>,
 }

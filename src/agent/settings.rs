@@ -10,7 +10,7 @@ use quorate_core::access::AccessRules;
 pub use quorate_core::coordinator::Mode;
 use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
 use quorate_core::rollout::RolloutBlocks;
-use quorate_core::task::LogBounds;
+use quorate_core::task::LogLimits;
 use quorate_peer::{at_rest, tiebreaker};
 use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
@@ -20,7 +20,7 @@ pub use quorate_run::revisions::ConfigOnDisk;
 /// Reads the configuration again, for a reload. Implemented where files are read.
 pub trait Reload: ConfigOnDisk {
     /// Loads the tasks from the configuration files. An error changes nothing.
-    fn load(&self) -> Result<Reloaded, ReloadError>;
+    fn load(&self) -> Result<ReloadedConfig, ReloadError>;
     /// Returns the variable files of the tasks. Each [`Self::load`] adds to this list.
     fn variable_files(&self) -> quorate_terraform::revision::VariableFiles;
 }
@@ -28,9 +28,9 @@ pub trait Reload: ConfigOnDisk {
 /// Converts task objects of the API. Implemented where the configuration is read.
 pub trait TaskObjects: std::fmt::Debug + Send + Sync {
     /// Returns the definition of a task object.
-    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask>;
+    fn parse(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask>;
     /// Returns the task object of a definition, with the defaults filled in.
-    fn show(&self, spec: &TaskSpec) -> serde_json::Value;
+    fn to_json(&self, spec: &TaskSpec) -> serde_json::Value;
 }
 
 /// The rendered diagnostics of a configuration that cannot be reloaded.
@@ -45,7 +45,7 @@ pub struct InvalidTask(pub String);
 
 /// A reloaded configuration.
 #[derive(Debug, Clone)]
-pub struct Reloaded {
+pub struct ReloadedConfig {
     /// The tasks, in order of configuration.
     pub tasks: Vec<TaskSpec>,
     /// The inventories.
@@ -102,7 +102,7 @@ pub struct ApiSettings {
     /// The access rules, or `None` if access control is disabled.
     pub access: Option<AccessRules>,
     /// Converts the task objects of the API.
-    pub objects: Arc<dyn TaskObjects>,
+    pub task_objects: Arc<dyn TaskObjects>,
 }
 
 /// The agent's storage settings.
@@ -143,7 +143,7 @@ pub struct RunSettings {
     /// The parent of the default task directories, which are named after their tasks.
     pub working_dir: PathBuf,
     /// Limits for run logs.
-    pub logs: LogBounds,
+    pub logs: LogLimits,
     /// The path of the agent binary, to start the guardian.
     pub exe: PathBuf,
     /// The Terraform settings.
@@ -160,7 +160,7 @@ pub struct RunEnvironment {
     /// The environment from which runs inherit the permitted variables.
     pub inherited: Vec<(OsString, OsString)>,
     /// Variables that hold the agent's own secrets. A run receives them only if its configuration lists them.
-    pub own_secrets: BTreeSet<String>,
+    pub agent_secrets: BTreeSet<String>,
     /// The global `run_env`.
     pub run_env: RunEnv,
     /// Resolves secrets in templates.

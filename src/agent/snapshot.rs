@@ -11,7 +11,7 @@ use quorate_cluster::member::MemberState;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
-use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
+use super::past_leader::{PAST_LEADERS_MAX, PastLeader};
 
 /// The cluster as this agent sees it, with wall-clock times for display.
 #[derive(Debug, Clone)]
@@ -19,17 +19,17 @@ pub struct ClusterSnapshot {
     /// The cluster core's view.
     pub view: View,
     /// Since when each member has been in its state, on this agent's wall clock.
-    pub since: BTreeMap<MemberId, DateTime<Utc>>,
+    pub member_state_since: BTreeMap<MemberId, DateTime<Utc>>,
     /// When this agent first saw the current leader.
     pub leader_since: Option<DateTime<Utc>>,
     /// The reason for the last leader change, for display.
     pub leader_reason: String,
-    /// The leadership terms that this agent saw since it started, oldest first: the latest [`LEADERSHIPS_MAX`].
-    pub leaderships: Arc<Vec<PastLeader>>,
+    /// The leadership terms that this agent saw since it started, oldest first: the latest [`PAST_LEADERS_MAX`].
+    pub past_leaders: Arc<Vec<PastLeader>>,
     /// False without a `gossip` block: a single agent (then `/status/cluster` is 405 as in CTS).
     pub high_availability: bool,
     /// Whether stored data (tasks, events, Terraform state) is encrypted at rest. `None` for a standalone agent.
-    pub state_at_rest: Option<bool>,
+    pub encrypted_at_rest: Option<bool>,
     /// Whether this agent is the leader, with a valid lease, and has loaded the stored tasks.
     pub is_leader: bool,
 }
@@ -44,41 +44,41 @@ pub(super) struct ClusterHistory {
     states: BTreeMap<MemberId, (MemberState, DateTime<Utc>)>,
     leader: Option<MemberId>,
     leader_since: Option<DateTime<Utc>>,
-    why: String,
+    leader_reason: String,
     /// Oldest first.
-    leaderships: Arc<Vec<PastLeader>>,
+    past_leaders: Arc<Vec<PastLeader>>,
     high_availability: bool,
-    state_at_rest: Option<bool>,
+    encrypted_at_rest: Option<bool>,
 }
 
 impl ClusterHistory {
-    pub(super) fn new(high_availability: bool, state_at_rest: Option<bool>) -> Self {
+    pub(super) fn new(high_availability: bool, encrypted_at_rest: Option<bool>) -> Self {
         Self {
             started_at: clock::utc(),
             leader_last_seen: None,
             states: BTreeMap::new(),
             leader: None,
             leader_since: None,
-            why: String::new(),
-            leaderships: Arc::default(),
+            leader_reason: String::new(),
+            past_leaders: Arc::default(),
             high_availability,
-            state_at_rest,
+            encrypted_at_rest,
         }
     }
 
     /// Returns the last time that a leader was known, if ever, and the time that this process started observing.
-    pub(super) fn current_until(&self) -> (Option<DateTime<Utc>>, DateTime<Utc>) {
+    pub(super) fn freshness(&self) -> (Option<DateTime<Utc>>, DateTime<Utc>) {
         let now = self.leader_since.map(|_| clock::utc());
         (now.or(self.leader_last_seen), self.started_at)
     }
 
     /// Returns past leaders, oldest first.
-    pub(super) fn leaderships(&self) -> Arc<Vec<PastLeader>> {
-        self.leaderships.clone()
+    pub(super) fn past_leaders(&self) -> Arc<Vec<PastLeader>> {
+        self.past_leaders.clone()
     }
 
     /// Builds a snapshot from a view. `is_leader` means that this agent's lease is valid.
-    pub(super) fn snapshot(&mut self, view: &View, leading: bool) -> Arc<ClusterSnapshot> {
+    pub(super) fn snapshot(&mut self, view: &View, is_leader: bool) -> Arc<ClusterSnapshot> {
         let now = clock::utc();
         for member in view.members.iter() {
             let entry = self.states.entry(member.id.clone()).or_insert((member.state, now));
@@ -89,7 +89,7 @@ impl ClusterHistory {
         self.states.retain(|id, _| view.members.binary_search_by(|m| m.id.cmp(id)).is_ok());
         if view.leader != self.leader {
             if let Some(leader) = &view.leader {
-                self.why = self.explain(leader, view);
+                self.leader_reason = self.explain_leader_change(leader, view);
                 self.leader_since = Some(now);
                 self.start_term(leader, view, now);
                 self.leader = Some(leader.clone());
@@ -104,70 +104,77 @@ impl ClusterHistory {
             && let Some(leader) = &view.leader
         {
             self.leader_since = Some(now);
-            "it was the previous leader and was re-elected".clone_into(&mut self.why);
+            "it was the previous leader and was re-elected".clone_into(&mut self.leader_reason);
             self.start_term(leader, view, now);
         }
         Arc::new(ClusterSnapshot {
             view: view.clone(),
-            since: self.states.iter().map(|(id, (_, since))| (id.clone(), *since)).collect_map(),
+            member_state_since: self.states.iter().map(|(id, (_, since))| (id.clone(), *since)).collect_map(),
             leader_since: self.leader_since.filter(|_| view.leader.is_some()),
-            leader_reason: if view.leader.is_some() { self.why.clone() } else { String::new() },
-            leaderships: self.leaderships.clone(),
+            leader_reason: if view.leader.is_some() { self.leader_reason.clone() } else { String::new() },
+            past_leaders: self.past_leaders.clone(),
             high_availability: self.high_availability,
-            state_at_rest: self.state_at_rest,
-            is_leader: leading,
+            encrypted_at_rest: self.encrypted_at_rest,
+            is_leader,
         })
     }
 
     /// Records a new leader and closes the previous term, whose end is best explained at this point.
     fn start_term(&mut self, leader: &MemberId, view: &View, now: DateTime<Utc>) {
-        let before = self.leaderships.last().map(|before| &before.leader);
-        let end = match before {
-            Some(before) if before == leader => "it temporarily lost its lease".to_owned(),
-            Some(before) if *before == view.observer => format!("see the log on {before} for the reason"),
-            Some(before) => self.why.replace(&format!("{before} was the previous leader; "), ""),
+        let previous = self.past_leaders.last().map(|previous| &previous.leader);
+        let end_reason = match previous {
+            Some(previous) if previous == leader => "it temporarily lost its lease".to_owned(),
+            Some(previous) if *previous == view.observer => format!("see the log on {previous} for the reason"),
+            Some(previous) => self.leader_reason.replace(&format!("{previous} was the previous leader; "), ""),
             None => String::new(),
         };
-        self.end_term(end, now);
-        let past = Arc::make_mut(&mut self.leaderships);
-        if past.len() >= LEADERSHIPS_MAX {
-            past.remove(0);
+        self.end_term(end_reason, now);
+        let past_leaders = Arc::make_mut(&mut self.past_leaders);
+        if past_leaders.len() >= PAST_LEADERS_MAX {
+            past_leaders.remove(0);
         }
-        let (leader, why) = (leader.clone(), self.why.clone());
-        past.push(PastLeader { leader, epoch: view.epoch, from: now, until: None, why, end: String::new() });
+        let (leader, election_reason) = (leader.clone(), self.leader_reason.clone());
+        past_leaders.push(PastLeader {
+            leader,
+            epoch: view.epoch,
+            started_at: now,
+            ended_at: None,
+            election_reason,
+            end_reason: String::new(),
+        });
     }
 
     /// Ends the latest leadership term, as far as this agent knows.
-    fn end_term(&mut self, why: String, now: DateTime<Utc>) {
-        if let Some(last) = Arc::make_mut(&mut self.leaderships).last_mut() {
-            last.until.get_or_insert(now);
-            last.end = why;
+    fn end_term(&mut self, end_reason: String, now: DateTime<Utc>) {
+        if let Some(last) = Arc::make_mut(&mut self.past_leaders).last_mut() {
+            last.ended_at.get_or_insert(now);
+            last.end_reason = end_reason;
         }
     }
 
     /// Derives the reason for a leader change from the previous leader's state.
-    fn explain(&self, leader: &MemberId, view: &View) -> String {
-        let Some(before) = self.leader.as_ref().filter(|before| *before != leader) else {
-            let lowest = view.members.iter().filter(|m| m.voter && m.role == AgentRole::Agent);
-            let lowest = lowest.into_iter().find(|m| m.state == MemberState::Alive);
+    fn explain_leader_change(&self, leader: &MemberId, view: &View) -> String {
+        let Some(previous) = self.leader.as_ref().filter(|previous| *previous != leader) else {
+            let candidates = view.members.iter().filter(|m| m.voter && m.role == AgentRole::Agent);
+            let lowest = candidates.into_iter().find(|m| m.state == MemberState::Alive);
             return match lowest {
                 Some(lowest) if lowest.id != *leader => format!("{LOWER_ID} {} has not settled yet", lowest.id),
                 _ => LOWEST_ID.to_owned(),
             };
         };
-        if let Some((holder, how)) = &view.last_release
-            && holder == before
+        if let Some((holder, release_reason)) = &view.last_release
+            && holder == previous
         {
-            return format!("{before} was the previous leader; {how}");
+            return format!("{previous} was the previous leader; {release_reason}");
         }
-        match view.members.iter().find(|m| m.id == *before).map(|m| m.state) {
-            Some(MemberState::Down) => format!("{before} is down"),
-            Some(MemberState::Suspect) => format!("{before} did not respond"),
-            Some(MemberState::Left) => format!("{before} has left"),
+        match view.members.iter().find(|m| m.id == *previous).map(|m| m.state) {
+            Some(MemberState::Down) => format!("{previous} is down"),
+            Some(MemberState::Suspect) => format!("{previous} did not respond"),
+            Some(MemberState::Left) => format!("{previous} has left"),
             // This agent's own log records why its term ended.
-            Some(MemberState::Alive) if *before == view.observer => format!("{before} was the previous leader"),
-            Some(MemberState::Alive) => format!("{before}'s lease expired"),
-            None => format!("{before} is gone"),
+            Some(MemberState::Alive) if *previous == view.observer => format!("{previous} was the previous leader"),
+            Some(MemberState::Alive) => format!("{previous}'s lease expired"),
+            None => format!("{previous} is gone"),
         }
     }
 }
@@ -176,13 +183,13 @@ const LOWEST_ID: &str = "lowest id alive";
 const LOWER_ID: &str = "the lower id";
 
 /// Explains the current choice of leader. The ID comparison in the stored election reason may be stale.
-pub fn current_reason(at_election: &str, view: &View) -> String {
-    let compares_ids = at_election == LOWEST_ID || at_election.starts_with(LOWER_ID);
+pub fn current_reason(election_reason: &str, view: &View) -> String {
+    let compares_ids = election_reason == LOWEST_ID || election_reason.starts_with(LOWER_ID);
     match &view.lower_id_explanation {
-        Some(lower) if compares_ids || at_election.is_empty() => lower.clone(),
-        Some(lower) => format!("{lower} (at the election: {at_election})"),
+        Some(explanation) if compares_ids || election_reason.is_empty() => explanation.clone(),
+        Some(explanation) => format!("{explanation} (at the election: {election_reason})"),
         None if compares_ids => LOWEST_ID.to_owned(),
-        None => at_election.to_owned(),
+        None => election_reason.to_owned(),
     }
 }
 
@@ -203,41 +210,44 @@ mod tests {
                 reason,
                 ..quorate_cluster::samples::view(epoch, &members)
             };
-            history.snapshot(&view, false).leaderships.clone()
+            history.snapshot(&view, false).past_leaders.clone()
         };
         see(1, Some("a1"), MemberState::Alive);
         let seen = see(1, None, MemberState::Suspect);
-        assert!(seen[0].until.is_some() && seen[0].end == "no majority");
+        assert!(seen[0].ended_at.is_some() && seen[0].end_reason == "no majority");
         let seen = see(2, Some("a2"), MemberState::Down);
-        let history: Vec<_> = seen.iter().map(|it| (it.leader.as_str(), it.epoch.0, it.end.as_str())).collect();
+        let history: Vec<_> = seen.iter().map(|it| (it.leader.as_str(), it.epoch.0, it.end_reason.as_str())).collect();
         assert_eq!(history, [("a1", 1, "a1 is down"), ("a2", 2, "")]);
-        assert_eq!((seen[1].why.as_str(), seen[1].until), ("a1 is down", None));
+        assert_eq!((seen[1].election_reason.as_str(), seen[1].ended_at), ("a1 is down", None));
         see(2, None, MemberState::Down);
-        assert_eq!(see(3, Some("a2"), MemberState::Down)[1].end, "it temporarily lost its lease");
-        assert_eq!(see(4, Some("a1"), MemberState::Alive)[2].end, "see the log on a2 for the reason");
+        assert_eq!(see(3, Some("a2"), MemberState::Down)[1].end_reason, "it temporarily lost its lease");
+        assert_eq!(see(4, Some("a1"), MemberState::Alive)[2].end_reason, "see the log on a2 for the reason");
         for epoch in 5..200 {
             see(epoch, Some(if epoch % 2 == 0 { "a1" } else { "a2" }), MemberState::Alive);
         }
         let seen = see(200, Some("a1"), MemberState::Alive);
-        assert_eq!((seen.len(), seen.last().unwrap().epoch.0), (LEADERSHIPS_MAX, 200));
+        assert_eq!((seen.len(), seen.last().unwrap().epoch.0), (PAST_LEADERS_MAX, 200));
     }
 
     #[test]
     fn the_reason_for_a_leadership_follows_from_the_previous_one() {
-        let why = |observer: &str, before: MemberState, how: Option<&'static str>| {
+        let reason = |observer: &str, previous: MemberState, release_reason: Option<&'static str>| {
             let mut history = ClusterHistory::new(true, None);
             let id = |name: &str| MemberId::new(name).unwrap();
-            let members = [("a1", MemberState::Alive), ("a2", before)];
+            let members = [("a1", MemberState::Alive), ("a2", previous)];
             let view =
                 View { observer: id(observer), leader: Some(id("a2")), ..quorate_cluster::samples::view(1, &members) };
             history.snapshot(&view, false);
-            let last_release = how.map(|how| (id("a2"), how));
+            let last_release = release_reason.map(|release_reason| (id("a2"), release_reason));
             let view = View { leader: Some(id("a1")), last_release, ..view };
             history.snapshot(&view, false).leader_reason.clone()
         };
-        assert_eq!(why("a1", MemberState::Alive, Some("it handed over")), "a2 was the previous leader; it handed over");
-        assert_eq!(why("a1", MemberState::Alive, None), "a2's lease expired");
-        assert_eq!(why("a1", MemberState::Down, None), "a2 is down");
-        assert_eq!(why("a2", MemberState::Alive, None), "a2 was the previous leader", "its own log has the reason");
+        assert_eq!(
+            reason("a1", MemberState::Alive, Some("it handed over")),
+            "a2 was the previous leader; it handed over"
+        );
+        assert_eq!(reason("a1", MemberState::Alive, None), "a2's lease expired");
+        assert_eq!(reason("a1", MemberState::Down, None), "a2 is down");
+        assert_eq!(reason("a2", MemberState::Alive, None), "a2 was the previous leader", "its own log has the reason");
     }
 }

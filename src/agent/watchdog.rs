@@ -10,7 +10,7 @@ use super::request::{self, Message};
 /// Maximum response time of a healthy agent. A busy machine can be slow, and the watchdog has its own timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// No register has this prefix, so the response is empty.
-const NO_KEY: &str = "pulse/";
+const UNUSED_PREFIX: &str = "pulse/";
 
 /// Checks that the event loop and the gossip thread are responsive.
 #[derive(Debug, Clone)]
@@ -22,9 +22,10 @@ pub struct Watchdog {
 impl Watchdog {
     /// Whether both the event loop and the gossip thread respond in time.
     pub async fn is_alive(&self) -> bool {
-        let both = async {
-            request::send(&self.requests, Message::Pulse).await.is_ok() && self.replica.is_responsive(NO_KEY).await
+        let both_respond = async {
+            request::send(&self.requests, Message::Ping).await.is_ok()
+                && self.replica.is_responsive(UNUSED_PREFIX).await
         };
-        tokio::time::timeout(RESPONSE_TIMEOUT, both).await.unwrap_or(false)
+        tokio::time::timeout(RESPONSE_TIMEOUT, both_respond).await.unwrap_or(false)
     }
 }

@@ -19,7 +19,7 @@ use quorate_cluster::collections::Sort as _;
 use quorate_core::state::StateSummary;
 
 pub use self::states::orphaned_states as states_without_task;
-pub use self::zones::need_definitions;
+pub use self::zones::needs_definitions;
 use super::bodies::{Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
 
 /// The maximum number of names in a message.
@@ -34,34 +34,34 @@ pub struct AttentionInputs<'a> {
     pub tasks: Result<&'a ClusterTasksBody, &'a str>,
     /// The Terraform states, or why they could not be read.
     pub states: Result<&'a [StateSummary], &'a str>,
-    /// May be empty unless [`need_definitions`].
+    /// May be empty unless [`needs_definitions`].
     pub definitions: &'a [TaskObject],
 }
 
 /// Returns all problems that need attention, most urgent first.
-pub fn problems(responses: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
-    let AttentionInputs { cluster, tasks, states, definitions } = responses;
-    let mut found = members::problems(cluster, now);
-    found.extend(zones::problem(cluster, definitions));
+pub fn problems(inputs: AttentionInputs<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
+    let AttentionInputs { cluster, tasks, states, definitions } = inputs;
+    let mut problems = members::problems(cluster, now);
+    problems.extend(zones::problem(cluster, definitions));
     match tasks {
         Ok(tasks) => {
-            found.extend(members::differing_files(tasks));
-            found.extend(members::differing_modules(cluster, &tasks.tasks));
-            found.extend(sources::problems(tasks));
-            found.extend(tasks.tasks.iter().flat_map(tasks::problems));
+            problems.extend(members::differing_files(tasks));
+            problems.extend(members::differing_modules(cluster, &tasks.tasks));
+            problems.extend(sources::problems(tasks));
+            problems.extend(tasks.tasks.iter().flat_map(tasks::problems));
         }
-        Err(why) => {
+        Err(reason) => {
             // The `no-leader` problem already reports that reason.
-            let short = why.strip_suffix(&format!(": {}", cluster.reason)).unwrap_or(why);
-            found.push(ProblemBody::warning("tasks", Subject::cluster(), format!("unknown: {short}")));
+            let short_reason = reason.strip_suffix(&format!(": {}", cluster.reason)).unwrap_or(reason);
+            problems.push(ProblemBody::warning("tasks", Subject::cluster(), format!("unknown: {short_reason}")));
         }
     }
     match states {
-        Ok(states) => found.extend(states::problems(states, tasks.ok())),
+        Ok(states) => problems.extend(states::problems(states, tasks.ok())),
         Err(_) if cluster.leader.is_none() => {}
-        Err(why) => found.push(ProblemBody::warning("states", Subject::cluster(), format!("unknown: {why}"))),
+        Err(reason) => problems.push(ProblemBody::warning("states", Subject::cluster(), format!("unknown: {reason}"))),
     }
-    sort_and_group(found)
+    sort_and_group(problems)
 }
 
 /// Returns the problems that an agent can detect without querying the leader.
@@ -74,9 +74,9 @@ pub(crate) fn local_problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<Probl
 fn sort_and_group(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
     let mut groups: BTreeMap<_, Vec<ProblemBody>> = BTreeMap::new();
     for problem in problems {
-        let ends = problem.obstacle.as_ref().map(|obstacle| obstacle.ends.clone());
+        let clears_when = problem.obstacle.as_ref().map(|obstacle| obstacle.ends.clone());
         groups
-            .entry((problem.kind.clone(), problem.severity, message_words(&problem), ends))
+            .entry((problem.kind.clone(), problem.severity, message_words(&problem), clears_when))
             .or_default()
             .push(problem);
     }
@@ -86,9 +86,9 @@ fn sort_and_group(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
         (first.severity, first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
     });
     let mut sorted = Vec::new();
-    for (number, mut group) in groups.into_iter().enumerate() {
-        group.order_by(|one, other| one.since.cmp(&other.since));
-        sorted.extend(group.into_iter().map(|problem| ProblemBody { group: number, ..problem }));
+    for (group_index, mut group) in groups.into_iter().enumerate() {
+        group.order_by(|a, b| a.since.cmp(&b.since));
+        sorted.extend(group.into_iter().map(|problem| ProblemBody { group: group_index, ..problem }));
     }
     sorted
 }
@@ -102,9 +102,9 @@ fn message_words(problem: &ProblemBody) -> Vec<String> {
 
 /// Formats names as a truncated list, such as `a, b, c and 40 more`.
 pub fn format_names(names: &[impl AsRef<str>]) -> String {
-    let first: Vec<&str> = names.iter().take(LISTED_NAMES_MAX).map(AsRef::as_ref).collect();
-    match names.len() - first.len() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
+    let listed_names: Vec<&str> = names.iter().take(LISTED_NAMES_MAX).map(AsRef::as_ref).collect();
+    match names.len() - listed_names.len() {
+        0 => listed_names.join(", "),
+        omitted_count => format!("{} and {omitted_count} more", listed_names.join(", ")),
     }
 }

@@ -36,7 +36,7 @@ mod sync;
 mod tasks;
 mod wait;
 
-pub use quorate_core::roster::DefinitionDiff;
+pub use quorate_core::registry::DefinitionDiff;
 use quorate_core::state::StateSummary;
 
 pub use self::access::{

@@ -11,8 +11,8 @@ use super::routes::Operation;
 /// Parses a request: the method, a space, the target, a line break and the body. Returns whether any parser accepted
 /// the body.
 pub fn request(bytes: &[u8]) -> bool {
-    let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
-    let (head, body) = bytes.split_at(at);
+    let line_end = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
+    let (head, body) = bytes.split_at(line_end);
     let body = body.get(1..).unwrap_or_default();
     let Ok(head) = std::str::from_utf8(head) else { return false };
     let (method, target) = head.split_once(' ').unwrap_or(("GET", head));

@@ -1,7 +1,7 @@
 //! Request handlers. The route table lists each handler and checks the caller's permission first.
 //!
-//! A handler receives the request as a [`call::Call`], and the responding agent's state as [`call::AtLeader`] or
-//! [`call::AtAgent`].
+//! A handler receives the request as a [`call::Call`], and the responding agent's state as [`call::LeaderContext`] or
+//! [`call::AgentContext`].
 
 pub(super) mod access;
 mod activity;

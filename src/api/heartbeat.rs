@@ -70,7 +70,7 @@ pub struct InvalidFrame;
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: BytesMut,
-    data_left: usize,
+    data_remaining: usize,
 }
 
 impl Decoder {
@@ -81,7 +81,7 @@ impl Decoder {
 
     /// Returns the next frame, or `None` if more bytes are needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, InvalidFrame> {
-        while self.data_left == 0 {
+        while self.data_remaining == 0 {
             let Some(length) = self.buffer.iter().position(|byte| *byte == b'\n') else {
                 return if self.buffer.len() > LINE_MAX { Err(InvalidFrame) } else { Ok(None) };
             };
@@ -91,12 +91,12 @@ impl Decoder {
             }
             match serde_json::from_slice(&line).map_err(|_| InvalidFrame)? {
                 Line::Head(head) => return Ok(Some(Frame::Head(head))),
-                Line::Data(length) => self.data_left = length,
+                Line::Data(length) => self.data_remaining = length,
                 Line::End => return Ok(Some(Frame::End)),
             }
         }
-        let data = self.buffer.split_to(self.data_left.min(self.buffer.len()));
-        self.data_left -= data.len();
+        let data = self.buffer.split_to(self.data_remaining.min(self.buffer.len()));
+        self.data_remaining -= data.len();
         Ok((!data.is_empty()).then(|| Frame::Data(data.freeze())))
     }
 }

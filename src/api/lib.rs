@@ -8,7 +8,7 @@
 //! - `task_status` derives each task's single status;
 //! - `ui` serves the UI.
 //!
-//! A forwarded request reaches the leader over a control connection as [`Forwarded`]. It uses the same route table and
+//! A forwarded request reaches the leader over a control connection as [`ForwardedRequest`]. It uses the same route table and
 //! handlers as requests from the leader's own clients.
 //!
 //! The server has its own thread, so a slow or hostile client costs a socket and some memory but never delays the
@@ -32,10 +32,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use actix_web::{App, web};
-use quorate_agent::handle::{ClusterSnapshot, Forwarded, Handle};
+use quorate_agent::handle::{ClusterSnapshot, ForwardedRequest, Handle};
 pub use quorate_base::listener::Addr;
 use quorate_peer::address::listen_hint;
-use quorate_report::audit::Trail;
+use quorate_report::audit::AuditTrail;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -78,9 +78,9 @@ pub struct Settings {
     /// Connection limits.
     pub limits: Limits,
     /// The audit trail, if there is one.
-    pub audit: Option<Trail>,
+    pub audit: Option<AuditTrail>,
     /// The admin socket, if any. Any client that can connect to it has full access.
-    pub admin: Option<PathBuf>,
+    pub admin_socket: Option<PathBuf>,
     /// Whether the operator has explicitly allowed all remote callers full write access.
     pub insecure: bool,
     /// The name under which this agent registers in Consul. Empty if it does not register.
@@ -120,7 +120,7 @@ pub enum ServeError {
 #[derive(Debug)]
 pub struct Server {
     addr: Addr,
-    admin: Option<PathBuf>,
+    admin_socket: Option<PathBuf>,
     stopped: oneshot::Receiver<io::Result<()>>,
 }
 
@@ -134,8 +134,8 @@ impl Server {
     pub async fn stopped(self) -> io::Result<()> {
         let outcome =
             self.stopped.await.unwrap_or_else(|_| Err(io::Error::other("the HTTP thread exited unexpectedly")));
-        let own = if let Addr::Unix(path) = &self.addr { Some(path) } else { None };
-        for path in own.into_iter().chain(&self.admin) {
+        let socket_path = if let Addr::Unix(path) = &self.addr { Some(path) } else { None };
+        for path in socket_path.into_iter().chain(&self.admin_socket) {
             // The server may have removed it already.
             drop(std::fs::remove_file(path));
         }
@@ -149,9 +149,9 @@ pub(crate) struct ApiContext {
     handle: Handle,
     follower_requests: FollowerRequests,
     guard: guard::Guard,
-    audit: Option<Trail>,
+    audit: Option<AuditTrail>,
     /// Whether the request arrived on the admin socket.
-    admin: bool,
+    is_admin_socket: bool,
     insecure: bool,
     service_name: String,
     /// The last response to `GET /status/cluster`.
@@ -164,22 +164,22 @@ pub(crate) struct ApiContext {
 pub fn serve(
     settings: &Settings,
     handle: Handle,
-    forwarded: mpsc::Receiver<Forwarded>,
+    forwarded: mpsc::Receiver<ForwardedRequest>,
     shutdown: CancellationToken,
 ) -> Result<Server, ServeError> {
     let tls =
         settings.tls.as_ref().map(|tls| tls::ReloadingCertificate::load(tls, handle.metrics.clone())).transpose()?;
     let (tls, certificate) = tls.unzip();
-    let bind = |source| ServeError::Bind { addr: settings.addr.clone(), source };
-    let (listener, addr) = Listener::bind(&settings.addr).map_err(bind)?;
-    let admin = settings.admin.as_ref().map(|path| {
+    let bind_error = |source| ServeError::Bind { addr: settings.addr.clone(), source };
+    let (listener, addr) = Listener::bind(&settings.addr).map_err(bind_error)?;
+    let admin_listener = settings.admin_socket.as_ref().map(|path| {
         let bound = Listener::bind(&Addr::Unix(path.clone()));
         bound.map(|(listener, _)| listener).map_err(|source| ServeError::AdminSocket { path: path.clone(), source })
     });
-    let admin = admin.transpose()?;
+    let admin_listener = admin_listener.transpose()?;
     let context = ApiContext {
         handle,
-        admin: false,
+        is_admin_socket: false,
         insecure: settings.insecure,
         service_name: settings.service_name.clone(),
         cluster_status: Arc::new(ResponseCache::new()),
@@ -189,7 +189,7 @@ pub fn serve(
         shutdown,
     };
     let limits = settings.limits;
-    let (report, stopped) = oneshot::channel();
+    let (result_tx, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("http".to_owned())
         .spawn(move || {
@@ -197,49 +197,50 @@ pub fn serve(
                 if let Some(certificate) = certificate {
                     actix_web::rt::spawn(certificate.watch());
                 }
-                run(context, listener, admin, tls, limits, forwarded).await
+                run(context, listener, admin_listener, tls, limits, forwarded).await
             });
             if let Err(error) = &outcome {
                 tracing::error!(%error, "the HTTP API stopped");
             }
             // The receiver is gone if the process is exiting for another reason.
-            drop(report.send(outcome));
+            drop(result_tx.send(outcome));
         })
         .map_err(ServeError::Thread)?;
-    Ok(Server { addr, admin: settings.admin.clone(), stopped })
+    Ok(Server { addr, admin_socket: settings.admin_socket.clone(), stopped })
 }
 
 async fn run(
     context: ApiContext,
     listener: Listener,
-    admin: Option<Listener>,
+    admin_listener: Option<Listener>,
     tls: Option<rustls::ServerConfig>,
     limits: Limits,
-    forwarded: mpsc::Receiver<Forwarded>,
+    forwarded: mpsc::Receiver<ForwardedRequest>,
 ) -> io::Result<()> {
     let (handle, audit) = (context.handle.clone(), context.audit.clone());
     // The local administrator has a separate server, so that a flood of other requests does not affect it.
-    let admin = admin.map(|listener| {
-        let context = ApiContext { admin: true, guard: guard::Guard::new(None, &[]), ..context.clone() };
-        serve_on(context, server::Listening { listener, tls: None, limits: Limits::default() })
+    let admin_server = admin_listener.map(|listener| {
+        let context = ApiContext { is_admin_socket: true, guard: guard::Guard::new(None, &[]), ..context.clone() };
+        serve_on(context, server::ListenConfig { listener, tls: None, limits: Limits::default() })
     });
-    let admin = async {
-        match admin {
-            Some(admin) => admin.await,
+    let admin_server = async {
+        match admin_server {
+            Some(serve_admin) => serve_admin.await,
             None => Ok(()),
         }
     };
-    let both = futures_util::future::try_join(serve_on(context, server::Listening { listener, tls, limits }), admin);
+    let servers =
+        futures_util::future::try_join(serve_on(context, server::ListenConfig { listener, tls, limits }), admin_server);
     // Completes only when a server stops or fails.
     tokio::select! {
-        outcome = both => outcome.map(drop),
+        outcome = servers => outcome.map(drop),
         () = serve_forwarded(&handle, audit.as_ref(), forwarded) => Ok(()),
     }
 }
 
-async fn serve_on(context: ApiContext, listening: server::Listening) -> io::Result<()> {
+async fn serve_on(context: ApiContext, listen_config: server::ListenConfig) -> io::Result<()> {
     let (metrics, shutdown) = (context.handle.metrics.clone(), context.shutdown.clone());
-    let shared = web::Data::new(context);
-    let app = || App::new().app_data(shared.clone()).default_service(web::to(respond::respond));
-    server::serve(listening, app, metrics, shutdown).await
+    let app_data = web::Data::new(context);
+    let app = || App::new().app_data(app_data.clone()).default_service(web::to(respond::respond));
+    server::serve(listen_config, app, metrics, shutdown).await
 }

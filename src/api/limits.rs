@@ -6,7 +6,7 @@ pub use quorate_base::listener::Limits;
 
 /// The limits for runs: each step of a run has one or two connections, and tens of steps may be in progress. Other
 /// local programs can connect too. At the limit, idle connections are closed first, and those of runs are not idle.
-pub(super) const RUNS: Limits = Limits { connections: 512, per_client: 512 };
+pub(super) const RUN_CONNECTIONS: Limits = Limits { connections: 512, per_client: 512 };
 
 /// Maximum number of connections that the kernel queues, which is also its own limit on most machines. The agent
 /// accepts or rejects them immediately.
@@ -43,33 +43,35 @@ pub(super) const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Size and time limits for a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Body {
+pub(crate) struct BodyLimits {
     /// Maximum size in bytes, with or without chunked encoding.
-    pub(super) bytes: usize,
+    pub(super) max_bytes: usize,
     /// Timeout for receiving the body.
     pub(super) timeout: Duration,
 }
 
 /// The default limits (CTS reads a whole request within 15 s).
-pub(super) const BODY: Body = Body { bytes: 1 << 20, timeout: Duration::from_secs(15) };
+pub(super) const BODY: BodyLimits = BodyLimits { max_bytes: 1 << 20, timeout: Duration::from_secs(15) };
 
 /// The limits for a request about a Terraform state that is sent to the leader as one message.
-pub(super) const STATE_BODY: Body = Body { bytes: quorate_core::state::UNSPLIT_MAX, timeout: Duration::from_mins(1) };
+pub(super) const STATE_BODY: BodyLimits =
+    BodyLimits { max_bytes: quorate_core::state::UNSPLIT_MAX, timeout: Duration::from_mins(1) };
 
 /// The limits for a task with its module in base64.
-pub(super) const DEPLOY_BODY: Body =
-    Body { bytes: quorate_core::revision::FILES_SIZE_MAX / 3 * 4 + BODY.bytes, ..STATE_BODY };
+pub(super) const DEPLOY_BODY: BodyLimits =
+    BodyLimits { max_bytes: quorate_core::revision::FILES_SIZE_MAX / 3 * 4 + BODY.max_bytes, ..STATE_BODY };
 
 /// The limits for a new Terraform state.
-pub(super) const STATE_CONTENT: Body =
-    Body { bytes: quorate_core::state::CONTENT_MAX, timeout: Duration::from_mins(5) };
+pub(super) const STATE_CONTENT: BodyLimits =
+    BodyLimits { max_bytes: quorate_core::state::CONTENT_MAX, timeout: Duration::from_mins(5) };
 
 /// The limits for a state call between agents, which carries the state plus the caller and purpose.
-pub(super) const STATE_CALL_BODY: Body = Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
+pub(super) const STATE_CALL_BODY: BodyLimits =
+    BodyLimits { max_bytes: STATE_BODY.max_bytes + (64 << 10), ..STATE_BODY };
 
 /// The limits for one chunk of a snapshot.
-pub(super) const SNAPSHOT_BODY: Body =
-    Body { bytes: quorate_agent::backup::CHUNK_SIZE, timeout: Duration::from_mins(1) };
+pub(super) const SNAPSHOT_BODY: BodyLimits =
+    BodyLimits { max_bytes: quorate_agent::backup::CHUNK_SIZE, timeout: Duration::from_mins(1) };
 
 /// Maximum time to retry a run's request while there is no leader, regardless of its `retry_window`.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
@@ -85,7 +87,7 @@ pub(super) const STATE_ATTEMPT_TIMEOUT: Duration = Duration::from_mins(5);
 pub(super) const STATE_PROBE_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// Delay between attempts.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Timeout for closing a connection.
 pub(super) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -113,8 +115,8 @@ pub(super) const UNKNOWN_TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum and maximum polling interval of a log stream. An idle stream backs off to the maximum.
-pub(super) const STREAM_PAUSE: Duration = Duration::from_millis(100);
-pub(super) const STREAM_PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const STREAM_POLL_MIN: Duration = Duration::from_millis(100);
+pub(super) const STREAM_POLL_MAX: Duration = Duration::from_secs(1);
 
 /// Time for which a log stream waits for a new leader.
 pub(super) const LOG_LEADER_TIMEOUT: Duration = Duration::from_secs(30);

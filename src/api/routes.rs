@@ -21,7 +21,7 @@ mod operation;
 mod reference;
 mod route;
 
-use quorate_agent::access::USED_PATH;
+use quorate_agent::access::TOKEN_USAGE_PATH;
 use quorate_agent::driver::files::DIFFERENCES_PATH;
 use quorate_agent::keyring::PATH as KEYRING_PATH;
 use quorate_agent::member_health::PATH as VITALS_PATH;
@@ -30,10 +30,10 @@ use quorate_run::state::service::PATH as STATE_PATH;
 pub use self::endpoint::Endpoint;
 pub(crate) use self::operation::Operation;
 use self::route::{
-    ADMIN, ADMIN_NAMED, ADMIN_TASK, ADMIN_WHOLE, BY_METHOD, OPERATE, OPERATE_TASK, OPERATE_WHOLE, READ, READ_TASK,
-    READ_WHOLE, Route, handler, routes,
+    ADMIN, ADMIN_ALL, ADMIN_AUTH, ADMIN_TASK, BY_METHOD, OPERATE, OPERATE_ALL, OPERATE_TASK, READ, READ_ALL, READ_TASK,
+    Route, handler, routes,
 };
-pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
+pub(crate) use self::route::{Handler, NoLeaderPolicy, StreamKind};
 use super::handlers::{
     agent, approve, attention, cancel, cluster, deploy, events, executors, health, hidden, history, inventories,
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
@@ -44,7 +44,7 @@ use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STA
 use super::ui;
 
 /// The metrics label shared by all requests for a single Terraform state.
-const STATE: &str = "/v1/cluster/state/{name}";
+const STATE_LABEL: &str = "/v1/cluster/state/{name}";
 
 routes! {
     // The cluster as each agent sees it.
@@ -52,26 +52,26 @@ routes! {
         describe("getClusterStatusShort", "Alias for /v1/status/cluster")
             .long_poll()
             .ok::<Cluster>()
-            .fails(&[400, 405]);
+            .errors(&[400, 405]);
     GET "/v1/status/cluster" => agent async cluster::status, READ =>
         describe("getClusterStatus", "Read this agent's view of the cluster")
             .long_poll()
             .ok::<Cluster>()
-            .fails(&[400, 405]);
+            .errors(&[400, 405]);
     GET "/v1/cluster", GET_CLUSTER => agent async cluster::overview, READ =>
         describe("getClusterDetails", "Read detailed cluster status, including on a standalone agent")
             .long_poll()
             .one_of("full", &["true"],
                 "Also query member health (vitals), and return the stored leadership history (leaderships).")
             .ok::<Cluster>()
-            .fails(&[400]);
+            .errors(&[400]);
     GET "/v1/attention", GET_ATTENTION => agent async attention::list, READ =>
         describe("getAttention", "List problems that need attention, with suggested commands (not in CTS)")
             .about("The list shown by quorate status and the UI. Available even without a leader.")
             .text("task", "Only the problems of this task, of its state, and of the whole cluster.")
             .flag("local", "Only cluster and agent problems that can be detected without querying the leader.")
             .ok::<AttentionBody>()
-            .fails(&[400]);
+            .errors(&[400]);
 
     // This agent.
     GET "/livez", GET_LIVE => agent fn health::live, READ =>
@@ -88,28 +88,28 @@ routes! {
             .responds_with_text(200, "This agent is the leader.")
             .responds_with_text(503, "This agent is not the leader. The body gives the reason.");
     GET "/v1/health" => agent fn health::healthy, READ =>
-        describe("getHealth", "Check this agent's health, as in CTS").responds::<Health>(200, "Healthy.").fails(&[503]);
+        describe("getHealth", "Check this agent's health, as in CTS").responds::<Health>(200, "Healthy.").errors(&[503]);
     // The metrics include every task name.
-    GET "/metrics" => agent fn agent::metrics, READ_WHOLE =>
+    GET "/metrics" => agent fn agent::metrics, READ_ALL =>
         describe("getMetrics", "Read Prometheus metrics")
             .about("Returns OpenMetrics if the Accept header requests it, otherwise the Prometheus text format (0.0.4).")
             .responds_with_text(200, "The metrics.").or_text("application/openmetrics-text");
     GET "/openapi.json" => agent fn agent::openapi, READ =>
         describe("getOpenapi", "Read the OpenAPI document").responds::<Object>(200, "This document.");
-    POST "/v1/cluster/leave", LEAVE => agent async members::leave, ADMIN_WHOLE, [audit("cluster.leave")] =>
-        describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().fails(&[409, 503, 504]);
-    POST "/v1/cluster/reload", RELOAD => agent async agent::reload, ADMIN_WHOLE, [audit("cluster.reload")] =>
-        describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().fails(&[400, 503, 504]);
+    POST "/v1/cluster/leave", LEAVE => agent async members::leave, ADMIN_ALL, [audit("cluster.leave")] =>
+        describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().errors(&[409, 503, 504]);
+    POST "/v1/cluster/reload", RELOAD => agent async agent::reload, ADMIN_ALL, [audit("cluster.reload")] =>
+        describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().errors(&[400, 503, 504]);
 
     // The status of tasks.
     GET "/v1/status" => leader fn status::overall, READ, [stale, plain_errors] =>
-        describe("getOverallStatus", "Count tasks by status").ok::<Overall>().fails(&[405]);
+        describe("getOverallStatus", "Count tasks by status").ok::<Overall>().errors(&[405]);
     ANY "/v1/status" => leader fn refusal::unsupported_overall, BY_METHOD;
     GET "/v1/status/tasks" => leader fn status::statuses, READ, [stale, plain_errors] =>
-        describe("getAllTaskStatuses", "List task statuses").status_filter().ok::<StatusByTask>().fails(&[405]);
+        describe("getAllTaskStatuses", "List task statuses").status_filter().ok::<StatusByTask>().errors(&[405]);
     ANY "/v1/status/tasks" => leader fn refusal::unsupported_status, BY_METHOD;
     GET "/v1/status/tasks/{name}" => leader fn status::statuses, READ_TASK, [slashes, stale, plain_errors] =>
-        describe("getTaskStatus", "Read a task's status").status_filter().ok::<StatusByTask>().fails(&[404, 405]);
+        describe("getTaskStatus", "Read a task's status").status_filter().ok::<StatusByTask>().errors(&[404, 405]);
     ANY "/v1/status/tasks/{name}" => leader fn refusal::unsupported_status, ADMIN_TASK, [slashes];
     // `quorate status` needs this on every agent, and CTS does not have it.
     GET "/v1/cluster/tasks", GET_CLUSTER_TASKS => leader fn status::cluster_tasks, READ, [stale, never_redirected] =>
@@ -125,18 +125,18 @@ routes! {
         describe("createTask", "Create a task")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .run_mode()
-            .takes_written("TaskRequest")
+            .body_schema("TaskRequest")
             .responds::<TaskResponse>(200, "The plan; nothing was created.")
             .responds::<TaskResponse>(201, "Created.")
-            .fails(&[409, 500]);
-    PATCH "/v1/tasks" => leader async patch::patch, OPERATE_WHOLE;
-    DELETE "/v1/tasks" => leader async tasks::delete, ADMIN_WHOLE;
+            .errors(&[409, 500]);
+    PATCH "/v1/tasks" => leader async patch::patch, OPERATE_ALL;
+    DELETE "/v1/tasks" => leader async tasks::delete, ADMIN_ALL;
     ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
     POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now (not in CTS)")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
         [slashes, audit("task.cancel")] =>
         describe("cancelTask", "Cancel the current run of a task (not in CTS)")
@@ -147,8 +147,8 @@ routes! {
                  the run to exit.")
             .flag("force", "Send SIGKILL immediately.")
             .responds::<Cancelled>(202, "A majority has stored the request; the run is stopping.")
-            .fails(&[404, 409, 500]);
-    POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_WHOLE,
+            .errors(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_ALL,
         [slashes, audit("task.accept-hidden")] =>
         describe("acceptHidden", "Continue without the data that Consul ACLs hide (not in CTS)")
             .about(
@@ -157,7 +157,7 @@ routes! {
                  queries then run with the data that the leader's token can read. Returns 409 if no result is \
                  being withheld because of missing permissions.")
             .responds::<RequestId>(202, "A majority has stored the change.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
         [slashes, audit("task.approve")] =>
         describe("approvePlan", "Approve and apply the pending plan (not in CTS)")
@@ -169,7 +169,7 @@ routes! {
             .query("plan", json!({"type": "string", "format": "uuid"}), "The plan ID. Returns 409 if a different plan is pending.")
             .required()
             .responds::<PlanDecided>(202, "A majority has stored the approval; the plan is being applied.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/reject", REJECT_PLAN => leader async approve::reject, OPERATE_TASK,
         [slashes, audit("task.reject")] =>
         describe("rejectPlan", "Reject the pending plan (not in CTS)")
@@ -177,7 +177,7 @@ routes! {
             .query("plan", json!({"type": "string", "format": "uuid"}), "The plan ID. Returns 409 if a different plan is pending.")
             .required()
             .responds::<PlanDecided>(200, "A majority has stored the decision.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     // Like creating a task, this introduces new code.
     POST "/v1/tasks/{name}/deploy", DEPLOY_TASK => leader async deploy::deploy, ADMIN_TASK,
         [slashes, body(DEPLOY_BODY), audit("task.deploy")] =>
@@ -192,9 +192,9 @@ routes! {
             .text("plan", "The plan ID. Returns 409 if the task, its inputs, its state or the leader has changed since.")
             .flag("speculative", "With run=inspect, plan concurrently with the task's runs, using a copy of its state.")
             .text("change_id", "A unique string, sent with the planning request. The history shows it on the new revision.")
-            .takes::<DeployRequest>()
+            .body::<DeployRequest>()
             .responds::<DeploymentBody>(200, "The plan, or what was deployed.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/rollback", ROLL_BACK_TASK => leader async deploy::rollback, ADMIN_TASK,
         [slashes, audit("task.rollback")] =>
         describe("rollBackTask", "Roll back a task to an earlier revision (not in CTS)")
@@ -204,9 +204,9 @@ routes! {
             .text("plan", "The plan ID. Returns 409 if the task, its inputs, its state or the leader has changed since.")
             .flag("speculative", "With run=inspect, plan concurrently with the task's runs, using a copy of its state.")
             .text("change_id", "A unique string, sent with the planning request. The history shows it on the new revision.")
-            .may_take::<super::bodies::RevisionNote>()
+            .optional_body::<super::bodies::RevisionNote>()
             .responds::<DeploymentBody>(200, "The plan, or what was deployed.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
         [slashes, audit("task.upgrade")] =>
         describe("upgradeTask", "Upgrade a task to the latest allowed module and provider versions (not in CTS)")
@@ -219,14 +219,14 @@ routes! {
             .text("revision", "The plan ID or revision ID. Returns 409 if the task, the plan or the leader has changed since.")
             .flag("speculative", "With run=inspect, plan concurrently with the task's runs, using a copy of its state.")
             .text("change_id", "A unique string, sent with the planning request. The history shows it on the new revision.")
-            .may_take::<super::bodies::RevisionNote>()
+            .optional_body::<super::bodies::RevisionNote>()
             .responds::<Upgrade>(200, "The revisions before and after.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/inspect", INSPECT_TASK => leader async manual::inspect, OPERATE_TASK,
         [slashes, audit("task.inspect")] =>
         describe("inspectTask", "Plan a task without applying (not in CTS)")
             .responds::<InspectResult>(200, "The plan.")
-            .fails(&[404, 409]);
+            .errors(&[404, 409]);
     POST "/v1/tasks/{name}/terraform", RUN_TERRAFORM => leader async manual::terraform, ADMIN_TASK,
         [slashes, audit("task.terraform")] =>
         describe("runTerraform", "Run a Terraform command on a task (not in CTS)")
@@ -234,9 +234,9 @@ routes! {
                 "For commands such as import, state list, state show, state mv, state rm, output and taint. \
                  Returns when the run finishes. The run is never retried, and does not affect the task's \
                  status.")
-            .takes::<TerraformWanted>()
+            .body::<TerraformWanted>()
             .responds::<TerraformResult>(200, "The command finished, with any exit code.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/destroy", DESTROY_TASK => leader async manual::destroy, ADMIN_TASK,
         [slashes, audit("task.destroy")] =>
         describe("destroyTask", "Destroy the resources of a task and disable it (not in CTS)")
@@ -249,23 +249,23 @@ routes! {
             .text("plan", "The plan ID. Required without run=inspect.")
             .flag("delete", "Delete the task afterwards.")
             .responds::<DestroyResult>(200, "The plan, and whether it was applied.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
     GET "/v1/tasks/{name}/history", GET_TASK_HISTORY => leader async history::list, READ_TASK,
         [stale, audit("task.history")] =>
         describe("getTaskHistory", "List a task's recent revisions (not in CTS)")
             .flag("diff", "Add the changed lines of Terraform files, if the caller has the admin role.")
             .ok::<TaskHistory>()
-            .fails(&[404]);
+            .errors(&[404]);
     GET "/v1/tasks/{name}/plan", GET_PLAN => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showPlan", "Read the plan awaiting approval (not in CTS)")
             .about(
                 "Returns Terraform's plan output and the changes in terraform show -json format, without \
                  sensitive values. Returns 404 if there is no plan.")
             .responds::<PlanText>(200, "The plan.")
-            .fails(&[404, 500]);
+            .errors(&[404, 500]);
     // The handlers check the role for an address.
-    GET "/v1/wait", WAIT => leader async wait::status, READ, [read_timeout, never_redirected, stream(Streamed::Wait)] =>
+    GET "/v1/wait", WAIT => leader async wait::status, READ, [read_timeout, never_redirected, stream(StreamKind::Wait)] =>
         describe("waitForTasks", "Wait until tasks have applied a change (not in CTS)")
             .about(
                 "Without added or removed, waits until the tasks have applied the current data from their \
@@ -280,42 +280,42 @@ routes! {
             .text("resume", "The ID of a wait that just timed out, to resume it.")
             .responds::<WaitBody>(200, "The wait is complete.")
             .responds::<WaitBody>(503, "The wait timed out. The body lists the obstacles.")
-            .fails(&[400, 404]);
+            .errors(&[400, 404]);
     GET "/v1/instances/{instance}" => leader async wait::locate, READ, [slashes, read_timeout, never_redirected] =>
         describe("locateInstance", "List the tasks that have an instance (not in CTS)")
             .about("Based on the sources' latest responses. Specifying an address requires the operate role. \
                  Returns 400 if the ID is ambiguous.")
             .ok::<InstanceBody>()
-            .fails(&[400]);
+            .errors(&[400]);
     // Inputs contain KV values and service metadata.
     GET "/v1/tasks/{name}/outputs", GET_OUTPUTS => leader async rollout::outputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showOutputs", "Read the outputs of a task's last successful run (not in CTS)")
             .about("Sensitive values are omitted. Returns 409 with the reason if the task has no stored outputs.")
             .responds::<OutputsBody>(200, "The outputs.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     GET "/v1/tasks/{name}/inputs", GET_INPUTS => leader async approve::inputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showInputs", "Read a task's current inputs (not in CTS)")
             .about(
                 "Returns the inputs that a run would get now, by module variable: services, \
                  catalog_services, consul_kv, members. `missing` lists queries that have no response yet.")
             .responds::<InputsBody>(200, "The inputs.")
-            .fails(&[404, 500]);
+            .errors(&[404, 500]);
     GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
-        describe("getTask", "Read a task definition").ok::<TaskResponse>().fails(&[404]);
+        describe("getTask", "Read a task definition").ok::<TaskResponse>().errors(&[404]);
     PATCH "/v1/tasks/{name}", UPDATE_TASK => leader async patch::patch, OPERATE_TASK,
-        [slashes, audit("task.update"), repeatable] =>
+        [slashes, audit("task.update"), retryable] =>
         describe("updateTask", "Enable or disable a task")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .run_mode()
             .flag("cancel", "When disabling the task, cancel the current run and wait up to 40 s for it to exit.")
-            .takes_written("TaskPatch")
+            .body_schema("TaskPatch")
             .ok::<PatchResponse>()
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     DELETE "/v1/tasks/{name}", DELETE_TASK => leader async tasks::delete, ADMIN_TASK, [slashes, audit("task.delete")] =>
         describe("deleteTask", "Delete a task once it is no longer running")
             .flag("cancel", "Cancel the current run and wait up to 40 s for it to exit.")
             .responds::<Deleted>(202, "Marked for deletion.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     ANY "/v1/tasks/{name}/run" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/cancel" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/approve" => leader fn refusal::unsupported_task, OPERATE_TASK;
@@ -340,10 +340,10 @@ routes! {
             .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 1000, "default": 100}),
                 "The maximum number of runs to return.")
             .ok::<Runs>()
-            .fails(&[500]);
-    ANY "/v1/runs" => leader fn refusal::at_leader, ADMIN;
+            .errors(&[500]);
+    ANY "/v1/runs" => leader fn refusal::reject_on_leader, ADMIN;
     GET "/v1/runs/{run}/log", GET_RUN_LOG => leader async runs::log, OPERATE,
-        [slashes, stale_if_found, stream(Streamed::Log)] =>
+        [slashes, stale_if_found, stream(StreamKind::Log)] =>
         describe("getRunLog", "Read a run's log (not in CTS)")
             .about(
                 "Returns plain text by default, or a single chunk with format=json. With Accept: \
@@ -354,11 +354,11 @@ routes! {
             .query("offset", json!({"type": "integer", "minimum": 0, "default": 0}), "Start at this byte offset.")
             .one_of("format", &["json"], "Return one JSON chunk of up to about 256 KiB. The next chunk starts at `next`.")
             .responds::<LogPiece>(200, "The log.").or_text("text/plain").or_text("text/event-stream")
-            .fails(&[404, 500]);
-    GET "/v1/runs/{run}", GET_RUN => leader async runs::one, READ, [slashes, stale_if_found] =>
-        describe("getRun", "Read a run (not in CTS)").ok::<RunText>().fails(&[404, 500]);
-    ANY "/v1/runs/{run}" => leader fn refusal::at_leader, ADMIN, [slashes];
-    GET "/v1/events" => leader fn events::respond, READ, [read_timeout, stream(Streamed::Events)] =>
+            .errors(&[404, 500]);
+    GET "/v1/runs/{run}", GET_RUN => leader async runs::show, READ, [slashes, stale_if_found] =>
+        describe("getRun", "Read a run (not in CTS)").ok::<RunText>().errors(&[404, 500]);
+    ANY "/v1/runs/{run}" => leader fn refusal::reject_on_leader, ADMIN, [slashes];
+    GET "/v1/events" => leader fn events::respond, READ, [read_timeout, stream(StreamKind::Events)] =>
         describe("getEvents", "Stream cluster events as server-sent events (not in CTS)")
             .about(
                 "The events are run (started, cancelled, ended), member (alive, suspect, down, left, \
@@ -373,60 +373,60 @@ routes! {
                 "Equivalent to the Last-Event-ID header.")
             .one_of("format", &["json"], "Return the existing events, at most 500, instead of a stream.")
             .responds::<EventsBody>(200, "Events.").or_text("text/event-stream")
-            .fails(&[500]);
+            .errors(&[500]);
 
     // The leadership and the executors.
-    POST "/v1/cluster/step-down", STEP_DOWN => leader async cluster::step_down, OPERATE_WHOLE,
+    POST "/v1/cluster/step-down", STEP_DOWN => leader async cluster::step_down, OPERATE_ALL,
         [audit("cluster.step-down")] =>
-        describe("stepDown", "Transfer leadership").ok::<SteppedDown>().fails(&[409]);
-    ANY "/v1/cluster/step-down" => leader fn refusal::at_leader, OPERATE_WHOLE;
-    POST "/v1/cluster/force-leave", FORCE_LEAVE => leader async members::force_leave, ADMIN_WHOLE,
+        describe("stepDown", "Transfer leadership").ok::<SteppedDown>().errors(&[409]);
+    ANY "/v1/cluster/step-down" => leader fn refusal::reject_on_leader, OPERATE_ALL;
+    POST "/v1/cluster/force-leave", FORCE_LEAVE => leader async members::force_leave, ADMIN_ALL,
         [audit("cluster.force-leave")] =>
         describe("forceLeave", "Remove a member that is down, and its vote")
-            .takes::<ForceLeaveWanted>()
+            .body::<ForceLeaveWanted>()
             .responds::<Left>(200, "A majority has stored the new voters.")
-            .fails(&[409]);
+            .errors(&[409]);
     GET "/v1/cluster/executors", GET_EXECUTORS => leader fn executors::list, READ =>
         describe("getExecutors", "List executors and their load (not in CTS)")
             .about("Only with delegation (executors = \"members\").")
             .ok::<Executors>();
-    PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_WHOLE, [audit("cluster.drain")] =>
+    PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_ALL, [audit("cluster.drain")] =>
         describe("drainMember", "Drain a member so that it gets no new runs, or undo the drain (not in CTS)")
             .about(
                 "Runs in progress on the member finish. A majority stores the drain, so it survives member \
                  restarts and leader changes.")
-            .takes::<DrainWanted>()
+            .body::<DrainWanted>()
             .responds::<Drained>(200, "A majority has stored the decision.")
-            .fails(&[404, 409, 500]);
-    ANY "/v1/cluster/drain" => leader fn refusal::at_leader, OPERATE_WHOLE;
+            .errors(&[404, 409, 500]);
+    ANY "/v1/cluster/drain" => leader fn refusal::reject_on_leader, OPERATE_ALL;
 
     // Inventories. They have the addresses and metadata of the instances of all tasks.
-    GET "/v1/inventories/{inventory}", GET_INVENTORY => leader async inventories::show, OPERATE_WHOLE =>
+    GET "/v1/inventories/{inventory}", GET_INVENTORY => leader async inventories::show, OPERATE_ALL =>
         describe("getInventory", "List an inventory's instances and the time of its last response (not in CTS)")
             .about("An inventory that no task uses is polled for this request, at most once in its interval.")
             .text("after", "The value of next from the previous page.")
             .ok::<InventoryBody>()
-            .fails(&[400, 404]);
-    POST "/v1/inventories/{inventory}/refresh", REFRESH_INVENTORY => leader async inventories::refresh, OPERATE_WHOLE,
+            .errors(&[400, 404]);
+    POST "/v1/inventories/{inventory}/refresh", REFRESH_INVENTORY => leader async inventories::refresh, OPERATE_ALL,
         [audit("inventory.refresh")] =>
         describe("refreshInventory", "Poll an inventory now (not in CTS)")
             .about("The request body is ignored. Concurrent requests share one poll. Returns 500 if the poll fails.")
             .responds::<InventoryBody>(200, "The poll succeeded.")
-            .fails(&[404, 500]);
+            .errors(&[404, 500]);
 
     // The pause.
     GET "/v1/cluster/pause", GET_PAUSE => leader fn pause::show, READ, [stale, never_redirected] =>
         describe("getPause", "Check whether the cluster is paused (not in CTS)").ok::<PauseStatus>();
-    POST "/v1/cluster/pause", PAUSE => leader async pause::pause, OPERATE_WHOLE,
+    POST "/v1/cluster/pause", PAUSE => leader async pause::pause, OPERATE_ALL,
         [audit("cluster.pause"), never_redirected] =>
         describe("pause", "Pause the cluster, or replace the current pause's reason and expiry (not in CTS)")
             .about(
                 "No runs start automatically, and runs in progress finish. Run requests return 409 unless \
                  force=true is set. Inspections still work.")
-            .takes::<PauseWanted>()
+            .body::<PauseWanted>()
             .responds::<PauseStatus>(200, "A majority has stored the pause.")
-            .fails(&[409]);
-    POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_WHOLE, [audit("cluster.resume")] =>
+            .errors(&[409]);
+    POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_ALL, [audit("cluster.resume")] =>
         describe("resume", "Resume the cluster and run each triggered task once (not in CTS)")
             .responds::<PauseStatus>(200, "The cluster is not paused.");
 
@@ -435,56 +435,56 @@ routes! {
         describe("getKeyring", "List gossip encryption keys by fingerprint, with the members that have them")
             .responds::<Keyring>(200, "The keys.")
             .responds::<Failure>(409, "Cluster traffic is not encrypted.")
-            .fails(&[501]);
-    POST "/v1/keyring/install", INSTALL_KEY => leader async keyring::install, ADMIN_WHOLE, [audit("keyring.install")] =>
+            .errors(&[501]);
+    POST "/v1/keyring/install", INSTALL_KEY => leader async keyring::install, ADMIN_ALL, [audit("keyring.install")] =>
         describe("installKey", "Install a new key on every member for decryption")
-            .takes_written("NewKey")
+            .body_schema("NewKey")
             .ok::<KeyringChanged>()
             .responds::<Failure>(409,
                 "The change would not be safe, or cluster traffic is not encrypted. Nothing changed.")
-            .fails(&[501]);
-    POST "/v1/keyring/use", USE_KEY => leader async keyring::make_primary, ADMIN_WHOLE, [audit("keyring.use")] =>
+            .errors(&[501]);
+    POST "/v1/keyring/use", USE_KEY => leader async keyring::make_primary, ADMIN_ALL, [audit("keyring.use")] =>
         describe("useKey", "Change the primary key that all members encrypt with")
             .flag("force", "Continue even if some connected members are not ready.")
-            .takes::<NamedKey>()
+            .body::<NamedKey>()
             .ok::<KeyringChanged>()
             .responds::<Failure>(404, "There is no key with that fingerprint.")
             .responds::<Failure>(409,
                 "The change would not be safe, or cluster traffic is not encrypted. Nothing changed.")
-            .fails(&[501]);
-    POST "/v1/keyring/remove", REMOVE_KEY => leader async keyring::remove, ADMIN_WHOLE, [audit("keyring.remove")] =>
+            .errors(&[501]);
+    POST "/v1/keyring/remove", REMOVE_KEY => leader async keyring::remove, ADMIN_ALL, [audit("keyring.remove")] =>
         describe("removeKey", "Remove a key")
             .flag("force", "Continue even if some connected members are not ready.")
-            .takes::<NamedKey>()
+            .body::<NamedKey>()
             .ok::<KeyringChanged>()
             .responds::<Failure>(404, "There is no key with that fingerprint.")
             .responds::<Failure>(409,
                 "The change would not be safe, or cluster traffic is not encrypted. Nothing changed.")
-            .fails(&[501]);
+            .errors(&[501]);
 
     // Terraform state. Its content has secrets in plain text.
     GET "/v1/cluster/state", GET_STATES => state fn state::list, READ, [body(STATE_BODY)] =>
         describe("getStates", "List the Terraform states stored in the cluster, without their contents")
             .about("A trailing slash is accepted but deprecated.")
             .ok::<States>()
-            .fails(&[500, 501]);
+            .errors(&[500, 501]);
     GET "/v1/cluster/state/{name}", GET_STATE => state fn state::get, ADMIN_TASK, [body(STATE_CONTENT)] =>
         describe("getState", "Read a raw Terraform state")
             .query("version", json!({"type": "integer", "minimum": 0}), "A version number from the state history.")
             .responds::<Object>(200, "The content.")
-            .fails(&[404, 500, 501]);
+            .errors(&[404, 500, 501]);
     PUT "/v1/cluster/state/{name}", PUSH_STATE => state fn state::push, ADMIN_TASK,
         [body(STATE_CONTENT), audit("state.push")] =>
         describe("putState", "Replace a Terraform state")
             .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
-            .takes::<Object>()
+            .body::<Object>()
             .responds::<StatePushed>(200, "A majority has stored the change.")
-            .fails(&[404, 409, 423, 500, 501]);
+            .errors(&[404, 409, 423, 500, 501]);
     GET "/v1/cluster/state/{name}/history", GET_STATE_HISTORY => state fn state::history, READ_TASK,
-        [body(STATE_BODY), label(STATE)] =>
-        describe("getStateHistory", "List the versions of a Terraform state").ok::<TaskState>().fails(&[404, 500, 501]);
+        [body(STATE_BODY), label(STATE_LABEL)] =>
+        describe("getStateHistory", "List the versions of a Terraform state").ok::<TaskState>().errors(&[404, 500, 501]);
     // Addresses have keys from the inputs of the task.
-    GET "/v1/cluster/state/{name}/resources" => leader async state_resources::list, OPERATE_TASK, [label(STATE)] =>
+    GET "/v1/cluster/state/{name}/resources" => leader async state_resources::list, OPERATE_TASK, [label(STATE_LABEL)] =>
         describe("getStateResources", "List the resources and outputs of a Terraform state")
             .about(
                 "Omits resource attributes and sensitive output values. Other values require the admin role. \
@@ -494,20 +494,20 @@ routes! {
             .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 10000, "default": 1000}),
                 "The maximum number of resources to return.")
             .ok::<StateResources>()
-            .fails(&[404, 409, 500, 501]);
+            .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/restore", RESTORE_STATE => state fn state::restore, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE), audit("state.restore")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.restore")] =>
         describe("restoreState", "Restore an earlier state version")
             .query("version", json!({"type": "integer", "minimum": 0}), "A version number from the state history.").required()
             .responds::<RequestId>(200, "A majority has stored the change.")
-            .fails(&[404, 409, 423, 500, 501]);
+            .errors(&[404, 409, 423, 500, 501]);
     POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE), audit("state.dismiss")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.dismiss")] =>
         describe("dismissState", "Clear a task's holds and warnings, and dismiss its unsaved states")
             .responds::<RequestId>(200, "A majority has stored the change.")
-            .fails(&[404, 409, 500, 501]);
+            .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/move", MOVE_STATE => leader async state_move::move_to, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE), audit("state.move")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.move")] =>
         describe("moveState", "Move a Terraform state to another task name")
             .about(
                 "Resource addresses are updated to the new name, and older versions are deleted. Rejected \
@@ -515,75 +515,75 @@ routes! {
                  admin role for both tasks.")
             .text("to", "The new name.").required()
             .responds::<StatePushed>(200, "A majority has stored the change.")
-            .fails(&[404, 409, 500]);
+            .errors(&[404, 409, 500]);
     DELETE "/v1/cluster/state/{name}", DELETE_STATE => leader async state_move::delete, ADMIN_TASK,
         [body(STATE_CONTENT), audit("state.delete")] =>
         describe("deleteState", "Delete a Terraform state with all its versions")
             .about("The resources are not destroyed. Rejected while the task is enabled or running.")
             .responds::<RequestId>(200, "A majority has stored the change.")
-            .fails(&[404, 409, 500]);
-    ANY "/v1/cluster/state/{name}" => leader fn state::refuse, ADMIN_TASK, [slashes, body(STATE_CONTENT)];
+            .errors(&[404, 409, 500]);
+    ANY "/v1/cluster/state/{name}" => leader fn state::reject, ADMIN_TASK, [slashes, body(STATE_CONTENT)];
 
     // Snapshots. They have all states, and the hashes of the tokens.
-    GET "/v1/snapshot", SAVE_SNAPSHOT => leader async snapshot::step, ADMIN_NAMED,
-        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save"), stream(Streamed::Save)] =>
+    GET "/v1/snapshot", SAVE_SNAPSHOT => leader async snapshot::step, ADMIN_AUTH,
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save"), stream(StreamKind::Save)] =>
         describe("saveSnapshot", "Save a snapshot of all cluster data")
             .about("A failed transfer ends short of its Content-Length. Encrypted values stay encrypted.")
             .flag("stale", "Use this agent's replica, even without a leader. It may be missing the latest writes.")
             .responds_with_bytes(200, "The file.")
-            .fails(&[409, 500, 501]);
-    PUT "/v1/snapshot", RESTORE_SNAPSHOT => leader async snapshot::step, ADMIN_NAMED,
-        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore"), stream(Streamed::Restore)] =>
+            .errors(&[409, 500, 501]);
+    PUT "/v1/snapshot", RESTORE_SNAPSHOT => leader async snapshot::step, ADMIN_AUTH,
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore"), stream(StreamKind::Restore)] =>
         describe("restoreSnapshot", "Replace the cluster's data with a snapshot, and pause the cluster")
             .about("The restore is atomic. After a 504, it is unknown whether it took effect.")
             .restore_options()
-            .takes_bytes()
+            .binary_body()
             .ok::<SnapshotRestored>()
-            .fails(&[409, 500, 501]);
-    POST "/v1/snapshot/check", CHECK_SNAPSHOT => leader async snapshot::check, ADMIN_NAMED,
+            .errors(&[409, 500, 501]);
+    POST "/v1/snapshot/check", CHECK_SNAPSHOT => leader async snapshot::check, ADMIN_AUTH,
         [never_redirected, audit("snapshot.check")] =>
         describe("checkSnapshot", "Check whether a snapshot with this header can be restored, without changing anything")
             .restore_options()
-            .takes::<SnapshotHeader>()
+            .body::<SnapshotHeader>()
             .ok::<SnapshotChecked>()
-            .fails(&[409, 500, 501]);
+            .errors(&[409, 500, 501]);
 
     // Tokens.
-    GET "/v1/tokens", GET_TOKENS => leader fn tokens::list, ADMIN_NAMED =>
-        describe("getTokens", "List tokens, without their secrets").ok::<Tokens>().fails(&[409]);
-    POST "/v1/tokens", CREATE_TOKEN => leader async tokens::create, ADMIN_NAMED, [audit("token.create")] =>
+    GET "/v1/tokens", GET_TOKENS => leader fn tokens::list, ADMIN_AUTH =>
+        describe("getTokens", "List tokens, without their secrets").ok::<Tokens>().errors(&[409]);
+    POST "/v1/tokens", CREATE_TOKEN => leader async tokens::create, ADMIN_AUTH, [audit("token.create")] =>
         describe("createToken", "Create a token; its secret is only returned once")
-            .takes::<TokenWanted>()
+            .body::<TokenWanted>()
             .responds::<TokenMade>(201, "Done.")
-            .fails(&[409]);
-    ANY "/v1/tokens" => leader fn refusal::at_leader, ADMIN_NAMED;
-    GET "/v1/tokens/self", GET_OWN_TOKEN => leader fn tokens::who, READ =>
-        describe("getTokenSelf", "Read the caller's identity and permissions").ok::<TokenSelf>().fails(&[409]);
-    ANY "/v1/tokens/self" => leader fn refusal::at_leader, ADMIN_NAMED;
-    POST "/v1/tokens/bootstrap", BOOTSTRAP_TOKEN => leader async tokens::bootstrap, ADMIN_NAMED,
+            .errors(&[409]);
+    ANY "/v1/tokens" => leader fn refusal::reject_on_leader, ADMIN_AUTH;
+    GET "/v1/tokens/self", GET_OWN_TOKEN => leader fn tokens::show_self, READ =>
+        describe("getTokenSelf", "Read the caller's identity and permissions").ok::<TokenSelf>().errors(&[409]);
+    ANY "/v1/tokens/self" => leader fn refusal::reject_on_leader, ADMIN_AUTH;
+    POST "/v1/tokens/bootstrap", BOOTSTRAP_TOKEN => leader async tokens::bootstrap, ADMIN_AUTH,
         [audit("token.bootstrap")] =>
         describe("bootstrapToken", "Create the first token, once, over admin.sock in an agent's data directory")
             .responds::<TokenMade>(201, "Done.")
-            .fails(&[409]);
-    ANY "/v1/tokens/bootstrap" => leader fn refusal::at_leader, ADMIN_NAMED;
-    GET "/v1/tokens/{accessor}", GET_TOKEN => leader fn tokens::show, ADMIN_NAMED =>
-        describe("getToken", "Read a token").ok::<TokenText>().fails(&[404, 409]);
-    DELETE "/v1/tokens/{accessor}", REVOKE_TOKEN => leader async tokens::revoke, ADMIN_NAMED, [audit("token.revoke")] =>
-        describe("revokeToken", "Revoke a token").ok::<TokenRevoked>().fails(&[404, 409]);
-    POST "/v1/tokens/{accessor}/rotate", ROTATE_TOKEN => leader async tokens::rotate, ADMIN_NAMED,
+            .errors(&[409]);
+    ANY "/v1/tokens/bootstrap" => leader fn refusal::reject_on_leader, ADMIN_AUTH;
+    GET "/v1/tokens/{accessor}", GET_TOKEN => leader fn tokens::show, ADMIN_AUTH =>
+        describe("getToken", "Read a token").ok::<TokenText>().errors(&[404, 409]);
+    DELETE "/v1/tokens/{accessor}", REVOKE_TOKEN => leader async tokens::revoke, ADMIN_AUTH, [audit("token.revoke")] =>
+        describe("revokeToken", "Revoke a token").ok::<TokenRevoked>().errors(&[404, 409]);
+    POST "/v1/tokens/{accessor}/rotate", ROTATE_TOKEN => leader async tokens::rotate, ADMIN_AUTH,
         [audit("token.rotate")] =>
-        describe("rotateToken", "Rotate a token's secret").ok::<TokenMade>().fails(&[404, 409]);
-    ANY "/v1/tokens/{accessor}" => leader fn refusal::at_leader, ADMIN_NAMED, [slashes];
+        describe("rotateToken", "Rotate a token's secret").ok::<TokenMade>().errors(&[404, 409]);
+    ANY "/v1/tokens/{accessor}" => leader fn refusal::reject_on_leader, ADMIN_AUTH, [slashes];
 
     // The UI. Its files are served before a request is routed.
-    ANY "/" => agent fn refusal::at_agent, BY_METHOD, [label(ui::PATH)];
-    ANY ui::PATH => agent fn refusal::at_agent, BY_METHOD;
-    ANY "/ui/{file}" => agent fn refusal::at_agent, BY_METHOD, [slashes, label(ui::PATH)];
+    ANY "/" => agent fn refusal::reject_on_agent, BY_METHOD, [label(ui::PATH)];
+    ANY ui::PATH => agent fn refusal::reject_on_agent, BY_METHOD;
+    ANY "/ui/{file}" => agent fn refusal::reject_on_agent, BY_METHOD, [slashes, label(ui::PATH)];
 
     // Calls between agents. They only arrive over control connections, which the encryption key authorizes.
-    ANY STATE_PATH => peer async peers::state, ADMIN_WHOLE, [body(STATE_CALL_BODY)];
-    PUT DIFFERENCES_PATH => peer async peers::differences, ADMIN_WHOLE;
-    ANY KEYRING_PATH => peer fn peers::keyring, ADMIN_WHOLE;
-    ANY VITALS_PATH => peer fn peers::health, ADMIN_WHOLE;
-    PUT USED_PATH => peer fn peers::tokens_used, ADMIN_WHOLE;
+    ANY STATE_PATH => peer async peers::state, ADMIN_ALL, [body(STATE_CALL_BODY)];
+    PUT DIFFERENCES_PATH => peer async peers::differences, ADMIN_ALL;
+    ANY KEYRING_PATH => peer fn peers::keyring, ADMIN_ALL;
+    ANY VITALS_PATH => peer fn peers::health, ADMIN_ALL;
+    PUT TOKEN_USAGE_PATH => peer fn peers::tokens_used, ADMIN_ALL;
 }

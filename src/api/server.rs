@@ -4,7 +4,6 @@
 //! Everything runs on one thread, so a slow or hostile client costs a socket and some memory but never delays the
 //! gossip thread.
 
-mod answer;
 mod audited;
 mod authentication;
 pub(super) mod backend;
@@ -20,6 +19,7 @@ pub(super) mod leader;
 pub mod listen;
 mod presence;
 pub(super) mod respond;
+mod response;
 mod snapshot;
 mod stale;
 mod stream;
@@ -56,7 +56,7 @@ use super::limits::{self, Limits};
 
 /// A listener with its TLS settings and limits.
 #[derive(Debug)]
-pub(crate) struct Listening {
+pub(crate) struct ListenConfig {
     pub(crate) listener: Listener,
     /// The TLS configuration, or `None` for plain HTTP.
     pub(crate) tls: Option<rustls::ServerConfig>,
@@ -74,7 +74,7 @@ pub(crate) fn system() -> SystemRunner {
 
 /// Serves `app` until `shutdown` is canceled. In-flight requests then have [`limits::DRAIN_TIMEOUT`] to finish.
 pub(crate) async fn serve<I, S, B>(
-    listening: Listening,
+    listen_config: ListenConfig,
     app: impl Fn() -> I,
     metrics: Arc<dyn MetricsText>,
     shutdown: CancellationToken,
@@ -88,17 +88,17 @@ where
 {
     // An actix service has a timer that wakes this thread twice a second, so keep it only while connections use it.
     // `app` must have no routes with parameters, because actix leaks their names each time.
-    let mut shared = Weak::new();
+    let mut cached_service = Weak::new();
     let service = async || {
-        if let Some(service) = shared.upgrade() {
+        if let Some(service) = cached_service.upgrade() {
             return Ok(service);
         }
-        let draining = shutdown.clone();
+        let drain_signal = shutdown.clone();
         let factory = HttpService::build()
             .keep_alive(limits::KEEP_ALIVE)
             .client_request_timeout(limits::REQUEST_HEAD_TIMEOUT)
             .client_disconnect_timeout(limits::DISCONNECT_TIMEOUT)
-            .graceful_shutdown_signal(move || draining.clone().cancelled_owned())
+            .graceful_shutdown_signal(move || drain_signal.clone().cancelled_owned())
             .on_connect_ext(|connection: &TrackedStream, data| {
                 data.insert(connection.table_entry().clone());
                 data.insert(caller::PeerCredential::from_connection(connection.stream()));
@@ -107,12 +107,12 @@ where
         let service =
             factory.new_service(()).await.map_err(|()| io::Error::other("failed to start the HTTP service"))?;
         let service = Rc::new(service);
-        shared = Rc::downgrade(&service);
+        cached_service = Rc::downgrade(&service);
         Ok(service)
     };
-    let connections = Rc::new(Connections::new(listening.limits, metrics));
+    let connections = Rc::new(Connections::new(listen_config.limits, metrics));
     tokio::select! {
-        outcome = accept(listening, Rc::clone(&connections), service) => outcome?,
+        outcome = accept(listen_config, Rc::clone(&connections), service) => outcome?,
         () = sweep(&connections) => {}
         () = shutdown.cancelled() => {}
     }
@@ -132,9 +132,9 @@ async fn sweep(connections: &Connections) {
             connections.changed.notified().await;
         }
         tokio::time::sleep(limits::SWEEP_INTERVAL).await;
-        let late = connections.table.borrow_mut().remove_timed_out(clock::now().mono);
-        for (id, why) in late {
-            connections.end(id, why);
+        let timed_out = connections.table.borrow_mut().remove_timed_out(clock::now().mono);
+        for (id, reason) in timed_out {
+            connections.close(id, reason);
         }
     }
 }
@@ -153,9 +153,9 @@ struct Connections {
 /// Counts that are not logged yet.
 #[derive(Debug, Default)]
 struct UnreportedConnections {
-    last: Option<Duration>,
-    ended: u64,
-    refused: u64,
+    last_logged_at: Option<Duration>,
+    evicted: u64,
+    rejected: u64,
 }
 
 impl Connections {
@@ -171,35 +171,35 @@ impl Connections {
 
     /// Adds a connection to the table, or rejects it.
     fn admit(self: &Rc<Self>, client: Client) -> Option<(TableEntry, ConnectionSlot)> {
-        let admitted = self.table.borrow_mut().admit(client, clock::now().mono);
-        match admitted {
-            Ok((id, instead)) => {
-                let end = CancellationToken::new();
-                self.close_tokens.borrow_mut().insert(id, end.clone());
-                self.metrics.http_connections(1);
+        let admission = self.table.borrow_mut().admit(client, clock::now().mono);
+        match admission {
+            Ok((id, to_evict)) => {
+                let close_token = CancellationToken::new();
+                self.close_tokens.borrow_mut().insert(id, close_token.clone());
+                self.metrics.add_http_connections(1);
                 self.changed.notify_one();
-                if let Some(other) = instead {
-                    self.end(other, CloseReason::Evicted);
-                    self.log_throttled(client, |told| told.ended += 1);
+                if let Some(evicted_id) = to_evict {
+                    self.close(evicted_id, CloseReason::Evicted);
+                    self.log_throttled(client, |counts| counts.evicted += 1);
                 }
                 Some((
                     TableEntry::new(Rc::clone(&self.table), id),
-                    ConnectionSlot { connections: Rc::clone(self), id, end },
+                    ConnectionSlot { connections: Rc::clone(self), id, close_token },
                 ))
             }
-            Err(why) => {
-                self.metrics.http_connection_refused(why.as_str());
-                self.log_throttled(client, |told| told.refused += 1);
+            Err(reason) => {
+                self.metrics.http_connection_refused(reason.as_str());
+                self.log_throttled(client, |counts| counts.rejected += 1);
                 None
             }
         }
     }
 
     /// Closes a connection that was removed from the table.
-    fn end(&self, id: Id, why: CloseReason) {
-        if let Some(end) = self.close_tokens.borrow().get(&id) {
-            self.metrics.http_connection_ended(why.as_str());
-            end.cancel();
+    fn close(&self, id: Id, reason: CloseReason) {
+        if let Some(close_token) = self.close_tokens.borrow().get(&id) {
+            self.metrics.http_connection_ended(reason.as_str());
+            close_token.cancel();
         }
     }
 
@@ -208,23 +208,23 @@ impl Connections {
     fn handle_accept_error(&self, error: &io::Error) {
         self.metrics.http_connection_refused("accept");
         tracing::debug!(%error, "failed to accept connection");
-        let other = self.table.borrow_mut().evict_one();
-        if let Some(other) = other {
-            self.end(other, CloseReason::Evicted);
+        let evicted_id = self.table.borrow_mut().evict_one();
+        if let Some(evicted_id) = evicted_id {
+            self.close(evicted_id, CloseReason::Evicted);
         }
     }
 
-    fn log_throttled(&self, client: Client, note: impl Fn(&mut UnreportedConnections)) {
-        let (mut told, now) = (self.unreported.borrow_mut(), clock::now().mono);
-        note(&mut told);
-        if told.last.is_some_and(|last| now.saturating_sub(last) < limits::LOG_INTERVAL) {
+    fn log_throttled(&self, client: Client, increment: impl Fn(&mut UnreportedConnections)) {
+        let (mut counts, now) = (self.unreported.borrow_mut(), clock::now().mono);
+        increment(&mut counts);
+        if counts.last_logged_at.is_some_and(|last| now.saturating_sub(last) < limits::LOG_INTERVAL) {
             return;
         }
         tracing::warn!(
-            ended = told.ended, refused = told.refused, newest = %client,
+            ended = counts.evicted, refused = counts.rejected, newest = %client,
             "the API reached its connection limit; closing idle connections or rejecting new ones"
         );
-        *told = UnreportedConnections { last: Some(now), ended: 0, refused: 0 };
+        *counts = UnreportedConnections { last_logged_at: Some(now), evicted: 0, rejected: 0 };
     }
 }
 
@@ -232,31 +232,31 @@ impl Connections {
 struct ConnectionSlot {
     connections: Rc<Connections>,
     id: Id,
-    end: CancellationToken,
+    close_token: CancellationToken,
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        if let Some(why) = self.connections.table.borrow_mut().remove(self.id) {
-            self.connections.metrics.http_connection_ended(why.as_str());
+        if let Some(reason) = self.connections.table.borrow_mut().remove(self.id) {
+            self.connections.metrics.http_connection_ended(reason.as_str());
         }
         self.connections.close_tokens.borrow_mut().remove(&self.id);
-        self.connections.metrics.http_connections(-1);
+        self.connections.metrics.add_http_connections(-1);
         self.connections.changed.notify_one();
     }
 }
 
 /// Runs the accept loop for a listener.
 async fn accept<S>(
-    listening: Listening,
+    listen_config: ListenConfig,
     connections: Rc<Connections>,
     mut service: impl AsyncFnMut() -> io::Result<Rc<S>>,
 ) -> io::Result<()>
 where
     S: Service<(TrackedStream, Option<SocketAddr>), Error: fmt::Display> + 'static,
 {
-    let tls = listening.tls.map(|tls| TlsAcceptor::from(Arc::new(tls)));
-    let listener = AsyncListener::new(listening.listener)?;
+    let tls = listen_config.tls.map(|tls| TlsAcceptor::from(Arc::new(tls)));
+    let listener = AsyncListener::new(listen_config.listener)?;
     loop {
         let (stream, client, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -266,23 +266,23 @@ where
                 continue;
             }
         };
-        let Some((place, held)) = connections.admit(client) else {
-            refuse_connection(&stream, tls.is_some());
+        let Some((table_entry, slot)) = connections.admit(client) else {
+            reject_connection(&stream, tls.is_some());
             continue;
         };
         let (tls, service) = (tls.clone(), service().await?);
         actix_web::rt::spawn(async move {
-            let end = held.end.clone();
+            let close_token = slot.close_token.clone();
             let work = async {
                 let Some(stream) = prepare_connection(stream, tls).await else { return };
                 // There is no need to ask whether the application is ready, because it always is.
-                if let Err(error) = service.call((TrackedStream::new(stream, place), peer)).await {
+                if let Err(error) = service.call((TrackedStream::new(stream, table_entry), peer)).await {
                     tracing::debug!(%error, "connection closed");
                 }
             };
             // This drops the connection's work at any point.
-            end.run_until_cancelled(work).await;
-            drop(held);
+            close_token.run_until_cancelled(work).await;
+            drop(slot);
         });
         // Let a replaced connection close before the next one is accepted, so that the number of sockets stays within
         // the limit.
@@ -325,7 +325,7 @@ impl AsyncListener {
 }
 
 /// Sends the reason for the rejection, if that is possible without waiting.
-fn refuse_connection(stream: &Stream, uses_tls: bool) {
+fn reject_connection(stream: &Stream, uses_tls: bool) {
     const BODY: &str = "{\"error\":{\"message\":\"too many connections\"}}";
     if uses_tls {
         return;
@@ -335,7 +335,7 @@ fn refuse_connection(stream: &Stream, uses_tls: bool) {
          connection: close\r\n\r\n{BODY}",
         BODY.len()
     );
-    let _told = match stream {
+    let _write_result = match stream {
         Stream::Plain(stream) => stream.try_write(response.as_bytes()),
         Stream::Local(stream) => stream.try_write(response.as_bytes()),
         Stream::Tls(_) => Ok(0),
@@ -346,7 +346,7 @@ fn refuse_connection(stream: &Stream, uses_tls: bool) {
 async fn prepare_connection(stream: Stream, tls: Option<TlsAcceptor>) -> Option<Stream> {
     match (stream, tls) {
         (Stream::Plain(stream), tls) => {
-            prepare(&stream);
+            set_socket_options(&stream);
             let Some(tls) = tls else { return Some(Stream::Plain(stream)) };
             let client = stream.peer_addr().ok();
             match tls.accept(stream).await {
@@ -361,7 +361,7 @@ async fn prepare_connection(stream: Stream, tls: Option<TlsAcceptor>) -> Option<
     }
 }
 
-fn prepare(stream: &TcpStream) {
+fn set_socket_options(stream: &TcpStream) {
     set_keepalive(stream);
     if let Err(error) = sockopt::set_socket_send_buffer_size(stream, limits::SEND_BUFFER) {
         tracing::debug!(%error, "failed to set the send buffer size");

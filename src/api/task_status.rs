@@ -46,8 +46,8 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
         return (classify(obstacle, task), &obstacle.text);
     }
     let has_failed = failed_run(task).is_some();
-    let has_drift = task.drift.as_ref().is_some_and(|drift| drift.found.is_some());
-    match &task.behind {
+    let has_drift = task.drift.as_ref().is_some_and(|drift| drift.detected.is_some());
+    match &task.out_of_sync {
         Some(_) if has_failed && is_running => (Failing, "the last run failed, and a new run is in progress"),
         Some(_) if has_failed => (Failing, "the last run failed, and the next run is pending"),
         _ if is_running => (Running, "a run is in progress"),
@@ -63,7 +63,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
 
 /// The first obstacle that needs attention.
 fn urgent_obstacle(task: &TaskReport) -> Option<&Obstacle> {
-    let Some(behind) = &task.behind else {
+    let Some(behind) = &task.out_of_sync else {
         // A requested run can leave a plan although no input changed. Other obstacles have no run to delay.
         return task.obstacles.iter().find(|obstacle| obstacle.kind == ObstacleKind::Approval);
     };

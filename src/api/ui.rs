@@ -18,11 +18,11 @@ const POLICY: &str =
     "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'";
 
 /// Makes browsers revalidate cached files, which can differ between agents and after an upgrade.
-const CACHE: &str = "no-cache";
+const CACHE_POLICY: &str = "no-cache";
 
 struct File {
     name: &'static str,
-    media: &'static str,
+    content_type: &'static str,
     text: &'static str,
 }
 
@@ -32,8 +32,8 @@ const SVG: &str = "image/svg+xml";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 macro_rules! file {
-    ($name:literal, $media:expr) => {
-        File { name: $name, media: $media, text: include_str!(concat!("ui/", $name)) }
+    ($name:literal, $content_type:expr) => {
+        File { name: $name, content_type: $content_type, text: include_str!(concat!("ui/", $name)) }
     };
 }
 
@@ -73,7 +73,7 @@ const FILES: &[File] = &[
 ];
 
 /// The entity tag of each file, in the order of [`FILES`].
-static TAGS: LazyLock<Vec<String>> = LazyLock::new(|| {
+static ETAGS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let tag = |file: &File| format!("\"{}\"", &blake3::hash(file.text.as_bytes()).to_hex()[..32]);
     FILES.iter().map(tag).collect()
 });
@@ -90,16 +90,18 @@ pub(super) fn respond(request: &HttpRequest) -> Option<HttpResponse> {
         path => path.strip_prefix(PATH)?.strip_prefix('/')?,
     };
     let index = FILES.iter().position(|file| file.name == name || name.is_empty() && file.name == FILES[0].name)?;
-    let (file, tag) = (&FILES[index], TAGS.get(index)?);
-    let is_cached = request.headers().get(header::IF_NONE_MATCH).is_some_and(|known| {
-        known.to_str().is_ok_and(|known| known.split(',').any(|one| one.trim().trim_start_matches("W/") == tag))
+    let (file, tag) = (&FILES[index], ETAGS.get(index)?);
+    let is_cached = request.headers().get(header::IF_NONE_MATCH).is_some_and(|client_tags| {
+        client_tags.to_str().is_ok_and(|client_tags| {
+            client_tags.split(',').any(|client_tag| client_tag.trim().trim_start_matches("W/") == tag)
+        })
     });
-    let mut builder = head(if is_cached { StatusCode::NOT_MODIFIED } else { StatusCode::OK });
+    let mut builder = response_builder(if is_cached { StatusCode::NOT_MODIFIED } else { StatusCode::OK });
     builder.insert_header((header::ETAG, tag.as_str()));
     if is_cached {
         return Some(builder.finish());
     }
-    builder.insert_header((header::CONTENT_TYPE, file.media));
+    builder.insert_header((header::CONTENT_TYPE, file.content_type));
     Some(builder.body(file.text))
 }
 
@@ -111,15 +113,15 @@ fn accepts_html(request: &HttpRequest) -> bool {
 
 /// Redirects to the UI. The relative location works from both `/` and `/ui`, with any proxy path prefix.
 fn redirect_to_ui() -> HttpResponse {
-    let mut builder = head(StatusCode::FOUND);
+    let mut builder = response_builder(StatusCode::FOUND);
     builder.insert_header((header::LOCATION, "ui/")).insert_header((header::VARY, "Accept"));
     builder.finish()
 }
 
-fn head(status: StatusCode) -> HttpResponseBuilder {
+fn response_builder(status: StatusCode) -> HttpResponseBuilder {
     let mut builder = HttpResponse::build(status);
     builder
-        .insert_header((header::CACHE_CONTROL, CACHE))
+        .insert_header((header::CACHE_CONTROL, CACHE_POLICY))
         .insert_header((header::CONTENT_SECURITY_POLICY, POLICY))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
         .insert_header((header::X_FRAME_OPTIONS, "DENY"))

@@ -9,14 +9,14 @@ static BUILD_COMMIT: OnceLock<String> = OnceLock::new();
 
 /// Returns the commit in the last line of a Git reflog. Each line starts with the old ID, a space and the new ID.
 pub const fn last_in_reflog(log: &[u8]) -> Option<Commit> {
-    let mut at = log.len().saturating_sub(1);
-    while at > 0 && log[at - 1] != b'\n' {
-        at -= 1;
+    let mut offset = log.len().saturating_sub(1);
+    while offset > 0 && log[offset - 1] != b'\n' {
+        offset -= 1;
     }
-    while at < log.len() && log[at] != b' ' {
-        at += 1;
+    while offset < log.len() && log[offset] != b' ' {
+        offset += 1;
     }
-    match log.split_at(at).1 {
+    match log.split_at(offset).1 {
         [b' ', id @ ..] => id.first_chunk().copied(),
         _ => None,
     }

@@ -29,7 +29,7 @@ use crate::tls;
 
 const REDIRECTS_MAX: usize = 10;
 
-static SERVERS: Reachability = Reachability::new();
+static REACHABILITY: Reachability = Reachability::new();
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
     Proxies::from_variables(|name| {
         std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
@@ -68,7 +68,7 @@ impl Route {
     }
 
     /// Returns an error message suffix that identifies this route's proxy. Empty if no proxy is used.
-    pub fn via(&self) -> String {
+    pub fn proxy_hint(&self) -> String {
         proxy_suffix(self.proxy_for(&self.server))
     }
 
@@ -88,7 +88,7 @@ fn base_builder(tls: ClientConfig, destination: impl Fn(&Url) -> Url + Send + Sy
             ))
         }
         [earlier @ .., from] if earlier.len() < REDIRECTS_MAX => {
-            SERVERS.redirect(&destination(from), &destination(attempt.url()));
+            REACHABILITY.record_redirect(&destination(from), &destination(attempt.url()));
             attempt.follow()
         }
         _ => attempt.error("too many redirects"),
@@ -100,7 +100,7 @@ fn base_builder(tls: ClientConfig, destination: impl Fn(&Url) -> Url + Send + Sy
 }
 
 fn proxy_for(url: &Url) -> Option<&'static Proxy> {
-    PROXIES.for_url(url).filter(|proxy| !proxy.is_fallback() || SERVERS.is_direct(url) == Some(false))
+    PROXIES.for_url(url).filter(|proxy| !proxy.is_fallback() || REACHABILITY.is_direct(url) == Some(false))
 }
 
 /// Sends a request that was built with a client from [`builder`].
@@ -116,25 +116,25 @@ async fn send_to(server: Option<&Url>, request: RequestBuilder) -> reqwest::Resu
     if !PROXIES.for_url(&server).is_some_and(Proxy::is_fallback) {
         return client.execute(request).await;
     }
-    let is_direct = match SERVERS.is_direct(&server) {
-        Some(known) => known,
-        None => SERVERS.probe(&server).await,
+    let is_direct = match REACHABILITY.is_direct(&server) {
+        Some(cached) => cached,
+        None => REACHABILITY.probe(&server).await,
     };
     if !is_direct && server.scheme() == "http" {
         // A pooled proxy connection would be reused even after the server becomes directly reachable.
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     let response = client.execute(request).await;
-    let may_be_refusal_of_proxy = |it: &Response| !is_direct && matches!(it.status().as_u16(), 403 | 407 | 500..);
-    if response.as_ref().map_or(true, may_be_refusal_of_proxy) {
+    let may_be_proxy_error = |it: &Response| !is_direct && matches!(it.status().as_u16(), 403 | 407 | 500..);
+    if response.as_ref().map_or(true, may_be_proxy_error) {
         // The next attempt may need to switch between the proxy and a direct connection.
-        runtime::spawn(async move { SERVERS.probe(&server).await });
+        runtime::spawn(async move { REACHABILITY.probe(&server).await });
     }
     response
 }
 
 /// Returns an error message suffix that identifies the proxy for this URL. Empty if no proxy is used.
-pub fn via(url: &Url) -> String {
+pub fn proxy_hint(url: &Url) -> String {
     proxy_suffix(proxy_for(url))
 }
 
@@ -143,6 +143,6 @@ fn proxy_suffix(proxy: Option<&Proxy>) -> String {
 }
 
 /// Describes why a request failed. Includes the proxy but not the URL, which may be a secret.
-pub fn reason(error: &reqwest::Error) -> String {
-    tls::causes(error) + &error.url().map(via).unwrap_or_default()
+pub fn describe_error(error: &reqwest::Error) -> String {
+    tls::format_causes(error) + &error.url().map(proxy_hint).unwrap_or_default()
 }

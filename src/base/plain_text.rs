@@ -9,28 +9,28 @@ pub fn is_control(c: char) -> bool {
 }
 
 /// Escapes all control characters (`\n`, `\u{1b}`), so that the result is a single line.
-pub fn line(text: &str) -> Cow<'_, str> {
+pub fn escape_line(text: &str) -> Cow<'_, str> {
     escape(text, is_control)
 }
 
 /// Escapes control characters except newlines and tabs.
-pub fn lines(text: &str) -> Cow<'_, str> {
+pub fn escape_multiline(text: &str) -> Cow<'_, str> {
     escape(text, |c| is_control(c) && !matches!(c, '\n' | '\t'))
 }
 
-fn escape(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(is_escaped) {
+fn escape(text: &str, needs_escape: fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
-    let mut plain = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_escaped(c) {
-            plain.extend(c.escape_default());
+        if needs_escape(c) {
+            escaped.extend(c.escape_default());
         } else {
-            plain.push(c);
+            escaped.push(c);
         }
     }
-    Cow::Owned(plain)
+    Cow::Owned(escaped)
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn control_characters_become_escapes() {
         let text = "é\\\t\u{1b}[2J\r\n\u{9b}\u{202e}";
-        assert_eq!(line(text), r"é\\t\u{1b}[2J\r\n\u{9b}\u{202e}");
-        assert_eq!(lines(text), "é\\\t\\u{1b}[2J\\r\n\\u{9b}\\u{202e}");
+        assert_eq!(escape_line(text), r"é\\t\u{1b}[2J\r\n\u{9b}\u{202e}");
+        assert_eq!(escape_multiline(text), "é\\\t\\u{1b}[2J\\r\n\\u{9b}\\u{202e}");
     }
 }

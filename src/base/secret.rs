@@ -78,8 +78,9 @@ pub fn looks_like_secret(text: &str) -> bool {
     let text = text.trim();
     let is_key =
         text.strip_suffix('=').is_some_and(|key| key.bytes().rev().take_while(is_base64).count() >= KEY_LENGTH);
-    let last = text.rsplit('/').next().unwrap_or_default();
-    let is_token = ["qrt_", "hvs.", "hvb."].iter().any(|prefix| last.starts_with(prefix)) && last.len() >= 28;
+    let last_segment = text.rsplit('/').next().unwrap_or_default();
+    let is_token =
+        ["qrt_", "hvs.", "hvb."].iter().any(|prefix| last_segment.starts_with(prefix)) && last_segment.len() >= 28;
     is_key || is_token || text.contains("-----BEGIN ")
 }
 
@@ -91,10 +92,11 @@ pub fn has_secret_argument(arguments: &[String]) -> bool {
     let is_literal =
         |value: &str| !value.is_empty() && !value.starts_with(['-', '/', '.', '@']) && !value.contains(['$', '`']);
     let is_secret = |word: &&str| match word.split_once("://") {
-        Some((_, rest)) => {
-            let user = rest.split('/').next().and_then(|host| host.rsplit_once('@'));
+        Some((_, after_scheme)) => {
+            let user = after_scheme.split('/').next().and_then(|host| host.rsplit_once('@'));
             let password = user.and_then(|(user, _)| user.split_once(':'));
-            let mut parameters = rest.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
+            let mut parameters =
+                after_scheme.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
             password.is_some_and(|(_, it)| is_literal(it))
                 || parameters.any(|(name, it)| is_secret_name(name) && is_literal(it))
         }
@@ -103,7 +105,7 @@ pub fn has_secret_argument(arguments: &[String]) -> bool {
                 || word.split_once('=').is_some_and(|(name, it)| is_secret_name(name) && is_literal(it))
         }
     };
-    let announces = |word: &str, next: &str| match word {
+    let precedes_secret = |word: &str, next: &str| match word {
         "Bearer" | "Basic" => true,
         "-u" | "--user" => {
             next.contains(':') && !next.starts_with(|first: char| first == '+' || first.is_ascii_digit())
@@ -112,48 +114,50 @@ pub fn has_secret_argument(arguments: &[String]) -> bool {
     };
     arguments.iter().any(|argument| looks_like_secret(argument))
         || words.iter().any(is_secret)
-        || words.windows(2).any(|pair| announces(pair[0], pair[1]) && is_literal(pair[1]))
+        || words.windows(2).any(|pair| precedes_secret(pair[0], pair[1]) && is_literal(pair[1]))
 }
 
 /// Strips the user, password, query and fragment from an address, for use in messages. Accepts invalid URLs.
 pub fn without_credentials(address: &str) -> String {
     const QUERY: [char; 2] = ['?', '#'];
-    let (scheme, rest) = match address.split_once("://") {
-        Some((scheme, rest)) if scheme.chars().all(char::is_alphanumeric) => (&address[..scheme.len() + 3], rest),
+    let (scheme, after_scheme) = match address.split_once("://") {
+        Some((scheme, after_scheme)) if scheme.chars().all(char::is_alphanumeric) => {
+            (&address[..scheme.len() + 3], after_scheme)
+        }
         _ => ("", address),
     };
-    let host = match rest.rsplit_once('@').filter(|_| scheme != "unix://") {
+    let host = match after_scheme.rsplit_once('@').filter(|_| scheme != "unix://") {
         // The input is either a password that contains `?` or a query that contains `@`, so either side may be the
         // secret.
         Some((before, _)) if before.contains(QUERY) => REDACTED,
         Some((_, host)) => host,
-        None => rest,
+        None => after_scheme,
     };
     format!("{scheme}{}", host.split(QUERY).next().unwrap_or_default())
 }
 
 /// Returns the strings to search for when redacting an address's credentials from program output, including re-escaped
 /// forms. `is_secret` selects query parameters by name.
-pub fn credentials_of(address: &str, is_secret: fn(&str) -> bool) -> Vec<String> {
+pub fn credential_patterns(address: &str, is_secret: fn(&str) -> bool) -> Vec<String> {
     /// A shorter user or parameter may be a common word, so it is matched together with its delimiter.
     const TOKEN_MIN: usize = 12;
     /// The characters that Go escapes in a query string.
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     let AddressCredentials { user, mut parameters } = AddressCredentials::find(address);
     parameters.retain(|it| address[..it.start - 1].rsplit(['?', '&']).next().is_some_and(is_secret));
-    let mut found = Vec::new();
+    let mut secrets = Vec::new();
     if let Some(range) = user {
         let (name, password) = address[range.clone()].split_once(':').unwrap_or((&address[range.clone()], ""));
-        found.push(if password.is_empty() { &address[range.start..=range.end] } else { password });
-        found.extend((name.len() >= TOKEN_MIN).then_some(name));
+        secrets.push(if password.is_empty() { &address[range.start..=range.end] } else { password });
+        secrets.extend((name.len() >= TOKEN_MIN).then_some(name));
     }
-    found.extend(parameters.into_iter().map(|it| &address[it.start - usize::from(it.len() < TOKEN_MIN)..it.end]));
-    let forms = |text: &str| {
-        let plain = percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let escaped = utf8_percent_encode(&plain, ESCAPED).to_string();
-        [text.to_owned(), escaped.replace("%2B", "+"), escaped, plain]
+    secrets.extend(parameters.into_iter().map(|it| &address[it.start - usize::from(it.len() < TOKEN_MIN)..it.end]));
+    let encodings = |text: &str| {
+        let decoded = percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let escaped = utf8_percent_encode(&decoded, ESCAPED).to_string();
+        [text.to_owned(), escaped.replace("%2B", "+"), escaped, decoded]
     };
-    found.into_iter().flat_map(forms).collect()
+    secrets.into_iter().flat_map(encodings).collect()
 }
 
 #[cfg(test)]
@@ -208,12 +212,12 @@ mod tests {
 
     #[test]
     fn the_credentials_of_an_address_are_found_in_each_spelling() {
-        let found = credentials_of(
+        let secrets = credential_patterns(
             "postgres://me:p%40ss@db/?password=a/long/password&application=production-east",
             is_secret_name,
         );
-        let found: std::collections::BTreeSet<&str> = found.iter().map(String::as_str).collect();
-        assert_eq!(found, ["p%40ss", "p@ss", "a/long/password", "a%2Flong%2Fpassword"].into());
+        let secrets: std::collections::BTreeSet<&str> = secrets.iter().map(String::as_str).collect();
+        assert_eq!(secrets, ["p%40ss", "p@ss", "a/long/password", "a%2Flong%2Fpassword"].into());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::path::Path;
 use crate::secret::{SecretString, looks_like_secret};
 
 /// The maximum size of a token file or cluster key file, in bytes.
-pub const SECRET_MAX: u64 = 64 << 10;
+pub const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// Why a file could not be read as text. The message continues a sentence that starts with the file's [`name`].
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +50,8 @@ impl ReadError {
 
     /// The error for a path that could not be opened.
     pub fn from_open_error(path: &Path, error: io::Error) -> Self {
-        let for_shell = path.iter().filter_map(|part| part.to_str()).any(needs_shell_expansion);
-        if for_shell && error.kind() == io::ErrorKind::NotFound { Self::NotExpanded } else { Self::Io(error) }
+        let needs_expansion = path.iter().filter_map(|part| part.to_str()).any(needs_shell_expansion);
+        if needs_expansion && error.kind() == io::ErrorKind::NotFound { Self::NotExpanded } else { Self::Io(error) }
     }
 }
 
@@ -71,7 +71,7 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
     if !file.metadata().map_err(ReadError::Io)?.is_file() {
         return Err(ReadError::NotRegular);
     }
-    take(file, bytes_max)
+    read_limited(file, bytes_max)
 }
 
 /// Reads a file passed on the command line. It may be a pipe, as in `-token-file <(pass show quorate)`.
@@ -81,12 +81,12 @@ pub fn read_argument(path: &Path, bytes_max: u64) -> Result<String, ReadError> {
 
 /// Reads a stream of at most `bytes_max` bytes to its end.
 pub fn read_stream(stream: impl Read, bytes_max: u64) -> Result<String, ReadError> {
-    decode(take(stream, bytes_max)?)
+    decode(read_limited(stream, bytes_max)?)
 }
 
 /// Reads a file that contains one token, and trims surrounding whitespace.
 pub fn read_secret(path: &Path) -> Result<SecretString, ReadError> {
-    Ok(read(path, SECRET_MAX)?.trim().into())
+    Ok(read(path, SECRET_BYTES_MAX)?.trim().into())
 }
 
 /// Returns the keys in a one-key-per-line file, with their line numbers. Skips `#` comments, and byte order marks left
@@ -101,8 +101,8 @@ pub fn key_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 pub fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
     let mut text = match bytes.as_slice() {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(ReadError::Encoding("UTF-32")),
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes)?,
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes)?,
+        [0xff, 0xfe, units @ ..] => decode_utf16(units, u16::from_le_bytes)?,
+        [0xfe, 0xff, units @ ..] => decode_utf16(units, u16::from_be_bytes)?,
         [1..=0x7f, 0, 1..=0x7f, 0, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => {
             return Err(ReadError::Encoding("UTF-16 without a byte order mark"));
         }
@@ -112,8 +112,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
         })?,
     };
     // A tool that does not recognize the BOM keeps it and prepends another.
-    let marks = text.len() - text.trim_start_matches('\u{feff}').len();
-    text.drain(..marks);
+    let bom_len = text.len() - text.trim_start_matches('\u{feff}').len();
+    text.drain(..bom_len);
     Ok(text)
 }
 
@@ -126,20 +126,20 @@ pub fn name(path: &Path) -> String {
 /// Whether a path component relies on shell expansion: `~`, `~name`, `$HOME`, `${HOME}`, `%APPDATA%`.
 pub fn needs_shell_expansion(part: &str) -> bool {
     let is_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '{' | '('));
-    let of_windows = part.strip_prefix('%').is_some_and(|rest| is_name(rest) && rest.contains('%'));
-    part.starts_with('~') || part.split('$').skip(1).any(is_name) || of_windows
+    let is_windows_variable = part.strip_prefix('%').is_some_and(|rest| is_name(rest) && rest.contains('%'));
+    part.starts_with('~') || part.split('$').skip(1).any(is_name) || is_windows_variable
 }
 
-fn take(stream: impl Read, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+fn read_limited(stream: impl Read, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     stream.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).map_err(ReadError::Io)?;
     if bytes.len() as u64 > bytes_max { Err(ReadError::TooLarge(bytes_max)) } else { Ok(bytes) }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, ReadError> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or(ReadError::Encoding("damaged UTF-16"))
+fn decode_utf16(bytes: &[u8], decode_unit: fn([u8; 2]) -> u16) -> Result<String, ReadError> {
+    let (pairs, remainder) = bytes.as_chunks();
+    let text = char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect::<Result<String, _>>();
+    text.ok().filter(|_| remainder.is_empty()).ok_or(ReadError::Encoding("damaged UTF-16"))
 }
 
 fn size(bytes: u64) -> String {

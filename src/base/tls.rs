@@ -27,7 +27,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
-pub use self::error_text::{TlsProblem, causes, client_rejection_reason, explain, tls_problem};
+pub use self::error_text::{TlsProblem, client_rejection_reason, explain, format_causes, tls_problem};
 pub use self::files::{FILE_MAX, FileError, Pem, certificates, private_key};
 pub use self::names::{names, not_after};
 pub use self::probe::Probe;
@@ -47,14 +47,14 @@ pub struct Client {
     /// Whether the server's certificate is checked at all.
     pub verify: bool,
     /// The trusted CAs, or `None` for the system CAs.
-    pub authorities: Option<CaSource>,
+    pub ca_source: Option<CaSource>,
     /// PEM files with the client certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 impl Default for Client {
     fn default() -> Self {
-        Self { verify: true, authorities: None, identity: None }
+        Self { verify: true, ca_source: None, identity: None }
     }
 }
 
@@ -62,7 +62,7 @@ impl Default for Client {
 #[derive(Debug, Default)]
 pub struct Inline {
     /// The trusted CAs.
-    pub authorities: Option<Pem>,
+    pub ca_pem: Option<Pem>,
     /// The client certificate and key.
     pub identity: Option<(Pem, Pem)>,
 }
@@ -83,10 +83,10 @@ impl Client {
     /// Builds the rustls configuration, using `inline` where no file is configured.
     pub fn config_with(&self, inline: &Inline, expected: Option<ExpectedAddress>) -> Result<ClientConfig, FileError> {
         let provider = provider();
-        let wrong = |path: &PathBuf, error: rustls::Error| FileError::new("cert", path, error.to_string());
-        let verifier = match (&self.authorities, self.verify) {
+        let cert_error = |path: &PathBuf, error: rustls::Error| FileError::new("cert", path, error.to_string());
+        let verifier = match (&self.ca_source, self.verify) {
             (_, false) => verify::ServerVerifier::insecure(&provider),
-            (None, true) => match &inline.authorities {
+            (None, true) => match &inline.ca_pem {
                 Some(pem) => verify::ServerVerifier::with_roots(
                     build_trust_store("ca_cert", &pem.origin, std::slice::from_ref(pem))?,
                     &provider,
@@ -94,8 +94,8 @@ impl Client {
                 .map_err(|error| FileError::new("ca_cert", &pem.origin, error.to_string()))?,
                 None => verify::ServerVerifier::with_system_roots(&provider),
             },
-            (Some(authorities), true) => verify::ServerVerifier::with_roots(authorities.read()?, &provider)
-                .map_err(|error| FileError::new(authorities.key(), authorities.path(), error.to_string()))?,
+            (Some(ca_source), true) => verify::ServerVerifier::with_roots(ca_source.read()?, &provider)
+                .map_err(|error| FileError::new(ca_source.key(), ca_source.path(), error.to_string()))?,
         };
         // SNI cannot carry an address, and sending the host could select another certificate.
         let enable_sni = expected.is_none();
@@ -118,11 +118,12 @@ impl Client {
                 }
                 let key = key.private_key()?;
                 match issued::legacy_public_key(&chain[0]) {
-                    None => builder.with_client_auth_cert(chain, key).map_err(|error| wrong(cert, error))?,
-                    Some(public) => {
-                        let key = provider.key_provider.load_private_key(key).map_err(|error| wrong(cert, error))?;
-                        if key.public_key().is_some_and(|own| own != public) {
-                            return Err(wrong(cert, InconsistentKeys::KeyMismatch.into()));
+                    None => builder.with_client_auth_cert(chain, key).map_err(|error| cert_error(cert, error))?,
+                    Some(public_key) => {
+                        let key =
+                            provider.key_provider.load_private_key(key).map_err(|error| cert_error(cert, error))?;
+                        if key.public_key().is_some_and(|derived_key| derived_key != public_key) {
+                            return Err(cert_error(cert, InconsistentKeys::KeyMismatch.into()));
                         }
                         builder
                             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
@@ -160,9 +161,9 @@ impl CaSource {
     }
 
     fn read(&self) -> Result<verify::TrustedCertificates, FileError> {
-        let all: Result<Vec<_>, _> =
+        let pems: Result<Vec<_>, _> =
             files::list_ca_files(self)?.iter().map(|file| Pem::read(self.key(), file)).collect();
-        build_trust_store(self.key(), self.path(), &all?)
+        build_trust_store(self.key(), self.path(), &pems?)
     }
 }
 
@@ -170,16 +171,16 @@ impl CaSource {
 fn build_trust_store(
     key: &'static str,
     path: &std::path::Path,
-    all: &[Pem],
+    pems: &[Pem],
 ) -> Result<verify::TrustedCertificates, FileError> {
     let mut trusted =
-        verify::TrustedCertificates { roots: RootCertStore::empty(), exact: std::collections::BTreeSet::new() };
-    for pem in all {
+        verify::TrustedCertificates { roots: RootCertStore::empty(), pinned_hashes: std::collections::BTreeSet::new() };
+    for pem in pems {
         for certificate in pem.certificates(key)? {
             trusted.add(certificate).map_err(|error| FileError::new(key, &pem.origin, error.to_string()))?;
         }
     }
-    if trusted.exact.is_empty() {
+    if trusted.pinned_hashes.is_empty() {
         return Err(FileError::new(key, path, "no certificate in PEM format found".to_owned()));
     }
     Ok(trusted)

@@ -10,7 +10,7 @@ use quorate_core::definition::duration;
 use super::client_error::ClientError;
 use super::env;
 use super::output::print_stderr;
-use super::tls::Trust;
+use super::tls::TlsOptions;
 use super::token_source::Token;
 
 /// The default address of an agent.
@@ -60,13 +60,14 @@ pub(super) struct Address {
 impl Address {
     /// Returns the agent's URL. Warns on standard error if the deprecated `-port` flag is set.
     pub(super) fn url(&self) -> Result<String, ClientError> {
-        let given = self.http_addr.clone();
-        let given = given.or_else(|| env::read("QUORATE_HTTP_ADDR")).or_else(|| env::read("CTS_ADDRESS"));
-        let url = given.unwrap_or_else(|| DEFAULT.to_owned());
+        let configured_url = self.http_addr.clone();
+        let configured_url =
+            configured_url.or_else(|| env::read("QUORATE_HTTP_ADDR")).or_else(|| env::read("CTS_ADDRESS"));
+        let url = configured_url.unwrap_or_else(|| DEFAULT.to_owned());
         let Some(port) = self.port else { return Ok(url) };
         print_stderr("==> Warning: the -port option is deprecated, use -http-addr instead");
         with_port(&url, port)
-            .ok_or_else(|| ClientError::Setting(format!("-port {port} does not match the address {url}")))
+            .ok_or_else(|| ClientError::InvalidSetting(format!("-port {port} does not match the address {url}")))
     }
 
     /// Whether a flag or an environment variable sets the agent's address.
@@ -86,8 +87,8 @@ impl Address {
 
     /// Returns `QUORATE_HTTP_ADDRS` if the command may fail over. An address flag disables failover.
     pub(super) fn failover_addresses(&self) -> Option<String> {
-        let is_exact = self.is_pinned || self.http_addr.is_some() || self.port.is_some();
-        env::read("QUORATE_HTTP_ADDRS").filter(|_| !is_exact && env::read("QUORATE_HTTP_ADDR").is_some())
+        let is_fixed_address = self.is_pinned || self.http_addr.is_some() || self.port.is_some();
+        env::read("QUORATE_HTTP_ADDRS").filter(|_| !is_fixed_address && env::read("QUORATE_HTTP_ADDR").is_some())
     }
 
     /// Returns a copy that connects to the Unix socket at `path`.
@@ -100,9 +101,9 @@ impl Address {
         let Some(text) = self.leader_wait.clone().or_else(|| env::read("QUORATE_LEADER_WAIT")) else {
             return Ok(LEADER_WAIT);
         };
-        let wrong =
-            |why| format!("-leader-wait (QUORATE_LEADER_WAIT) {text:?} {why}: use a duration such as 30s or 0s");
-        duration::parse(&text).map_err(|why| ClientError::Setting(wrong(why)))
+        let error_message =
+            |error| format!("-leader-wait (QUORATE_LEADER_WAIT) {text:?} {error}: use a duration such as 30s or 0s");
+        duration::parse(&text).map_err(|error| ClientError::InvalidSetting(error_message(error)))
     }
 
     /// The token to send, if there is one.
@@ -111,19 +112,21 @@ impl Address {
     }
 
     /// Returns the trusted CAs and the client certificate.
-    pub(super) fn trust(&self) -> Result<Trust, ClientError> {
-        self.trust_with(&|name| env::read(&format!("QUORATE_{name}")).or_else(|| env::read(&format!("CTS_{name}"))))
+    pub(super) fn tls_options(&self) -> Result<TlsOptions, ClientError> {
+        self.tls_options_with(&|name| {
+            env::read(&format!("QUORATE_{name}")).or_else(|| env::read(&format!("CTS_{name}")))
+        })
     }
 
-    fn trust_with(&self, env: &dyn Fn(&str) -> Option<String>) -> Result<Trust, ClientError> {
+    fn tls_options_with(&self, env: &dyn Fn(&str) -> Option<String>) -> Result<TlsOptions, ClientError> {
         let (cert, path) = if self.ca_cert.is_some() || self.ca_path.is_some() {
             (self.ca_cert.clone(), self.ca_path.clone())
         } else {
             (env("CACERT").map(PathBuf::from), env("CAPATH").map(PathBuf::from))
         };
-        let or_env = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| env(name).map(PathBuf::from));
+        let flag_or_env = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| env(name).map(PathBuf::from));
         let (client_cert, client_key) =
-            (or_env(&self.client_cert, "CLIENT_CERT"), or_env(&self.client_key, "CLIENT_KEY"));
+            (flag_or_env(&self.client_cert, "CLIENT_CERT"), flag_or_env(&self.client_key, "CLIENT_KEY"));
         let verify = self.ssl_verify.clone().or_else(|| env("SSL_VERIFY"));
         let identity = match (client_cert, client_key) {
             (Some(cert), Some(key)) => Some((cert, key)),
@@ -131,12 +134,12 @@ impl Address {
             (Some(_), None) => return Err(incomplete_identity("-client-cert", "-client-key")),
             (None, Some(_)) => return Err(incomplete_identity("-client-key", "-client-cert")),
         };
-        Ok(Trust { authorities: cert.or(path), identity, verify: verify.map_or(Ok(true), |text| parse_bool(&text))? })
+        Ok(TlsOptions { ca_path: cert.or(path), identity, verify: verify.map_or(Ok(true), |text| parse_bool(&text))? })
     }
 }
 
-fn incomplete_identity(given: &str, missing: &str) -> ClientError {
-    ClientError::Setting(format!("{given} is set without {missing}: a client certificate needs both"))
+fn incomplete_identity(present: &str, missing: &str) -> ClientError {
+    ClientError::InvalidSetting(format!("{present} is set without {missing}: a client certificate needs both"))
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
@@ -144,7 +147,7 @@ fn parse_bool(text: &str) -> Result<bool, ClientError> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => Err(ClientError::Setting(format!("-ssl-verify (SSL_VERIFY) must be true or false, not {text:?}"))),
+        _ => Err(ClientError::InvalidSetting(format!("-ssl-verify (SSL_VERIFY) must be true or false, not {text:?}"))),
     }
 }
 
@@ -154,7 +157,7 @@ fn with_port(url: &str, port: u16) -> Option<String> {
     let authority = rest.split('/').next()?;
     // The port follows the last colon that is not within the brackets of an IPv6 address.
     let host = match authority.rsplit_once(':') {
-        Some((host, after)) if !after.contains(']') => host,
+        Some((host, suffix)) if !suffix.contains(']') => host,
         _ => authority,
     };
     (!host.is_empty()).then(|| format!("{scheme}://{host}:{port}"))
@@ -181,24 +184,24 @@ mod tests {
             "SSL_VERIFY" => Some("false".to_owned()),
             _ => None,
         };
-        let of_env = Address::default().trust_with(&env).unwrap();
-        assert_eq!(of_env, Trust { authorities: Some("env.pem".into()), identity: None, verify: false });
+        let of_env = Address::default().tls_options_with(&env).unwrap();
+        assert_eq!(of_env, TlsOptions { ca_path: Some("env.pem".into()), identity: None, verify: false });
         let flags = Address { ca_path: Some("dir".into()), ssl_verify: Some("1".to_owned()), ..Address::default() };
-        let trust = flags.trust_with(&env).unwrap();
-        assert_eq!((trust.authorities, trust.verify), (Some("dir".into()), true));
+        let trust = flags.tls_options_with(&env).unwrap();
+        assert_eq!((trust.ca_path, trust.verify), (Some("dir".into()), true));
         // As in CTS, a file is preferred to a directory.
         let both = Address { ca_cert: Some("f".into()), ca_path: Some("d".into()), ..Address::default() };
-        assert_eq!(both.trust_with(&env).unwrap().authorities, Some("f".into()));
+        assert_eq!(both.tls_options_with(&env).unwrap().ca_path, Some("f".into()));
     }
 
     #[test]
     fn an_incomplete_identity_and_an_invalid_switch_are_refused() {
         let none = |_: &str| None;
         let cert = Address { client_cert: Some("c".into()), ..Address::default() };
-        assert!(cert.trust_with(&none).unwrap_err().to_string().contains("without -client-key"));
+        assert!(cert.tls_options_with(&none).unwrap_err().to_string().contains("without -client-key"));
         let key = Address { client_key: Some("k".into()), ..Address::default() };
-        assert!(key.trust_with(&none).unwrap_err().to_string().contains("without -client-cert"));
+        assert!(key.tls_options_with(&none).unwrap_err().to_string().contains("without -client-cert"));
         let odd = Address { ssl_verify: Some("maybe".to_owned()), ..Address::default() };
-        assert!(odd.trust_with(&none).unwrap_err().to_string().contains("\"maybe\""));
+        assert!(odd.tls_options_with(&none).unwrap_err().to_string().contains("\"maybe\""));
     }
 }

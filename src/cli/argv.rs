@@ -8,7 +8,7 @@ const GROUPS: [&str; 7] = ["config", "inventory", "keyring", "snapshot", "state"
 
 /// Converts `args`, which starts with the binary name, to the form that clap expects.
 pub(super) fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut plain = false;
+    let mut is_after_separator = false;
     let mut is_free_text = false;
     let mut args: Vec<OsString> = args
         .into_iter()
@@ -18,16 +18,16 @@ pub(super) fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsStrin
             if std::mem::take(&mut is_free_text) {
                 return arg;
             }
-            plain |= arg == "--";
+            is_after_separator |= arg == "--";
             is_free_text = arg == "-message" || arg == "--message";
-            if plain || position == 0 { arg } else { two_dashes(arg) }
+            if is_after_separator || position == 0 { arg } else { to_double_dash(arg) }
         })
         .collect();
     if let Some(position) = args.iter().skip(1).take(2).position(|arg| arg == "help").map(|index| index + 1) {
         // `help x y` and `x help` become `x y --help`. A task can be named help, so only the first arguments are
         // checked.
-        let group = args.get(1).is_some_and(|arg| GROUPS.iter().any(|group| arg == group));
-        if position == 1 || group {
+        let is_group = args.get(1).is_some_and(|arg| GROUPS.iter().any(|is_group| arg == is_group));
+        if position == 1 || is_group {
             args.remove(position);
             args.push("--help".into());
         }
@@ -43,13 +43,13 @@ pub(super) fn normalize(args: impl IntoIterator<Item = OsString>) -> Vec<OsStrin
 }
 
 /// `-word` becomes `--word`. `-h`, `-`, `-1` and `--x` stay as they are.
-fn two_dashes(arg: OsString) -> OsString {
+fn to_double_dash(arg: OsString) -> OsString {
     let Some(text) = arg.to_str() else { return arg };
-    let long = text.strip_prefix('-').is_some_and(|name| {
+    let is_long_flag = text.strip_prefix('-').is_some_and(|name| {
         let mut letters = name.bytes();
         letters.next().is_some_and(|b| b.is_ascii_alphabetic()) && letters.next().is_some_and(|b| b != b'=')
     });
-    if long { format!("-{text}").into() } else { arg }
+    if is_long_flag { format!("-{text}").into() } else { arg }
 }
 
 #[cfg(test)]

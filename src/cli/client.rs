@@ -39,7 +39,7 @@ pub(super) struct Client {
     address: Address,
     agents: Agents,
     /// The local agent's admin socket, set after falling back from the default address.
-    local: OnceLock<Connection>,
+    admin_socket: OnceLock<Connection>,
     /// Whether the last request got a response, so that a read needs no probe.
     is_connected: AtomicBool,
     /// Never dropped, because that would wait for the DNS lookups of abandoned probes.
@@ -83,17 +83,17 @@ impl Client {
     fn build(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
         let url = address.url()?;
         let token = address.token()?;
-        let recorded = address.failover_addresses().unwrap_or_default();
-        let urls = std::iter::once(url.as_str()).chain(origin::alternatives(&url, &recorded)?);
+        let failover_list = address.failover_addresses().unwrap_or_default();
+        let urls = std::iter::once(url.as_str()).chain(origin::alternatives(&url, &failover_list)?);
         let agents = urls.map(|url| Connection::new(url, address, token.as_ref())).collect::<Result<_, _>>()?;
         // The worker notices when a proxy closes an idle connection, even while the command waits at a prompt.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         Ok(Self {
             address: address.clone(),
             agents: Agents::new(agents),
-            local: OnceLock::new(),
+            admin_socket: OnceLock::new(),
             is_connected: AtomicBool::new(false),
-            runtime: ManuallyDrop::new(runtime.map_err(|error| ClientError::Setting(error.to_string()))?),
+            runtime: ManuallyDrop::new(runtime.map_err(|error| ClientError::InvalidSetting(error.to_string()))?),
             token,
             request_timeout,
             leader_wait: LeaderWait::new(address.leader_wait()?),
@@ -114,7 +114,10 @@ impl Client {
     pub(super) fn call(&self, endpoint: Endpoint) -> Result<Value, ClientError> {
         // Some proxies reject a POST without a content length.
         let is_post = endpoint.method() == "POST";
-        self.json(&self.read(endpoint, &|request| if is_post { request.header("content-length", 0) } else { request })?)
+        self.parse_json(
+            &self
+                .fetch_body(endpoint, &|request| if is_post { request.header("content-length", 0) } else { request })?,
+        )
     }
 
     /// Sends a request without a body and deserializes the response.
@@ -124,25 +127,25 @@ impl Client {
 
     /// Sends a request with a JSON body.
     pub(super) fn send(&self, endpoint: Endpoint, body: &Value) -> Result<Value, ClientError> {
-        self.json(&self.read(endpoint, &|request| request.json(body))?)
+        self.parse_json(&self.fetch_body(endpoint, &|request| request.json(body))?)
     }
 
     /// Streams the response body to a callback. A callback error aborts the request and becomes the inner error.
     pub(super) fn stream(
         &self,
         endpoint: Endpoint,
-        take: impl FnMut(&[u8]) -> std::io::Result<()>,
+        on_chunk: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
-        self.stream_as("*/*", LONG_FAILOVER_DELAY, endpoint, take)
+        self.stream_as("*/*", LONG_FAILOVER_DELAY, endpoint, on_chunk)
     }
 
     /// Streams server-sent events. The caller can resume them, so a silent agent is abandoned early.
     pub(super) fn stream_events(
         &self,
         endpoint: Endpoint,
-        take: impl FnMut(&[u8]) -> std::io::Result<()>,
+        on_chunk: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
-        self.stream_as("text/event-stream", FAILOVER_DELAY, endpoint, take)
+        self.stream_as("text/event-stream", FAILOVER_DELAY, endpoint, on_chunk)
     }
 
     fn stream_as(
@@ -150,7 +153,7 @@ impl Client {
         media_type: &str,
         max_wait: Duration,
         endpoint: Endpoint,
-        mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
+        mut on_chunk: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
         // Without a timeout, because a run may print nothing for hours.
         let (agent, mut response) = self.send_with_retries(endpoint, async |agent, request| {
@@ -158,7 +161,7 @@ impl Client {
         })?;
         loop {
             let Some(chunk) = self.while_alive(agent, max_wait, response.chunk())? else { return Ok(Ok(())) };
-            if let Err(error) = take(&chunk) {
+            if let Err(error) = on_chunk(&chunk) {
                 return Ok(Err(error));
             }
         }
@@ -166,7 +169,7 @@ impl Client {
 
     /// Returns the raw response body, for Terraform states.
     pub(super) fn get_bytes(&self, endpoint: Endpoint) -> Result<Vec<u8>, ClientError> {
-        self.read(endpoint, &|request| request)
+        self.fetch_body(endpoint, &|request| request)
     }
 
     /// Queries an endpoint that returns a body with both 200 and 503. Returns whether the status was 200, and the body.
@@ -178,12 +181,14 @@ impl Client {
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(self.error_response(status, &body));
         }
-        Ok((status.is_success(), self.json(&body)?))
+        Ok((status.is_success(), self.parse_json(&body)?))
     }
 
     pub(super) fn put_bytes(&self, endpoint: Endpoint, body: &[u8]) -> Result<Value, ClientError> {
-        self.json(
-            &self.read(endpoint, &|request| request.header("content-type", "application/json").body(body.to_vec()))?,
+        self.parse_json(
+            &self.fetch_body(endpoint, &|request| {
+                request.header("content-type", "application/json").body(body.to_vec())
+            })?,
         )
     }
 
@@ -192,15 +197,15 @@ impl Client {
         &self,
         endpoint: Endpoint,
         size: u64,
-        next: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
+        next_chunk: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
     ) -> Result<Value, ClientError> {
-        let pieces = std::iter::repeat_with(next).take_while(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty));
-        let content = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
+        let chunks = std::iter::repeat_with(next_chunk).take_while(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty));
+        let content = reqwest::Body::wrap_stream(futures_util::stream::iter(chunks));
         let agent = self.choose_agent(false)?;
         let request = agent.request(endpoint).header("content-type", "application/octet-stream");
         let request = request.header("content-length", size).body(content);
         let response = async { self.open(agent, request).await?.body().await };
-        self.json(&self.while_alive(agent, LONG_FAILOVER_DELAY, response)?)
+        self.parse_json(&self.while_alive(agent, LONG_FAILOVER_DELAY, response)?)
     }
 
     /// Deserializes a JSON response.
@@ -209,7 +214,7 @@ impl Client {
             .map_err(|error| ClientError::InvalidResponse(self.agent().display_address(), error.to_string()))
     }
 
-    fn json(&self, body: &[u8]) -> Result<Value, ClientError> {
+    fn parse_json(&self, body: &[u8]) -> Result<Value, ClientError> {
         serde_json::from_slice(body)
             .map_err(|error| ClientError::InvalidResponse(self.agent().display_address(), error.to_string()))
     }
@@ -222,13 +227,13 @@ impl Client {
     }
 
     /// Returns the body of a successful response. The callback adds the request's headers and body.
-    fn read(
+    fn fetch_body(
         &self,
         endpoint: Endpoint,
-        complete: &dyn Fn(RequestBuilder) -> RequestBuilder,
+        build_request: &dyn Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Vec<u8>, ClientError> {
         self.send_with_retries(endpoint, async |agent, request| {
-            self.open(agent, self.apply_timeout(complete(request))).await?.body().await
+            self.open(agent, self.apply_timeout(build_request(request))).await?.body().await
         })
     }
 
@@ -240,7 +245,7 @@ impl Client {
     ) -> Result<T, ClientError> {
         let is_read = endpoint.method() == "GET";
         let max_wait = if is_read { FAILOVER_DELAY } else { LONG_FAILOVER_DELAY };
-        let mut moves_left = self.agents.count() - 1;
+        let mut failovers_left = self.agents.count() - 1;
         loop {
             let agent = self.choose_agent(is_read)?;
             let error = match self.while_alive(agent, max_wait, attempt(agent, agent.request(endpoint.clone()))) {
@@ -252,19 +257,20 @@ impl Client {
                     && (error.is_stopping() || is_read && error.has_code(ErrorCode::OutcomeUnknown));
             match error {
                 ClientError::ConnectionRefused(_) | ClientError::Tls(_, TlsProblem::ServerNeedsTls)
-                    if self.address.is_default() && self.local.get().is_none() =>
+                    if self.address.is_default() && self.admin_socket.get().is_none() =>
                 {
                     let local = self.runtime.block_on(local::connect(&self.address, self.token.as_ref(), error))?;
-                    drop(self.local.set(local));
+                    drop(self.admin_socket.set(local));
                 }
-                ClientError::Unreachable(shown, why) if !is_read && self.can_fail_over() => {
-                    let why = format!("{why}\nthe request may have taken effect, so it was not sent to another agent");
-                    return Err(ClientError::Unreachable(shown, why));
+                ClientError::Unreachable(address, reason) if !is_read && self.can_fail_over() => {
+                    let reason =
+                        format!("{reason}\nthe request may have taken effect, so it was not sent to another agent");
+                    return Err(ClientError::Unreachable(address, reason));
                 }
-                ClientError::ConnectionRefused(_) | ClientError::Unconnected(..) | ClientError::Unreachable(..)
-                    if moves_left > 0 =>
+                ClientError::ConnectionRefused(_) | ClientError::ConnectFailed(..) | ClientError::Unreachable(..)
+                    if failovers_left > 0 =>
                 {
-                    moves_left -= 1;
+                    failovers_left -= 1;
                 }
                 ClientError::Api { ref message, .. }
                     if is_between_leaders && self.leader_wait.wait_for_retry(message) =>
@@ -279,7 +285,7 @@ impl Client {
     }
 
     fn agent(&self) -> &Connection {
-        self.local.get().unwrap_or_else(|| self.agents.current())
+        self.admin_socket.get().unwrap_or_else(|| self.agents.current())
     }
 
     /// Selects the agent for the next request. A write is attempted only once, so it goes to an agent that just
@@ -310,7 +316,7 @@ impl Client {
             tokio::select! {
                 biased;
                 outcome = work => outcome,
-                () = self.agents.until_lost(agent, max_wait) => {
+                () = self.agents.wait_for_failover(agent, max_wait) => {
                     Err(ClientError::Unreachable(agent.display_address(), "the agent stopped responding".to_owned()))
                 }
             }
@@ -367,7 +373,7 @@ impl Client {
                     .to_owned()
             }
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, Some(token)) => {
-                format!("\nthe token came from {}", clean(&token.from))
+                format!("\nthe token came from {}", clean(&token.origin))
             }
             _ => String::new(),
         }
@@ -390,7 +396,7 @@ mod tests {
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
         let code = quorate_api::bodies::ErrorCode::Invalid;
         let refusal = ClientError::Api { status, code, message, request_id, hint: String::new(), change: None };
-        assert_eq!(refusal.with_reason(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
+        assert_eq!(refusal.to_cts_message(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
         assert_eq!(refusal.to_string(), "request returned 400 status code with error: no");
     }
 }

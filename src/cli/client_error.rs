@@ -20,7 +20,7 @@ pub(super) enum ClientError {
     ConnectionRefused(String),
     /// The connection failed for another reason, such as an unknown host. The request had no effect.
     #[error("cannot reach {0}: {1}")]
-    Unconnected(String, String),
+    ConnectFailed(String, String),
     /// The connection was lost or the request timed out.
     #[error("cannot reach {0}: {1}")]
     Unreachable(String, String),
@@ -37,15 +37,15 @@ pub(super) enum ClientError {
         "{0}: an agent address must start with http://, https:// or unix://, such as http://localhost:8558 \
          or unix:///run/quorate.sock"
     )]
-    Scheme(String),
+    UnsupportedScheme(String),
     /// The TLS files or settings are invalid. Nothing was sent.
     #[error("{0}")]
-    Setting(String),
+    InvalidSetting(String),
     /// The token cannot be used. Nothing was sent.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// Only one side uses TLS, or certificate verification failed. The request had no effect.
-    #[error("cannot connect to {0}: {why}", why = explain(*.1))]
+    #[error("cannot connect to {0}: {message}", message = explain(*.1))]
     Tls(String, TlsProblem),
     /// The agent returned an error response.
     #[error("request returned {} status code with error: {message}{hint}", .status.as_u16())]
@@ -70,8 +70,8 @@ pub(super) enum ClientError {
 
 impl ClientError {
     /// Whether the agent returned this error code.
-    pub(super) fn has_code(&self, requested: ErrorCode) -> bool {
-        matches!(self, Self::Api { code, .. } if *code == requested)
+    pub(super) fn has_code(&self, expected: ErrorCode) -> bool {
+        matches!(self, Self::Api { code, .. } if *code == expected)
     }
 
     /// Whether the connection was refused and no fallback responded.
@@ -87,7 +87,7 @@ impl ClientError {
         match self {
             Self::NotSent { cause, .. } => cause.is_transient(),
             Self::Api { status, .. } => matches!(status.as_u16(), 502..=504),
-            other => matches!(other, Self::ConnectionRefused(_) | Self::Unconnected(..) | Self::Unreachable(..)),
+            other => matches!(other, Self::ConnectionRefused(_) | Self::ConnectFailed(..) | Self::Unreachable(..)),
         }
     }
 
@@ -97,7 +97,7 @@ impl ClientError {
     }
 
     /// Formats the error as CTS does when it fails to create or delete a task.
-    pub(super) fn with_reason(&self) -> String {
+    pub(super) fn to_cts_message(&self) -> String {
         let Self::Api { status, message, request_id, hint, .. } = self else { return self.to_string() };
         let id = request_id.as_ref().map_or_else(String::new, |id| format!(" (Request ID: {})", clean_lines(id)));
         format!("{status}: {message}, see logs for more details{id}{hint}")

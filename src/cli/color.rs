@@ -11,7 +11,7 @@ pub(super) enum Style {
     #[default]
     Plain,
     /// A heading.
-    Head,
+    Heading,
     /// A healthy or successful status.
     Good,
     /// A warning.
@@ -31,13 +31,13 @@ pub(super) struct Color {
 impl Color {
     /// Enables color if standard output is a terminal, unless `NO_COLOR` is set or `TERM` is `dumb`.
     pub(super) fn detect() -> Self {
-        let refused = env::read("NO_COLOR").is_some() || env::read("TERM").as_deref() == Some("dumb");
-        Self { enabled: output::on_terminal() && !refused }
+        let is_disabled = env::read("NO_COLOR").is_some() || env::read("TERM").as_deref() == Some("dumb");
+        Self { enabled: output::stdout_is_terminal() && !is_disabled }
     }
 
     pub(super) fn apply(self, style: Style, text: &str) -> String {
         let code = match style {
-            Style::Head => "1",
+            Style::Heading => "1",
             Style::Good => "32",
             Style::Warn => "33",
             Style::Bad => "31",
@@ -50,28 +50,28 @@ impl Color {
 
 /// Collapses `text` to one line without control characters, so that remote text cannot control the terminal.
 pub(super) fn clean(text: &str) -> String {
-    let harmless = text.chars().map(|c| if is_control(c) { ' ' } else { c }).collect::<String>();
-    harmless.split_whitespace().collect::<Vec<_>>().join(" ")
+    let sanitized = text.chars().map(|c| if is_control(c) { ' ' } else { c }).collect::<String>();
+    sanitized.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Removes control characters from multiline text, preserving indentation.
 pub(super) fn clean_lines(text: &str) -> String {
-    let harmless = |line: &str| line.chars().map(|c| if is_control(c) { ' ' } else { c }).collect();
-    text.lines().map(harmless).collect::<Vec<String>>().join("\n")
+    let sanitize = |line: &str| line.chars().map(|c| if is_control(c) { ' ' } else { c }).collect();
+    text.lines().map(sanitize).collect::<Vec<String>>().join("\n")
 }
 
 /// Removes control characters from process output, preserving colors and tabs.
 pub(super) fn clean_output(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        let length = color_sequence_len(rest).unwrap_or(c.len_utf8());
-        let (now, later) = rest.split_at(length);
-        let harmless = length > 1 && c == '\x1b' || c == '\n' || c == '\t' || !is_control(c);
-        shown.push_str(if harmless { now } else { " " });
-        rest = later;
+    let mut sanitized = String::with_capacity(text.len());
+    let mut remaining = text;
+    while let Some(c) = remaining.chars().next() {
+        let length = color_sequence_len(remaining).unwrap_or(c.len_utf8());
+        let (head, tail) = remaining.split_at(length);
+        let is_safe = length > 1 && c == '\x1b' || c == '\n' || c == '\t' || !is_control(c);
+        sanitized.push_str(if is_safe { head } else { " " });
+        remaining = tail;
     }
-    shown
+    sanitized
 }
 
 /// Returns the length of the color escape sequence at the start of `text`, if any.

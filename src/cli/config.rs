@@ -5,7 +5,7 @@ mod init;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate_config::{Program, REPORT_WIDTH, Settings};
+use quorate_config::{REPORT_WIDTH, Settings, TerraformBinary};
 use quorate_core::definition::spec::Work;
 use quorate_daemon::preflight::{self, StartResources};
 use quorate_daemon::start_problem::StartProblem;
@@ -55,7 +55,7 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
 
 fn check(args: &CheckArgs) -> ExitCode {
     if args.config.files.is_empty() {
-        let failure = Failure::with_exit(Exit::Missing, "no config file provided");
+        let failure = Failure::with_exit(Exit::MissingArgument, "no config file provided");
         failure.print_stderr();
         return failure.exit.into();
     }
@@ -68,49 +68,50 @@ fn check(args: &CheckArgs) -> ExitCode {
         &environment.cwd,
     );
     if let Some(settings) = &mut check.settings {
-        let kept = stored_id::restore(settings);
+        let id_warning = stored_id::restore(settings);
         if let Some(summary) = &mut check.summary {
             summary.id = settings.id.to_string();
         }
-        let uses = StartResources { data_dir: true, listens: true };
-        let mut found = preflight::start_problems(settings, &environment.env, uses);
-        found.extend(preflight::module_file_warnings(settings));
-        found.extend(preflight::secret_argument_warnings(settings));
-        found.extend(kept.map(StartProblem::warning));
-        let polled = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
-        check = check.with_machine_findings(found.into_iter().map(StartProblem::finding).chain(polled).collect());
+        let resources = StartResources { data_dir: true, listeners: true };
+        let mut problems = preflight::start_problems(settings, &environment.env, resources);
+        problems.extend(preflight::module_file_warnings(settings));
+        problems.extend(preflight::secret_argument_warnings(settings));
+        problems.extend(id_warning.map(StartProblem::warning));
+        let inventory_findings = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
+        check = check
+            .with_machine_findings(problems.into_iter().map(StartProblem::finding).chain(inventory_findings).collect());
     }
     check.terraform = check.settings.as_ref().and_then(|settings| find_terraform(settings, &environment));
-    let missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);
-    let said = if args.json {
+    let is_terraform_missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);
+    let print_result = if args.json {
         print_stdout(&format!("{}\n", serde_json::to_string_pretty(&check).unwrap_or_default()))
     } else {
-        let terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
-        print_stdout(&check.render(terminal, REPORT_WIDTH))
+        let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
+        print_stdout(&check.render(is_terminal, REPORT_WIDTH))
     };
-    match said {
+    match print_result {
         Err(failure) => {
             failure.print_stderr();
             failure.exit.into()
         }
-        Ok(()) if check.ok && missing => Exit::Driver.into(),
+        Ok(()) if check.ok && is_terraform_missing => Exit::Driver.into(),
         Ok(()) if check.ok => Exit::Ok.into(),
         Ok(()) => Exit::Config.into(),
     }
 }
 
 /// Locates Terraform as the agent would at startup, without downloading it.
-fn find_terraform(settings: &Settings, environment: &Environment) -> Option<Program> {
+fn find_terraform(settings: &Settings, environment: &Environment) -> Option<TerraformBinary> {
     let needed = settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)));
     let path = environment.env.get("PATH").map(String::as_str).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let (found, said) = match runtime.block_on(binary::find(&settings.terraform, path)) {
+    let (found, description) = match runtime.block_on(binary::find(&settings.terraform, path)) {
         Ok(binary) => {
-            let mut said = format!("{} {} at {}", binary.kind, binary.version, binary.path.display());
+            let mut description = format!("{} {} at {}", binary.kind, binary.version, binary.path.display());
             if let Some(warning) = binary::version_warning(&settings.terraform, &binary) {
-                said = format!("{said}; {warning}");
+                description = format!("{description}; {warning}");
             }
-            (true, said)
+            (true, description)
         }
         Err(error @ BinaryError::NotFound(_)) if needed => {
             (false, format!("{error}; the agent would try to download Terraform at startup"))
@@ -118,5 +119,5 @@ fn find_terraform(settings: &Settings, environment: &Environment) -> Option<Prog
         Err(error) if needed => (false, error.to_string()),
         Err(_) => (false, "no usable Terraform or OpenTofu found, and no task needs one".to_owned()),
     };
-    Some(Program { found, needed, said })
+    Some(TerraformBinary { found, needed, description })
 }

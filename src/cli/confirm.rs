@@ -17,9 +17,9 @@ pub(super) struct Approval {
 impl Approval {
     /// Prompts to confirm an action on a task, and prints a message if the user declines. The action is a verb,
     /// such as "creating".
-    pub(super) fn confirm_task(&self, question: &str, doing: &str, name: &str) -> Result<bool, Failure> {
+    pub(super) fn confirm_task(&self, question: &str, verb: &str, name: &str) -> Result<bool, Failure> {
         let name = clean(name);
-        self.confirm(question, &format!("{doing} '{name}'"), &format!("{doing} task '{name}'"))
+        self.confirm(question, &format!("{verb} '{name}'"), &format!("{verb} task '{name}'"))
     }
 
     /// Whether `-auto-approve` is set.
@@ -29,8 +29,8 @@ impl Approval {
 
     /// Prompts for confirmation. The action is described twice: for the error when there is no input, and for the
     /// message when the user declines.
-    pub(super) fn confirm(&self, question: &str, action: &str, cancelled: &str) -> Result<bool, Failure> {
-        self.prompt(question, action, cancelled, print_stdout)
+    pub(super) fn confirm(&self, question: &str, action: &str, cancelled_action: &str) -> Result<bool, Failure> {
+        self.prompt(question, action, cancelled_action, print_stdout)
     }
 
     /// Shows a plan and prompts for confirmation. With `json`, both go to standard error to keep standard output
@@ -51,35 +51,35 @@ impl Approval {
         &self,
         question: &str,
         action: &str,
-        cancelled: &str,
+        cancelled_action: &str,
         print: impl Fn(&str) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
         if self.auto_approve {
             return Ok(true);
         }
         print(&format!("{question}\n    Only 'yes' approves, anything else cancels.\n\n    Enter a value: "))?;
-        let user_input = answer(&mut std::io::stdin().lock());
+        let user_input = read_input_line(&mut std::io::stdin().lock());
         print("\n")?;
         let user_input =
-            user_input.map_err(|why| Failure::new(format!("no confirmation received for {action}\n{why}")))?;
+            user_input.map_err(|error| Failure::new(format!("no confirmation received for {action}\n{error}")))?;
         if user_input == "yes" {
             return Ok(true);
         }
-        print(&format!("==> Cancelled {cancelled}\n"))?;
+        print(&format!("==> Cancelled {cancelled_action}\n"))?;
         Ok(false)
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum NoAnswer {
+enum InputError {
     #[error("failed to read standard input: {0}")]
     Unreadable(#[from] std::io::Error),
     #[error("unexpected end of input; use -auto-approve to skip the prompt")]
-    Ended,
+    Eof,
 }
 
 /// Reads a whole line. Input that ends without a line break is not an answer.
-fn answer(input: &mut impl std::io::BufRead) -> Result<String, NoAnswer> {
+fn read_input_line(input: &mut impl std::io::BufRead) -> Result<String, InputError> {
     let mut line = Vec::new();
     // A longer line cannot be `yes`.
     std::io::Read::take(input, 256).read_until(b'\n', &mut line)?;
@@ -87,7 +87,7 @@ fn answer(input: &mut impl std::io::BufRead) -> Result<String, NoAnswer> {
     match text.strip_suffix('\n') {
         Some(line) => Ok(line.strip_suffix('\r').unwrap_or(line).to_owned()),
         None if line.len() == 256 => Ok(String::new()),
-        None => Err(NoAnswer::Ended),
+        None => Err(InputError::Eof),
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn an_answer_is_a_whole_line() {
-        let of = |text: &str| answer(&mut text.as_bytes()).map_err(drop);
+        let of = |text: &str| read_input_line(&mut text.as_bytes()).map_err(drop);
         assert_eq!(of("yes\nmore"), Ok("yes".to_owned()));
         assert_eq!(of("yes\r\n"), Ok("yes".to_owned()));
         assert_eq!(of(" yes\n"), Ok(" yes".to_owned()));

@@ -43,9 +43,9 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 pub(super) fn run(args: &DrainArgs) -> Result<(), Failure> {
     let address = if args.id.is_some() { args.address.clone() } else { args.address.pinned() };
     let client = Client::new(&address)?;
-    let failed = |error: String| {
-        let what = if args.off { "disable drain mode" } else { "drain the member" };
-        Failure::new(format!("unable to {what}\n{error}"))
+    let to_failure = |error: String| {
+        let action = if args.off { "disable drain mode" } else { "drain the member" };
+        Failure::new(format!("unable to {action}\n{error}"))
     };
     let member = match &args.id {
         Some(id) => id.clone(),
@@ -53,48 +53,48 @@ pub(super) fn run(args: &DrainArgs) -> Result<(), Failure> {
     };
     let body = json!(DrainWanted { member, drained: !args.off });
     let value = client.send(DRAIN, &body);
-    let value = value.map_err(|error| failed(error.to_string()))?;
-    let done: Drained = client.deserialize(&value)?;
-    print_stdout(&if args.json { pretty(&value) } else { text(&done) })?;
+    let value = value.map_err(|error| to_failure(error.to_string()))?;
+    let response: Drained = client.deserialize(&value)?;
+    print_stdout(&if args.json { pretty(&value) } else { render(&response) })?;
     match args.wait {
-        Some(wait) if done.running > 0 => wait_until_idle(&client, &done.member, wait, args.json),
+        Some(wait) if response.running > 0 => wait_until_idle(&client, &response.member, wait, args.json),
         _ => Ok(()),
     }
 }
 
-fn text(done: &Drained) -> String {
-    let member = clean(&done.member);
-    if !done.drained {
+fn render(response: &Drained) -> String {
+    let member = clean(&response.member);
+    if !response.drained {
         return format!("==> {member} accepts runs again\n");
     }
-    let under_way = match done.running {
+    let active_runs = match response.running {
         0 => "no runs are active".to_owned(),
         1 => "1 run is still active and will finish".to_owned(),
-        more => format!("{more} runs are still active and will finish"),
+        count => format!("{count} runs are still active and will finish"),
     };
-    format!("==> {member} is not accepting new runs; {under_way}\n")
+    format!("==> {member} is not accepting new runs; {active_runs}\n")
 }
 
 /// Waits until the member executes no runs.
 fn wait_until_idle(client: &Client, member: &str, wait: Duration, quiet: bool) -> Result<(), Failure> {
-    let until = clock::now().mono + wait;
+    let deadline = clock::now().mono + wait;
     loop {
         let value = client.call(GET_EXECUTORS);
         let running = match value.and_then(|value| client.deserialize::<Executors>(&value)) {
             // A member that is not in the list has no known runs.
-            Ok(found) => Ok(found.executors.iter().find(|it| it.id == member).map_or(0, |it| it.running)),
+            Ok(response) => Ok(response.executors.iter().find(|it| it.id == member).map_or(0, |it| it.running)),
             Err(error) => Err(error),
         };
         if matches!(running, Ok(0)) {
             let member = clean(member);
             return if quiet { Ok(()) } else { print_stdout(&format!("==> All runs on {member} have finished\n")) };
         }
-        if clock::now().mono >= until {
-            let why = match running {
+        if clock::now().mono >= deadline {
+            let reason = match running {
                 Ok(count) => format!("{count} still active; the member stays drained"),
                 Err(error) => error.to_string(),
             };
-            return Err(Failure::new(format!("timed out waiting for the runs on {}: {why}", clean(member))));
+            return Err(Failure::new(format!("timed out waiting for the runs on {}: {reason}", clean(member))));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -106,10 +106,11 @@ mod tests {
 
     #[test]
     fn remaining_runs_are_reported() {
-        let done = |drained, running| Drained { member: "a2".to_owned(), drained, running, request_id: String::new() };
-        assert_eq!(text(&done(false, 0)), "==> a2 accepts runs again\n");
-        assert_eq!(text(&done(true, 0)), "==> a2 is not accepting new runs; no runs are active\n");
-        assert!(text(&done(true, 1)).contains("1 run is still active and will finish"));
-        assert!(text(&done(true, 3)).contains("3 runs are still active"));
+        let response =
+            |drained, running| Drained { member: "a2".to_owned(), drained, running, request_id: String::new() };
+        assert_eq!(render(&response(false, 0)), "==> a2 accepts runs again\n");
+        assert_eq!(render(&response(true, 0)), "==> a2 is not accepting new runs; no runs are active\n");
+        assert!(render(&response(true, 1)).contains("1 run is still active and will finish"));
+        assert!(render(&response(true, 3)).contains("3 runs are still active"));
     }
 }

@@ -38,14 +38,14 @@ impl Destination {
         // Fails on a symlink loop, or a symlink that this user may not follow.
         let existing = match fs::metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            about => Some(about?),
+            metadata => Some(metadata?),
         };
         if existing.as_ref().is_none_or(Metadata::is_file)
             && let Some(file) = resolve_symlinks(path)
         {
             return Ok(Self::File(file));
         }
-        let identity = |about: Metadata| (about.dev(), about.ino());
+        let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
         if existing.map(identity) == Some(identity(stdout.metadata()?)) {
             return Ok(Self::Stdout(stdout));
         }
@@ -61,16 +61,16 @@ impl Destination {
 fn resolve_symlinks(path: &Path) -> Option<PathBuf> {
     let mut path = path.to_owned();
     while let Ok(target) = fs::read_link(&path) {
-        if directory(&path).canonicalize().is_ok_and(|real| real.starts_with("/proc")) {
+        if parent_dir(&path).canonicalize().is_ok_and(|real| real.starts_with("/proc")) {
             return None;
         }
-        path = directory(&path).join(target);
+        path = parent_dir(&path).join(target);
     }
     Some(path)
 }
 
 /// Returns the parent directory of `file`.
-pub(super) fn directory(file: &Path) -> &Path {
+pub(super) fn parent_dir(file: &Path) -> &Path {
     file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -78,7 +78,7 @@ pub(super) fn directory(file: &Path) -> &Path {
 pub(super) fn create_private(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot create a file in {}: {error}", directory(path).display()))
+        io::Error::new(error.kind(), format!("cannot create a file in {}: {error}", parent_dir(path).display()))
     })
 }
 

@@ -12,49 +12,49 @@ use super::color::clean;
 use super::output::print_stderr;
 
 /// The maximum number of tasks listed in the warning.
-const NAMED_MAX: usize = 10;
+const LISTED_TASKS_MAX: usize = 10;
 
 /// While this value is alive, Ctrl-C warns that the task's run continues and shows how to cancel it.
 #[must_use]
 #[derive(Debug)]
-pub(super) struct StartedRun(String);
+pub(super) struct InterruptWarning(String);
 
-impl StartedRun {
+impl InterruptWarning {
     pub(super) fn new(task: &str) -> Self {
         static WATCH: Once = Once::new();
         // If this fails, Ctrl-C exits without the warning.
-        WATCH.call_once(|| drop(watch()));
-        tasks().insert(task.to_owned());
+        WATCH.call_once(|| drop(install_handler()));
+        running_tasks().insert(task.to_owned());
         Self(task.to_owned())
     }
 }
 
-impl Drop for StartedRun {
+impl Drop for InterruptWarning {
     fn drop(&mut self) {
-        tasks().remove(&self.0);
+        running_tasks().remove(&self.0);
     }
 }
 
 /// Sends a request that blocks until a run of `task` finishes, with the Ctrl-C warning enabled.
 pub(super) fn during_run<T>(task: &str, request: impl FnOnce() -> T) -> T {
-    let _started = StartedRun::new(task);
+    let _warning = InterruptWarning::new(task);
     request()
 }
 
-fn tasks() -> MutexGuard<'static, BTreeSet<String>> {
+fn running_tasks() -> MutexGuard<'static, BTreeSet<String>> {
     static TASKS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     TASKS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn watch() -> io::Result<()> {
-    if is_ignored() {
+fn install_handler() -> io::Result<()> {
+    if is_sigint_ignored() {
         return Ok(());
     }
     let (mut reader, writer) = UnixStream::pair()?;
     std::thread::Builder::new().name("interrupt".to_owned()).spawn(move || {
         if reader.read_exact(&mut [0]).is_ok() {
             // Hold the lock so that other threads cannot start a run that the warning omits.
-            let tasks = tasks();
+            let tasks = running_tasks();
             if !tasks.is_empty() {
                 print_stderr(&message(&tasks));
             }
@@ -66,7 +66,7 @@ fn watch() -> io::Result<()> {
 }
 
 /// Whether SIGINT is ignored, as it is for a script's background commands.
-fn is_ignored() -> bool {
+fn is_sigint_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (SIGINT - 1)) != 0)
@@ -77,7 +77,7 @@ fn message(tasks: &BTreeSet<String>) -> String {
         1 => "\n==> Interrupted. The run continues in the background. To stop it, run:".to_owned(),
         count => format!("\n==> Interrupted. {count} runs continue in the background. To stop one, run:"),
     }];
-    lines.extend(tasks.iter().take(NAMED_MAX).map(|task| format!("quorate task cancel {}", clean(task))));
-    lines.extend((tasks.len() > NAMED_MAX).then(|| "`quorate task list` shows the others.".to_owned()));
+    lines.extend(tasks.iter().take(LISTED_TASKS_MAX).map(|task| format!("quorate task cancel {}", clean(task))));
+    lines.extend((tasks.len() > LISTED_TASKS_MAX).then(|| "`quorate task list` shows the others.".to_owned()));
     lines.join("\n    ")
 }

@@ -41,23 +41,23 @@ pub(super) fn run(command: &InventoryCommand) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     let endpoint = if matches!(command, InventoryCommand::Show(_)) { GET_INVENTORY } else { REFRESH_INVENTORY };
     let mut body: InventoryBody = client.fetch(endpoint.with_path_param(&args.name))?;
-    while let Some(after) = body.next {
-        let page: InventoryBody = client.fetch(GET_INVENTORY.with_path_param(&args.name).with("after", after))?;
+    while let Some(cursor) = body.next {
+        let page: InventoryBody = client.fetch(GET_INVENTORY.with_path_param(&args.name).with("after", cursor))?;
         body.instances.get_or_insert_default().extend(page.instances.unwrap_or_default());
         body.next = page.next;
     }
-    print_stdout(&if args.json { pretty(&json!(body)) } else { text(&body) })
+    print_stdout(&if args.json { pretty(&json!(body)) } else { render(&body) })
 }
 
-fn text(body: &InventoryBody) -> String {
+fn render(body: &InventoryBody) -> String {
     let (name, now) = (clean(&body.name), clock::wall().fixed_offset());
-    let mut text = match body.last_answer.as_ref().and_then(|at| time::parse(at, &now)) {
-        Some(at) => {
+    let mut text = match body.last_answer.as_ref().and_then(|polled_at| time::parse(polled_at, &now)) {
+        Some(polled_at) => {
             let plural = if body.count == 1 { "" } else { "s" };
             format!(
                 "Inventory '{name}' has {} instance{plural}. Last answer: {}\n",
                 body.count,
-                time::format_time(at, now)
+                time::format_time(polled_at, now)
             )
         }
         None => format!("Inventory '{name}' has not responded yet.\n"),
@@ -68,7 +68,7 @@ fn text(body: &InventoryBody) -> String {
     for warning in &body.warnings {
         text.extend(["Warning: ", &clean(warning), "\n"]);
     }
-    if let Some(instances) = body.instances.as_ref().filter(|all| !all.is_empty()) {
+    if let Some(instances) = body.instances.as_ref().filter(|list| !list.is_empty()) {
         text.extend(["\n", &instance_table(instances)]);
     }
     if !body.left_out.is_empty() {
@@ -85,7 +85,7 @@ fn skipped_table(body: &InventoryBody) -> String {
     let text = table.render(Color::detect());
     match body.left_out_count.saturating_sub(body.left_out.len()) {
         0 => text,
-        more => format!("{text}and {more} more\n"),
+        omitted => format!("{text}and {omitted} more\n"),
     }
 }
 
@@ -103,9 +103,9 @@ fn instance_table(instances: &[Map<String, Value>]) -> String {
 
 /// Returns the `task show` warning for names that match nothing, or an empty string if there are none.
 pub(super) fn unmatched_warning(names: &[UnmatchedNameBody]) -> String {
-    let sentence = |it: &UnmatchedNameBody| {
-        let nearest = it.nearest.as_ref().map(|name| format!(" (did you mean {name:?}?)")).unwrap_or_default();
-        format!("{:?} matches nothing in inventory {:?}{nearest}", it.name, it.inventory)
+    let describe = |it: &UnmatchedNameBody| {
+        let suggestion = it.nearest.as_ref().map(|name| format!(" (did you mean {name:?}?)")).unwrap_or_default();
+        format!("{:?} matches nothing in inventory {:?}{suggestion}", it.name, it.inventory)
     };
-    names.iter().map(sentence).collect::<Vec<_>>().join("; ")
+    names.iter().map(describe).collect::<Vec<_>>().join("; ")
 }

@@ -9,11 +9,11 @@ use super::output::{Failure, print_stdout};
 
 /// Prints a new key.
 pub(super) fn run() -> Result<(), Failure> {
-    print_stdout(&format!("{}\n", key()?))
+    print_stdout(&format!("{}\n", generate_key()?))
 }
 
 /// Generates a base64-encoded 32-byte key from the operating system's RNG.
-pub(super) fn key() -> Result<String, Failure> {
+pub(super) fn generate_key() -> Result<String, Failure> {
     let mut key = [0_u8; 32];
     SysRng
         .try_fill_bytes(&mut key)

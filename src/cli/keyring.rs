@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use quorate_api::Endpoint;
 use quorate_api::bodies::{Keyring, KeyringChanged, KeyringMember};
 use quorate_api::endpoints::{GET_KEYRING, INSTALL_KEY, REMOVE_KEY, USE_KEY};
-use quorate_base::text_file::{self, SECRET_MAX};
+use quorate_base::text_file::{self, SECRET_BYTES_MAX};
 use quorate_core::keyring::{encode_key, parse_key};
 use serde_json::{Value, json};
 
@@ -32,10 +32,10 @@ pub(super) enum KeyringCommand {
     Install(InstallArgs),
     /// Change the primary key, which members use to encrypt messages
     #[command(override_usage = "quorate keyring use [-help] [options] <fingerprint>")]
-    Use(NamedArgs),
+    Use(KeySelectorArgs),
     /// Remove a key from all members
     #[command(override_usage = "quorate keyring remove [-help] [options] <fingerprint>")]
-    Remove(NamedArgs),
+    Remove(KeySelectorArgs),
 }
 
 /// Flags of `keyring install`.
@@ -56,7 +56,7 @@ pub(super) struct InstallArgs {
 
 /// Flags of `keyring use` and `keyring remove`.
 #[derive(Debug, Args)]
-pub(super) struct NamedArgs {
+pub(super) struct KeySelectorArgs {
     #[command(flatten)]
     address: Address,
     /// Output in JSON format
@@ -97,65 +97,78 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 }
 
 fn install(args: &InstallArgs) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(format!("unable to install the key\n{why}"));
+    let to_failure = |reason: String| Failure::new(format!("unable to install the key\n{reason}"));
     let client = Client::new(&args.address)?;
     let (key, is_printed) = if args.generate {
         // Check that an agent is reachable and has a keyring before writing the file.
-        client.call(GET_KEYRING).map_err(|error| failed(error.to_string()))?;
-        let key = keygen::key()?;
-        let is_printed = create(&args.file, &key)
-            .map_err(|error| failed(format!("cannot create {}: {error}", args.file.display())))?;
+        client.call(GET_KEYRING).map_err(|error| to_failure(error.to_string()))?;
+        let key = keygen::generate_key()?;
+        let is_printed = write_key(&args.file, &key)
+            .map_err(|error| to_failure(format!("cannot create {}: {error}", args.file.display())))?;
         (key, is_printed)
     } else {
-        (read(&args.file).map_err(|error| failed(error.to_string()))?, false)
+        (read_key(&args.file).map_err(|error| to_failure(error.to_string()))?, false)
     };
-    let place = if is_printed { "on standard output".to_owned() } else { format!("in {}", args.file.display()) };
-    let made = args.generate.then(|| format!("the new key is {place}"));
+    let location = if is_printed { "on standard output".to_owned() } else { format!("in {}", args.file.display()) };
+    let key_note = args.generate.then(|| format!("the new key is {location}"));
     let value = client.send(INSTALL_KEY, &json!({"key": key})).map_err(|error| {
-        let kept = made.as_ref().map_or_else(String::new, |made| format!("\n{made}; install it from there"));
-        failed(format!("{error}{kept}"))
+        let hint = key_note.as_ref().map_or_else(String::new, |note| format!("\n{note}; install it from there"));
+        to_failure(format!("{error}{hint}"))
     })?;
     print_message(
         is_printed,
         &change_text(&client, &value, args.json, "can decrypt with the key", "is already installed")?,
     )?;
-    match made {
-        Some(made) if !args.json => print_message(
+    match key_note {
+        Some(note) if !args.json => print_message(
             is_printed,
-            &format!("    {made}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"),
+            &format!("    {note}; put it in every agent's encrypt_file once it is in use (quorate keyring use)\n"),
         ),
         _ => Ok(()),
     }
 }
 
-fn change(args: &NamedArgs, endpoint: Endpoint, failed: &str, done: &str, already: &str) -> Result<(), Failure> {
-    let fail = |why: String| Failure::new(format!("{failed}\n{why}"));
+fn change(
+    args: &KeySelectorArgs,
+    endpoint: Endpoint,
+    error_context: &str,
+    success_text: &str,
+    unchanged_text: &str,
+) -> Result<(), Failure> {
+    let to_failure = |reason: String| Failure::new(format!("{error_context}\n{reason}"));
     let body = match (&args.key_file, &args.fingerprint) {
-        (Some(file), _) => json!({"key": read(file).map_err(|error| fail(error.to_string()))?}),
-        (None, print) => json!({"fingerprint": print}),
+        (Some(file), _) => json!({"key": read_key(file).map_err(|error| to_failure(error.to_string()))?}),
+        (None, fingerprint) => json!({"fingerprint": fingerprint}),
     };
     let client = Client::new(&args.address)?;
-    let value = client.send(endpoint.flag("force", args.force), &body).map_err(|error| fail(error.to_string()))?;
-    print_stdout(&change_text(&client, &value, args.json, done, already)?)
+    let value =
+        client.send(endpoint.flag("force", args.force), &body).map_err(|error| to_failure(error.to_string()))?;
+    print_stdout(&change_text(&client, &value, args.json, success_text, unchanged_text)?)
 }
 
-fn change_text(client: &Client, value: &Value, as_json: bool, done: &str, already: &str) -> Result<String, Failure> {
-    let changed: KeyringChanged = client.deserialize(value)?;
-    Ok(if as_json { pretty(value) } else { outcome(&changed, done, already) })
+fn change_text(
+    client: &Client,
+    value: &Value,
+    as_json: bool,
+    success_text: &str,
+    unchanged_text: &str,
+) -> Result<String, Failure> {
+    let response: KeyringChanged = client.deserialize(value)?;
+    Ok(if as_json { pretty(value) } else { describe_change(&response, success_text, unchanged_text) })
 }
 
-fn outcome(changed: &KeyringChanged, done: &str, already: &str) -> String {
-    let print = clean(&changed.fingerprint);
-    let waiting: Vec<String> = changed.waiting_for.iter().map(|id| clean(id)).collect();
-    let mut text = match (changed.changed, waiting.is_empty()) {
-        (false, true) => format!("==> {print} {already}\n"),
-        (true, true) => format!("==> Every connected member {done} {print}\n"),
+fn describe_change(response: &KeyringChanged, success_text: &str, unchanged_text: &str) -> String {
+    let fingerprint = clean(&response.fingerprint);
+    let pending_members: Vec<String> = response.waiting_for.iter().map(|id| clean(id)).collect();
+    let mut text = match (response.changed, pending_members.is_empty()) {
+        (false, true) => format!("==> {fingerprint} {unchanged_text}\n"),
+        (true, true) => format!("==> Every connected member {success_text} {fingerprint}\n"),
         (_, false) => format!(
             "==> Accepted, but still pending on {}: check `quorate keyring list` before the next step\n",
-            waiting.join(", ")
+            pending_members.join(", ")
         ),
     };
-    for warning in &changed.warnings {
+    for warning in &response.warnings {
         text.push_str("    ");
         text.push_str(&clean(warning));
         text.push('\n');
@@ -164,25 +177,28 @@ fn outcome(changed: &KeyringChanged, done: &str, already: &str) -> String {
 }
 
 fn render(keyring: &Keyring, color: Color) -> String {
-    let told: Vec<&KeyringMember> = keyring.members.iter().filter(|member| member.unknown.is_none()).collect();
-    let who = |ids: &[String]| match ids.len() {
+    let reporting_members: Vec<&KeyringMember> =
+        keyring.members.iter().filter(|member| member.unknown.is_none()).collect();
+    let describe_members = |ids: &[String]| match ids.len() {
         0 => "-".to_owned(),
-        all if all == told.len() => format!("all {all}"),
-        some => format!("{some} of {}: {}", told.len(), ids.join(", ")),
+        count if count == reporting_members.len() => format!("all {count}"),
+        count => format!("{count} of {}: {}", reporting_members.len(), ids.join(", ")),
     };
     let mut table = Table::new(&["FINGERPRINT", "ENCRYPTS ON", "DECRYPTS ON"]);
     for key in &keyring.keys {
-        let everywhere = key.primary_on.len() == told.len();
+        let is_primary_everywhere = key.primary_on.len() == reporting_members.len();
         table.row(vec![
             plain(&key.fingerprint),
-            cell(if everywhere { Style::Good } else { Style::Plain }, who(&key.primary_on)),
-            plain(who(&key.installed_on)),
+            cell(if is_primary_everywhere { Style::Good } else { Style::Plain }, describe_members(&key.primary_on)),
+            plain(describe_members(&key.installed_on)),
         ]);
     }
     let mut text = table.render(color);
     for member in &keyring.members {
-        if let Some(why) = &member.unknown {
-            text.push_str(&color.apply(Style::Warn, &format!("{}: keys not known: {}", clean(&member.id), clean(why))));
+        if let Some(reason) = &member.unknown {
+            text.push_str(
+                &color.apply(Style::Warn, &format!("{}: keys not known: {}", clean(&member.id), clean(reason))),
+            );
             text.push('\n');
         }
     }
@@ -199,28 +215,29 @@ enum KeyFileError {
     #[error("{0} contains no key: expected 32 bytes in base64")]
     Invalid(String),
     #[error("{0} contains {1} keys: one is expected")]
-    Several(String, usize),
+    MultipleKeys(String, usize),
 }
 
 /// Reads a file with exactly one key.
-fn read(file: &Path) -> Result<String, KeyFileError> {
+fn read_key(file: &Path) -> Result<String, KeyFileError> {
     let name = if file == "-" { "standard input".to_owned() } else { text_file::name(file) };
-    let text = file_argument::read(file, SECRET_MAX).map_err(|error| KeyFileError::Unreadable(name.clone(), error))?;
+    let text =
+        file_argument::read(file, SECRET_BYTES_MAX).map_err(|error| KeyFileError::Unreadable(name.clone(), error))?;
     let keys: Vec<&str> = text_file::key_lines(&text).map(|(_, key)| key).collect();
     match keys[..] {
         [] => Err(KeyFileError::Empty(name)),
         [key] => parse_key(key).map(|key| encode_key(&key)).ok_or(KeyFileError::Invalid(name)),
-        _ => Err(KeyFileError::Several(name, keys.len())),
+        _ => Err(KeyFileError::MultipleKeys(name, keys.len())),
     }
 }
 
 /// Writes the key to a new file that only its owner can read, or to a stream. Returns whether that is standard output.
-fn create(file: &Path, key: &str) -> std::io::Result<bool> {
+fn write_key(file: &Path, key: &str) -> std::io::Result<bool> {
     let mut destination = Destination::from_path(file)?;
     match &mut destination {
         Destination::File(path) => {
-            let mut made = file_argument::create_private(path)?;
-            writeln!(made, "{key}").and_then(|()| made.sync_all())?;
+            let mut key_file = file_argument::create_private(path)?;
+            writeln!(key_file, "{key}").and_then(|()| key_file.sync_all())?;
         }
         Destination::Stream(stream) | Destination::Stdout(stream) => writeln!(stream, "{key}")?,
     }
@@ -241,8 +258,8 @@ mod tests {
     #[test]
     fn the_list_shows_the_keys_of_each_member() {
         let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
-        let key = |print: &str, primary: &[&str], installed: &[&str]| KeyringKey {
-            fingerprint: print.to_owned(),
+        let key = |fingerprint: &str, primary: &[&str], installed: &[&str]| KeyringKey {
+            fingerprint: fingerprint.to_owned(),
             primary_on: ids(primary),
             installed_on: ids(installed),
         };
@@ -264,17 +281,20 @@ a3: keys not known: it is down
 
     #[test]
     fn an_outcome_names_the_late_members() {
-        let changed = |changed, waiting: &[&str]| KeyringChanged {
+        let response = |response, pending_members: &[&str]| KeyringChanged {
             fingerprint: "00aa".to_owned(),
-            changed,
-            waiting_for: waiting.iter().map(|id| (*id).to_owned()).collect(),
+            changed: response,
+            waiting_for: pending_members.iter().map(|id| (*id).to_owned()).collect(),
             warnings: vec!["a3 is away".to_owned()],
             request_id: String::new(),
         };
-        let text = outcome(&changed(true, &[]), "can decrypt with the key", "is already installed");
+        let text = describe_change(&response(true, &[]), "can decrypt with the key", "is already installed");
         assert_eq!(text, "==> Every connected member can decrypt with the key 00aa\n    a3 is away\n");
-        assert!(outcome(&changed(true, &["a2"]), "", "").contains("still pending on a2"));
-        assert!(outcome(&changed(false, &[]), "", "is already installed").starts_with("==> 00aa is already installed"));
+        assert!(describe_change(&response(true, &["a2"]), "", "").contains("still pending on a2"));
+        assert!(
+            describe_change(&response(false, &[]), "", "is already installed")
+                .starts_with("==> 00aa is already installed")
+        );
     }
 
     #[test]
@@ -282,16 +302,16 @@ a3: keys not known: it is down
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
-        let key = keygen::key().unwrap();
-        create(&file, &key).unwrap();
+        let key = keygen::generate_key().unwrap();
+        write_key(&file, &key).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(read(&file).unwrap(), key);
-        assert!(create(&file, &key).is_err(), "a file that is there is not written over");
+        assert_eq!(read_key(&file).unwrap(), key);
+        assert!(write_key(&file, &key).is_err(), "a file that is there is not written over");
         std::fs::write(&file, format!("# new\n\n  {key}  # of May\n")).unwrap();
-        assert_eq!(read(&file).unwrap(), key);
+        assert_eq!(read_key(&file).unwrap(), key);
         std::fs::write(&file, format!("{key}\n{key}\n")).unwrap();
-        assert!(read(&file).unwrap_err().to_string().contains("2 keys"));
+        assert!(read_key(&file).unwrap_err().to_string().contains("2 keys"));
         std::fs::write(&file, "c2VjcmV0\n").unwrap();
-        assert!(!read(&file).unwrap_err().to_string().contains("c2VjcmV0"));
+        assert!(!read_key(&file).unwrap_err().to_string().contains("c2VjcmV0"));
     }
 }

@@ -15,12 +15,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub(super) struct LeaderWait {
     limit: Duration,
     /// When the current wait started.
-    since: Mutex<Option<Duration>>,
+    started_at: Mutex<Option<Duration>>,
 }
 
 impl LeaderWait {
     pub(super) fn new(limit: Duration) -> Self {
-        Self { limit, since: Mutex::new(None) }
+        Self { limit, started_at: Mutex::new(None) }
     }
 
     /// Sleeps briefly and returns whether to retry a request. `message` explains why there is no leader.
@@ -29,17 +29,17 @@ impl LeaderWait {
             return false;
         }
         let now = clock::now().mono;
-        let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+        let started_at = *self.started_at.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
             print_stderr(&format!("==> Waiting up to {} for a leader: {message}", duration::show(self.limit)));
             now
         });
-        let left = self.limit.saturating_sub(now.saturating_sub(since));
-        std::thread::sleep(left.min(RETRY_PAUSE));
-        !left.is_zero()
+        let remaining = self.limit.saturating_sub(now.saturating_sub(started_at));
+        std::thread::sleep(remaining.min(RETRY_PAUSE));
+        !remaining.is_zero()
     }
 
     /// Resets the timeout after a leader responds.
     pub(super) fn reset(&self) {
-        *self.since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.started_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }

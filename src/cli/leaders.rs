@@ -30,14 +30,15 @@ pub(super) struct LeadersArgs {
 pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address)?;
     let cluster: Cluster = client.fetch(GET_CLUSTER.with("full", true))?;
-    let (mut leaders, stored) =
+    let (mut leaders, is_persisted) =
         cluster.details.map_or_else(Default::default, |details| (details.leaderships, details.leaderships_kept));
     leaders.reverse();
     if args.json {
-        return print_stdout(&pretty(&json!({"leaderships": leaders, "leaderships_kept": stored})));
+        return print_stdout(&pretty(&json!({"leaderships": leaders, "leaderships_kept": is_persisted})));
     }
-    let seen = if stored { "" } else { "Showing only the history that this agent has observed since it started:\n\n" };
-    print_stdout(&format!("{seen}{}", render(&leaders, clock::wall().fixed_offset(), Color::detect())))
+    let caveat =
+        if is_persisted { "" } else { "Showing only the history that this agent has observed since it started:\n\n" };
+    print_stdout(&format!("{caveat}{}", render(&leaders, clock::wall().fixed_offset(), Color::detect())))
 }
 
 /// Renders the table of leadership terms, which `leaders` lists latest first.
@@ -45,22 +46,25 @@ fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, color: Color) 
     if leaders.is_empty() {
         return "No leader has been elected yet\n".to_owned();
     }
-    let at = |text: &str| time::parse(text, &now);
-    let moment = |text: &str| plain(at(text).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now)));
+    let parse_time = |text: &str| time::parse(text, &now);
+    let time_cell =
+        |text: &str| plain(parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now)));
     let mut table = Table::new(&["EPOCH", "LEADER", "FROM", "UNTIL", "LED FOR"]);
-    for of in leaders {
-        let end = of.until.as_deref().map_or(Some(now), at);
-        let led = at(&of.from).zip(end).map_or_else(|| "?".to_owned(), |(from, end)| time::format_duration(end - from));
+    for term in leaders {
+        let end = term.until.as_deref().map_or(Some(now), parse_time);
+        let duration = parse_time(&term.from)
+            .zip(end)
+            .map_or_else(|| "?".to_owned(), |(from, end)| time::format_duration(end - from));
         table.row(vec![
-            plain(of.epoch.to_string()),
-            plain(&of.leader),
-            moment(&of.from),
-            of.until.as_deref().map_or_else(|| cell(Style::Good, "leads now"), moment),
-            plain(led),
+            plain(term.epoch.to_string()),
+            plain(&term.leader),
+            time_cell(&term.from),
+            term.until.as_deref().map_or_else(|| cell(Style::Good, "leads now"), time_cell),
+            plain(duration),
         ]);
-        for (what, why) in [("began", &of.why), ("ended", &of.end)] {
-            if !why.is_empty() {
-                table.note(Style::Dim, &format!("{what}: {why}"), REASON_LINES);
+        for (label, reason) in [("began", &term.why), ("ended", &term.end)] {
+            if !reason.is_empty() {
+                table.note(Style::Dim, &format!("{label}: {reason}"), REASON_LINES);
             }
         }
     }
@@ -73,18 +77,18 @@ mod tests {
 
     #[test]
     fn the_newest_is_first_and_each_has_its_reasons() {
-        let led = |epoch, leader: &str, from: &str, until: Option<&str>, why: &str, end: &str| LeadershipBody {
+        let duration = |epoch, leader: &str, from: &str, until: Option<&str>, reason: &str, end: &str| LeadershipBody {
             leader: leader.to_owned(),
             epoch,
             from: from.to_owned(),
             until: until.map(str::to_owned),
-            why: why.to_owned(),
+            why: reason.to_owned(),
             end: end.to_owned(),
         };
         let (now, at) = (DateTime::parse_from_rfc3339("2026-11-23T04:03:13Z").unwrap(), "2026-11-23T04:00:01Z");
         let leaders = [
-            led(7, "cts-02", at, None, "lowest id alive, after cts-01 went down", ""),
-            led(5, "cts-01", "2026-11-22T21:13:00Z", Some(at), "lowest id alive", "it went down"),
+            duration(7, "cts-02", at, None, "lowest id alive, after cts-01 went down", ""),
+            duration(5, "cts-01", "2026-11-22T21:13:00Z", Some(at), "lowest id alive", "it went down"),
         ];
         let expected = "\
 EPOCH  LEADER  FROM            UNTIL      LED FOR

@@ -57,11 +57,15 @@ pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let value = with_context(client.call(LEAVE), "unable to leave")?;
-    let left: Left = client.deserialize(&value)?;
+    let departure: Left = client.deserialize(&value)?;
     print_stdout(&if args.json {
         pretty(&value)
     } else {
-        format!("==> {} has left the cluster and is shutting down\n{}", clean(&left.left), remaining_voters(&left))
+        format!(
+            "==> {} has left the cluster and is shutting down\n{}",
+            clean(&departure.left),
+            remaining_voters(&departure)
+        )
     })
 }
 
@@ -75,23 +79,31 @@ pub(super) fn run_force_leave(args: &ForceLeaveArgs) -> Result<(), Failure> {
     }
     let response = client.send(FORCE_LEAVE, &json!(ForceLeaveWanted { member: args.id.clone() }));
     let value = with_context(response, &format!("unable to remove '{id}'"))?;
-    let left: Left = client.deserialize(&value)?;
-    print_stdout(&if args.json { pretty(&value) } else { format!("==> {id} was removed\n{}", remaining_voters(&left)) })
+    let departure: Left = client.deserialize(&value)?;
+    print_stdout(&if args.json {
+        pretty(&value)
+    } else {
+        format!("==> {id} was removed\n{}", remaining_voters(&departure))
+    })
 }
 
 /// Describes the remaining voters and the failure tolerance after a member leaves.
-fn remaining_voters(left: &Left) -> String {
-    let Some(losses) = left.losses_survived else { return String::new() };
-    let warning = left.warning.as_ref().map(|text| format!("==> Warning: {}\n", clean(text))).unwrap_or_default();
-    format!("    Voters: {}; the cluster {}\n{warning}", clean(&left.voters.join(", ")), failure_tolerance(losses))
+fn remaining_voters(departure: &Left) -> String {
+    let Some(tolerance) = departure.losses_survived else { return String::new() };
+    let warning = departure.warning.as_ref().map(|text| format!("==> Warning: {}\n", clean(text))).unwrap_or_default();
+    format!(
+        "    Voters: {}; the cluster {}\n{warning}",
+        clean(&departure.voters.join(", ")),
+        failure_tolerance(tolerance)
+    )
 }
 
 /// Describes the failure tolerance, as a phrase that follows "the cluster".
-pub(super) fn failure_tolerance(losses: usize) -> String {
-    match losses {
+pub(super) fn failure_tolerance(tolerance: usize) -> String {
+    match tolerance {
         0 => "survives no more failures".to_owned(),
         1 => "survives 1 more failure".to_owned(),
-        _ => format!("survives {losses} more failures"),
+        _ => format!("survives {tolerance} more failures"),
     }
 }
 
@@ -109,12 +121,13 @@ fn has_no_input() -> bool {
 fn confirm_leave(client: &Client, approval: &Approval) -> Result<bool, Failure> {
     let cluster: Cluster = client.deserialize(&with_context(client.call(GET_CLUSTER), "unable to leave")?)?;
     let agent = clean(&cluster.observed_by);
-    let losses = cluster.details.as_ref().and_then(|it| it.losses_survived.zip(it.losses_survived_after_leave));
-    let fewer = losses.filter(|(before, after)| after < before).map_or_else(String::new, |(before, after)| {
-        format!("     - The cluster's failure tolerance will drop from {before} to {after}.\n")
-    });
+    let tolerance = cluster.details.as_ref().and_then(|it| it.losses_survived.zip(it.losses_survived_after_leave));
+    let tolerance_warning =
+        tolerance.filter(|(before, after)| after < before).map_or_else(String::new, |(before, after)| {
+            format!("     - The cluster's failure tolerance will drop from {before} to {after}.\n")
+        });
     let question = format!(
-        "==> Do you want to permanently remove '{agent}' from the cluster?\n     - The agent gives up its vote and shuts down.\n     - To stop it temporarily and keep its vote, stop its process instead.\n{fewer}"
+        "==> Do you want to permanently remove '{agent}' from the cluster?\n     - The agent gives up its vote and shuts down.\n     - To stop it temporarily and keep its vote, stop its process instead.\n{tolerance_warning}"
     );
     approval.confirm(&question, &format!("removing '{agent}'"), &format!("removing '{agent}' from the cluster"))
 }
@@ -122,25 +135,25 @@ fn confirm_leave(client: &Client, approval: &Approval) -> Result<bool, Failure> 
 pub(super) fn run_step_down(args: &StepDownArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = with_context(client.call(STEP_DOWN), "unable to step down")?;
-    let down: SteppedDown = client.deserialize(&value)?;
-    let previous = clean(&down.former);
-    print_stdout(&match down.successor {
+    let response: SteppedDown = client.deserialize(&value)?;
+    let previous = clean(&response.former);
+    print_stdout(&match response.successor {
         _ if args.json => pretty(&value),
         Some(successor) => {
             let next = clean(&successor);
-            let returns = if down.former < successor {
+            let failback_note = if response.former < successor {
                 format!(
                     "    {previous} has the lower ID: it becomes the leader again after 10 minutes, or sooner if {next} fails\n"
                 )
             } else {
                 String::new()
             };
-            format!("==> {previous} has stepped down, transferring leadership to {next}\n{returns}")
+            format!("==> {previous} has stepped down, transferring leadership to {next}\n{failback_note}")
         }
         None => format!("==> {previous} has stepped down; there is no new leader yet\n"),
     })
 }
 
-fn with_context(outcome: Result<Value, super::client_error::ClientError>, what: &str) -> Result<Value, Failure> {
-    outcome.map_err(|error| Failure::new(format!("{what}\n{error}")))
+fn with_context(outcome: Result<Value, super::client_error::ClientError>, context: &str) -> Result<Value, Failure> {
+    outcome.map_err(|error| Failure::new(format!("{context}\n{error}")))
 }

@@ -17,23 +17,28 @@ pub(super) struct ManualArgs {
 
 pub(super) fn run(args: &ManualArgs, mut command: clap::Command) -> Result<(), Failure> {
     command.build();
-    let written = write(&command, "quorate", "quorate", &args.dir)
+    let page_count = write_pages(&command, "quorate", "quorate", &args.dir)
         .map_err(|error| Failure::new(format!("unable to write pages to {}\n{error}", args.dir.display())))?;
-    print_stdout(&format!("==> Wrote {written} pages to {}; view one with man -l FILE\n", args.dir.display()))
+    print_stdout(&format!("==> Wrote {page_count} pages to {}; view one with man -l FILE\n", args.dir.display()))
 }
 
 /// Writes a page for the command and each subcommand, and returns the page count. Pages are named like Git's:
 /// `quorate step-down` has the page `quorate-step-down`.
-fn write(command: &clap::Command, name: &str, typed: &str, dir: &Path) -> io::Result<usize> {
-    let command = command.clone().display_name(name.to_owned()).bin_name(typed.to_owned());
+fn write_pages(command: &clap::Command, name: &str, invocation: &str, dir: &Path) -> io::Result<usize> {
+    let command = command.clone().display_name(name.to_owned()).bin_name(invocation.to_owned());
     let page = Man::new(command.clone()).title(name.to_uppercase()).section("1").manual("Quorate");
     let mut bytes = Vec::new();
     page.render(&mut bytes)?;
     fs::write(dir.join(format!("{name}.1")), bytes)?;
-    let mut written = 1;
-    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
-        let last = below.get_name();
-        written += write(below, &format!("{name}-{last}"), &format!("{typed} {last}"), dir)?;
+    let mut page_count = 1;
+    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
+        let subcommand_name = subcommand.get_name();
+        page_count += write_pages(
+            subcommand,
+            &format!("{name}-{subcommand_name}"),
+            &format!("{invocation} {subcommand_name}"),
+            dir,
+        )?;
     }
-    Ok(written)
+    Ok(page_count)
 }

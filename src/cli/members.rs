@@ -38,16 +38,17 @@ pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
 }
 
 fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
-    let mut value = client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some("30s"))))?;
+    let mut value =
+        client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some("30s"))))?;
     let mut cluster: Cluster = client.deserialize(&value)?;
     // Gossip does not carry build commits, so the agent queries the members.
-    let full = client.fetch::<Cluster>(GET_CLUSTER.with("full", true));
-    if let (Some(details), Ok(Cluster { details: Some(full), .. })) = (&mut cluster.details, full) {
-        details.vitals = full.vitals;
+    let full_cluster = client.fetch::<Cluster>(GET_CLUSTER.with("full", true));
+    if let (Some(details), Ok(Cluster { details: Some(full_details), .. })) = (&mut cluster.details, full_cluster) {
+        details.vitals = full_details.vitals;
     }
-    for (at, member) in cluster.members.iter().enumerate() {
+    for (position, member) in cluster.members.iter().enumerate() {
         if let Some(commit) = commit(&cluster, member) {
-            value["members"][at]["commit"] = commit.into();
+            value["members"][position]["commit"] = commit.into();
         }
     }
     // Only the leader knows which members execute runs. Without a leader, that column is missing.
@@ -56,7 +57,7 @@ fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) 
     if !executors.is_empty() {
         value["executors"] = serde_json::json!(executors);
     }
-    let key = status::one_line(value.clone());
+    let key = status::to_json_line(value.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&value),
@@ -71,7 +72,7 @@ fn commit<'a>(cluster: &'a Cluster, member: &Member) -> Option<&'a str> {
 }
 
 /// Whether the member votes, and whether it is a witness.
-fn votes(member: &Member) -> &'static str {
+fn voter_label(member: &Member) -> &'static str {
     match (member.is_witness(), member.voter) {
         (false, voter) => yes_no(voter),
         (true, true) => "witness",
@@ -81,19 +82,19 @@ fn votes(member: &Member) -> &'static str {
 
 /// Renders the member table, including each member's load if runs are delegated.
 fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>, color: Color) -> String {
-    let mut head = vec!["ID", "STATE", "VOTER", "LEADER", "GOSSIP ADDRESS", "API ADDRESS", "VERSION", "SINCE"];
+    let mut headers = vec!["ID", "STATE", "VOTER", "LEADER", "GOSSIP ADDRESS", "API ADDRESS", "VERSION", "SINCE"];
     if !executors.is_empty() {
-        head.insert(4, "RUNS");
+        headers.insert(4, "RUNS");
     }
     let has_commits = cluster.members.iter().any(|member| commit(cluster, member).is_some());
-    head.extend(has_commits.then_some("COMMIT"));
-    let mut table = Table::new(&head);
+    headers.extend(has_commits.then_some("COMMIT"));
+    let mut table = Table::new(&headers);
     for member in &cluster.members {
         let since = member.state_since.as_deref().and_then(|text| time::parse(text, &now));
         let mut row = vec![
             plain(&member.id),
             cell(state_style(&member.state), &member.state),
-            plain(votes(member)),
+            plain(voter_label(member)),
             cell(if member.leader { Style::Good } else { Style::Plain }, yes_no(member.leader)),
             plain(&member.gossip_address),
             plain(&member.api_address),
@@ -103,16 +104,16 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
         row.extend(has_commits.then(|| plain(commit(cluster, member).unwrap_or("-"))));
         let executor = executors.iter().find(|it| it.id == member.id);
         if !executors.is_empty() {
-            row.insert(4, status::load(executor));
+            row.insert(4, status::load_cell(executor));
         }
         table.row(row);
         if let Some(executor) = executor.filter(|executor| !executor.labels.is_empty()) {
-            table.note(Style::Dim, &format!("labels {}", executor.labels()), 3);
+            table.note(Style::Dim, &format!("labels {}", executor.format_labels()), 3);
         }
     }
     let version = status::version_line(cluster, color);
-    let gap = if version.is_empty() { "" } else { "\n" };
-    format!("{}{gap}{version}", table.render(color))
+    let separator = if version.is_empty() { "" } else { "\n" };
+    format!("{}{separator}{version}", table.render(color))
 }
 
 #[cfg(test)]

@@ -53,13 +53,13 @@ impl Failure {
 }
 
 fn format_error(text: &str) -> String {
-    let mut framed = String::from("==> Error: ");
+    let mut formatted = String::from("==> Error: ");
     for (number, line) in text.lines().enumerate() {
-        framed.push_str(if number == 0 { "" } else { "    " });
-        framed.push_str(&plain_text::lines(line));
-        framed.push('\n');
+        formatted.push_str(if number == 0 { "" } else { "    " });
+        formatted.push_str(&plain_text::escape_multiline(line));
+        formatted.push('\n');
     }
-    framed
+    formatted
 }
 
 /// Prints to standard output. On a broken pipe, the command exits without a message.
@@ -70,7 +70,7 @@ pub(super) fn print_stdout(text: &str) -> Result<(), Failure> {
 /// Prints stored content. A file or pipe receives the exact bytes. On a terminal, control characters other than colors
 /// are removed.
 pub(super) fn print_stdout_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    let cleaned = on_terminal().then(|| clean_output(&String::from_utf8_lossy(bytes)));
+    let cleaned = stdout_is_terminal().then(|| clean_output(&String::from_utf8_lossy(bytes)));
     write_stdout(cleaned.as_ref().map_or(bytes, String::as_bytes))
 }
 
@@ -113,7 +113,7 @@ pub(super) fn print_stderr_no_newline(text: &str) {
 }
 
 /// Whether standard output is a terminal.
-pub(super) fn on_terminal() -> bool {
+pub(super) fn stdout_is_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 

@@ -60,9 +60,9 @@ impl Force {
     /// Returns whether a pause blocks the run, and prints a note if so. Returns `false` if the check fails, because the
     /// leader enforces the pause anyway.
     pub(super) fn run_must_wait(&self, client: &Client) -> Result<bool, Failure> {
-        let ask = || client.fetch::<PauseStatus>(GET_PAUSE).ok()?.pause;
-        let Some(pause) = (!self.force).then(ask).flatten() else { return Ok(false) };
-        let pause = clean(&text(&pause, clock::wall().fixed_offset()));
+        let fetch_pause = || client.fetch::<PauseStatus>(GET_PAUSE).ok()?.pause;
+        let Some(pause) = (!self.force).then(fetch_pause).flatten() else { return Ok(false) };
+        let pause = clean(&describe(&pause, clock::wall().fixed_offset()));
         print_stdout(&format!(
             "==> The cluster is paused {pause}\n    The task will run when the cluster is resumed.\n\n"
         ))?;
@@ -71,15 +71,16 @@ impl Force {
 
     /// Returns a note if the requested run is held back by a change window or a pause, or else an empty string.
     pub(super) fn window_note(&self, client: &Client, name: &str) -> String {
-        let ask = || {
-            super::task::current(client, name)
+        let fetch_obstacle = || {
+            super::task::fetch_task(client, name)
                 .ok()??
                 .obstacles
                 .into_iter()
                 .find(|it| it.name == "window" || it.name == "paused")
         };
-        let Some(window) = (!self.force).then(ask).flatten() else { return String::new() };
-        let lines = sync::obstacle("The run is waiting (window)", &window, WIDTH - 4, clock::wall().fixed_offset());
+        let Some(window) = (!self.force).then(fetch_obstacle).flatten() else { return String::new() };
+        let lines =
+            sync::format_obstacle("The run is waiting (window)", &window, WIDTH - 4, clock::wall().fixed_offset());
         format!("    {}\n", lines.join("\n    "))
     }
 }
@@ -93,7 +94,7 @@ fn parse_duration(text: &str) -> Result<String, String> {
 }
 
 /// Describes a pause: who set it, its start and end times, and the reason.
-pub(super) fn text(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
+pub(super) fn describe(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
     let since = time::parse(&pause.since, &now).map_or_else(|| "?".to_owned(), |at| time::format_time(at, now));
     let until = match pause.until.as_deref().and_then(|until| time::parse(until, &now)) {
         Some(until) => format!("{} ({} left)", time::format_time(until, now), time::format_duration(until - now)),
@@ -105,20 +106,20 @@ pub(super) fn text(pause: &PauseBody, now: DateTime<FixedOffset>) -> String {
 
 pub(super) fn run_pause(args: &PauseArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let requested = PauseWanted { reason: args.reason.clone().unwrap_or_default(), duration: args.duration.clone() };
-    let value = client.send(PAUSE, &json!(requested));
+    let request = PauseWanted { reason: args.reason.clone().unwrap_or_default(), duration: args.duration.clone() };
+    let value = client.send(PAUSE, &json!(request));
     let value = value.map_err(|error| Failure::new(format!("unable to pause\n{error}")))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
     let PauseStatus { pause, running, .. } = client.deserialize(&value)?;
-    let pause = pause.map(|pause| clean(&text(&pause, clock::wall().fixed_offset()))).unwrap_or_default();
-    let active = if running.is_empty() {
+    let pause = pause.map(|pause| clean(&describe(&pause, clock::wall().fixed_offset()))).unwrap_or_default();
+    let active_runs = if running.is_empty() {
         "No run is active.".to_owned()
     } else {
         format!("Active runs will finish (use 'task cancel' to stop one): {}", clean(&running.join(", ")))
     };
-    print_stdout(&format!("==> The cluster is paused {pause}\n    {active}\n"))
+    print_stdout(&format!("==> The cluster is paused {pause}\n    {active_runs}\n"))
 }
 
 pub(super) fn run_resume(args: &ResumeArgs) -> Result<(), Failure> {

@@ -21,8 +21,8 @@ pub(super) enum Program {
 
 impl Program {
     /// Detects the name from the first argument.
-    pub(super) fn from_argv0(called: &OsStr) -> Self {
-        if Path::new(called).file_name().is_some_and(|name| name == CTS) { Self::Cts } else { Self::Quorate }
+    pub(super) fn from_argv0(argv0: &OsStr) -> Self {
+        if Path::new(argv0).file_name().is_some_and(|name| name == CTS) { Self::Cts } else { Self::Quorate }
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -45,30 +45,32 @@ impl Program {
 
     /// Returns the version output: the version and the supported Terraform versions, as in CTS, then the commit.
     pub(super) fn version(self) -> String {
-        let own = concat!("quorate v", env!("CARGO_PKG_VERSION"));
-        let rest =
+        let version_line = concat!("quorate v", env!("CARGO_PKG_VERSION"));
+        let details =
             format!("Compatible with Terraform >= 0.13.0\nCommit {}\n", build_commit::current().unwrap_or("unknown"));
         match self {
-            Self::Quorate => format!("{own}\n{rest}"),
-            Self::Cts => format!("{CTS} {CTS_VERSION} ({own})\n{rest}"),
+            Self::Quorate => format!("{version_line}\n{details}"),
+            Self::Cts => format!("{CTS} {CTS_VERSION} ({version_line})\n{details}"),
         }
     }
 
     /// Returns a warning or an error for legacy CTS arguments.
     pub(super) fn legacy_usage(
         self,
-        given: &[std::ffi::OsString],
-        normal: &[std::ffi::OsString],
+        raw_args: &[std::ffi::OsString],
+        normalized_args: &[std::ffi::OsString],
     ) -> Option<LegacyUsage> {
-        let wants = |flag: &str| normal.iter().skip(1).take_while(|arg| *arg != "--").any(|arg| arg == flag);
-        if wants("--autocomplete-install") || wants("--autocomplete-uninstall") {
-            return Some(LegacyUsage::Refused(format!(
+        let has_flag =
+            |flag: &str| normalized_args.iter().skip(1).take_while(|arg| *arg != "--").any(|arg| arg == flag);
+        if has_flag("--autocomplete-install") || has_flag("--autocomplete-uninstall") {
+            return Some(LegacyUsage::Rejected(format!(
                 "==> Error: automatic installation of shell completion is not supported\n    save the output of '{} completion bash' (or zsh, or fish) in your shell's completion directory",
                 self.name()
             )));
         }
-        let bare = normal.get(1).is_some_and(|arg| arg == "start") && given.get(1).is_some_and(|arg| arg != "start");
-        (self == Self::Cts && bare).then(|| {
+        let is_implicit_start = normalized_args.get(1).is_some_and(|arg| arg == "start")
+            && raw_args.get(1).is_some_and(|arg| arg != "start");
+        (self == Self::Cts && is_implicit_start).then(|| {
             LegacyUsage::Deprecated(format!(
                 "==> Warning: flags without a command are deprecated: use '{CTS} start' instead"
             ))
@@ -82,7 +84,7 @@ pub(super) enum LegacyUsage {
     /// The arguments work, with this warning.
     Deprecated(String),
     /// The arguments are rejected with this error.
-    Refused(String),
+    Rejected(String),
 }
 
 #[cfg(test)]
@@ -91,14 +93,14 @@ mod tests {
 
     #[test]
     fn a_link_of_the_name_is_enough() {
-        for (called, program) in [
+        for (argv0, program) in [
             ("consul-terraform-sync", Program::Cts),
             ("/usr/bin/consul-terraform-sync", Program::Cts),
             ("./quorate", Program::Quorate),
             ("/opt/consul-terraform-sync/quorate", Program::Quorate),
             ("", Program::Quorate),
         ] {
-            assert_eq!(Program::from_argv0(OsStr::new(called)), program, "{called}");
+            assert_eq!(Program::from_argv0(OsStr::new(argv0)), program, "{argv0}");
         }
     }
 

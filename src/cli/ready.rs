@@ -54,20 +54,22 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address.pinned())?;
     let client = if args.wait.is_some() { client.with_timeout(ATTEMPT_TIMEOUT) } else { client };
-    let until = args.wait.map(|wait| clock::now().mono + wait);
+    let deadline = args.wait.map(|wait| clock::now().mono + wait);
     loop {
-        let is_last = || until.is_none_or(|until| clock::now().mono >= until);
+        let is_last_attempt = || deadline.is_none_or(|deadline| clock::now().mono >= deadline);
         if args.json {
             match client.get_with_status(GET_READY) {
                 Ok((true, body)) => return print_stdout(&pretty(&body)),
-                Ok((false, body)) if is_last() => return print_stdout(&pretty(&body)).and(Err(Failure::new(""))),
-                Err(error) if is_last() => return Err(error.into()),
+                Ok((false, body)) if is_last_attempt() => {
+                    return print_stdout(&pretty(&body)).and(Err(Failure::new("")));
+                }
+                Err(error) if is_last_attempt() => return Err(error.into()),
                 Ok(_) | Err(_) => {}
             }
         } else {
             match check(&client, args.live) {
-                Ok(said) => return print_stdout(said),
-                Err(failure) if is_last() => return Err(failure),
+                Ok(message) => return print_stdout(message),
+                Err(failure) if is_last_attempt() => return Err(failure),
                 Err(_) => {}
             }
         }

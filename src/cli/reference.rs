@@ -51,11 +51,11 @@ fn write_command(page: &mut String, command: &Command, parent: &str) {
     let section_start = page.len();
     let usage = command.clone().render_usage();
     writeln!(page, "\n{level} `{path}`\n\n{}.\n\n```text\n{usage}\n```", about.trim_end_matches('.')).unwrap();
-    let (shared, own): (Vec<_>, Vec<_>) = command.get_arguments().partition(|arg| is_shared(arg));
-    write_arguments(page, &own);
+    let (shared_args, command_args): (Vec<_>, Vec<_>) = command.get_arguments().partition(|arg| is_shared(arg));
+    write_arguments(page, &command_args);
     let section = page.split_off(section_start);
     page.push_str(&mark_name_required(&section));
-    if !shared.is_empty() {
+    if !shared_args.is_empty() {
         page.push_str("\nAccepts the [connection options](#connection-options).\n");
     }
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {

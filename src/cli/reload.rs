@@ -24,36 +24,37 @@ pub(super) fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let value = client.call(RELOAD);
     let value = value.map_err(|error| Failure::new(format!("unable to reload\n{error}")))?;
     let body: Body = client.deserialize(&value)?;
-    print_stdout(&if args.json { pretty(&value) } else { text(&body) })
+    print_stdout(&if args.json { pretty(&value) } else { render(&body) })
 }
 
-fn text(body: &Body) -> String {
+fn render(body: &Body) -> String {
     let agent = clean(&body.agent);
     let mut lines = vec![format!("==> {agent} has reloaded its configuration")];
-    let mut list = |what: &str, tasks: &[String]| {
+    let mut push_list = |label: &str, tasks: &[String]| {
         if !tasks.is_empty() {
-            lines.push(format!("    {what}: {}", clean(&tasks.join(", "))));
+            lines.push(format!("    {label}: {}", clean(&tasks.join(", "))));
         }
     };
-    list("added", &body.added);
-    list("changed", &body.changed);
-    list("removed", &body.removed);
+    push_list("added", &body.added);
+    push_list("changed", &body.changed);
+    push_list("removed", &body.removed);
     let revisions: Vec<String> =
         body.revisions.iter().map(|(task, number)| format!("{task} has revision {number}")).collect();
-    list("now", &revisions);
-    list("in the files, but deleted at run time (they stay deleted)", &body.still_deleted);
-    list("changed, but needs a restart", &body.needs_restart);
-    let differs: Vec<String> = body.differs.iter().map(|(task, how)| format!("{task} ({})", how.as_str())).collect();
-    list("different from the leader's files", &differs);
+    push_list("now", &revisions);
+    push_list("in the files, but deleted at run time (they stay deleted)", &body.still_deleted);
+    push_list("changed, but needs a restart", &body.needs_restart);
+    let differences: Vec<String> =
+        body.differs.iter().map(|(task, difference)| format!("{task} ({})", difference.as_str())).collect();
+    push_list("different from the leader's files", &differences);
     for (task, agents) in body.waiting.iter().filter(|&(task, _)| !body.still_deleted.contains(task)) {
-        let lacking = if agents.is_empty() {
+        let missing_note = if agents.is_empty() {
             String::new()
         } else {
             format!(", which are not yet loaded on {}", agents.join(", "))
         };
-        let way = format!("`quorate task deploy {task}` deploys the leader's files");
-        let why = format!("task {task} does not use this agent's configuration files{lacking}; {way}");
-        lines.push(format!("    waits: {}", clean(&why)));
+        let hint = format!("`quorate task deploy {task}` deploys the leader's files");
+        let reason = format!("task {task} does not use this agent's configuration files{missing_note}; {hint}");
+        lines.push(format!("    waits: {}", clean(&reason)));
     }
     if !body.leading {
         lines.push(format!(
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn a_deleted_task_does_not_wait() {
         let waiting = BTreeMap::from([("x".to_owned(), vec![]), ("y".to_owned(), vec!["a2".to_owned()])]);
-        let shown = text(&Body { still_deleted: vec!["x".to_owned()], waiting, ..Body::default() });
+        let shown = render(&Body { still_deleted: vec!["x".to_owned()], waiting, ..Body::default() });
         assert!(shown.contains("(they stay deleted): x\n") && !shown.contains("task deploy x"), "{shown}");
         assert!(
             shown.contains("task y does not use this agent's configuration files, which are not yet loaded on a2;"),
@@ -87,13 +88,13 @@ mod tests {
     #[test]
     fn a_leader_says_what_changed_and_a_follower_what_differs() {
         let quiet = Body { agent: "a1".to_owned(), leading: true, ..Body::default() };
-        assert_eq!(text(&quiet), "==> a1 has reloaded its configuration\n    no task changed\n");
+        assert_eq!(render(&quiet), "==> a1 has reloaded its configuration\n    no task changed\n");
         let body = Body { added: vec!["x".to_owned(), "y".to_owned()], ..quiet.clone() };
-        assert_eq!(text(&body), "==> a1 has reloaded its configuration\n    added: x, y\n");
-        let differs = BTreeMap::from([("x".to_owned(), DefinitionDiff::OnlyHere)]);
-        let body = Body { leading: false, differs, ..quiet };
+        assert_eq!(render(&body), "==> a1 has reloaded its configuration\n    added: x, y\n");
+        let differences = BTreeMap::from([("x".to_owned(), DefinitionDiff::OnlyHere)]);
+        let body = Body { leading: false, differs: differences, ..quiet };
         assert!(
-            text(&body).contains(
+            render(&body).contains(
                 "different from the leader's files: x (only in this agent's files)\n    a1 is not the leader"
             )
         );

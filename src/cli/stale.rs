@@ -14,12 +14,16 @@ pub(super) fn unresponsive_leader(client: &Client, tasks: &ClusterTasksBody) -> 
 
 /// Describes the age of a stale response, or returns `None` if the leader served it. `leader` is a known leader that
 /// did not respond.
-pub(super) fn age(tasks: &ClusterTasksBody, leader: Option<&str>, now: DateTime<FixedOffset>) -> Option<String> {
+pub(super) fn describe_age(
+    tasks: &ClusterTasksBody,
+    leader: Option<&str>,
+    now: DateTime<FixedOffset>,
+) -> Option<String> {
     let since = time::parse(tasks.stale_since.as_deref()?, &now)?;
-    let (moment, span) = (time::format_time(since, now), time::format_duration(now - since));
-    let why = leader.map_or_else(
+    let (cached_at, elapsed) = (time::format_time(since, now), time::format_duration(now - since));
+    let reason = leader.map_or_else(
         || "there is no leader, so no tasks run".to_owned(),
         |id| format!("the leader {id} is not responding"),
     );
-    Some(format!("cached on {} at {moment} ({span} ago): {why}", tasks.answered_by))
+    Some(format!("cached on {} at {cached_at} ({elapsed} ago): {reason}", tasks.answered_by))
 }

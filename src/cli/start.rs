@@ -59,8 +59,8 @@ impl StartArgs {
 
 /// Runs an agent until it exits.
 pub fn run(args: &StartArgs) -> ExitCode {
-    for (flag, given) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
-        if given.is_some() {
+    for (flag, value) in [("-reset-storage", &args.reset_storage), ("-client-type", &args.client_type)] {
+        if value.is_some() {
             print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
@@ -69,10 +69,10 @@ pub fn run(args: &StartArgs) -> ExitCode {
         Ok(exit) => exit,
         Err(LaunchError::Configuration(report)) => {
             print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));
-            if args.config.files.is_empty() { Exit::Missing } else { Exit::Config }
+            if args.config.files.is_empty() { Exit::MissingArgument } else { Exit::Config }
         }
-        Err(LaunchError::Mode(why)) => {
-            Failure::new(why).print_stderr();
+        Err(LaunchError::Mode(reason)) => {
+            Failure::new(reason).print_stderr();
             Exit::Config
         }
     };

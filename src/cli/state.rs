@@ -22,7 +22,7 @@ use super::table::{Table, cell, plain};
 use super::time;
 
 /// The maximum number of lines in an unsaved-state note. The note contains a command, which must not be truncated.
-const ERRORED_LINES: usize = 8;
+const NOTE_LINES_MAX: usize = 8;
 
 /// Subcommands of `state`.
 #[derive(Debug, Subcommand)]
@@ -125,7 +125,7 @@ pub(super) fn run(command: StateCommand) -> Result<(), Failure> {
         StateCommand::Push(args) => push(&args),
         StateCommand::History(args) => history(&args),
         StateCommand::Restore(args) => restore(&args),
-        StateCommand::Move(args) => rename::move_to(&args),
+        StateCommand::Move(args) => rename::move_state(&args),
         StateCommand::Delete(args) => rename::delete(&args),
         StateCommand::Dismiss(args) => dismiss(&args),
     }
@@ -145,7 +145,8 @@ fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.call(GET_STATE_HISTORY.with_path_param(&args.task))?;
     let TaskState { state, .. } = client.deserialize(&value)?;
-    if state.versions.is_empty() && state.errored.is_empty() && super::task::current(&client, &args.task)?.is_none() {
+    if state.versions.is_empty() && state.errored.is_empty() && super::task::fetch_task(&client, &args.task)?.is_none()
+    {
         return Err(Failure::new(format!("there is no task or state with the name '{}'", clean(&args.task))));
     }
     if args.json {
@@ -158,18 +159,18 @@ fn pull(args: &PullArgs) -> Result<(), Failure> {
     let client = Client::for_states(&args.address)?;
     let task = clean(&args.task);
     let content = client
-        .get_bytes(GET_STATE.with_path_param(&args.task).with_some("version", args.version))
+        .get_bytes(GET_STATE.with_path_param(&args.task).with_optional("version", args.version))
         .map_err(|error| Failure::new(format!("unable to pull the state of '{task}'\n{error}")))?;
     print_stdout_bytes(&content)
 }
 
 fn push(args: &PushArgs) -> Result<(), Failure> {
     let task = clean(&args.task);
-    let failed = |why: String| Failure::new(format!("unable to push the state of '{task}'\n{why}"));
-    let content = read(&args.file).map_err(failed)?;
+    let to_failure = |reason: String| Failure::new(format!("unable to push the state of '{task}'\n{reason}"));
+    let content = read_state_file(&args.file).map_err(to_failure)?;
     let client = Client::for_states(&args.address)?;
     let response = client.put_bytes(PUSH_STATE.with_path_param(&args.task).flag("force", args.force), &content);
-    if let Some(warning) = response.map_err(|error| failed(error.to_string()))?["warning"].as_str() {
+    if let Some(warning) = response.map_err(|error| to_failure(error.to_string()))?["warning"].as_str() {
         print_stderr(&format!("==> Warning: {}", clean(warning)));
     }
     if let Some(warning) = size_warning(content.len() as u64, CONTENT_MAX as u64) {
@@ -179,7 +180,7 @@ fn push(args: &PushArgs) -> Result<(), Failure> {
 }
 
 /// Reads a state file and converts it to UTF-8, as Terraform expects. Fails if the state is too large.
-fn read(file: &Path) -> Result<Vec<u8>, String> {
+fn read_state_file(file: &Path) -> Result<Vec<u8>, String> {
     // A UTF-16 file can be twice the size of the state.
     match super::file_argument::read(file, 2 * CONTENT_MAX as u64 + 2) {
         Ok(text) if text.len() <= CONTENT_MAX => Ok(text.into_bytes()),
@@ -195,11 +196,11 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
 fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let client = Client::for_states(&args.address)?;
     let (task, version) = (clean(&args.task), args.version);
-    let failed = |error| Failure::new(format!("unable to restore the state of '{task}'\n{error}"));
-    let before: TaskState = client.fetch(GET_STATE_HISTORY.with_path_param(&args.task)).map_err(failed)?;
-    client.call(RESTORE_STATE.with_path_param(&args.task).with("version", version)).map_err(failed)?;
+    let to_failure = |error| Failure::new(format!("unable to restore the state of '{task}'\n{error}"));
+    let old_history: TaskState = client.fetch(GET_STATE_HISTORY.with_path_param(&args.task)).map_err(to_failure)?;
+    client.call(RESTORE_STATE.with_path_param(&args.task).with("version", version)).map_err(to_failure)?;
     print_stdout(&format!("==> Version {version} of the state of '{task}' was restored\n"))?;
-    let Some(previous) = before.state.current.filter(|previous| *previous != version) else { return Ok(()) };
+    let Some(previous) = old_history.state.current.filter(|previous| *previous != version) else { return Ok(()) };
     print_stdout(&format!("    To undo this, run:\n    quorate state restore -version {previous} {task}\n"))
 }
 
@@ -219,12 +220,13 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color
     let mut table = Table::new(&["TASK", "SERIAL", "LINEAGE", "SIZE", "WRITTEN", "VERSIONS", "LOCK"]);
     for state in states {
         let current = state.versions.iter().find(|version| Some(version.version) == state.current);
-        let of = |show: fn(&VersionSummary) -> String| plain(current.map_or_else(|| "-".to_owned(), show));
+        let version_cell =
+            |format_field: fn(&VersionSummary) -> String| plain(current.map_or_else(|| "-".to_owned(), format_field));
         table.row(vec![
             plain(&state.task),
-            of(|version| version.serial.to_string()),
-            of(|version| version.lineage.clone()),
-            of(|version| size(version.size)),
+            version_cell(|version| version.serial.to_string()),
+            version_cell(|version| version.lineage.clone()),
+            version_cell(|version| format_size(version.size)),
             plain(current.map_or_else(|| "-".to_owned(), |version| format_timestamp(version.written_ms, now))),
             plain(state.versions.len().to_string()),
             match &state.lock {
@@ -233,12 +235,12 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color
             },
         ]);
         if let Some(warning) = current.and_then(|version| size_warning(version.size, CONTENT_MAX as u64)) {
-            table.note(Style::Warn, &warning, ERRORED_LINES);
+            table.note(Style::Warn, &warning, NOTE_LINES_MAX);
         }
-        for errored in &state.errored {
-            table.note(Style::Bad, &errored.text, ERRORED_LINES);
-            for line in orphan_lines(errored) {
-                table.note(Style::Warn, &line, ERRORED_LINES);
+        for unsaved_state in &state.errored {
+            table.note(Style::Bad, &unsaved_state.text, NOTE_LINES_MAX);
+            for line in orphan_lines(unsaved_state) {
+                table.note(Style::Warn, &line, NOTE_LINES_MAX);
             }
         }
     }
@@ -251,31 +253,31 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, color: Color
     }
     let mut table = Table::new(&["VERSION", "SERIAL", "LINEAGE", "SIZE", "WRITTEN", "BY"]);
     for version in &state.versions {
-        let current = Some(version.version) == state.current;
+        let is_current = Some(version.version) == state.current;
         table.row(vec![
             cell(
-                if current { Style::Good } else { Style::Plain },
-                format!("{}{}", version.version, if current { " (current)" } else { "" }),
+                if is_current { Style::Good } else { Style::Plain },
+                format!("{}{}", version.version, if is_current { " (current)" } else { "" }),
             ),
             plain(version.serial.to_string()),
             plain(&version.lineage),
-            plain(size(version.size)),
+            plain(format_size(version.size)),
             plain(format_timestamp(version.written_ms, now)),
             plain(format_author(version)),
         ]);
     }
     let mut text = table.render(color);
-    for errored in &state.errored {
-        text.push_str(&color.apply(Style::Bad, &clean(&errored.text)));
+    for unsaved_state in &state.errored {
+        text.push_str(&color.apply(Style::Bad, &clean(&unsaved_state.text)));
         text.push('\n');
-        text.extend(orphan_lines(errored).iter().map(|line| clean(line) + "\n"));
+        text.extend(orphan_lines(unsaved_state).iter().map(|line| clean(line) + "\n"));
     }
     text
 }
 
 /// One line for each resource that only this unsaved state has.
-fn orphan_lines(errored: &UnsavedStateSummary) -> Vec<String> {
-    let Some(orphans) = &errored.orphaned.0 else { return Vec::new() };
+fn orphan_lines(unsaved_state: &UnsavedStateSummary) -> Vec<String> {
+    let Some(orphans) = &unsaved_state.orphaned.0 else { return Vec::new() };
     if orphans.count == 0 {
         return vec!["nothing is orphaned: the stored state has every resource of that file".to_owned()];
     }
@@ -294,12 +296,12 @@ fn format_author(version: &VersionSummary) -> String {
 }
 
 fn format_timestamp(ms: u64, now: DateTime<FixedOffset>) -> String {
-    let at = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
-    at.map_or_else(|| "-".to_owned(), |at| time::format_time(at.with_timezone(now.offset()), now))
+    let timestamp = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
+    timestamp.map_or_else(|| "-".to_owned(), |timestamp| time::format_time(timestamp.with_timezone(now.offset()), now))
 }
 
 /// Formats a byte count in human-readable units.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     match bytes {
         0..1024 => format!("{bytes} B"),
         1024..1_048_576 => format!("{}.{} KiB", bytes / 1024, bytes % 1024 * 10 / 1024),
@@ -387,7 +389,7 @@ db    -       -                                     -         -         0       
     #[test]
     fn sizes_are_human_readable() {
         for (bytes, text) in [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (10_485_760, "10.0 MiB")] {
-            assert_eq!(size(bytes), text);
+            assert_eq!(format_size(bytes), text);
         }
     }
 }

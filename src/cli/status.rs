@@ -24,7 +24,9 @@ use serde_json::Value;
 use self::attention::Section;
 pub(super) use self::holds::holds;
 use self::tasks::task_table;
-pub(super) use self::tasks::{activity, add_reason, format_end_time, format_run_duration, status, status_style};
+pub(super) use self::tasks::{
+    activity_cell, add_reason, format_end_time, format_run_duration, status_cell, status_style,
+};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
@@ -65,7 +67,7 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
 
 fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
     let report = report::fetch(client, index)?;
-    let key = one_line(report.json.clone());
+    let key = to_json_line(report.json.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&report.json),
@@ -77,7 +79,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
 }
 
 /// Serializes the report as one line, without request IDs, which always differ.
-pub(super) fn one_line(mut value: Value) -> String {
+pub(super) fn to_json_line(mut value: Value) -> String {
     fn strip(value: &mut Value) {
         if let Value::Object(fields) = value {
             fields.shift_remove("request_id");
@@ -98,16 +100,16 @@ fn render(
     let section = |section| attention::render(problems, section, now, color);
     let mut screen = StatusOutput { text: section(Section::Alarms), color };
     if let Some(pause) = tasks.and_then(|tasks| tasks.pause.as_ref()) {
-        screen.line("PAUSED", Style::Warn, &super::pause::text(pause, now));
+        screen.line("PAUSED", Style::Warn, &super::pause::describe(pause, now));
     }
     if let Some((style, counts)) = tasks.and_then(|tasks| summary::counts(&tasks.tasks)) {
         screen.line("Status", style, &counts);
     }
-    let stopped = section(Section::Tasks);
+    let task_problems = section(Section::Tasks);
     let mut summary = tasks.and_then(|tasks| sync::summary(&tasks.tasks));
-    if !stopped.is_empty() {
+    if !task_problems.is_empty() {
         screen.line("Tasks", Style::Bad, &summary.take().unwrap_or_else(|| "some need attention".to_owned()));
-        screen.text.push_str(&stopped);
+        screen.text.push_str(&task_problems);
     }
     if !screen.text.is_empty() {
         screen.text.push('\n');
@@ -115,11 +117,11 @@ fn render(
     write_header(&mut screen, cluster, now);
     screen.text.push('\n');
     let executors = tasks.map_or(&[][..], |tasks| &tasks.executors);
-    screen.text.push_str(&members(cluster, executors, now).render(color));
+    screen.text.push_str(&member_table(cluster, executors, now).render(color));
     screen.text.push('\n');
     screen.text.push_str(&section(Section::Notes));
     let Some(tasks) = tasks else { return screen.text };
-    if let Some(age) = stale::age(tasks, cluster.leader.as_deref(), now) {
+    if let Some(age) = stale::describe_age(tasks, cluster.leader.as_deref(), now) {
         screen.line("Tasks", Style::Warn, &age);
     }
     if !tasks.deleted.is_empty() {
@@ -158,27 +160,27 @@ struct StatusOutput {
 
 impl StatusOutput {
     /// Writes a label and its text, wrapped to the text column.
-    fn line(&mut self, name: &str, style: Style, text: &str) {
+    fn line(&mut self, label: &str, style: Style, text: &str) {
         // Reasons are never truncated. Other values may list thousands of tasks.
-        let is_reason = ["Leader", "PAUSED", "Held", "Marked"].contains(&name);
-        self.lines(name, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
+        let is_reason = ["Leader", "PAUSED", "Held", "Marked"].contains(&label);
+        self.lines(label, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
     }
 
     /// Writes a label and lines that are already sanitized and wrapped.
-    fn lines(&mut self, name: &str, style: Style, lines: &[String]) {
+    fn lines(&mut self, label: &str, style: Style, lines: &[String]) {
         for (number, line) in lines.iter().enumerate() {
-            let name = if number == 0 { name } else { "" };
-            let painted = self.color.apply(style, line);
-            let name = self.color.apply(Style::Head, &format!("{name:INDENT$}"));
-            self.text.extend([name.as_str(), painted.as_str(), "\n"]);
+            let label = if number == 0 { label } else { "" };
+            let colored = self.color.apply(style, line);
+            let label = self.color.apply(Style::Heading, &format!("{label:INDENT$}"));
+            self.text.extend([label.as_str(), colored.as_str(), "\n"]);
         }
     }
 }
 
 fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>) {
     let details = cluster.details.as_ref();
-    let clustered = details.is_none_or(|details| details.high_availability);
-    if clustered {
+    let is_clustered = details.is_none_or(|details| details.high_availability);
+    if is_clustered {
         screen.line("Cluster", Style::Plain, &format!("{}, reported by {}", cluster.cluster_name, cluster.observed_by));
     } else {
         screen.line("Cluster", Style::Plain, &format!("none: {} is a single agent", cluster.observed_by));
@@ -189,16 +191,16 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
         None => screen.line("Leader", Style::Bad, &format!("none: {}", cluster.reason)),
     }
     let quorum = &cluster.quorum;
-    let count = voter_count(cluster);
+    let count = describe_voters(cluster);
     match (quorum.mode.as_str(), quorum.held) {
         ("alive", _) => {
             let text = "not needed (leadership = \"alive\"): a network partition may cause two leaders";
             screen.line("Quorum", Style::Warn, text);
         }
-        (_, true) => match details.and_then(|details| details.losses_survived).filter(|_| clustered) {
-            Some(losses) => {
-                let style = if losses == 0 { Style::Warn } else { Style::Good };
-                screen.line("Quorum", style, &format!("held: {count}; {}", super::leave::failure_tolerance(losses)));
+        (_, true) => match details.and_then(|details| details.losses_survived).filter(|_| is_clustered) {
+            Some(tolerance) => {
+                let style = if tolerance == 0 { Style::Warn } else { Style::Good };
+                screen.line("Quorum", style, &format!("held: {count}; {}", super::leave::failure_tolerance(tolerance)));
             }
             None => screen.line("Quorum", Style::Good, &format!("held: {count}")),
         },
@@ -238,25 +240,26 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
 }
 
 /// Describes how many voters are alive and required, and which ones cannot replicate.
-fn voter_count(cluster: &Cluster) -> String {
+fn describe_voters(cluster: &Cluster) -> String {
     let quorum = &cluster.quorum;
     let count = format!("{} of {} voters alive, {} needed", quorum.alive, quorum.voters, quorum.needed);
     let faults = cluster.details.as_ref().map_or(&[][..], |details| &details.replication_faults);
-    let failing = cluster.members.iter().filter(|it| it.voter && faults.iter().any(|fault| fault.member == it.id));
-    let failing: Vec<&str> = failing.map(|member| member.id.as_str()).collect();
-    if failing.is_empty() { count } else { format!("{count}; {} cannot replicate", failing.join(", ")) }
+    let failing_voters =
+        cluster.members.iter().filter(|it| it.voter && faults.iter().any(|fault| fault.member == it.id));
+    let failing_voters: Vec<&str> = failing_voters.map(|member| member.id.as_str()).collect();
+    if failing_voters.is_empty() { count } else { format!("{count}; {} cannot replicate", failing_voters.join(", ")) }
 }
 
 /// Renders the cluster version and any outdated agents. Empty for a single agent.
 pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
     let details = cluster.details.as_ref().filter(|details| details.high_availability);
-    let Some(of) = details.and_then(|details| details.cluster_version.as_ref()) else { return String::new() };
-    let mut parts = vec![format!("cluster version {}", of.version)];
-    if !of.held_by.is_empty() {
-        parts.push(format!("held below {} by {}", of.newest, of.held_by.join(", ")));
+    let Some(version_info) = details.and_then(|details| details.cluster_version.as_ref()) else { return String::new() };
+    let mut parts = vec![format!("cluster version {}", version_info.version)];
+    if !version_info.held_by.is_empty() {
+        parts.push(format!("held below {} by {}", version_info.newest, version_info.held_by.join(", ")));
     }
-    if !of.too_old.is_empty() {
-        parts.push(format!("too old to lead: {}", of.too_old.join(", ")));
+    if !version_info.too_old.is_empty() {
+        parts.push(format!("too old to lead: {}", version_info.too_old.join(", ")));
     }
     let mut screen = StatusOutput { text: String::new(), color };
     screen.line("Version", if parts.len() == 1 { Style::Plain } else { Style::Warn }, &parts.join("; "));
@@ -267,8 +270,12 @@ pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
 fn witness_line(witness: &WitnessBody) -> (Style, String) {
     match &witness.names[..] {
         [] => (Style::Warn, "in Consul: lists no agents yet".to_owned()),
-        [one] => (Style::Warn, format!("in Consul: lists only {one}; a second agent is added once it has caught up")),
-        both => (Style::Good, format!("in Consul: lists {}; each can continue without the other", both.join(" and "))),
+        [agent] => {
+            (Style::Warn, format!("in Consul: lists only {agent}; a second agent is added once it has caught up"))
+        }
+        agents => {
+            (Style::Good, format!("in Consul: lists {}; each can continue without the other", agents.join(" and ")))
+        }
     }
 }
 
@@ -295,21 +302,21 @@ fn leader_line(cluster: &Cluster, leader: &str, now: DateTime<FixedOffset>) -> S
 }
 
 /// Renders a member's active runs and capacity, or `-` if it is not an executor.
-pub(super) fn load(executor: Option<&ExecutorBody>) -> Cell {
+pub(super) fn load_cell(executor: Option<&ExecutorBody>) -> Cell {
     match executor {
         None => cell(Style::Dim, "-"),
-        Some(executor) if executor.drained => cell(Style::Warn, executor.load()),
-        Some(executor) if executor.running >= executor.capacity => cell(Style::Warn, executor.load()),
-        Some(executor) => plain(executor.load()),
+        Some(executor) if executor.drained => cell(Style::Warn, executor.format_load()),
+        Some(executor) if executor.running >= executor.capacity => cell(Style::Warn, executor.format_load()),
+        Some(executor) => plain(executor.format_load()),
     }
 }
 
-fn members(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>) -> Table {
-    let mut head = vec!["MEMBER", "STATE", "FOR", "VOTER", "API ADDRESS", "VERSION", ""];
+fn member_table(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>) -> Table {
+    let mut headers = vec!["MEMBER", "STATE", "FOR", "VOTER", "API ADDRESS", "VERSION", ""];
     if !executors.is_empty() {
-        head.insert(4, "RUNS");
+        headers.insert(4, "RUNS");
     }
-    let mut table = Table::new(&head);
+    let mut table = Table::new(&headers);
     for member in &cluster.members {
         let since = member.state_since.as_deref().and_then(|text| time::parse(text, &now));
         let role = match (member.leader, member.is_witness(), member.id == cluster.observed_by) {
@@ -330,7 +337,7 @@ fn members(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOff
             cell(if member.leader { Style::Good } else { Style::Plain }, role),
         ];
         if !executors.is_empty() {
-            row.insert(4, load(executors.iter().find(|it| it.id == member.id)));
+            row.insert(4, load_cell(executors.iter().find(|it| it.id == member.id)));
         }
         table.row(row);
     }

@@ -23,25 +23,28 @@ pub(super) fn commands(cli: &Command, words: &[String]) -> Vec<String> {
     let word = |index: usize| words.get(index).map_or("", String::as_str);
     let (first, second) = (word(0).trim_start_matches('-'), word(1));
     let group = cli.find_subcommand(word(0));
-    let unknown = if group.is_some() { second } else { first };
+    let unknown_word = if group.is_some() { second } else { first };
     // Each candidate has a rank: a match of both words beats a match of one, then the closer spelling wins.
     let mut candidates = Vec::new();
     for command in cli.get_subcommands() {
         let name = command.get_name();
         // After a valid group, only an exact match points to a top-level command.
-        let edits = distance(unknown, name).filter(|edits| group.is_none() || *edits == 0);
+        let edits = distance(unknown_word, name).filter(|edits| group.is_none() || *edits == 0);
         candidates.extend(edits.map(|edits| ((1, edits), name.to_owned())));
         for verb in command.get_subcommands().map(Command::get_name) {
-            let pair = |one, other| Some((0, distance(one, name)? + distance(other, verb)?));
-            let hyphenated = || first.split_once('-').and_then(|(one, other)| pair(one, other));
+            let rank_pair =
+                |typed_group, typed_verb| Some((0, distance(typed_group, name)? + distance(typed_verb, verb)?));
+            let hyphenated =
+                || first.split_once('-').and_then(|(typed_group, typed_verb)| rank_pair(typed_group, typed_verb));
             // Within a valid group, another group's verb would act on a different kind of object.
-            let alone = || distance(first, verb).filter(|_| group.is_none()).map(|edits| (1, edits));
-            let rank = pair(first, second).or_else(|| pair(second, first)).or_else(hyphenated).or_else(alone);
+            let verb_only = || distance(first, verb).filter(|_| group.is_none()).map(|edits| (1, edits));
+            let rank =
+                rank_pair(first, second).or_else(|| rank_pair(second, first)).or_else(hyphenated).or_else(verb_only);
             candidates.extend(rank.map(|rank| (rank, format!("{name} {verb}"))));
         }
     }
-    let best = candidates.iter().map(|(rank, _)| *rank).min();
-    candidates.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, command)| command).collect()
+    let best_rank = candidates.iter().map(|(rank, _)| *rank).min();
+    candidates.into_iter().filter(|(rank, _)| Some(*rank) == best_rank).map(|(_, command)| command).collect()
 }
 
 /// The number of edits from a typed word to a command name, or `None` if they are not similar.

@@ -44,25 +44,25 @@ pub(super) struct Table {
     /// Note lines, each with the index of the row that it follows.
     notes: Vec<(usize, Cell)>,
     /// Only the last column is shortened, even if the table is then too wide.
-    cuts_only_last: bool,
+    truncate_last_only: bool,
     /// Number of columns added by [`Self::append_column`].
-    appended: usize,
+    appended_columns: usize,
 }
 
 impl Table {
     /// Creates an empty table with these column headings.
-    pub(super) fn new(head: &[&str]) -> Self {
+    pub(super) fn new(headings: &[&str]) -> Self {
         Self {
-            rows: vec![head.iter().map(|text| cell(Style::Head, text)).collect()],
+            rows: vec![headings.iter().map(|text| cell(Style::Heading, text)).collect()],
             notes: Vec::new(),
-            cuts_only_last: false,
-            appended: 0,
+            truncate_last_only: false,
+            appended_columns: 0,
         }
     }
 
     /// Truncates only the last column, so that names in the others can be copied.
-    pub(super) fn cutting_only_last_column(self) -> Self {
-        Self { cuts_only_last: true, ..self }
+    pub(super) fn truncate_last_column_only(self) -> Self {
+        Self { truncate_last_only: true, ..self }
     }
 
     pub(super) fn row(&mut self, cells: Vec<Cell>) {
@@ -72,15 +72,15 @@ impl Table {
     /// Adds a last column, with one cell per row. It may extend past [`WIDTH`], so that it never truncates the values
     /// that scripts read from the other columns.
     pub(super) fn append_column(&mut self, heading: &str, cells: Vec<Cell>) {
-        for (row, cell) in self.rows.iter_mut().zip(std::iter::once(cell(Style::Head, heading)).chain(cells)) {
+        for (row, cell) in self.rows.iter_mut().zip(std::iter::once(cell(Style::Heading, heading)).chain(cells)) {
             row.push(cell);
         }
-        self.appended += 1;
+        self.appended_columns += 1;
     }
 
     /// Adds an indented note below the last row, wrapped and truncated to a maximum number of lines.
-    pub(super) fn note(&mut self, style: Style, text: &str, lines: usize) {
-        self.lines(style, wrap(&clean(text), WIDTH - 4, lines));
+    pub(super) fn note(&mut self, style: Style, text: &str, max_lines: usize) {
+        self.lines(style, wrap(&clean(text), WIDTH - 4, max_lines));
     }
 
     /// Adds note lines that are already sanitized and wrapped.
@@ -93,7 +93,7 @@ impl Table {
     /// Removes and returns the notes, each labeled with the first cell of its row.
     pub(super) fn take_notes(&mut self) -> String {
         let mut text = String::new();
-        for notes in std::mem::take(&mut self.notes).chunk_by(|one, next| one.0 == next.0) {
+        for notes in std::mem::take(&mut self.notes).chunk_by(|previous, next| previous.0 == next.0) {
             text.extend([&self.rows[notes[0].0][0].text, ":\n"]);
             text.extend(notes.iter().flat_map(|(_, note)| ["    ", &note.text, "\n"]));
         }
@@ -106,10 +106,10 @@ impl Table {
         for (number, row) in self.rows.iter().enumerate() {
             let last = row.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
             for (column, cell) in row.iter().enumerate().take(last + 1) {
-                let shown = truncate(&cell.text, widths[column]);
-                let pad = if column == last { 0 } else { widths[column] - shown.chars().count() };
+                let truncated = truncate(&cell.text, widths[column]);
+                let pad = if column == last { 0 } else { widths[column] - truncated.chars().count() };
                 text.push_str(if column == 0 { "" } else { GAP });
-                text.push_str(&color.apply(cell.style, &shown));
+                text.push_str(&color.apply(cell.style, &truncated));
                 text.push_str(&" ".repeat(pad));
             }
             text.push('\n');
@@ -130,11 +130,11 @@ impl Table {
                 cells.map(|cell| cell.text.chars().count()).max().unwrap_or(0)
             })
             .collect();
-        let columns = columns - self.appended;
-        let room = WIDTH.saturating_sub(GAP.len() * columns.saturating_sub(1));
-        let whole = if self.cuts_only_last { columns - 1 } else { 0 };
-        while widths[..columns].iter().sum::<usize>() > room {
-            match widths[whole..columns].iter_mut().max() {
+        let columns = columns - self.appended_columns;
+        let available_width = WIDTH.saturating_sub(GAP.len() * columns.saturating_sub(1));
+        let first_shrinkable = if self.truncate_last_only { columns - 1 } else { 0 };
+        while widths[..columns].iter().sum::<usize>() > available_width {
+            match widths[first_shrinkable..columns].iter_mut().max() {
                 Some(widest) if *widest > COLUMN_WIDTH_MIN => *widest -= 1,
                 _ => break,
             }
@@ -152,7 +152,7 @@ pub(super) fn truncate(text: &str, width: usize) -> String {
 }
 
 /// Wraps `text` at `width` characters, up to a maximum number of lines. Longer words are split.
-pub(super) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
+pub(super) fn wrap(text: &str, width: usize, max_lines: usize) -> Vec<String> {
     let mut wrapped: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         let fits = |line: &String| line.chars().count() + 1 + word.chars().count() <= width;
@@ -164,8 +164,8 @@ pub(super) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
             _ => wrapped.extend(word.chars().collect::<Vec<_>>().chunks(width).map(String::from_iter)),
         }
     }
-    if wrapped.len() > lines {
-        wrapped.truncate(lines);
+    if wrapped.len() > max_lines {
+        wrapped.truncate(max_lines);
         if let Some(last) = wrapped.last_mut() {
             *last = truncate(&format!("{last} …"), width);
         }
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn an_appended_column_truncates_nothing() {
-        let mut table = Table::new(&["A"]).cutting_only_last_column();
+        let mut table = Table::new(&["A"]).truncate_last_column_only();
         table.row(vec![plain("x".repeat(WIDTH))]);
         table.append_column("B", vec![plain("needs approval")]);
         assert!(table.render(NO_COLOUR).ends_with("x  needs approval\n"));

@@ -32,8 +32,8 @@ use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use serde_json::Value;
 
-pub(super) use self::follow::current;
-use self::names::one_name;
+pub(super) use self::follow::fetch_task;
+use self::names::single_task_name;
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
@@ -41,7 +41,7 @@ use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
 use super::status::{
-    activity, add_reason, format_end_time, format_run_duration, holds, status, status_style, summary, sync,
+    activity_cell, add_reason, format_end_time, format_run_duration, holds, status_cell, status_style, summary, sync,
 };
 use super::table::{Table, WIDTH, cell, plain, wrap, yes_no};
 use super::time;
@@ -76,7 +76,7 @@ pub(super) enum TaskCommand {
     Rollback(deploy::RollbackArgs),
     /// Enable a task, after showing its plan
     #[command(override_usage = "quorate task enable [-help] [options] <task name>")]
-    Enable(change::ApproveArgs),
+    Enable(change::EnableArgs),
     /// Disable a task, so that it does not run
     #[command(override_usage = "quorate task disable [-help] [options] <task name>")]
     Disable(change::DisableArgs),
@@ -172,17 +172,17 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "show")?;
+    let name = single_task_name(&args.names, "show")?;
     let client = Client::new(&args.address)?;
     let mut value = client.call(GET_CLUSTER_TASKS.with("task", name))?;
     let tasks: ClusterTasksBody = client.deserialize(&value)?;
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
-        return Err(names::unknown(name));
+        return Err(names::unknown_task_error(name));
     };
     let current_inputs = args.inputs.then(|| inputs::fetch(&client, name)).transpose()?;
     if args.json {
         let task = value.pointer_mut(&format!("/tasks/{position}"));
-        let mut task = one_as_json(task.map(Value::take), &tasks);
+        let mut task = task_json(task.map(Value::take), &tasks);
         if let (Some((current_inputs, _)), Value::Object(task)) = (&current_inputs, &mut task) {
             task.insert("inputs".to_owned(), current_inputs["inputs"].clone());
             task.insert("inputs_missing".to_owned(), current_inputs["missing"].clone());
@@ -190,15 +190,15 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&task));
     }
     let (now, color) = (clock::wall().fixed_offset(), Color::detect());
-    let changes = inputs::changes(&client, name);
+    let changes = inputs::fetch_run_causes(&client, name);
     let leader = stale::unresponsive_leader(&client, &tasks);
-    let mut text = banner(&tasks, leader.as_deref(), now) + &render_one(&tasks.tasks[position], &changes, now, color);
+    let mut text = banner(&tasks, leader.as_deref(), now) + &render_task(&tasks.tasks[position], &changes, now, color);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, color)));
     print_stdout(&text)
 }
 
 /// Returns the task's API representation, with `stale_since` if the response did not come from a leader.
-fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
+fn task_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
     let mut task = task.unwrap_or_default();
     if let (Value::Object(task), Some(since)) = (&mut task, &tasks.stale_since) {
         task.insert("stale_since".to_owned(), since.clone().into());
@@ -208,37 +208,41 @@ fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 
 /// Renders a banner if the data is stale or the cluster is paused.
 fn banner(tasks: &ClusterTasksBody, leader: Option<&str>, now: DateTime<FixedOffset>) -> String {
-    let pause = tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::text(pause, now)));
-    let lines = stale::age(tasks, leader, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
+    let pause =
+        tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::describe(pause, now)));
+    let lines = stale::describe_age(tasks, leader, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
     lines.map(|line| clean(&line) + "\n\n").collect()
 }
 
 /// Renders `task show`. `changes` maps run IDs to the input changes that triggered them.
-fn render_one(
+fn render_task(
     task: &ClusterTaskBody,
     changes: &BTreeMap<String, Vec<String>>,
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
-    head.row(vec![
+    let mut overview = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
+    overview.row(vec![
         plain(&task.name),
         plain(yes_no(task.enabled)),
-        status(task),
-        sync::with_sync_status(activity(task, now), task),
+        status_cell(task),
+        sync::with_sync_status(activity_cell(task, now), task),
     ]);
     if task.sync.is_none() || sync::out_of_sync(task).is_some() {
-        add_reason(&mut head, task, now);
+        add_reason(&mut overview, task, now);
     }
     // A hold has its own paragraph below.
     let is_shown = |name: &str| name == "held" || sync::reason(task).is_some_and(|reason| reason.name == name);
-    for other in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
-        head.lines(Style::Warn, sync::obstacle(&format!("obstacle: {}", other.name), other, WIDTH - 4, now));
+    for obstacle in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
+        overview.lines(
+            Style::Warn,
+            sync::format_obstacle(&format!("obstacle: {}", obstacle.name), obstacle, WIDTH - 4, now),
+        );
     }
-    let mut text = render_status(task, color) + &head.render(color);
+    let mut text = render_status(task, color) + &overview.render(color);
     text.push('\n');
-    let next = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
-    let retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
+    let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
+    let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
     let schedule = task.schedule.clone().map(|it| Upcoming {
         cron: it.cron,
         timezone: it.timezone,
@@ -246,20 +250,24 @@ fn render_one(
         next: it.next,
         warnings: it.warnings,
     });
-    let since = |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
+    let display_time =
+        |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
     for (name, value) in [
         ("Source", task.source.clone()),
-        ("Revision", task.revision.as_ref().map_or_else(String::new, |it| upgrade::line(it, &since(&it.since)))),
+        (
+            "Revision",
+            task.revision.as_ref().map_or_else(String::new, |it| upgrade::revision_line(it, &display_time(&it.since))),
+        ),
         ("Candidate", task.candidate.map_or_else(String::new, |it| format!("the next run validates revision {it}"))),
         ("Versions", task.revision.as_ref().map_or_else(String::new, upgrade::versions_line)),
         ("Providers", task.providers.join(", ")),
-        ("Timeout", limits(task)),
+        ("Timeout", timeout_line(task)),
         ("Where", executor_line(task)),
         ("Rollout", task.rollout.as_ref().map_or_else(String::new, |it| it.text.clone())),
-        ("Next run", next.map_or_else(String::new, |at| time::format_time(at, now))),
-        ("Next retry", retry.map_or_else(String::new, |at| time::format_time(at, now))),
-        ("Schedule", schedule.as_ref().map_or_else(String::new, |it| format!("{} {}", it.cron, it.zone()))),
-        ("Times", schedule.as_ref().map_or_else(String::new, Upcoming::times)),
+        ("Next run", next_run.map_or_else(String::new, |at| time::format_time(at, now))),
+        ("Next retry", next_retry.map_or_else(String::new, |at| time::format_time(at, now))),
+        ("Schedule", schedule.as_ref().map_or_else(String::new, |it| format!("{} {}", it.cron, it.describe_zone()))),
+        ("Times", schedule.as_ref().map_or_else(String::new, Upcoming::format_times)),
         ("Warning", schedule.as_ref().map_or_else(String::new, |it| it.warnings.join("; "))),
         ("Warning", super::inventory::unmatched_warning(&task.unmatched_names)),
         ("Warning", task.key_conflicts.join("; ")),
@@ -271,8 +279,8 @@ fn render_one(
             let name = if number == 0 { name } else { "" };
             text.extend([&format!("{name:INDENT$}"), line.as_str(), "\n"]);
         }
-        if let Some(found) = task.drift.as_ref().and_then(|drift| drift.found.as_ref()).filter(|_| name == "Drift") {
-            text.push_str(&resources::lines(&found.resources, found.more_resources, INDENT, color));
+        if let Some(detected) = task.drift.as_ref().and_then(|drift| drift.found.as_ref()).filter(|_| name == "Drift") {
+            text.push_str(&resources::render(&detected.resources, detected.more_resources, INDENT, color));
         }
     }
     text.push_str(&holds(std::slice::from_ref(task), color));
@@ -308,10 +316,10 @@ fn render_runs(
         return "The task has not run yet.\n".to_owned();
     }
     let mut runs = Table::new(&["RUN", "ENDED", "TOOK", "TRIGGER", "EPOCH", "OUTCOME"]);
-    let waits = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);
+    let pending_plan_id = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);
     for run in &task.events {
         let (style, outcome) = match run.outcome.as_str() {
-            "planned" => (Style::Warn, if waits == Some(&run.id) { "plan waits" } else { "planned" }),
+            "planned" => (Style::Warn, if pending_plan_id == Some(&run.id) { "plan waits" } else { "planned" }),
             _ if run.success => (status_style("successful"), "success"),
             "cancelled" => (Style::Warn, "cancelled"),
             "timed-out" => (status_style("errored"), "timed out"),
@@ -326,8 +334,8 @@ fn render_runs(
             plain(run.epoch.to_string()),
             cell(style, outcome),
         ]);
-        if let Some(by) = &run.asked_by {
-            runs.note(Style::Dim, &format!("requested by {by}"), 1);
+        if let Some(requester) = &run.asked_by {
+            runs.note(Style::Dim, &format!("requested by {requester}"), 1);
         }
         if let Some(agent) = &run.agent {
             let code = run.exit_code.map_or_else(String::new, |code| format!(", exit code {code}"));
@@ -361,8 +369,9 @@ fn render_runs(
 /// For delegated runs, describes the task's current or last executor and why the task is waiting.
 fn executor_line(task: &ClusterTaskBody) -> String {
     let is_running = task.activity.state == "running";
-    let home = task.agent.as_ref().map(|agent| if is_running { agent.clone() } else { format!("{agent} ran it last") });
-    let parts: Vec<String> = [task.unplaced.clone(), home].into_iter().flatten().collect();
+    let executor =
+        task.agent.as_ref().map(|agent| if is_running { agent.clone() } else { format!("{agent} ran it last") });
+    let parts: Vec<String> = [task.unplaced.clone(), executor].into_iter().flatten().collect();
     parts.join("; ")
 }
 
@@ -373,25 +382,32 @@ fn plan_line(plan: &PlanBody) -> String {
 
 /// Whether there is drift, and when the last check was.
 fn drift_line(drift: &DriftBody, now: DateTime<FixedOffset>) -> String {
-    let at = |text: &str| time::parse(text, &now).map_or_else(|| text.to_owned(), |at| time::format_time(at, now));
-    let checked = at(&drift.checked);
-    let failed =
-        drift.error.as_ref().map_or_else(String::new, |why| format!("; the drift check at {checked} failed: {why}"));
+    let display_time = |text: &str| {
+        time::parse(text, &now).map_or_else(|| text.to_owned(), |display_time| time::format_time(display_time, now))
+    };
+    let checked_at = display_time(&drift.checked);
+    let failure_note = drift
+        .error
+        .as_ref()
+        .map_or_else(String::new, |reason| format!("; the drift check at {checked_at} failed: {reason}"));
     match &drift.found {
-        None if drift.error.is_none() => format!("none at {checked}"),
-        None => format!("not known{failed}"),
-        Some(found) => format!("since {}: {} (run {}){failed}", at(&found.since), found.text, found.run),
+        None if drift.error.is_none() => format!("none at {checked_at}"),
+        None => format!("not known{failure_note}"),
+        Some(detected) => {
+            format!("since {}: {} (run {}){failure_note}", display_time(&detected.since), detected.text, detected.run)
+        }
     }
 }
 
 /// Describes the last change to a task: what it was, who made it and when.
 fn last_change_line(change: &TaskChange, now: DateTime<FixedOffset>) -> String {
-    let at = time::parse(&change.at, &now).map_or_else(|| change.at.clone(), |at| time::format_time(at, now));
-    format!("{} by {}, {at}", change.what, change.by)
+    let changed_at = time::parse(&change.at, &now)
+        .map_or_else(|| change.at.clone(), |changed_at| time::format_time(changed_at, now));
+    format!("{} by {}, {changed_at}", change.what, change.by)
 }
 
 /// Describes the run timeout and grace period.
-fn limits(task: &ClusterTaskBody) -> String {
+fn timeout_line(task: &ClusterTaskBody) -> String {
     match task.timeout.as_deref() {
         Some(timeout) => format!("{timeout}, then SIGINT and {} until SIGKILL", task.grace),
         None => format!("none; a cancel sends SIGINT, and {} later SIGKILL", task.grace),
@@ -426,8 +442,8 @@ dns   yes      unknown     never                 running for 12s         ./dns
         let mut tasks = sample_tasks().tasks;
         tasks[0].agent = Some("cts-02".to_owned());
         tasks[3].agent = Some("cts-01".to_owned());
-        let why = "waits for a member that may run it (labels site=ams): none is here";
-        tasks[1].unplaced = Some(why.to_owned());
+        let reason = "waits for a member that may run it (labels site=ams): none is here";
+        tasks[1].unplaced = Some(reason.to_owned());
         let expected = "\
 TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE
 web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web
@@ -437,36 +453,36 @@ new   no       unknown     never                 -       disabled               
 dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
         assert_eq!(list_table(&tasks, now).render(NO_COLOUR), expected);
-        assert!(render_one(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
-        assert!(render_one(&tasks[3], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-01\n"));
+        assert!(render_task(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
+        assert!(render_task(&tasks[3], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_one(&tasks[1], &BTreeMap::new(), now, NO_COLOUR);
+        let text = render_task(&tasks[1], &BTreeMap::new(), now, NO_COLOUR);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(words.contains(&format!("Where {why}; cts-03 ran it last Next run")), "{text}");
+        assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
 
     #[test]
     fn a_task_names_who_changed_it_and_who_asked_for_its_runs() {
         let (_, now) = sample();
         let mut task = sample_tasks().tasks[0].clone();
-        let by = "token 1f2e (deploy) at 10.0.0.9:4711 through a2";
+        let requester = "token 1f2e (deploy) at 10.0.0.9:4711 through a2";
         task.changed = Some(TaskChange {
             what: "disabled".to_owned(),
-            by: by.to_owned(),
+            by: requester.to_owned(),
             at: "2026-11-23T04:02:00.000Z".to_owned(),
         });
-        task.events[0].asked_by = Some(by.to_owned());
+        task.events[0].asked_by = Some(requester.to_owned());
         (task.events[0].agent, task.events[0].exit_code) = (Some("cts-02".to_owned()), Some(0));
-        let text = render_one(
+        let text = render_task(
             &task,
             &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
             now,
             NO_COLOUR,
         );
-        assert!(text.contains(&format!("\nChanged    disabled by {by}, 04:02:00\n")), "{text}");
+        assert!(text.contains(&format!("\nChanged    disabled by {requester}, 04:02:00\n")), "{text}");
         assert!(
             text.contains(&format!(
-                "\n    requested by {by}\n    executed by cts-02, exit code 0\n    inputs changed: key a new\n"
+                "\n    requested by {requester}\n    executed by cts-02, exit code 0\n    inputs changed: key a new\n"
             )),
             "{text}"
         );
@@ -479,7 +495,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_one(&task, &BTreeMap::new(), sample().1, NO_COLOUR);
+        let text = render_task(&task, &BTreeMap::new(), sample().1, NO_COLOUR);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -501,24 +517,24 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
 8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
     exit status 1 [31mcannot reach the firewall
 ";
-        assert_eq!(render_one(&sample_tasks().tasks[1], &BTreeMap::new(), now, NO_COLOUR), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, NO_COLOUR), expected);
     }
 
     #[test]
     fn a_stale_task_says_so_as_json() {
         let mut tasks = sample_tasks();
         let task = serde_json::json!({"name": "web"});
-        assert_eq!(one_as_json(Some(task.clone()), &tasks), task);
+        assert_eq!(task_json(Some(task.clone()), &tasks), task);
         tasks.stale_since = Some("2026-11-23T04:02:00Z".to_owned());
-        assert_eq!(one_as_json(Some(task), &tasks)["stale_since"], "2026-11-23T04:02:00Z");
+        assert_eq!(task_json(Some(task), &tasks)["stale_since"], "2026-11-23T04:02:00Z");
     }
 
     #[test]
     fn a_wrong_count_of_names_is_refused_in_the_words_of_cts() {
-        let failure = one_name(&[], "enable").unwrap_err();
-        assert_eq!(failure.exit, Exit::Missing);
-        assert!(one_name(&["a".to_owned(), "b".to_owned()], "enable").is_err());
-        assert_eq!(one_name(&["a".to_owned()], "enable").unwrap(), "a");
+        let failure = single_task_name(&[], "enable").unwrap_err();
+        assert_eq!(failure.exit, Exit::MissingArgument);
+        assert!(single_task_name(&["a".to_owned(), "b".to_owned()], "enable").is_err());
+        assert_eq!(single_task_name(&["a".to_owned()], "enable").unwrap(), "a");
     }
 
     #[test]

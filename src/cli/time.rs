@@ -15,8 +15,8 @@ pub(super) fn parse(text: &str, zone: &DateTime<FixedOffset>) -> Option<DateTime
 
 /// Formats a time as `04:00:01` for today, `11-22 04:00:01` for this year, or else with the year.
 pub(super) fn format_time(at: DateTime<FixedOffset>, now: DateTime<FixedOffset>) -> String {
-    let same = |format: &str| at.format(format).to_string() == now.format(format).to_string();
-    let format = match (same("%Y-%m-%d"), same("%Y")) {
+    let matches_now = |format: &str| at.format(format).to_string() == now.format(format).to_string();
+    let format = match (matches_now("%Y-%m-%d"), matches_now("%Y")) {
         (true, _) => "%H:%M:%S",
         (false, true) => "%m-%d %H:%M:%S",
         (false, false) => "%Y-%m-%d %H:%M:%S",
@@ -25,8 +25,8 @@ pub(super) fn format_time(at: DateTime<FixedOffset>, now: DateTime<FixedOffset>)
 }
 
 /// Formats a duration with its two largest units, such as `3m12s` or `2d4h`. Negative values from clock skew become 0.
-pub(super) fn format_duration(long: TimeDelta) -> String {
-    let seconds = long.num_seconds().max(0);
+pub(super) fn format_duration(delta: TimeDelta) -> String {
+    let seconds = delta.num_seconds().max(0);
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
@@ -36,12 +36,12 @@ pub(super) fn format_duration(long: TimeDelta) -> String {
 }
 
 /// A short duration, with tenths of a second if useful.
-pub(super) fn format_elapsed(long: TimeDelta) -> String {
-    let millis = long.num_milliseconds().max(0);
+pub(super) fn format_elapsed(delta: TimeDelta) -> String {
+    let millis = delta.num_milliseconds().max(0);
     match millis {
         0..1000 => format!("{millis}ms"),
         1000..60_000 => format!("{}.{}s", millis / 1000, millis % 1000 / 100),
-        _ => format_duration(long),
+        _ => format_duration(delta),
     }
 }
 

@@ -137,28 +137,28 @@ pub(super) fn run(command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-fn failed(what: &str, error: &ClientError) -> Failure {
-    Failure::new(format!("unable to {what}\n{error}"))
+fn request_failure(action: &str, error: &ClientError) -> Failure {
+    Failure::new(format!("unable to {action}\n{error}"))
 }
 
 fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
-    let what = "create the first token";
+    let action = "create the first token";
     // A data directory from the flags takes precedence over an address.
-    let is_elsewhere = args.data_dir.is_none() && args.config.is_empty() && args.address.is_set();
-    let address = if is_elsewhere { args.address.pinned() } else { args.address.at_socket(&socket(args)?) };
+    let use_address = args.data_dir.is_none() && args.config.is_empty() && args.address.is_set();
+    let address = if use_address { args.address.pinned() } else { args.address.at_socket(&admin_socket_path(args)?) };
     let client = Client::new(&address)?;
     let value = client.call(BOOTSTRAP_TOKEN).map_err(|error| match &error {
-        ClientError::ConnectionRefused(_) | ClientError::Unconnected(..) | ClientError::Unreachable(..) => Failure::new(format!(
-            "unable to {what}\n{error}\nis the agent running with an `access` block, and is this its data directory? \
+        ClientError::ConnectionRefused(_) | ClientError::ConnectFailed(..) | ClientError::Unreachable(..) => Failure::new(format!(
+            "unable to {action}\n{error}\nis the agent running with an `access` block, and is this its data directory? \
              (-data-dir, -config-file); only the agent's user and root may use the socket"
         )),
-        _ => failed(what, &error),
+        _ => request_failure(action, &error),
     })?;
     print_created(&client, &value, args.json, "The initial admin token")
 }
 
 /// The path of the agent's socket.
-fn socket(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
+fn admin_socket_path(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
     let environment = Environment::read();
     let dir = match &args.data_dir {
         Some(dir) => dir.clone(),
@@ -196,27 +196,29 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         "description": args.description,
         "ttl": args.ttl.as_deref().map(in_hours),
     });
-    let value = client.send(CREATE_TOKEN, &body).map_err(|error| failed("create a token", &error))?;
+    let value = client.send(CREATE_TOKEN, &body).map_err(|error| request_failure("create a token", &error))?;
     print_created(&client, &value, args.json, "The new token")
 }
 
 fn rotate(args: &RotateArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let what = format!("rotate the token {}", clean(&args.accessor));
-    let value = client.call(ROTATE_TOKEN.with_path_param(&args.accessor)).map_err(|error| failed(&what, &error))?;
+    let action = format!("rotate the token {}", clean(&args.accessor));
+    let value =
+        client.call(ROTATE_TOKEN.with_path_param(&args.accessor)).map_err(|error| request_failure(&action, &error))?;
     print_created(&client, &value, args.json, "The token's new secret")
 }
 
 /// Prints the secret on standard output and the rest on standard error.
-fn print_created(client: &Client, value: &Value, json: bool, what: &str) -> Result<(), Failure> {
+fn print_created(client: &Client, value: &Value, json: bool, subject: &str) -> Result<(), Failure> {
     if json {
         return print_stdout(&pretty(value));
     }
     let TokenMade { token, secret, .. } = client.deserialize(value)?;
-    let expires = token.expires.as_ref().map_or_else(|| "never expires".to_owned(), |at| format!("expires {at}"));
+    let expires =
+        token.expires.as_ref().map_or_else(|| "never expires".to_owned(), |timestamp| format!("expires {timestamp}"));
     let tasks = if token.tasks.is_empty() { "all".to_owned() } else { token.tasks.join(", ") };
     print_stderr(&clean_lines(&format!(
-        "==> {what} is below. It is shown only once: keep it safe.\n    accessor {}, role {}, tasks {tasks}, {expires}\n",
+        "==> {subject} is below. It is shown only once: keep it safe.\n    accessor {}, role {}, tasks {tasks}, {expires}\n",
         token.accessor, token.role
     )));
     print_stdout(&format!("{}\n", clean(&secret)))
@@ -224,7 +226,7 @@ fn print_created(client: &Client, value: &Value, json: bool, what: &str) -> Resu
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let value = client.call(GET_TOKENS).map_err(|error| failed("list the tokens", &error))?;
+    let value = client.call(GET_TOKENS).map_err(|error| request_failure("list the tokens", &error))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -236,38 +238,38 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let now = clock::wall().fixed_offset();
     let Some(accessor) = &args.accessor else {
-        let value = client.call(GET_OWN_TOKEN).map_err(|error| failed("show your own permissions", &error))?;
-        let who: TokenSelf = client.deserialize(&value)?;
-        return print_stdout(&if args.json { pretty(&value) } else { render_self(&who) });
+        let value = client.call(GET_OWN_TOKEN).map_err(|error| request_failure("show your own permissions", &error))?;
+        let caller: TokenSelf = client.deserialize(&value)?;
+        return print_stdout(&if args.json { pretty(&value) } else { render_self(&caller) });
     };
-    let what = format!("show the token {}", clean(accessor));
+    let action = format!("show the token {}", clean(accessor));
     let value = client.call(GET_TOKEN.with_path_param(accessor));
-    let value = value.map_err(|error| failed(&what, &error))?;
-    let text: TokenText = client.deserialize(&value)?;
-    print_stdout(&if args.json { pretty(&value) } else { render(&text.token, now) })
+    let value = value.map_err(|error| request_failure(&action, &error))?;
+    let response: TokenText = client.deserialize(&value)?;
+    print_stdout(&if args.json { pretty(&value) } else { render(&response.token, now) })
 }
 
 fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     for accessor in &args.accessors {
-        let shown = clean(accessor);
+        let display_accessor = clean(accessor);
         client
             .call(REVOKE_TOKEN.with_path_param(accessor))
-            .map_err(|error| failed(&format!("revoke the token {shown}"), &error))?;
-        print_stdout(&format!("==> The token {shown} was revoked\n"))?;
+            .map_err(|error| request_failure(&format!("revoke the token {display_accessor}"), &error))?;
+        print_stdout(&format!("==> The token {display_accessor} was revoked\n"))?;
     }
     Ok(())
 }
 
-fn format_timestamp(text: Option<&String>, never: &str, now: DateTime<FixedOffset>) -> String {
-    let at = text.and_then(|text| time::parse(text, &now));
-    at.map_or_else(|| never.to_owned(), |at| time::format_time(at, now))
+fn format_timestamp(text: Option<&String>, fallback: &str, now: DateTime<FixedOffset>) -> String {
+    let timestamp = text.and_then(|text| time::parse(text, &now));
+    timestamp.map_or_else(|| fallback.to_owned(), |timestamp| time::format_time(timestamp, now))
 }
 
 /// Formats the last-used time, which is tracked to the hour.
 fn format_last_used(text: Option<&String>, now: DateTime<FixedOffset>) -> String {
-    let at = text.and_then(|text| time::parse(text, &now));
-    at.map_or_else(|| "never".to_owned(), |at| at.format("%Y-%m-%d %Hh").to_string())
+    let timestamp = text.and_then(|text| time::parse(text, &now));
+    timestamp.map_or_else(|| "never".to_owned(), |timestamp| timestamp.format("%Y-%m-%d %Hh").to_string())
 }
 
 fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, color: Color) -> String {
@@ -289,13 +291,13 @@ fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, color: Color) -
     table.render(color)
 }
 
-fn lines(pairs: &[(&str, String)]) -> String {
+fn render_fields(pairs: &[(&str, String)]) -> String {
     let lines: Vec<String> = pairs.iter().map(|(name, value)| format!("{name:12} {}\n", clean(value))).collect();
     lines.concat()
 }
 
 fn render(token: &TokenBody, now: DateTime<FixedOffset>) -> String {
-    lines(&[
+    render_fields(&[
         ("accessor", token.accessor.clone()),
         ("description", token.description.clone()),
         ("role", token.role.clone()),
@@ -307,23 +309,23 @@ fn render(token: &TokenBody, now: DateTime<FixedOffset>) -> String {
     ])
 }
 
-fn render_self(who: &TokenSelf) -> String {
+fn render_self(caller: &TokenSelf) -> String {
     let tasks = |tasks: &[String]| match tasks {
         [] => String::new(),
         tasks => format!(" for tasks {}", tasks.join(", ")),
     };
     let roles: Vec<String> =
-        who.roles.iter().map(|scoped| format!("{}{}", scoped.role, tasks(&scoped.tasks))).collect();
-    let anybody = match (who.access, who.anonymous.as_str()) {
+        caller.roles.iter().map(|scoped_role| format!("{}{}", scoped_role.role, tasks(&scoped_role.tasks))).collect();
+    let anonymous_access = match (caller.access, caller.anonymous.as_str()) {
         (false, _) => "has full access: access control is disabled (no `access` block)",
         (true, "deny") => "has no access",
         (true, "read") => "has read access",
         (true, _) => "has full access, except to tokens",
     };
-    lines(&[
-        ("you are", format!("{}, at {} through {}", who.name, who.address, who.agent)),
+    render_fields(&[
+        ("you are", format!("{}, at {} through {}", caller.name, caller.address, caller.agent)),
         ("roles", if roles.is_empty() { "none".to_owned() } else { roles.join("; ") }),
-        ("anybody", anybody.to_owned()),
+        ("anybody", anonymous_access.to_owned()),
     ])
 }
 
@@ -369,7 +371,7 @@ mod tests {
 
     #[test]
     fn the_own_identity_is_shown_with_its_permissions() {
-        let mut who = TokenSelf {
+        let mut caller = TokenSelf {
             kind: "anonymous".to_owned(),
             name: "anonymous".to_owned(),
             address: "127.0.0.1:1".to_owned(),
@@ -380,12 +382,12 @@ mod tests {
             token: None,
             request_id: String::new(),
         };
-        assert!(render_self(&who).contains("access control is disabled"));
-        who.access = true;
-        who.anonymous = "deny".to_owned();
+        assert!(render_self(&caller).contains("access control is disabled"));
+        caller.access = true;
+        caller.anonymous = "deny".to_owned();
         let tasks = vec!["web-*".to_owned()];
-        who.roles.push(quorate_api::bodies::TokenRole { role: "operate".to_owned(), tasks });
-        let text = render_self(&who);
+        caller.roles.push(quorate_api::bodies::TokenRole { role: "operate".to_owned(), tasks });
+        let text = render_self(&caller);
         assert!(text.contains("operate for tasks web-*") && text.contains("has no access"), "{text}");
     }
 }

@@ -5,15 +5,15 @@
 use std::path::Path;
 
 use quorate_base::secret::SecretString;
-use quorate_base::text_file::{self, SECRET_MAX};
+use quorate_base::text_file::{self, SECRET_BYTES_MAX};
 use quorate_core::access::Secret;
 
 /// A token to send, and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Token {
-    text: SecretString,
+    secret: SecretString,
     /// The source, for messages.
-    pub(super) from: String,
+    pub(super) origin: String,
 }
 
 /// An error loading the token. Messages never include the token.
@@ -28,26 +28,26 @@ pub(super) enum TokenError {
 impl Token {
     /// Loads the token from `file` or the environment, if either provides one.
     pub(super) fn find(file: Option<&Path>, env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, TokenError> {
-        let (text, from) = match (file, env("QUORATE_TOKEN"), env("QUORATE_TOKEN_FILE")) {
+        let (secret, origin) = match (file, env("QUORATE_TOKEN"), env("QUORATE_TOKEN_FILE")) {
             (Some(path), ..) => (read(path)?, format!("-token-file {}", path.display())),
             (None, Some(text), _) => (text.trim_start_matches('\u{feff}').trim().into(), "QUORATE_TOKEN".to_owned()),
             (None, None, Some(path)) => (read(Path::new(&path))?, format!("QUORATE_TOKEN_FILE, which is {path}")),
             (None, None, None) => return Ok(None),
         };
-        match Secret::parse(text.expose()) {
-            Ok(_) => Ok(Some(Self { text, from })),
-            Err(error) => Err(TokenError::Invalid { from, why: error.to_string() }),
+        match Secret::parse(secret.expose()) {
+            Ok(_) => Ok(Some(Self { secret, origin: origin })),
+            Err(error) => Err(TokenError::Invalid { from: origin, why: error.to_string() }),
         }
     }
 
     /// Returns the `Authorization` header value.
     pub(super) fn bearer(&self) -> String {
-        format!("Bearer {}", self.text.expose())
+        format!("Bearer {}", self.secret.expose())
     }
 }
 
 fn read(path: &Path) -> Result<SecretString, TokenError> {
-    let text = text_file::read_argument(path, SECRET_MAX);
+    let text = text_file::read_argument(path, SECRET_BYTES_MAX);
     Ok(text.map_err(|error| TokenError::Unreadable(text_file::name(path), error))?.trim().into())
 }
 
@@ -72,7 +72,7 @@ mod tests {
         let of_file = Token::find(Some(&one), &both).unwrap().unwrap();
         assert_eq!(of_file.bearer(), format!("Bearer {}", token(1)));
         assert!(!format!("{of_file:?}").contains("0101"), "{of_file:?}");
-        assert_eq!(Token::find(None, &both).unwrap().unwrap().from, "QUORATE_TOKEN");
+        assert_eq!(Token::find(None, &both).unwrap().unwrap().origin, "QUORATE_TOKEN");
         let only = |name: &str| (name == "QUORATE_TOKEN_FILE").then(|| two.display().to_string());
         assert_eq!(Token::find(None, &only).unwrap().unwrap().bearer(), format!("Bearer {}", token(2)));
         assert_eq!(Token::find(None, &|_| None).unwrap(), None);

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::client_error::ClientError;
-use super::output::{Failure, on_terminal, print_stdout, print_with_control};
+use super::output::{Failure, print_stdout, print_with_control, stdout_is_terminal};
 
 /// The retry interval while the agent is not responding.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -27,17 +27,17 @@ pub(super) fn watch(
     in_place: bool,
     mut fetch: impl FnMut(Option<u64>) -> Result<RenderedReport, ClientError>,
 ) -> Result<(), Failure> {
-    let in_place = in_place && on_terminal();
+    let in_place = in_place && stdout_is_terminal();
     let mut index = None;
-    let mut last = String::new();
+    let mut last_key = String::new();
     if in_place {
         print_with_control("\x1b[2J", "")?;
     }
     loop {
-        let (text, key, pause) = match fetch(index) {
-            Ok(shown) => {
-                index = Some(shown.index);
-                (shown.text, shown.key, false)
+        let (text, key, should_pause) = match fetch(index) {
+            Ok(report) => {
+                index = Some(report.index);
+                (report.text, report.key, false)
             }
             Err(error) => {
                 index = None;
@@ -47,11 +47,11 @@ pub(super) fn watch(
         // On a terminal, redraw even without changes to update relative times.
         if in_place {
             print_with_control(CLEAR_SCREEN, &text)?;
-        } else if key != last {
+        } else if key != last_key {
             print_stdout(&text)?;
-            last = key;
+            last_key = key;
         }
-        if pause {
+        if should_pause {
             std::thread::sleep(RETRY_PAUSE);
         }
     }

@@ -1,13 +1,13 @@
 //! Autopilot: finds out which members are new and which can really replicate, and gates the readiness of a new agent.
 //!
 //! Voters and the learners that are next in line for a vote probe all voters ([`probes`]). Every member reports
-//! to the leader, which collects the reports ([`census`]) and replies with what it knows. The leader's [`Assessment`]
+//! to the leader, which collects the reports ([`member_reports`]) and replies with what it knows. The leader's [`Assessment`]
 //! steers its choice of voters. Like gossip, all of this is advice: no safety rule depends on it (I12).
 //!
 //! Autopilot has no timer of its own. Gossip and renewals wake the core often enough.
 
-mod census;
 pub mod faults;
+mod member_reports;
 mod probes;
 mod vacancy;
 
@@ -19,7 +19,7 @@ use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, Mem
 use quorate_proto::message::{Header, Voter};
 use quorate_proto::{Epoch, MemberId, codec};
 
-use self::census::MemberReports;
+use self::member_reports::MemberReports;
 use self::probes::Probes;
 use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::{Assessment, Leadership, Peer};
@@ -34,7 +34,7 @@ const REPORT_SPACING: Duration = Duration::from_millis(200);
 /// A report is valid for this many periods, so that a lost datagram changes nothing.
 const REPORT_PERIODS: u32 = 4;
 /// The largest report that fits a datagram with the longest header. Reports use UDP, because TCP may be broken.
-const REPORT_BYTES: usize = 960;
+const REPORT_BYTES_MAX: usize = 960;
 const UNCONFIRMED: &str = "the leader has not confirmed the voters yet";
 
 /// The cluster state that autopilot reads during one step.
@@ -47,7 +47,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    fn me(self) -> Voter {
+    fn local_voter(self) -> Voter {
         let process = self.leadership.process();
         Voter { id: process.id.clone(), instance: process.instance }
     }
@@ -57,11 +57,11 @@ impl<'a> Context<'a> {
     }
 
     fn is_voter(self) -> bool {
-        self.leadership.voters().contains(&self.me())
+        self.leadership.voters().contains(&self.local_voter())
     }
 
     fn is_enabled(self) -> bool {
-        self.leadership.own_version() >= Feature::Autopilot.since()
+        self.leadership.local_version() >= Feature::Autopilot.since()
     }
 
     /// Looks up a peer that is alive or suspect.
@@ -74,12 +74,14 @@ impl<'a> Context<'a> {
         if self.settings.mode == LeadershipMode::Alive || !self.is_enabled() || !is_next_in_line && !self.is_voter() {
             return Vec::new();
         }
-        let voter = |voter: &Voter| self.live_peer(&voter.id).filter(|(_, peer)| peer.instance == voter.instance);
-        let mut partners: Vec<_> = self.leadership.voters().iter().filter_map(voter).collect();
+        let live_voter = |live_voter: &Voter| {
+            self.live_peer(&live_voter.id).filter(|(_, peer)| peer.instance == live_voter.instance)
+        };
+        let mut replication_peers: Vec<_> = self.leadership.voters().iter().filter_map(live_voter).collect();
         if self.is_leader() {
-            partners.extend(self.leadership.promotion_candidates().filter_map(|id| self.live_peer(id)));
+            replication_peers.extend(self.leadership.promotion_candidates().filter_map(|id| self.live_peer(id)));
         }
-        partners
+        replication_peers
     }
 }
 
@@ -89,9 +91,9 @@ enum ReadinessGate {
     /// The agent has not joined a cluster yet.
     Joining,
     /// A new agent waits for the leader's permission, for this reason.
-    Leader(String),
+    WaitingForLeader(String),
     /// The agent waits only if it is about to be promoted to fill a vacancy in the voter set.
-    Vacancy,
+    WaitingForPromotion,
     Open,
 }
 
@@ -113,9 +115,9 @@ pub(crate) struct Autopilot {
     last_report: Option<(Duration, bool)>,
     /// The latest reply from a leader, and when it expires. Retained after a leader change, so that the election can
     /// take the reported faults into account.
-    reply: Option<(LeaderReport, Duration)>,
+    leader_reply: Option<(LeaderReport, Duration)>,
     faults: Vec<Fault>,
-    lower_ids: Option<String>,
+    lower_id_explanation: Option<String>,
     outbox: Vec<(SocketAddr, AutopilotMessage)>,
 }
 
@@ -123,14 +125,14 @@ impl Autopilot {
     pub(crate) fn new(context: Context<'_>) -> Self {
         let Context { settings, leadership, now, .. } = context;
         let interval = INTERVAL_MIN.max(settings.timing.lease.grant / 2);
-        let age = leadership.durable().joined_ago;
-        let new_for = age.map_or(Duration::ZERO, |age| settings.replace_after.saturating_sub(age));
+        let age = leadership.durable().time_since_join;
+        let remaining_new_time = age.map_or(Duration::ZERO, |age| settings.replace_after.saturating_sub(age));
         Self {
             interval,
             next_step: now.mono,
-            new_until: now.mono.saturating_add(new_for),
+            new_until: now.mono.saturating_add(remaining_new_time),
             gate: if leadership.is_formed() {
-                initial_gate(context, !new_for.is_zero())
+                initial_gate(context, !remaining_new_time.is_zero())
             } else {
                 ReadinessGate::Joining
             },
@@ -139,9 +141,9 @@ impl Autopilot {
             term: None,
             member_reports: MemberReports::default(),
             last_report: None,
-            reply: None,
+            leader_reply: None,
             faults: Vec::new(),
-            lower_ids: None,
+            lower_id_explanation: None,
             outbox: Vec::new(),
         }
     }
@@ -152,8 +154,8 @@ impl Autopilot {
     }
 
     /// Why no live member with a lower ID is the leader.
-    pub(crate) fn lower_ids(&self) -> Option<&String> {
-        self.lower_ids.as_ref()
+    pub(crate) fn lower_id_explanation(&self) -> Option<&String> {
+        self.lower_id_explanation.as_ref()
     }
 
     pub(crate) fn take_messages(&mut self) -> Vec<(SocketAddr, AutopilotMessage)> {
@@ -163,12 +165,16 @@ impl Autopilot {
     /// What this process waits for before it first becomes ready.
     pub(crate) fn check_gate(&mut self, view: &View, leadership: &Leadership) -> Option<String> {
         match &self.gate {
-            ReadinessGate::Leader(reason) => return Some(reason.clone()),
-            ReadinessGate::Vacancy if vacancy::waits_for_vote(view, leadership.is_swapping_voters()) => {
+            ReadinessGate::WaitingForLeader(reason) => return Some(reason.clone()),
+            ReadinessGate::WaitingForPromotion
+                if vacancy::is_promotion_pending(view, leadership.is_swapping_voters()) =>
+            {
                 return Some("this agent becomes a voter after it has been alive for `settle`".to_owned());
             }
-            ReadinessGate::Vacancy if view.leader.is_some() && view.caught_up => self.gate = ReadinessGate::Open,
-            ReadinessGate::Joining | ReadinessGate::Vacancy | ReadinessGate::Open => {}
+            ReadinessGate::WaitingForPromotion if view.leader.is_some() && view.caught_up => {
+                self.gate = ReadinessGate::Open
+            }
+            ReadinessGate::Joining | ReadinessGate::WaitingForPromotion | ReadinessGate::Open => {}
         }
         None
     }
@@ -187,7 +193,7 @@ impl Autopilot {
                 // line.
                 if confirmed
                     && context.leadership.voters().iter().any(|voter| voter.id == *from)
-                    && *from < context.me().id
+                    && *from < context.local_voter().id
                 {
                     self.probes.skip_next(from, protocol, now);
                 }
@@ -195,16 +201,17 @@ impl Autopilot {
             AutopilotMessage::Echo { protocol, .. } => self.probes.handle_echo(from, protocol, now),
             AutopilotMessage::Member(report) if context.is_leader() => {
                 let member = Voter { id: from.clone(), instance: peer.instance };
-                let reply = self.reply_to(context, &member, report.asks_readiness);
+                let reply = self.reply_to(context, &member, report.requests_readiness);
                 self.outbox.push((peer.addr, AutopilotMessage::Leader(reply)));
                 let ttl = self.report_period(context, true) * REPORT_PERIODS;
-                self.member_reports.handle_report(&member, &context.me().id, report, ttl, now);
+                self.member_reports.handle_report(&member, &context.local_voter().id, report, ttl, now);
             }
             AutopilotMessage::Leader(mut reply) if self.term == Some((from.clone(), reply.epoch)) => {
-                if let Some(verdict) = reply.readiness.take() {
-                    self.handle_verdict(context, verdict);
+                if let Some(readiness) = reply.readiness.take() {
+                    self.handle_readiness_result(context, readiness);
                 }
-                self.reply = Some((reply, now + self.report_period(context, context.is_voter()) * REPORT_PERIODS));
+                self.leader_reply =
+                    Some((reply, now + self.report_period(context, context.is_voter()) * REPORT_PERIODS));
                 self.next_step = now;
             }
             AutopilotMessage::Member(_) | AutopilotMessage::Leader(_) => {}
@@ -226,18 +233,19 @@ impl Autopilot {
             return None;
         }
         self.next_step = now.mono + self.interval / 4;
-        self.reply.take_if(|(_, until)| now.mono >= *until);
-        let partners = context.replication_peers(self.is_next_in_line(context));
-        self.outbox.extend(self.probes.advance(&partners, now.mono));
-        let lagging = partners.iter().filter_map(|(id, peer)| {
+        self.leader_reply.take_if(|(_, expires_at)| now.mono >= *expires_at);
+        let replication_peers = context.replication_peers(self.is_next_in_line(context));
+        self.outbox.extend(self.probes.advance(&replication_peers, now.mono));
+        let lagging = replication_peers.iter().filter_map(|(id, peer)| {
             Some((*id, leadership.last_batch_if_lagging(&Voter { id: (*id).clone(), instance: peer.instance }, now)?))
         });
         self.member_reports.advance(lagging, now.mono);
-        self.report(context);
+        self.send_report(context);
         self.faults = self.find_faults(context);
-        let from_leader = self.current_reply().and_then(|reply| reply.lower_id.clone());
-        self.lower_ids = leadership.explain_lower_ids(now).map(|own| from_leader.unwrap_or(own));
-        Some(self.assess(context, &partners))
+        let leader_explanation = self.current_reply().and_then(|reply| reply.lower_id_reason.clone());
+        self.lower_id_explanation =
+            leadership.explain_lower_ids(now).map(|local_explanation| leader_explanation.unwrap_or(local_explanation));
+        Some(self.assess(context, &replication_peers))
     }
 
     fn is_next_in_line(&self, context: Context<'_>) -> bool {
@@ -245,39 +253,43 @@ impl Autopilot {
     }
 
     fn current_reply(&self) -> Option<&LeaderReport> {
-        let ((reply, _), (_, epoch)) = self.reply.as_ref().zip(self.term.as_ref())?;
+        let ((reply, _), (_, epoch)) = self.leader_reply.as_ref().zip(self.term.as_ref())?;
         (reply.epoch == *epoch).then_some(reply)
     }
 
     /// Returns a voter that has never responded to this agent's probes, although no fault is attributed to it.
     fn unreached_voter(&self, context: Context<'_>) -> Option<(&MemberId, Protocol)> {
         let voters = context.leadership.voters();
-        let is_blamed = |id: &MemberId| self.faults.iter().any(|it| it.member == *id && it.peer != context.me().id);
+        let is_blamed =
+            |id: &MemberId| self.faults.iter().any(|it| it.member == *id && it.peer != context.local_voter().id);
         self.probes.unverified().find(|(id, _)| voters.iter().any(|voter| voter.id == **id) && !is_blamed(id))
     }
 
     /// Sends this agent's report when it is due. A leader checks its own readiness locally.
-    fn report(&mut self, context: Context<'_>) {
+    fn send_report(&mut self, context: Context<'_>) {
         let Context { leadership, now, .. } = context;
-        let asks_readiness = matches!(self.gate, ReadinessGate::Leader(_)) && leadership.has_caught_up();
-        if asks_readiness && context.is_leader() {
-            return self.handle_verdict(context, leadership.check_readiness(&context.me(), now));
+        let requests_readiness = matches!(self.gate, ReadinessGate::WaitingForLeader(_)) && leadership.has_caught_up();
+        if requests_readiness && context.is_leader() {
+            return self.handle_readiness_result(context, leadership.check_readiness(&context.local_voter(), now));
         }
         let Some(leader) = leadership.leader().and_then(|id| context.peers.get(id)) else { return };
         if !leader.has_autopilot() || !context.is_enabled() {
-            return self.handle_verdict(context, Ok(()));
+            return self.handle_readiness_result(context, Ok(()));
         }
-        let is_urgent = asks_readiness || self.current_reply().is_none();
+        let is_urgent = requests_readiness || self.current_reply().is_none();
         let is_probing = self.is_next_in_line(context) || context.is_voter();
         let reaches_voters = is_probing && self.unreached_voter(context).is_none();
         let period = if is_urgent { self.interval / 2 } else { self.report_period(context, is_probing) };
-        if self.last_report.is_some_and(|(last, reached)| now.mono < last + period && reached == reaches_voters) {
+        if self
+            .last_report
+            .is_some_and(|(sent_at, reached_voters)| now.mono < sent_at + period && reached_voters == reaches_voters)
+        {
             return;
         }
         self.last_report = Some((now.mono, reaches_voters));
         let report = MemberReport {
             new_for_ms: u32::try_from(self.new_until.saturating_sub(now.mono).as_millis()).unwrap_or(u32::MAX),
-            asks_readiness,
+            requests_readiness,
             reaches_voters,
             disk_full: leadership.disk_full().is_some(),
             unreachable: self.probes.failed().map(|(id, protocol)| (id.clone(), protocol)).collect(),
@@ -291,31 +303,33 @@ impl Autopilot {
         (self.interval * 2).max(REPORT_SPACING * u32::try_from(peer_count).unwrap_or(u32::MAX))
     }
 
-    fn reply_to(&self, context: Context<'_>, member: &Voter, asks_readiness: bool) -> LeaderReport {
+    fn reply_to(&self, context: Context<'_>, member: &Voter, requests_readiness: bool) -> LeaderReport {
         let mut reply = LeaderReport {
             epoch: self.term.as_ref().map_or(Epoch(0), |(_, epoch)| *epoch),
-            readiness: asks_readiness.then(|| context.leadership.check_readiness(member, context.now)),
-            lower_id: self.lower_ids.clone(),
+            readiness: requests_readiness.then(|| context.leadership.check_readiness(member, context.now)),
+            lower_id_reason: self.lower_id_explanation.clone(),
             faults: self.faults.clone(),
         };
         let voters = context.leadership.voters();
         reply.faults.order_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
-        while codec::encode(&reply).is_ok_and(|bytes| bytes.len() > REPORT_BYTES) && reply.faults.pop().is_some() {}
+        while codec::encode(&reply).is_ok_and(|bytes| bytes.len() > REPORT_BYTES_MAX) && reply.faults.pop().is_some() {}
         reply
     }
 
     /// Applies the leader's readiness decision. A probing agent must also have reached each voter.
-    fn handle_verdict(&mut self, context: Context<'_>, verdict: Result<(), String>) {
-        if !matches!(self.gate, ReadinessGate::Leader(_)) {
+    fn handle_readiness_result(&mut self, context: Context<'_>, readiness: Result<(), String>) {
+        if !matches!(self.gate, ReadinessGate::WaitingForLeader(_)) {
             return;
         }
         self.outbox
             .extend(self.probes.advance(&context.replication_peers(self.is_next_in_line(context)), context.now.mono));
-        let unreached = self.unreached_voter(context).and_then(|(id, protocol)| {
+        let unreached_reason = self.unreached_voter(context).and_then(|(id, protocol)| {
             let (addr, protocol) = (context.peers.get(id)?.addr, faults::protocol_name(protocol));
             Some(format!("this agent has not reached the voter {id} ({addr}) over {protocol} yet"))
         });
-        self.gate = unreached.or(verdict.err()).map_or(ReadinessGate::Vacancy, ReadinessGate::Leader);
+        self.gate = unreached_reason
+            .or(readiness.err())
+            .map_or(ReadinessGate::WaitingForPromotion, ReadinessGate::WaitingForLeader);
     }
 
     /// Returns the members that respond to the leader but have stored nothing for twice the fault detection time.
@@ -324,29 +338,37 @@ impl Autopilot {
     }
 
     fn find_faults(&self, context: Context<'_>) -> Vec<Fault> {
-        let (me, voters) = (context.me().id, context.leadership.voters());
+        let (local_id, voters) = (context.local_voter().id, context.leadership.voters());
         let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
-        let network = self.probes.failed().map(|(id, protocol)| (id, Cause::Network(protocol)));
-        let storage = self.stalled_members(context.now).map(|id| (id, Cause::Storage));
-        let own = network.chain(storage).map(|(id, cause)| Fault { member: id.clone(), peer: me.clone(), cause });
-        let from_leader = self.reply.iter().flat_map(|(reply, _)| reply.faults.iter().cloned());
-        let mut all: Vec<Fault> = own.chain(self.member_reports.reported_faults()).chain(from_leader).collect();
-        all.retain(|fault| [&fault.member, &fault.peer].iter().all(|id| **id == me || context.live_peer(id).is_some()));
+        let network_faults = self.probes.failed().map(|(id, protocol)| (id, Cause::Network(protocol)));
+        let storage_faults = self.stalled_members(context.now).map(|id| (id, Cause::Storage));
+        let local_faults = network_faults.chain(storage_faults).map(|(id, cause)| Fault {
+            member: id.clone(),
+            peer: local_id.clone(),
+            cause,
+        });
+        let leader_faults = self.leader_reply.iter().flat_map(|(reply, _)| reply.faults.iter().cloned());
+        let mut all_faults: Vec<Fault> =
+            local_faults.chain(self.member_reports.reported_faults()).chain(leader_faults).collect();
+        all_faults.retain(|fault| {
+            [&fault.member, &fault.peer].iter().all(|id| **id == local_id || context.live_peer(id).is_some())
+        });
         // A learner may take long to copy the data, and no quorum depends on its disk.
-        all.retain(|fault| fault.cause != Cause::Storage || is_voter(&fault.member));
-        faults::attribute(all, is_voter, context.leadership.leader())
+        all_faults.retain(|fault| fault.cause != Cause::Storage || is_voter(&fault.member));
+        faults::attribute(all_faults, is_voter, context.leadership.leader())
     }
 
-    fn assess(&self, context: Context<'_>, partners: &[(&MemberId, &Peer)]) -> Assessment {
-        let (me, voters) = (context.me().id, context.leadership.voters());
+    fn assess(&self, context: Context<'_>, replication_peers: &[(&MemberId, &Peer)]) -> Assessment {
+        let (local_id, voters) = (context.local_voter().id, context.leadership.voters());
         let ids = voters.iter().map(|voter| &voter.id);
-        let live: Vec<_> = ids.filter(|id| **id == me || context.live_peer(id).is_some()).collect();
-        let isolated = faults::isolated_voters(&self.faults, &live, voters.len() / 2 + 1);
+        let live_voters: Vec<_> = ids.filter(|id| **id == local_id || context.live_peer(id).is_some()).collect();
+        let isolated = faults::isolated_voters(&self.faults, &live_voters, voters.len() / 2 + 1);
         if !context.is_leader() {
             return Assessment { isolated, ..Assessment::default() };
         }
-        let learners = partners.iter().filter(|(id, peer)| peer.has_autopilot() && !live.contains(id));
-        let failing = self.faults.iter().map(|fault| if fault.member == me { &fault.peer } else { &fault.member });
+        let learners = replication_peers.iter().filter(|(id, peer)| peer.has_autopilot() && !live_voters.contains(id));
+        let failing =
+            self.faults.iter().map(|fault| if fault.member == local_id { &fault.peer } else { &fault.member });
         let failing = failing.chain(self.stalled_members(context.now)).filter_map(|id| context.peers.get(id));
         Assessment {
             new: self.member_reports.new_members(),
@@ -363,5 +385,9 @@ impl Autopilot {
 /// Returns the initial gate. Only a new non-voter needs the leader's permission, because initial voters and restarted
 /// members are not replacements.
 fn initial_gate(context: Context<'_>, is_new: bool) -> ReadinessGate {
-    if is_new && !context.is_voter() { ReadinessGate::Leader(UNCONFIRMED.to_owned()) } else { ReadinessGate::Vacancy }
+    if is_new && !context.is_voter() {
+        ReadinessGate::WaitingForLeader(UNCONFIRMED.to_owned())
+    } else {
+        ReadinessGate::WaitingForPromotion
+    }
 }

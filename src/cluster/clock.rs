@@ -29,9 +29,9 @@ pub(super) type Timeout = Option<(Duration, &'static str)>;
 /// Returns the earliest timeout, or the first one in a tie.
 pub(super) fn earliest<const N: usize>(timeouts: [Timeout; N]) -> Timeout {
     let mut earliest: Timeout = None;
-    for (at, why) in timeouts.iter().flatten() {
-        if earliest.is_none_or(|(first, _)| *at < first) {
-            earliest = Some((*at, why));
+    for (deadline, reason) in timeouts.iter().flatten() {
+        if earliest.is_none_or(|(first, _)| *deadline < first) {
+            earliest = Some((*deadline, reason));
         }
     }
     earliest

@@ -10,16 +10,21 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Detects that no other agent has responded to this process, and suggests what to check.
 #[derive(Debug)]
-pub(super) struct Contact {
+pub(super) struct ContactMonitor {
     report_after: Duration,
     is_connected: bool,
     has_decrypt_failure: bool,
-    reported: Option<&'static str>,
+    logged_advice: Option<&'static str>,
 }
 
-impl Contact {
+impl ContactMonitor {
     pub(super) fn new(now: Duration) -> Self {
-        Self { report_after: now + CONTACT_TIMEOUT, is_connected: false, has_decrypt_failure: false, reported: None }
+        Self {
+            report_after: now + CONTACT_TIMEOUT,
+            is_connected: false,
+            has_decrypt_failure: false,
+            logged_advice: None,
+        }
     }
 
     /// Records that a valid message arrived from another agent, or that no other agent is needed.
@@ -49,7 +54,7 @@ impl Contact {
     /// Returns the advice if it has not been logged yet.
     pub(super) fn unreported_advice(&mut self, now: Duration) -> Option<&'static str> {
         let advice = self.advice(now)?;
-        (self.reported.replace(advice) != Some(advice)).then_some(advice)
+        (self.logged_advice.replace(advice) != Some(advice)).then_some(advice)
     }
 }
 
@@ -59,7 +64,7 @@ mod tests {
 
     #[test]
     fn silence_is_explained_after_a_while_and_once() {
-        let mut contact = Contact::new(Duration::ZERO);
+        let mut contact = ContactMonitor::new(Duration::ZERO);
         assert_eq!(contact.unreported_advice(CONTACT_TIMEOUT / 2), None);
         assert!(contact.unreported_advice(CONTACT_TIMEOUT).is_some_and(|text| text.contains("UDP is open")));
         assert_eq!(contact.unreported_advice(CONTACT_TIMEOUT * 2), None);

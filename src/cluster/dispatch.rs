@@ -12,7 +12,7 @@ use quorate_proto::seal::{KIND_GOSSIP, KIND_RENEWAL};
 
 use super::autopilot::{Context, faults};
 use super::clock::earliest;
-use super::encoding::{control_bytes, plain_bytes};
+use super::encoding::{encode_control, with_kind_prefix};
 use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
 use super::view::{MemberChange, MemberView, View};
@@ -24,7 +24,7 @@ use crate::collections::{Collect as _, Sort as _};
 pub(super) struct MemberViewInputs {
     revision: u64,
     voters: Vec<Voter>,
-    missing: Vec<MemberView>,
+    missing_voters: Vec<MemberView>,
 }
 
 impl Cluster {
@@ -37,12 +37,13 @@ impl Cluster {
             while let Some(output) = self.membership.poll_output() {
                 self.handle_membership_output(output, now);
             }
-            let is_new = std::mem::replace(&mut self.peers_revision, self.membership.revision()) != self.peers_revision;
-            if is_new && !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
+            let has_new_revision =
+                std::mem::replace(&mut self.peers_revision, self.membership.revision()) != self.peers_revision;
+            if has_new_revision && !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
                 let peers: BTreeMap<MemberId, Peer> = self.peers().map(|(id, peer)| (id.clone(), peer)).collect_map();
                 self.peers.clone_from(&peers);
-                let old = peers.values().filter(|peer| !peer.versions.has_short_forms());
-                self.renewals.set_legacy_peers(old.map(|peer| peer.addr).collect_set());
+                let legacy_peers = peers.values().filter(|peer| !peer.versions.has_compact_messages());
+                self.renewals.set_legacy_peers(legacy_peers.map(|peer| peer.addr).collect_set());
                 self.leadership.handle_members(peers, now);
             }
             self.advance_autopilot(now);
@@ -60,7 +61,7 @@ impl Cluster {
         if !reason.is_empty()
             && let Some(advice) = self.contact.unreported_advice(now.mono)
         {
-            self.outputs.queue.push_back(Output::Event(Event::Unanswered { advice }));
+            self.outputs.queue.push_back(Output::Event(Event::NoPeerResponse { advice }));
         }
         self.refresh_view(reason, now);
         self.outputs.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
@@ -75,21 +76,21 @@ impl Cluster {
 
     fn drain_autopilot(&mut self) {
         for (to, message) in self.autopilot.take_messages() {
-            let plain = self.leadership.message(Body::Autopilot(message)).as_ref().and_then(control_bytes);
-            self.outputs.queue.extend(plain.map(|plain| Output::Transmit { to, plain }));
+            let plaintext = self.leadership.message(Body::Autopilot(message)).as_ref().and_then(encode_control);
+            self.outputs.queue.extend(plaintext.map(|plaintext| Output::Transmit { to, plaintext }));
         }
     }
 
     /// Emits an event for each replication fault that the next view adds, and for each member that it clears.
-    fn report_faults(&mut self, next: &View) {
-        if next.replication_faults == self.view.replication_faults {
+    fn report_faults(&mut self, next_view: &View) {
+        if next_view.replication_faults == self.view.replication_faults {
             return;
         }
-        let known = faults::describe(&self.view);
-        for (id, _, text) in faults::describe(next).into_iter().filter(|fault| !known.contains(fault)) {
-            self.outputs.queue.push_back(Output::Event(Event::ReplicationFails { id: id.clone(), text }));
+        let previous_faults = faults::describe(&self.view);
+        for (id, _, text) in faults::describe(next_view).into_iter().filter(|fault| !previous_faults.contains(fault)) {
+            self.outputs.queue.push_back(Output::Event(Event::ReplicationFaultDetected { id: id.clone(), text }));
         }
-        for (id, ..) in known.into_iter().filter(|(id, ..)| next.can_replicate(id)) {
+        for (id, ..) in previous_faults.into_iter().filter(|(id, ..)| next_view.can_replicate(id)) {
             self.outputs.queue.push_back(Output::Event(Event::ReplicationFaultCleared { id: id.clone() }));
         }
     }
@@ -100,8 +101,8 @@ impl Cluster {
         while let Some(output) = self.leadership.poll_output() {
             match output {
                 leadership::Output::Send { to, message } => {
-                    if let Some(plain) = self.renewal_bytes(to, &message).or_else(|| control_bytes(&message)) {
-                        self.outputs.queue.push_back(Output::Transmit { to, plain });
+                    if let Some(plaintext) = self.renewal_bytes(to, &message).or_else(|| encode_control(&message)) {
+                        self.outputs.queue.push_back(Output::Transmit { to, plaintext });
                     }
                 }
                 leadership::Output::Persist { ticket, changes } => {
@@ -131,7 +132,7 @@ impl Cluster {
         let Body::Renew { epoch, round, .. } = message.body else { return None };
         let use_short_form = self.renewals.record_sent(to, epoch, round);
         let renewal = Renewal::from_message(message).filter(|_| use_short_form)?;
-        Some(plain_bytes(KIND_RENEWAL, &codec::encode(&renewal).ok()?))
+        Some(with_kind_prefix(KIND_RENEWAL, &codec::encode(&renewal).ok()?))
     }
 
     /// Handles a process exit that a guardian reported, so that membership need not wait for its probes.
@@ -145,7 +146,9 @@ impl Cluster {
     fn handle_membership_output(&mut self, output: membership::Output, now: Now) {
         match output {
             membership::Output::Transmit { to, payload } => {
-                self.outputs.queue.push_back(Output::Transmit { to, plain: plain_bytes(KIND_GOSSIP, &payload) });
+                self.outputs
+                    .queue
+                    .push_back(Output::Transmit { to, plaintext: with_kind_prefix(KIND_GOSSIP, &payload) });
             }
             membership::Output::Event(event) => {
                 let event = match event {
@@ -154,24 +157,26 @@ impl Cluster {
                     membership::Event::Refuted { id } => Event::MemberRefuted { id },
                     membership::Event::Down { id } => Event::MemberDown { id },
                     membership::Event::Left { id } => Event::MemberLeft { id },
-                    membership::Event::Conflict { id, instances: [a, b], addresses: [at_a, at_b] } => {
-                        if self.leadership.handle_id_conflict(&id, [(a, at_a), (b, at_b)], now) {
+                    membership::Event::Conflict { id, instances: [a, b], addresses: [addr_a, addr_b] } => {
+                        if self.leadership.handle_id_conflict(&id, [(a, addr_a), (b, addr_b)], now) {
                             return;
                         }
                         let text = format!(
-                            "two agents use the ID {id}: instance {a} at {at_a} and instance {b} at {at_b}; \
+                            "two agents use the ID {id}: instance {a} at {addr_a} and instance {b} at {addr_b}; \
                              give each a unique ID"
                         );
                         Event::Alarm { text }
                     }
-                    membership::Event::Twin { id, instance, addresses: [at_a, at_b], .. } => Event::Alarm {
-                        text: format!(
-                            "two processes run as {id} with copies of one data directory (instance {instance}), \
-                             at {at_a} and {at_b}: stop one and give it a data directory of its own"
-                        ),
-                    },
+                    membership::Event::DuplicateProcess { id, instance, addresses: [addr_a, addr_b], .. } => {
+                        Event::Alarm {
+                            text: format!(
+                                "two processes run as {id} with copies of one data directory (instance {instance}), \
+                             at {addr_a} and {addr_b}: stop one and give it a data directory of its own"
+                            ),
+                        }
+                    }
                     membership::Event::Renewed { bump } => Event::IdentityRenewed { bump },
-                    membership::Event::Late { by } => Event::Late { by },
+                    membership::Event::Late { delay } => Event::Late { delay },
                     membership::Event::Rebuilt => {
                         Event::Alarm { text: "gossip stopped probing and was restarted: please report this".to_owned() }
                     }
@@ -179,7 +184,7 @@ impl Cluster {
                 self.outputs.queue.push_back(Output::Event(event));
             }
             membership::Output::AdoptGeneration(generation) => self.outputs.pending_generation = Some(generation),
-            membership::Output::Left => self.outputs.left = true,
+            membership::Output::Left => self.outputs.has_left = true,
         }
     }
 
@@ -203,19 +208,20 @@ impl Cluster {
     /// Returns the member list, reusing the cached one if nothing changed.
     fn member_views(&mut self, now: Now) -> Arc<[MemberView]> {
         let (voters, leader) = (self.leadership.voters(), self.leadership.leader());
-        let (revision, missing) = (self.membership.revision(), self.missing.list(&voters, &self.membership, now.mono));
-        let MemberViewInputs { revision: shown_revision, voters: shown_voters, missing: shown_missing } =
+        let (revision, missing_voters) =
+            (self.membership.revision(), self.missing_voters.list(&voters, &self.membership, now.mono));
+        let MemberViewInputs { revision: cached_revision, voters: cached_voters, missing_voters: cached_missing } =
             &self.member_view_inputs;
-        if (revision, &*voters, &missing) == (*shown_revision, shown_voters, shown_missing)
+        if (revision, &*voters, &missing_voters) == (*cached_revision, cached_voters, cached_missing)
             && leader == self.view.leader.as_ref()
         {
             return self.view.members.clone();
         }
         let is_voter = |m: &Member| voters.iter().any(|v| v.id == m.identity.id && v.instance == m.identity.instance);
         let view = |m: &Member| MemberView::new(m, is_voter(m), leader == Some(&m.identity.id));
-        let mut views: Vec<_> = self.membership.members().map(view).chain(missing.iter().cloned()).collect();
-        self.member_view_inputs = MemberViewInputs { revision, voters: voters.to_vec(), missing };
-        views.order_by(|one, other| one.id.cmp(&other.id));
+        let mut views: Vec<_> = self.membership.members().map(view).chain(missing_voters.iter().cloned()).collect();
+        self.member_view_inputs = MemberViewInputs { revision, voters: voters.to_vec(), missing_voters };
+        views.order_by(|left, right| left.id.cmp(&right.id));
         views.into()
     }
 
@@ -223,9 +229,9 @@ impl Cluster {
     fn with_advice(&self, mut reason: String, members: &[MemberView], now: Now) -> String {
         if !reason.is_empty()
             && self.leadership.leader().is_none()
-            && let Some(unanswered) = self.membership.describe_unresponsive(&self.seeds, members)
+            && let Some(unresponsive) = self.membership.describe_unresponsive(&self.seeds, members)
         {
-            reason = format!("{reason}; {unanswered}");
+            reason = format!("{reason}; {unresponsive}");
         }
         match self.contact.advice(now.mono).filter(|_| !reason.is_empty()) {
             Some(advice) => format!("{reason}; {advice}"),
@@ -235,12 +241,12 @@ impl Cluster {
 
     /// Returns the cluster version for these members, and raises an alarm about agents that are too old.
     fn version_view(&mut self, members: &Arc<[MemberView]>) -> ClusterVersion {
-        let (number, stored, cached) =
+        let (number, stored_version, cached) =
             (self.leadership.version(), self.leadership.stored_version(), &self.view.version);
-        if Arc::ptr_eq(members, &self.view.members) && (number, stored) == (cached.number, cached.stored) {
+        if Arc::ptr_eq(members, &self.view.members) && (number, stored_version) == (cached.number, cached.stored) {
             return cached.clone();
         }
-        let version = ClusterVersion::new(number, stored, members);
+        let version = ClusterVersion::new(number, stored_version, members);
         if let Some(text) = version.alarm().filter(|text| !self.view.alarms.contains(text)) {
             self.outputs.queue.push_back(Output::Event(Event::Alarm { text }));
         }
@@ -254,21 +260,22 @@ impl Cluster {
             return cached.clone();
         }
         if !cached.is_empty() {
-            let ids = |of: &[Voter], but: &[Voter]| {
-                of.iter().filter(|voter| !but.contains(voter)).map(|voter| voter.id.clone()).collect()
+            let ids_except = |included: &[Voter], excluded: &[Voter]| {
+                included.iter().filter(|voter| !excluded.contains(voter)).map(|voter| voter.id.clone()).collect()
             };
-            let (added, removed, voters) = (ids(&voters, cached), ids(cached, &voters), ids(&voters, &[]));
+            let (added, removed, voters) =
+                (ids_except(&voters, cached), ids_except(cached, &voters), ids_except(&voters, &[]));
             self.outputs.queue.push_back(Output::Event(Event::VotersChanged { added, removed, voters }));
         }
         Arc::from(&*voters)
     }
 
     /// Returns recovery advice for learners in a cluster without quorum, and logs it once.
-    fn advice_for_learners(&mut self, members: &[MemberView], needed: usize, now: Now) -> Option<String> {
+    fn advice_for_learners(&mut self, members: &[MemberView], quorum_size: usize, now: Now) -> Option<String> {
         let has_voters = self.settings.mode == settings::LeadershipMode::Quorum && self.leadership.is_formed();
         let is_leaderless =
-            has_voters && self.leadership.leader().is_none() && self.missing.is_discovery_complete(now.mono);
-        let advice = is_leaderless.then(|| tolerance::stranded_learner_advice(members, needed)).flatten()?;
+            has_voters && self.leadership.leader().is_none() && self.missing_voters.is_discovery_complete(now.mono);
+        let advice = is_leaderless.then(|| tolerance::stranded_learner_advice(members, quorum_size)).flatten()?;
         if !self.view.has_stranded_learners {
             self.outputs.queue.push_back(Output::Event(Event::LearnersStranded { advice: advice.clone() }));
         }
@@ -280,27 +287,28 @@ impl Cluster {
         let members = self.member_views(now);
         let (voters, leader) = (self.leadership.voters(), self.leadership.leader().cloned());
         let is_live_voter = |m: &&MemberView| m.voter && matches!(m.state, MemberState::Alive | MemberState::Suspect);
-        let size = if voters.is_empty() { usize::from(self.settings.expect) } else { voters.len() };
-        let is_same = Arc::ptr_eq(&members, &self.view.members);
-        let voters_alive = if is_same { self.view.voters_alive } else { members.iter().filter(is_live_voter).count() };
+        let voter_count = if voters.is_empty() { usize::from(self.settings.expect) } else { voters.len() };
+        let members_unchanged = Arc::ptr_eq(&members, &self.view.members);
+        let voters_alive =
+            if members_unchanged { self.view.voters_alive } else { members.iter().filter(is_live_voter).count() };
         let version = self.version_view(&members);
         let tiebreaker = self.leadership.tiebreaker();
-        let needed = match self.settings.mode {
-            settings::LeadershipMode::Quorum if tiebreaker.as_ref().is_some_and(|it| it.alone) => 1,
-            settings::LeadershipMode::Quorum => size / 2 + 1,
+        let quorum_size = match self.settings.mode {
+            settings::LeadershipMode::Quorum if tiebreaker.as_ref().is_some_and(|it| it.is_solo) => 1,
+            settings::LeadershipMode::Quorum => voter_count / 2 + 1,
             settings::LeadershipMode::Alive => 1,
         };
-        let recovery_advice = self.advice_for_learners(&members, needed, now);
+        let recovery_advice = self.advice_for_learners(&members, quorum_size, now);
         let reason = if let Some(advice) = &recovery_advice { format!("{reason}; {advice}") } else { reason };
         let reason = self.with_advice(reason, &members, now);
-        let mut fresh = View {
+        let mut new_view = View {
             index: self.view.index,
             name: self.view.name.clone(),
             observer: self.view.observer.clone(),
-            voters: size,
+            voters: voter_count,
             voter_set,
             voters_alive,
-            quorum_size: needed,
+            quorum_size,
             has_live_lease: leader.is_some(),
             caught_up: self.leadership.has_caught_up(),
             members,
@@ -310,7 +318,7 @@ impl Cluster {
             mode: self.settings.mode,
             formed: self.leadership.is_formed(),
             bootstrapped_paused: self.leadership.was_bootstrapped_paused(),
-            restored: self.leadership.restore_epoch(),
+            restore_epoch: self.leadership.restore_epoch(),
             has_stranded_learners: recovery_advice.is_some(),
             cluster: self.leadership.durable().cluster,
             reason,
@@ -323,24 +331,25 @@ impl Cluster {
                 .collect(),
             tiebreaker,
             version,
-            removed_voters: if is_same {
+            removed_voters: if members_unchanged {
                 self.view.removed_voters.clone()
             } else {
                 self.leadership.removed_voters().into()
             },
             readiness_obstacle: None,
             replication_faults: self.autopilot.faults().to_vec(),
-            lower_id_explanation: self.autopilot.lower_ids().cloned(),
+            lower_id_explanation: self.autopilot.lower_id_explanation().cloned(),
         };
-        fresh.readiness_obstacle = self.autopilot.check_gate(&fresh, &self.leadership);
-        self.report_faults(&fresh);
+        new_view.readiness_obstacle = self.autopilot.check_gate(&new_view, &self.leadership);
+        self.report_faults(&new_view);
         // Compare the lists separately, because `==` reads every member even if both point to the same list.
-        let (before, members) = (std::mem::take(&mut self.view.members), std::mem::take(&mut fresh.members));
-        if fresh != self.view || !is_same && members != before {
-            self.view = View { index: self.view.index + 1, ..fresh };
+        let (previous_members, members) =
+            (std::mem::take(&mut self.view.members), std::mem::take(&mut new_view.members));
+        if new_view != self.view || !members_unchanged && members != previous_members {
+            self.view = View { index: self.view.index + 1, ..new_view };
         }
-        if !is_same {
-            let changes = MemberChange::between(&before, &members).into_iter();
+        if !members_unchanged {
+            let changes = MemberChange::between(&previous_members, &members).into_iter();
             self.outputs.queue.extend(changes.map(|change| Output::Event(Event::MemberChanged(change))));
         }
         self.view.members = members;

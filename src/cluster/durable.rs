@@ -42,12 +42,12 @@ pub struct Durable {
     /// The blobs that are completely on disk.
     pub blobs: BTreeSet<BlobHash>,
     /// The bootstrap record.
-    pub founding: BootstrapRecord,
+    pub bootstrap: BootstrapRecord,
     /// The data directory's transaction count at startup, including the startup transaction.
     pub commits: u64,
     /// How long before startup the data directory first joined its cluster. `None` if it never joined, or joined under
     /// an earlier release.
-    pub joined_ago: Option<Duration>,
+    pub time_since_join: Option<Duration>,
 }
 
 impl Durable {
@@ -60,9 +60,9 @@ impl Durable {
             promised: None,
             registers: BTreeMap::new(),
             blobs: BTreeSet::new(),
-            founding: BootstrapRecord::default(),
+            bootstrap: BootstrapRecord::default(),
             commits: 0,
-            joined_ago: None,
+            time_since_join: None,
         }
     }
 
@@ -70,7 +70,7 @@ impl Durable {
     ///
     /// That process has exited, because this one holds the data directory lock, and the journal covers its runs. This
     /// would be unsafe in a cluster, where other members may execute runs under that lease.
-    pub fn end_own_lease(&mut self) {
+    pub fn expire_previous_lease(&mut self) {
         if let Some(promise) = self.promised.as_mut().filter(|promise| promise.holder.instance == self.instance) {
             promise.lease = Duration::ZERO;
         }
@@ -87,17 +87,17 @@ pub enum Change {
         /// The key to write.
         key: String,
         /// The version of the write.
-        stamp: WriteVersion,
+        version: WriteVersion,
         /// The new value, or `None` for a tombstone.
         value: Option<Value>,
     },
     /// Removes one register when its tombstone is garbage-collected (R22).
-    Forget {
+    Remove {
         /// The key to remove.
         key: String,
     },
     /// Replaces the bootstrap record.
-    Founding(BootstrapRecord),
+    Bootstrap(BootstrapRecord),
     /// Sets the cluster ID, which happens only once.
     Cluster(ClusterId),
 }
@@ -107,11 +107,11 @@ impl Change {
     pub fn apply(self, durable: &mut Durable) {
         match self {
             Self::Promise(promise) => durable.promised = Some(promise),
-            Self::Register { key, stamp, value } => {
-                durable.registers.insert(key, (stamp, value));
+            Self::Register { key, version, value } => {
+                durable.registers.insert(key, (version, value));
             }
-            Self::Forget { key } => drop(durable.registers.remove(&key)),
-            Self::Founding(bootstrap) => durable.founding = bootstrap,
+            Self::Remove { key } => drop(durable.registers.remove(&key)),
+            Self::Bootstrap(bootstrap) => durable.bootstrap = bootstrap,
             Self::Cluster(cluster) => durable.cluster = Some(cluster),
         }
     }

@@ -24,12 +24,12 @@ pub(super) struct Renewals {
 #[derive(Debug, Default)]
 struct Rounds {
     sent: Round,
-    answered: Round,
+    acknowledged: Round,
 }
 
 impl Renewals {
-    pub(super) fn set_legacy_peers(&mut self, old: BTreeSet<SocketAddr>) {
-        self.legacy_peers = old;
+    pub(super) fn set_legacy_peers(&mut self, legacy_peers: BTreeSet<SocketAddr>) {
+        self.legacy_peers = legacy_peers;
     }
 
     /// Records an outgoing renewal. Returns whether it may use the short form.
@@ -39,7 +39,7 @@ impl Renewals {
         }
         let rounds = self.rounds.entry(to).or_default();
         let use_short_form =
-            round > rounds.sent && rounds.answered == rounds.sent && rounds.answered != Round::default();
+            round > rounds.sent && rounds.acknowledged == rounds.sent && rounds.acknowledged != Round::default();
         rounds.sent = round;
         use_short_form && !self.legacy_peers.contains(&to)
     }
@@ -47,22 +47,22 @@ impl Renewals {
     /// Records a response to a renewal.
     pub(super) fn handle_response(&mut self, from: SocketAddr, epoch: Epoch, round: Round) {
         if let Some(rounds) = self.rounds.get_mut(&from).filter(|rounds| epoch == self.epoch && round == rounds.sent) {
-            rounds.answered = round;
+            rounds.acknowledged = round;
         }
     }
 }
 
 /// Encodes a control message as plaintext, prefixed with its kind. Never fails for locally created messages.
-pub(super) fn control_bytes(message: &Message) -> Option<Vec<u8>> {
-    Some(plain_bytes(KIND_CONTROL, &codec::encode(message).ok()?))
+pub(super) fn encode_control(message: &Message) -> Option<Vec<u8>> {
+    Some(with_kind_prefix(KIND_CONTROL, &codec::encode(message).ok()?))
 }
 
 /// Prefixes a body with its kind.
-pub(super) fn plain_bytes(kind: u8, body: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(body.len() + 1);
-    plain.push(kind);
-    plain.extend_from_slice(body);
-    plain
+pub(super) fn with_kind_prefix(kind: u8, body: &[u8]) -> Vec<u8> {
+    let mut plaintext = Vec::with_capacity(body.len() + 1);
+    plaintext.push(kind);
+    plaintext.extend_from_slice(body);
+    plaintext
 }
 
 #[cfg(test)]

@@ -33,10 +33,10 @@ mod fingerprint;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod leading;
-mod leftovers;
 mod lower_ids;
 mod node;
 mod quorum;
+mod recovery_marker;
 pub mod registers;
 mod replication;
 pub mod restore;
@@ -56,17 +56,17 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::admission::{replaced, stale_copies};
-pub use self::election::release::{DeathNotification, Released};
-use self::election::{Election, Grant, Refuse, tiebreaker};
-pub use self::leading::hand_over::Postponement;
-use self::leading::{LeadershipTerm, Renewed};
+pub use self::election::release::{DeathNotification, ReleasedEpochs};
+use self::election::{Election, Grant, RejectionMessage, tiebreaker};
+pub use self::leading::transfer::Postponement;
+use self::leading::{LeadershipTerm, RenewalAck};
 pub use self::node::leaderships::PastLeaders;
 pub use self::node::outputs::Output;
 pub use self::node::peer::{Assessment, Peer};
 use self::node::{AfterPersist, Node};
 use self::replication::{Batch, Replication};
 pub use self::rules::{Rule, Rules};
-use self::voters::founding::{BootstrapMachine, BootstrapMessage};
+use self::voters::bootstrap::{BootstrapMachine, BootstrapMessage};
 use self::voters::id_conflicts;
 use super::Now;
 use super::clock::earliest;
@@ -75,7 +75,7 @@ use super::output::{Event, Ticket, WriteId};
 use super::settings::Settings;
 use super::tiebreaker::WitnessResponse;
 use crate::RunId;
-use crate::Success;
+use crate::RunSuccess;
 
 /// This agent's part in elections, leases and replication.
 #[derive(Debug)]
@@ -90,30 +90,25 @@ pub struct Leadership {
 impl Leadership {
     /// Creates the state machine for one process. `durable` is the stored data; `boot` is new for every process.
     pub fn new(settings: &Settings, durable: Durable, boot: BootNonce, rules: Rules, seed: [u8; 32], now: Now) -> Self {
-        let mut founding = BootstrapMachine::new(settings, &durable);
+        let mut bootstrap = BootstrapMachine::new(settings, &durable);
         let mut rng = StdRng::from_seed(seed);
         // Start at a random round, so that responses to this agent's previous process are not mistaken for current
         // ones.
         let last_round = Round(u64::from(rng.random::<u32>() >> 4));
         let mut node = Node::new(settings, durable, boot, rules, last_round, now);
         replaced::stop_if_replaced(&mut node);
-        founding.begin(&mut node, now);
+        bootstrap.begin(&mut node, now);
         // The store may have found corrupt blobs.
         node.request_blobs(node.missing_blobs(node.acceptor.registers()), &[], now);
-        Self {
-            node,
-            election: Election::new(settings, rng, now),
-            replication: Replication::default(),
-            bootstrap: founding,
-        }
+        Self { node, election: Election::new(settings, rng, now), replication: Replication::default(), bootstrap }
     }
 
     // Inputs from the network.
 
     /// Handles a control message from `addr` that was decrypted and decoded. Its content is not trusted.
     pub fn handle_message(&mut self, addr: SocketAddr, message: Message, now: Now) {
-        let Self { node, election, bootstrap: founding, .. } = self;
-        if !admission::admits(node, election, founding, addr, &message, now) {
+        let Self { node, election, bootstrap, .. } = self;
+        if !admission::admit(node, election, bootstrap, addr, &message, now) {
             return;
         }
         let Message { header, body } = message;
@@ -129,7 +124,7 @@ impl Leadership {
     }
 
     fn dispatch(&mut self, addr: SocketAddr, header: &Header, body: Body, now: Now) {
-        let Self { node, election, replication, bootstrap: founding } = self;
+        let Self { node, election, replication, bootstrap } = self;
         let (from, sender) = (&header.from, (addr, &header.from));
         let duration = |millis: u32| Duration::from_millis(u64::from(millis));
         match body {
@@ -138,18 +133,19 @@ impl Leadership {
             Body::Claim { epoch, lease_ms, round } => {
                 election.handle_claim(node, addr, header, (epoch, round), duration(lease_ms), now);
             }
-            Body::Grant { epoch, round, lease_ms, index } => {
-                let grant = Grant { epoch, round, lease: duration(lease_ms), index, voters: header.voters };
+            Body::Grant { epoch, round, lease_ms, index_hash } => {
+                let grant =
+                    Grant { epoch, round, lease: duration(lease_ms), index_hash, voters_version: header.voters };
                 election.handle_grant(node, addr, from, grant, now);
             }
             Body::Refuse { epoch, promised, holder, remaining_ms, reason, .. } => {
-                let refuse = Refuse { epoch, promised, holder, remaining: duration(remaining_ms), reason };
-                election.handle_refuse(node, addr, from, refuse, now);
+                let rejection = RejectionMessage { epoch, promised, holder, remaining: duration(remaining_ms), reason };
+                election.handle_rejection(node, addr, from, rejection, now);
             }
             Body::Release { .. } => {
-                let leads = election.leader_state().is_some_and(LeadershipTerm::is_active);
+                let is_leader = election.leader_state().is_some_and(LeadershipTerm::is_active);
                 election.succession.record_retirement(node, from, &body);
-                election.releases.handle_release(node, &mut election.succession, body, leads, now);
+                election.releases.handle_release(node, &mut election.succession, body, is_leader, now);
             }
             Body::LeaseEnded { epoch, ref holder, dead } => {
                 election.succession.record_retirement(node, from, &body);
@@ -160,12 +156,12 @@ impl Leadership {
                 node.outputs.event(Event::RunsEnded { id: holder.id, boot: holder.boot });
             }
             Body::RunSucceeded { run, ticket } => {
-                node.outputs.event(Event::RunSucceeded(Success { run: RunId::from_bytes(run), ticket }));
+                node.outputs.event(Event::RunSucceeded(RunSuccess { run: RunId::from_bytes(run), ticket }));
             }
             Body::Renewed { epoch, round, lease_ms, clock_ms, applied } => {
-                let renewed = Renewed { epoch, round, lease: duration(lease_ms), clock_ms, applied };
-                election.with_leader_state(node, now, |leader_state, node, line| {
-                    leader_state.handle_renewed(node, line, from, renewed, now)
+                let renewal_ack = RenewalAck { epoch, round, lease: duration(lease_ms), clock_ms, applied };
+                election.with_leader_state(node, now, |leader_state, node, succession| {
+                    leader_state.handle_renewed(node, succession, from, renewal_ack, now)
                 });
             }
             Body::Ack { epoch, seq } => {
@@ -184,7 +180,9 @@ impl Leadership {
                     now,
                 );
             }
-            Body::Relay { epoch, share } => replication.relay.accept_assignment(node, epoch, share, now),
+            Body::Relay { epoch, shard: assignment } => {
+                replication.relay.accept_assignment(node, epoch, assignment, now)
+            }
             Body::RelayedRenew { leader, epoch, committed } if leader.id != node.me.id => {
                 replication.handle_relayed_renew(node, election, &leader, epoch, committed, now);
             }
@@ -196,29 +194,36 @@ impl Leadership {
                     now,
                 );
             }
-            Body::Pull { epoch, round, have } => {
-                replication.handle_pull(node, election, sender, (epoch, round), &have, now);
+            Body::Pull { epoch, round, bucket_hashes: peer_index } => {
+                replication.handle_pull(node, election, sender, (epoch, round), &peer_index, now);
             }
             Body::Values { epoch, round, registers, complete } => {
                 replication.handle_values(node, election, sender, (epoch, round), (registers, complete), now);
             }
-            Body::Found { name, expect, seeds, accepted, acceptances } => {
-                founding.handle_bootstrap(
+            Body::Found { name, expect, seeds_hash, accepted, acceptances } => {
+                bootstrap.handle_bootstrap(
                     node,
                     addr,
                     from,
-                    BootstrapMessage { name, expect, seeds, accepted, acceptances },
+                    BootstrapMessage { name, expect, seeds_hash, accepted, acceptances },
                     now,
                 );
             }
             Body::Formed { proposal } => {
-                founding.handle_formed(node, &mut election.succession, header.cluster, proposal, now);
+                bootstrap.handle_formed(node, &mut election.succession, header.cluster, proposal, now);
             }
             Body::Conflict { id, instance } => {
                 id_conflicts::handle_notification(node, election, &id, instance, header.voters, now);
             }
-            Body::OldCopy { instance, boot, known } => {
-                stale_copies::handle_stale_copy_notification(node, election, from, (instance, boot), known, now);
+            Body::OldCopy { instance, boot, known_commits } => {
+                stale_copies::handle_stale_copy_notification(
+                    node,
+                    election,
+                    from,
+                    (instance, boot),
+                    known_commits,
+                    now,
+                );
             }
             // These messages are for other clusters or autopilot, report on another process, or relay this agent's own
             // messages.
@@ -248,8 +253,8 @@ impl Leadership {
     }
 
     /// Sets the addresses of the configured seeds, and the local gossip address.
-    pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, own: SocketAddr, now: Now) {
-        self.bootstrap.handle_seeds(seeds, own);
+    pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, local_addr: SocketAddr, now: Now) {
+        self.bootstrap.handle_seeds(seeds, local_addr);
         self.advance(now);
     }
 
@@ -259,12 +264,12 @@ impl Leadership {
     }
 
     /// Handles two live agents that gossip the same ID. Returns `false` if neither is a voter.
-    pub fn handle_id_conflict(&mut self, id: &MemberId, both: [(Instance, SocketAddr); 2], now: Now) -> bool {
-        id_conflicts::handle_conflict(&mut self.node, &mut self.election, id, both, now)
+    pub fn handle_id_conflict(&mut self, id: &MemberId, claimants: [(Instance, SocketAddr); 2], now: Now) -> bool {
+        id_conflicts::handle_conflict(&mut self.node, &mut self.election, id, claimants, now)
     }
 
     /// Handles the Consul witness's response to request `id`.
-    pub fn handle_tiebreaker(&mut self, id: u64, response: WitnessResponse, now: Now) {
+    pub fn handle_witness_response(&mut self, id: u64, response: WitnessResponse, now: Now) {
         if tiebreaker::handle_response(&mut self.node, &mut self.election, id, response, now) {
             self.advance(now);
         }
@@ -274,20 +279,20 @@ impl Leadership {
 
     /// Resumes the steps that were waiting for this ticket's changes to be persisted.
     pub fn handle_persisted(&mut self, ticket: Ticket, now: Now) {
-        let Self { node, election, bootstrap: founding, .. } = self;
-        for step in node.disk.finish(ticket) {
-            match node.take_step(step) {
-                Some(AfterPersist::Grant { to, claimant, epoch, round, asked }) => {
-                    election.grant(node, to, &claimant, (epoch, round), asked, now);
+        let Self { node, election, bootstrap, .. } = self;
+        for step in node.disk.finish_write(ticket) {
+            match node.run_step(step) {
+                Some(AfterPersist::Grant { to, claimant, epoch, round, requested_lease }) => {
+                    election.send_grant(node, to, &claimant, (epoch, round), requested_lease, now);
                 }
                 Some(AfterPersist::Claim(epoch)) => election.start_claim(node, epoch, now),
-                Some(AfterPersist::OwnAck { epoch, seq }) => {
+                Some(AfterPersist::LocalAck { epoch, seq }) => {
                     election.with_leader_state(node, now, |leader_state, node, _| {
                         leader_state.handle_own_ack(node, epoch, seq, now)
                     });
                 }
-                Some(AfterPersist::Accepted) => founding.handle_accepted(node, now),
-                Some(AfterPersist::Formed) => founding.handle_formed_durable(node),
+                Some(AfterPersist::Accepted) => bootstrap.handle_accepted(node, now),
+                Some(AfterPersist::Formed) => bootstrap.handle_formed_durable(node),
                 Some(AfterPersist::Replaced) => replaced::stop_if_replaced(node),
                 Some(
                     AfterPersist::Promised(_)
@@ -310,14 +315,14 @@ impl Leadership {
     }
 
     /// Handles a failed blob request. The flag is set if the member at `from` does not have the blob.
-    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
-        self.replication.handle_blob_failed(&mut self.node, hash, from, gone, now);
+    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, is_missing: bool, now: Now) {
+        self.replication.handle_blob_failed(&mut self.node, hash, from, is_missing, now);
         self.advance(now);
     }
 
     /// Handles a full disk, with a human-readable reason. In-progress writes remain pending.
-    pub fn handle_disk_full(&mut self, why: &str, now: Now) {
-        if self.node.disk.mark_full(why, &mut self.node.outputs) {
+    pub fn handle_disk_full(&mut self, reason: &str, now: Now) {
+        if self.node.disk.mark_full(reason, &mut self.node.outputs) {
             self.election.handle_disk_full(&mut self.node, now);
             self.advance(now);
         }
@@ -402,8 +407,8 @@ impl Leadership {
 
     /// Transfers leadership to the next candidate if this agent is the leader. With `leaving`, this agent never claims
     /// again.
-    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
-        self.election.step_down(&mut self.node, why, leaving, now);
+    pub fn step_down(&mut self, reason: &str, leaving: bool, now: Now) {
+        self.election.step_down(&mut self.node, reason, leaving, now);
         self.advance(now);
     }
 
@@ -423,8 +428,8 @@ impl Leadership {
 
     /// Gives up the lease while runs may still be terminating. This process never becomes the leader again. Call
     /// `runs_ended` once all runs have exited.
-    pub fn end_lease(&mut self, why: &str, now: Now) {
-        self.election.end_lease(&mut self.node, why, now);
+    pub fn end_lease(&mut self, reason: &str, now: Now) {
+        self.election.end_lease(&mut self.node, reason, now);
         self.advance(now);
     }
 
@@ -453,12 +458,12 @@ impl Leadership {
 
     /// When to call `handle_timeout`, and why.
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        let Self { node, election, bootstrap: founding, .. } = self;
+        let Self { node, election, bootstrap, .. } = self;
         if node.outputs.has_fatal_error {
             return None;
         }
         earliest([
-            founding.poll_timeout(),
+            bootstrap.poll_timeout(),
             election.poll_timeout(node),
             node.blobs.poll_timeout(),
             node.outputs.poll_alarm_timeout(),
@@ -467,11 +472,11 @@ impl Leadership {
 
     /// Performs all work that is due after an input or a timeout.
     fn advance(&mut self, now: Now) {
-        let Self { node, election, replication, bootstrap: founding } = self;
-        founding.advance(node, &mut election.succession, now);
+        let Self { node, election, replication, bootstrap } = self;
+        bootstrap.advance(node, &mut election.succession, now);
         election.advance(node, now);
         replication.advance(node, election.role(), now);
-        election.report(node, now);
+        election.publish_changes(node, now);
         node.outputs.expire_alarms(now);
     }
 }

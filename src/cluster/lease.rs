@@ -7,7 +7,7 @@ use quorate_proto::Epoch;
 use super::Now;
 
 /// The maximum clock drift rate, ρ (docs/protocol.md, "Lease argument").
-pub(super) const RATE_BOUND: f64 = 0.01;
+pub(super) const MAX_CLOCK_DRIFT: f64 = 0.01;
 
 /// The right to act under an epoch until a deadline. A majority grants the lease, and a delegated run gets a part of
 /// it. Code with external side effects takes a lease and checks it immediately before each effect (R15).
@@ -15,7 +15,7 @@ pub(super) const RATE_BOUND: f64 = 0.01;
 pub struct Lease {
     epoch: Epoch,
     /// When the round that a majority acknowledged was sent.
-    counted_from: Now,
+    started_at: Now,
     /// The duration L, measured from `started_at` on the faster of the two clocks (R13, R14).
     length: Duration,
     /// How long a started run may outlive the lease, so that the next leader can take it over. Zero for the leader's
@@ -24,23 +24,28 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(crate) fn new(epoch: Epoch, counted_from: Now, length: Duration) -> Self {
-        Self { epoch, counted_from, length, adoption_window: Duration::ZERO }
+    pub(crate) fn new(epoch: Epoch, started_at: Now, length: Duration) -> Self {
+        Self { epoch, started_at, length, adoption_window: Duration::ZERO }
     }
 
     /// Creates the lease that a leader delegates to an executor whose request was sent at `requested_at`. `remaining`
     /// is the leader's remaining lease time when it responded, and `adoption_window` is how much longer started runs
     /// may continue. The lease is measured from the request and shortened for clock rates, so that it expires before
     /// the leader's (docs/protocol.md, "Lease argument", with the leader as the grantor).
-    pub fn delegated(epoch: Epoch, asked: Now, left: Duration, keep: Duration) -> Self {
-        let shorter = |duration: Duration| duration.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND));
-        Self { epoch, counted_from: asked, length: shorter(left), adoption_window: shorter(keep) }
+    pub fn delegated(epoch: Epoch, requested_at: Now, remaining: Duration, adoption_window: Duration) -> Self {
+        let adjust_for_drift = |duration: Duration| duration.mul_f64((1.0 - MAX_CLOCK_DRIFT) / (1.0 + MAX_CLOCK_DRIFT));
+        Self {
+            epoch,
+            started_at: requested_at,
+            length: adjust_for_drift(remaining),
+            adoption_window: adjust_for_drift(adoption_window),
+        }
     }
 
     /// Creates a lease without a grant, for tests only (`tests/guardian/runs.rs` enforces this).
     #[doc(hidden)]
-    pub fn fabricated(epoch: Epoch, counted_from: Now, length: Duration) -> Self {
-        Self::new(epoch, counted_from, length)
+    pub fn fabricated(epoch: Epoch, started_at: Now, length: Duration) -> Self {
+        Self::new(epoch, started_at, length)
     }
 
     /// The fencing token.
@@ -55,7 +60,7 @@ impl Lease {
 
     /// Returns the remaining lease time, or zero once the lease has expired.
     pub fn remaining(&self, now: Now) -> Duration {
-        self.length.saturating_sub(now.since(self.counted_from))
+        self.length.saturating_sub(now.since(self.started_at))
     }
 
     /// Whether the lease remains valid for more than `margin`.
@@ -71,11 +76,11 @@ impl Lease {
     /// Returns when the lease expires on `CLOCK_BOOTTIME`, if that clock advances normally. Used for the guardian's
     /// deadline.
     pub fn expiry_boot(&self) -> Duration {
-        self.counted_from.boot + self.length
+        self.started_at.boot + self.length
     }
 
     /// Returns when the lease expires on `CLOCK_MONOTONIC_RAW`. Use this for timers, never for decisions.
     pub fn expiry_mono(&self) -> Duration {
-        self.counted_from.mono + self.length
+        self.started_at.mono + self.length
     }
 }

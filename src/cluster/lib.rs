@@ -42,16 +42,16 @@ use rand::{RngExt, SeedableRng};
 
 use autopilot::{Autopilot, Context};
 pub use clock::Now;
-use contact::Contact;
+use contact::ContactMonitor;
 use dispatch::MemberViewInputs;
 pub use durable::Durable;
-use encoding::{Renewals, control_bytes};
+use encoding::{Renewals, encode_control};
 use leadership::registers::Registers;
-use leadership::{Leadership, PastLeaders, Peer, Postponement, Released, Rules};
+use leadership::{Leadership, PastLeaders, Peer, Postponement, ReleasedEpochs, Rules};
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
-pub use output::{Event, Output, Success, Ticket, WriteId};
+pub use output::{Event, Output, RunSuccess, Ticket, WriteId};
 pub use run_id::RunId;
 pub use settings::Settings;
 pub use version::{ClusterVersion, Feature};
@@ -86,7 +86,7 @@ pub struct EncodedDeathNotification {
     /// Sent once all processes of the agent's runs have exited.
     pub release: Vec<u8>,
     /// The addresses that receive both messages.
-    pub to: Vec<SocketAddr>,
+    pub recipients: Vec<SocketAddr>,
 }
 
 /// The membership and the leadership of one agent, as one state machine.
@@ -103,8 +103,8 @@ pub struct Cluster {
     peers_revision: u64,
     /// The inputs from which the member list of `view` was built.
     member_view_inputs: MemberViewInputs,
-    missing: MissingVoters,
-    contact: Contact,
+    missing_voters: MissingVoters,
+    contact: ContactMonitor,
     renewals: Renewals,
     outputs: Outputs,
     view: View,
@@ -117,7 +117,7 @@ struct Outputs {
     /// The result of [`Cluster::poll_timeout`], which is needed several times for each input.
     timeout: Option<(std::time::Duration, &'static str)>,
     pending_generation: Option<Generation>,
-    left: bool,
+    has_left: bool,
 }
 
 impl Cluster {
@@ -133,13 +133,13 @@ impl Cluster {
         now: Now,
     ) -> Self {
         let mut rng = StdRng::from_seed(seed);
-        let own_addr = identity.gossip_addr;
+        let local_addr = identity.gossip_addr;
         let view = View::empty(&settings, identity.id.clone());
         let gossip_seed = rng.random();
         let leadership = Leadership::new(&settings, durable, boot, rules, rng.random(), now);
-        identity.versions.max = leadership.own_version();
+        identity.versions.max = leadership.local_version();
         let membership = Membership::new(identity, &settings.timing.gossip, gossip_seed, now);
-        let missing = MissingVoters::new(&settings.timing.gossip, now.mono);
+        let missing_voters = MissingVoters::new(&settings.timing.gossip, now.mono);
         let autopilot =
             Autopilot::new(Context { settings: &settings, leadership: &leadership, peers: &BTreeMap::new(), now });
         let mut cluster = Self {
@@ -151,13 +151,13 @@ impl Cluster {
             peers: BTreeMap::new(),
             peers_revision: 0,
             member_view_inputs: MemberViewInputs::default(),
-            missing,
-            contact: Contact::new(now.mono),
+            missing_voters,
+            contact: ContactMonitor::new(now.mono),
             renewals: Renewals::default(),
             outputs: Outputs::default(),
             view,
         };
-        cluster.leadership.handle_seeds(BTreeMap::new(), own_addr, now);
+        cluster.leadership.handle_seeds(BTreeMap::new(), local_addr, now);
         cluster.process_outputs(now);
         cluster
     }
@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Records a datagram that could not be decrypted, because its sender uses another key or cluster name.
-    pub fn handle_undecrypted(&mut self) {
+    pub fn handle_decrypt_failure(&mut self) {
         self.contact.record_decrypt_failure();
     }
 
@@ -234,7 +234,7 @@ impl Cluster {
 
     /// Adds addresses remembered from before the last restart.
     pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
-        self.missing.handle_address_book(&peers);
+        self.missing_voters.handle_address_book(&peers);
         self.membership.handle_address_book(peers, now);
         self.process_outputs(now);
     }
@@ -252,14 +252,14 @@ impl Cluster {
     }
 
     /// Handles a failed blob request. `not_found` means that the peer does not have the blob.
-    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
-        self.leadership.handle_blob_failed(hash, from, gone, now);
+    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, not_found: bool, now: Now) {
+        self.leadership.handle_blob_failed(hash, from, not_found, now);
         self.process_outputs(now);
     }
 
     /// Handles a full disk. Requested changes remain pending.
-    pub fn handle_disk_full(&mut self, why: &str, now: Now) {
-        self.leadership.handle_disk_full(why, now);
+    pub fn handle_disk_full(&mut self, reason: &str, now: Now) {
+        self.leadership.handle_disk_full(reason, now);
         self.process_outputs(now);
     }
 
@@ -271,7 +271,7 @@ impl Cluster {
 
     /// Handles the Consul witness's response to request `id`.
     pub fn handle_tiebreaker(&mut self, id: u64, response: tiebreaker::WitnessResponse, now: Now) {
-        self.leadership.handle_tiebreaker(id, response, now);
+        self.leadership.handle_witness_response(id, response, now);
         self.process_outputs(now);
     }
 
@@ -311,8 +311,8 @@ impl Cluster {
     }
 
     /// Transfers leadership if this agent is the leader. With `leaving`, this process never becomes the leader again.
-    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
-        self.leadership.step_down(why, leaving, now);
+    pub fn step_down(&mut self, reason: &str, leaving: bool, now: Now) {
+        self.leadership.step_down(reason, leaving, now);
         self.process_outputs(now);
     }
 
@@ -329,8 +329,8 @@ impl Cluster {
     }
 
     /// Gives up the lease permanently, while runs may still be terminating.
-    pub fn end_lease(&mut self, why: &str, now: Now) {
-        self.leadership.end_lease(why, now);
+    pub fn end_lease(&mut self, reason: &str, now: Now) {
+        self.leadership.end_lease(reason, now);
         self.process_outputs(now);
     }
 
@@ -387,7 +387,7 @@ impl Cluster {
 
     /// Whether `leave` is done.
     pub fn has_left(&self) -> bool {
-        self.outputs.left
+        self.outputs.has_left
     }
 
     /// The cluster as this agent knows it.
@@ -411,13 +411,13 @@ impl Cluster {
     }
 
     /// Returns the number of tombstones that have not been garbage-collected.
-    pub fn deleted_keys(&self) -> usize {
-        self.leadership.deleted_keys()
+    pub fn tombstone_count(&self) -> usize {
+        self.leadership.tombstone_count()
     }
 
     /// Returns the released epochs, each with the releasing agent, which has no runs left under it.
-    pub fn released(&self) -> &Released {
-        self.leadership.released()
+    pub fn released_epochs(&self) -> &ReleasedEpochs {
+        self.leadership.released_epochs()
     }
 
     /// Returns the known leadership terms, each with the time at which this agent first observed it.
@@ -432,30 +432,31 @@ impl Cluster {
 
     /// The messages that a guardian may send when this agent has died.
     pub fn death_notification(&self) -> Option<EncodedDeathNotification> {
-        let leadership::DeathNotification { lease_ended, release, to } = self.leadership.death_notification()?;
+        let leadership::DeathNotification { lease_ended, release, recipients } =
+            self.leadership.death_notification()?;
         Some(EncodedDeathNotification {
-            lease_ended: control_bytes(&lease_ended)?,
-            release: control_bytes(&release)?,
-            to,
+            lease_ended: encode_control(&lease_ended)?,
+            release: encode_control(&release)?,
+            recipients,
         })
     }
 
     /// Returns the message that the guardian of any agent may send once all delegated runs have exited.
     pub fn runs_ended_message(&self) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
-        let (message, to) = self.leadership.runs_ended_message();
-        Some((control_bytes(&message)?, to))
+        let (message, recipients) = self.leadership.runs_ended_message();
+        Some((encode_control(&message)?, recipients))
     }
 
     /// The message that a guardian may send about this success, and its receivers.
-    pub fn success_message(&self, success: Success) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
-        let (message, to) = self.leadership.success_message(success);
-        Some((control_bytes(&message)?, to))
+    pub fn success_message(&self, success: RunSuccess) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
+        let (message, recipients) = self.leadership.success_message(success);
+        Some((encode_control(&message)?, recipients))
     }
 
     /// Sends the success message from the agent process instead of its guardian.
-    pub fn report_success(&mut self, success: Success) {
-        let Some((plain, voters)) = self.success_message(success) else { return };
-        self.outputs.queue.extend(voters.into_iter().map(|to| Output::Transmit { to, plain: plain.clone() }));
+    pub fn report_success(&mut self, success: RunSuccess) {
+        let Some((plaintext, voters)) = self.success_message(success) else { return };
+        self.outputs.queue.extend(voters.into_iter().map(|to| Output::Transmit { to, plaintext: plaintext.clone() }));
     }
 
     /// Notifies the peers that this process starts no more runs and that all its runs have exited.

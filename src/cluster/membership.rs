@@ -93,14 +93,14 @@ use self::peer::Peer;
 use self::rules::Rules;
 use self::swim::{Foca, Swim};
 use self::table::Table;
-use self::timers::{Due, MaintenanceTimer, Timers};
+use self::timers::{DueTimer, MaintenanceTimer, Timers};
 use super::clock::Now;
 use super::member::Member;
 use super::settings::GossipTiming;
 
 pub use self::fuzz::fuzz_datagram;
 pub use self::output::{Event, Output};
-pub use self::own_address::{Routes, has_family};
+pub use self::own_address::{Routes, supports_family};
 #[doc(hidden)]
 pub use self::rules::Rule;
 pub use self::scale::PACKET_MAX;
@@ -137,7 +137,7 @@ struct Identities {
     conflicts: IdConflicts,
     owners: Owners,
     /// The data directories of lost clusters. Their datagrams are ignored.
-    lost: Vec<Instance>,
+    lost_instances: Vec<Instance>,
     /// The sender of the last datagram, if it was not a known member.
     unknown_sender: Option<(MemberId, Instance)>,
 }
@@ -183,24 +183,24 @@ impl Membership {
         if !bytes::is_printable(&identity.address) {
             identity.address.clear();
         }
-        let own = Peer::new(identity.clone());
+        let local_peer = Peer::new(identity.clone());
         let rules = Rules::default();
         let mut rng = StdRng::from_seed(seed);
-        let swim = Swim::new(own.clone(), scale::config(timing, 1, &rules), &mut rng);
+        let swim = Swim::new(local_peer.clone(), scale::config(timing, 1, &rules), &mut rng);
         let mut timers = Timers::default();
-        timers.set(MaintenanceTimer::Forget, now.mono + maintenance::PRUNE_INTERVAL);
+        timers.set(MaintenanceTimer::Prune, now.mono + maintenance::PRUNE_INTERVAL);
         Self {
             swim,
             settings: MembershipSettings { timing: timing.clone(), rules },
             timers,
             outputs: VecDeque::new(),
-            table: Table::new(&own, &identity, now.mono),
+            table: Table::new(&local_peer, &identity, now.mono),
             health: Health::default(),
             identities: Identities {
                 renewals: IdentityRenewals::default(),
                 conflicts: IdConflicts::new(now.mono),
                 owners: Owners::default(),
-                lost: Vec::new(),
+                lost_instances: Vec::new(),
                 unknown_sender: None,
             },
             stats: Stats { members: [1, 0, 0, 0], phase: Phase::Alone.as_str(), ..Stats::default() },
@@ -218,8 +218,8 @@ impl Membership {
         self.measure_lateness(now);
         while let Some(due) = self.timers.pop(now) {
             match due {
-                Due::Swim(timer) => self.fire(timer, now),
-                Due::Maintenance(timer) => self.run(timer, now),
+                DueTimer::Swim(timer) => self.fire_swim_timer(timer, now),
+                DueTimer::Maintenance(timer) => self.run_maintenance(timer, now),
             }
         }
     }
@@ -243,10 +243,11 @@ impl Membership {
     /// not higher.
     pub fn handle_generation(&mut self, generation: Generation, now: Now) {
         self.identities.renewals.handle_generation();
-        let ours = self.swim.identity().identity().map_or(Generation(u64::MAX), |own| own.generation);
-        if generation > ours && !self.is_leaving() {
+        let local_generation =
+            self.swim.identity().identity().map_or(Generation(u64::MAX), |identity| identity.generation);
+        if generation > local_generation && !self.is_leaving() {
             self.stats.adoptions += 1;
-            self.maintenance.rounds.bump_known = 0;
+            self.maintenance.rounds.remembered_bump = 0;
             self.rejoin_as(self.swim.identity().with_generation(generation, 0), now.mono);
         }
     }
@@ -254,15 +255,15 @@ impl Membership {
     /// Marks a member as down immediately because this process is known to have exited, unless a later process is
     /// known.
     pub fn handle_process_exit(&mut self, id: &MemberId, generation: Generation, now: Now) {
-        let known = self
+        let active_member = self
             .table
             .get(id)
             .filter(|(_, member)| table::is_active(member.state) && member.identity.generation <= generation);
-        let Some(peer) = known.map(|(peer, _)| peer.clone()).filter(|peer| peer != self.swim.identity()) else {
+        let Some(peer) = active_member.map(|(peer, _)| peer.clone()).filter(|peer| peer != self.swim.identity()) else {
             return;
         };
-        let down = foca::Member::down(peer);
-        self.call(|foca, effects| foca.apply_many(std::iter::once(down), true, effects), now.mono);
+        let down_update = foca::Member::down(peer);
+        self.call(|foca, effects| foca.apply_many(std::iter::once(down_update), true, effects), now.mono);
         self.call(|foca, effects| foca.gossip(effects), now.mono);
     }
 
@@ -272,9 +273,9 @@ impl Membership {
     }
 
     /// Sets the data directories of lost clusters whose snapshots this one restored. They never become members.
-    pub fn set_lost_instances(&mut self, lost: impl Iterator<Item = Instance>) {
-        self.identities.lost.clear();
-        self.identities.lost.extend(lost);
+    pub fn set_lost_instances(&mut self, instances: impl Iterator<Item = Instance>) {
+        self.identities.lost_instances.clear();
+        self.identities.lost_instances.extend(instances);
     }
 
     /// Returns the sender of the last datagram, if it was not a known member.
@@ -285,10 +286,10 @@ impl Membership {
     /// Leaves: sends the leave four times, 50 ms apart, then outputs [`Output::Left`]. Ignores packets from now on.
     pub fn leave(&mut self, now: Now) {
         if !self.is_leaving() {
-            self.enter(Phase::Leaving);
+            self.set_phase(Phase::Leaving);
             self.timers.clear();
-            self.maintenance.rounds.leave = 0;
-            self.run(MaintenanceTimer::Leave, now.mono);
+            self.maintenance.rounds.leaves_sent = 0;
+            self.run_maintenance(MaintenanceTimer::Leave, now.mono);
         }
     }
 
@@ -348,7 +349,7 @@ impl Membership {
         self.timers.drop_probes();
     }
 
-    fn enter(&mut self, phase: Phase) {
+    fn set_phase(&mut self, phase: Phase) {
         self.phase = phase;
         self.stats.phase = phase.as_str();
     }
@@ -359,8 +360,8 @@ impl Membership {
 
     /// Removes a member whose ID now belongs to another data directory.
     fn evict(&mut self, peer: Peer, now: Duration) {
-        let down = foca::Member::down(peer.clone());
-        self.call(|foca, effects| foca.apply_many(std::iter::once(down), false, effects), now);
+        let down_update = foca::Member::down(peer.clone());
+        self.call(|foca, effects| foca.apply_many(std::iter::once(down_update), false, effects), now);
         self.remove_member(peer, now);
     }
 
@@ -376,7 +377,7 @@ impl Membership {
 
     /// Replaces foca by a new instance that knows no other member.
     fn restart_swim(&mut self) {
-        let config = scale::config(&self.settings.timing, self.swim.scaled_for, &self.settings.rules);
+        let config = scale::config(&self.settings.timing, self.swim.cluster_size, &self.settings.rules);
         self.swim.restart(config, &mut self.maintenance.rng);
     }
 }

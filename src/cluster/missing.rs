@@ -24,8 +24,8 @@ pub(super) struct MissingVoters {
 
 impl MissingVoters {
     pub(super) fn new(timing: &GossipTiming, now: Duration) -> Self {
-        let found_by = now + timing.probe_period * 2 + timing.suspect_to_down;
-        Self { discovery_deadline: found_by, addresses: BTreeMap::new() }
+        let discovery_deadline = now + timing.probe_period * 2 + timing.suspect_to_down;
+        Self { discovery_deadline, addresses: BTreeMap::new() }
     }
 
     pub(super) fn handle_address_book(&mut self, peers: &[(MemberId, SocketAddr)]) {

@@ -21,7 +21,7 @@ pub struct WriteId(pub u64);
 
 /// A scheduled command that exited with status 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Success {
+pub struct RunSuccess {
     /// The run that succeeded.
     pub run: RunId,
     /// The latest request that the run served.
@@ -36,7 +36,7 @@ pub enum Output {
         /// The peer's gossip address.
         to: SocketAddr,
         /// The unencrypted message, whose first byte is its kind (see `quorate_proto::seal`).
-        plain: Vec<u8>,
+        plaintext: Vec<u8>,
     },
     /// Write all changes in one transaction, fsync, then call `handle_persisted(ticket)`. The core emits nothing that
     /// depends on them before that (R2). While the disk is full, the write waits (`handle_disk_full`). On any other
@@ -119,7 +119,7 @@ pub enum Event {
         boot: BootNonce,
     },
     /// A member or its guardian reported a successful run.
-    RunSucceeded(Success),
+    RunSucceeded(RunSuccess),
     /// Peers considered this agent down, so it is rejoining with the same ID.
     IdentityRenewed {
         /// How often this has happened to this process.
@@ -128,7 +128,7 @@ pub enum Event {
     /// This agent stalled, because its process or machine was paused.
     Late {
         /// The duration of the pause.
-        by: Duration,
+        delay: Duration,
     },
     /// Bootstrap made progress, or is stuck.
     Bootstrap {
@@ -145,42 +145,42 @@ pub enum Event {
         /// The claimed epoch.
         epoch: Epoch,
         /// Why a new leader is needed.
-        why: String,
+        reason: String,
     },
     /// A voter granted this agent's claim.
     Granted {
         /// The granted epoch.
         epoch: Epoch,
         /// The voter.
-        by: MemberId,
+        voter: MemberId,
     },
     /// This voter granted another agent's claim.
-    GrantGiven {
+    GrantIssued {
         /// The granted epoch.
         epoch: Epoch,
         /// The claimant.
-        to: MemberId,
+        claimant: MemberId,
     },
     /// A claim or pre-claim of this agent failed.
     ClaimFailed {
         /// The claimed epoch.
         epoch: Epoch,
         /// Why the claim failed.
-        why: String,
+        reason: String,
     },
     /// This agent abandoned its claim, because an agent with a lower ID claims the same epoch.
-    ClaimGivenUp {
+    ClaimAbandoned {
         /// The abandoned epoch.
         epoch: Epoch,
         /// Why the claim was abandoned.
-        why: String,
+        reason: String,
     },
     /// An agent released an epoch, so all its runs under that epoch have exited. Emitted only on the leader.
     Released {
         /// The released epoch.
         epoch: Epoch,
         /// The agent that released it.
-        by: MemberId,
+        holder: MemberId,
         /// Whether the agent is exiting or dead, and so will report nothing else about these runs.
         is_final: bool,
     },
@@ -198,7 +198,7 @@ pub enum Event {
         /// The epoch of the lost lease.
         epoch: Epoch,
         /// Why the lease was lost.
-        why: String,
+        reason: String,
     },
     /// The known leader has changed. It may be this agent, or there may be none.
     LeaderChanged {
@@ -215,22 +215,22 @@ pub enum Event {
         /// The successor, if there is one.
         successor: Option<MemberId>,
         /// The reason for the transfer.
-        why: String,
+        reason: String,
         /// Whether the transfer must not interrupt runs. An agent with active runs calls `postpone_transfer` instead,
         /// and again once they have finished.
-        after_runs: bool,
+        wait_for_runs: bool,
     },
     /// The Consul witness lists only this agent, which now forms a quorum without the other voter.
-    DecidesAlone,
+    SoloModeEntered,
     /// The other voter has all data, so a quorum requires both voters again.
-    DecidesWith {
+    SoloModeExited {
         /// The other voter.
-        other: MemberId,
+        peer: MemberId,
     },
     /// A majority has stored a write.
     Committed(WriteId),
     /// A write will not be acknowledged in this leadership term, and its outcome is unknown.
-    Unknown(WriteId),
+    OutcomeUnknown(WriteId),
     /// A message was ignored because it contained an implausible number.
     ImplausibleNumber {
         /// The sender.
@@ -248,12 +248,12 @@ pub enum Event {
     /// The disk is full, so this agent cannot vote or be the leader until there is free space.
     DiskFull {
         /// A human-readable description of the disk and the missing space.
-        why: String,
+        reason: String,
     },
     /// The disk has free space again.
     DiskOk,
     /// A live member cannot replicate.
-    ReplicationFails {
+    ReplicationFaultDetected {
         /// The member that is probably at fault.
         id: MemberId,
         /// The peers, addresses and protocol, and what to check.
@@ -279,7 +279,7 @@ pub enum Event {
         voters: Vec<MemberId>,
     },
     /// No other agent has responded since this process started.
-    Unanswered {
+    NoPeerResponse {
         /// Advice for the operator.
         advice: &'static str,
     },

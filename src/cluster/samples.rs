@@ -43,7 +43,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         voters_alive: members.len(),
         voter_set: std::sync::Arc::default(),
         bootstrapped_paused: false,
-        restored: Epoch(0),
+        restore_epoch: Epoch(0),
         has_stranded_learners: false,
         removed_voters: [].into(),
         readiness_obstacle: None,

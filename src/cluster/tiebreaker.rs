@@ -44,7 +44,7 @@ pub enum WitnessResponse {
         /// The index of the last change, or 0 if the key does not exist.
         index: u64,
         /// The contents.
-        found: WitnessContents,
+        contents: WitnessContents,
     },
     /// Whether the check-and-set was successful.
     Swapped(bool),
@@ -56,7 +56,7 @@ pub enum WitnessResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum WitnessContents {
     /// The key does not exist.
-    Nothing,
+    Missing,
     /// A record.
     Record(Record),
     /// A value that is not a valid record, with a description of the problem.

@@ -39,39 +39,39 @@ impl Tolerance {
 
     /// Returns the tolerance without this member, before it is replaced.
     pub fn without(view: &View, id: &MemberId) -> Option<Self> {
-        let mut rest = Self::from_view(view)?;
+        let mut remaining = Self::from_view(view)?;
         if let Some(member) = view.members.iter().find(|member| member.id == *id && member.voter) {
-            let (works, is_agent) = (is_healthy(view, member), member.role == AgentRole::Agent);
-            rest.voters = rest.voters.saturating_sub(1);
-            rest.alive = rest.alive.saturating_sub(works.into());
-            rest.agents -= usize::from(works && is_agent);
-            rest.witnesses -= usize::from(!is_agent);
+            let (healthy, is_agent) = (is_healthy(view, member), member.role == AgentRole::Agent);
+            remaining.voters = remaining.voters.saturating_sub(1);
+            remaining.alive = remaining.alive.saturating_sub(healthy.into());
+            remaining.agents -= usize::from(healthy && is_agent);
+            remaining.witnesses -= usize::from(!is_agent);
         }
-        Some(rest)
+        Some(remaining)
     }
 
     /// Returns the tolerance after this member has left and its replacement has become a voter.
     pub fn after_leave(view: &View, id: &MemberId) -> Option<Self> {
-        let mut rest = Self::without(view, id)?;
+        let mut remaining = Self::without(view, id)?;
         if let Some(member) = Self::replacement(view, id) {
-            (rest.voters, rest.alive) = (rest.voters + 1, rest.alive + 1);
-            rest.agents += usize::from(member.role == AgentRole::Agent);
+            (remaining.voters, remaining.alive) = (remaining.voters + 1, remaining.alive + 1);
+            remaining.agents += usize::from(member.role == AgentRole::Agent);
         }
-        Some(rest)
+        Some(remaining)
     }
 
     /// Returns the learner that would be promoted to fill this member's vacancy.
     pub fn replacement<'a>(view: &'a View, id: &MemberId) -> Option<&'a MemberView> {
-        let rest = Self::without(view, id)?;
+        let remaining = Self::without(view, id)?;
         let is_pair = view.tiebreaker.is_some() && view.voters <= 2;
-        let is_incomplete = if is_pair { rest.voters < 2 } else { rest.voters.is_multiple_of(2) };
-        let fits = |member: &&MemberView| {
+        let is_incomplete = if is_pair { remaining.voters < 2 } else { remaining.voters.is_multiple_of(2) };
+        let is_eligible = |member: &&MemberView| {
             (member.state == MemberState::Alive && !member.voter && member.id != *id)
-                && (member.role == AgentRole::Agent || rest.witnesses < rest.voters / 2)
+                && (member.role == AgentRole::Agent || remaining.witnesses < remaining.voters / 2)
                 && view.can_replicate(&member.id)
-                && view.version.too_old().all(|old| *old != member.id)
+                && view.version.outdated_agents().all(|outdated_id| *outdated_id != member.id)
         };
-        view.members.iter().filter(fits).min_by_key(|it| it.role != AgentRole::Agent).filter(|_| is_incomplete)
+        view.members.iter().filter(is_eligible).min_by_key(|it| it.role != AgentRole::Agent).filter(|_| is_incomplete)
     }
 
     /// Whether enough voters are alive.
@@ -81,16 +81,16 @@ impl Tolerance {
 
     /// Returns how many more voter failures the cluster tolerates in the worst case.
     pub fn tolerated_failures(self) -> usize {
-        let needed = if self.has_tiebreaker && self.voters == 2 { 1 } else { self.voters / 2 + 1 };
-        self.alive.saturating_sub(needed).min(self.agents.saturating_sub(1))
+        let quorum_size = if self.has_tiebreaker && self.voters == 2 { 1 } else { self.voters / 2 + 1 };
+        self.alive.saturating_sub(quorum_size).min(self.agents.saturating_sub(1))
     }
 }
 
 /// Returns recovery advice if there are learners but no quorum to promote them.
-pub(super) fn stranded_learner_advice(members: &[MemberView], needed: usize) -> Option<String> {
-    let here = || members.iter().filter(|member| is_live(member));
-    let learners: Vec<&str> = here().filter(|member| !member.voter).map(|member| member.id.as_str()).collect();
-    (here().count() - learners.len() < needed && !learners.is_empty())
+pub(super) fn stranded_learner_advice(members: &[MemberView], quorum_size: usize) -> Option<String> {
+    let live_members = || members.iter().filter(|member| is_live(member));
+    let learners: Vec<&str> = live_members().filter(|member| !member.voter).map(|member| member.id.as_str()).collect();
+    (live_members().count() - learners.len() < quorum_size && !learners.is_empty())
         .then(|| format!("{} {STRANDED_LEARNER_ADVICE}", learners.join(", ")))
 }
 

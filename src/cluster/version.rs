@@ -24,9 +24,9 @@ use super::member::MemberState;
 use super::view::MemberView;
 
 /// The version of the first release.
-pub const OLDEST: u8 = Versions::OURS.min;
+pub const OLDEST: u8 = Versions::SUPPORTED.min;
 /// The highest version that this binary supports.
-pub const NEWEST: u8 = Versions::OURS.max;
+pub const NEWEST: u8 = Versions::SUPPORTED.max;
 
 /// Something that agents below a version would misread, ignore or destroy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub enum Feature {
     /// The cluster stores the module, providers and variables of each task.
     Revisions,
     /// States and plans are stored in compressed parts.
-    Parts,
+    CompressedParts,
     /// Ineligible voters are marked, and are the last choice for leader.
     Eligibility,
     /// A delegated run has the trigger `retry`.
@@ -70,13 +70,13 @@ pub enum Feature {
     /// The voters are notified of a scheduled command's success if its agent cannot store the result.
     LateSuccess,
     /// The cluster stores the whole definition of each task, with a history.
-    WholeRevisions,
+    FullRevisions,
     /// An event and a journal entry are one record each, which can gain fields.
     ExtensibleRecords,
     /// The cluster stores where the state of each task lives.
     StateLocations,
     /// A new leader marks the end of its recovery (R23).
-    RecoveryMark,
+    RecoveryMarker,
     /// A member inspects a task that the leader may not run.
     DelegatedInspection,
     /// A follower tells the leader that the caller of a forwarded request is gone.
@@ -102,7 +102,7 @@ impl Feature {
             Self::TombstoneGc => 3,
             Self::ConsulWitness => 4,
             Self::Approval | Self::AtRest | Self::Delegation | Self::HistoryBlocks | Self::RunOptions => 5,
-            Self::Parts
+            Self::CompressedParts
             | Self::ResourceChanges
             | Self::Pause
             | Self::Restore
@@ -113,10 +113,10 @@ impl Feature {
             | Self::Relays
             | Self::LateSuccess => 6,
             Self::DelegatedInspection
-            | Self::RecoveryMark
+            | Self::RecoveryMarker
             | Self::StateLocations
             | Self::ExtensibleRecords
-            | Self::WholeRevisions
+            | Self::FullRevisions
             | Self::Inventory
             | Self::Rollout => 7,
             Self::AbandonedRequests
@@ -143,7 +143,7 @@ impl Feature {
             Self::HistoryBlocks => "storing events in blocks",
             Self::ResourceChanges => "the changed resources of delegated runs",
             Self::RunOptions => "an API-created task with run options",
-            Self::Parts => "a larger state or plan",
+            Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
@@ -151,8 +151,8 @@ impl Feature {
             Self::LateSuccess => "recording the success of a run whose agent is lost",
             Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::StateLocations => "storing Terraform state locations",
-            Self::WholeRevisions => "deploying or rolling back a task",
-            Self::RecoveryMark => "marking the end of a recovery",
+            Self::FullRevisions => "deploying or rolling back a task",
+            Self::RecoveryMarker => "marking the end of a recovery",
             Self::AbandonedRequests => "canceling a forwarded inspection",
             Self::SpeculativePlans => "a speculative plan",
             Self::DelegatedInspection => "an inspection on another member",
@@ -188,15 +188,15 @@ impl Default for ClusterVersion {
 
 impl ClusterVersion {
     pub(super) fn new(number: u8, stored: u8, members: &[MemberView]) -> Self {
-        let counts = |member: &&MemberView| match member.version {
+        let is_older = |member: &&MemberView| match member.version {
             Some(version) => {
                 let is_live = matches!(member.state, MemberState::Alive | MemberState::Suspect);
                 (member.voter || is_live) && version < NEWEST.max(stored)
             }
             None => stored < NEWEST,
         };
-        let behind = members.iter().filter(counts).map(|member| (member.id.clone(), member.version)).collect();
-        Self { number, stored, older_agents: behind }
+        let older_agents = members.iter().filter(is_older).map(|member| (member.id.clone(), member.version)).collect();
+        Self { number, stored, older_agents }
     }
 
     /// Whether the feature may be used now.
@@ -205,16 +205,20 @@ impl ClusterVersion {
     }
 
     /// Checks that the feature may be used now. The error lists the agents to upgrade.
-    pub fn require(&self, feature: Feature) -> Result<(), TooOld> {
+    pub fn require(&self, feature: Feature) -> Result<(), VersionTooOld> {
         if self.allows(feature) {
             return Ok(());
         }
-        Err(TooOld { feature, version: self.number, agents: self.agents_below(feature.since()).cloned().collect() })
+        Err(VersionTooOld {
+            feature,
+            version: self.number,
+            agents: self.agents_below(feature.since()).cloned().collect(),
+        })
     }
 
     /// Whether the leader may give runs to this member.
     pub fn may_execute(&self, member: &MemberId) -> bool {
-        self.allows(Feature::Delegation) && self.too_old().all(|old| old != member)
+        self.allows(Feature::Delegation) && self.outdated_agents().all(|old| old != member)
     }
 
     /// The agents that keep the version from rising.
@@ -223,34 +227,34 @@ impl ClusterVersion {
     }
 
     /// The agents that are older than the stored version.
-    pub fn too_old(&self) -> impl Iterator<Item = &MemberId> {
+    pub fn outdated_agents(&self) -> impl Iterator<Item = &MemberId> {
         self.older_agents.iter().filter(|(_, version)| version.is_some_and(|it| it < self.stored)).map(|(id, _)| id)
     }
 
     /// Returns the alarm about agents that are too old, if there are any.
     pub(super) fn alarm(&self) -> Option<String> {
-        let agents = names(self.too_old());
+        let agents = names(self.outdated_agents());
         (!agents.is_empty()).then(|| {
             format!(
                 "too old for cluster version {}: {agents}; such an agent may not lead, become a voter or execute runs: \
-                 {ADVICE}",
+                 {UPGRADE_ADVICE}",
                 self.stored
             )
         })
     }
 
-    fn agents_below(&self, wanted: u8) -> impl Iterator<Item = &MemberId> {
-        let is_missing = move |version: Option<u8>| version.unwrap_or(self.stored) < wanted;
-        self.older_agents.iter().filter(move |(_, version)| is_missing(*version)).map(|(id, _)| id)
+    fn agents_below(&self, required: u8) -> impl Iterator<Item = &MemberId> {
+        let is_below = move |version: Option<u8>| version.unwrap_or(self.stored) < required;
+        self.older_agents.iter().filter(move |(_, version)| is_below(*version)).map(|(id, _)| id)
     }
 }
 
-const ADVICE: &str = "upgrade it, or remove `version` from its `cluster` block and restart it";
+const UPGRADE_ADVICE: &str = "upgrade it, or remove `version` from its `cluster` block and restart it";
 
 /// The cluster version does not allow a feature. Nothing changed, and a retry succeeds once the listed agents are
 /// upgraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TooOld {
+pub struct VersionTooOld {
     /// The requested feature.
     pub feature: Feature,
     /// The effective cluster version.
@@ -259,19 +263,19 @@ pub struct TooOld {
     pub agents: Vec<MemberId>,
 }
 
-impl fmt::Display for TooOld {
+impl fmt::Display for VersionTooOld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { feature, version, agents } = self;
         write!(f, "{} needs cluster version {}, and the cluster has {version}", feature.as_str(), feature.since())?;
         match agents.len() {
             0 => f.write_str("; the leader raises the version once all agents are known to support a higher one"),
-            1 => write!(f, " because of {}: {ADVICE}", names(agents.iter())),
-            _ => write!(f, " because of {}; for each: {ADVICE}", names(agents.iter())),
+            1 => write!(f, " because of {}: {UPGRADE_ADVICE}", names(agents.iter())),
+            _ => write!(f, " because of {}; for each: {UPGRADE_ADVICE}", names(agents.iter())),
         }
     }
 }
 
-impl std::error::Error for TooOld {}
+impl std::error::Error for VersionTooOld {}
 
 fn names<'a>(agents: impl Iterator<Item = &'a MemberId>) -> String {
     agents.map(MemberId::as_str).collect::<Vec<_>>().join(", ")

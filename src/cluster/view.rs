@@ -63,23 +63,23 @@ impl MemberChange {
     /// Returns the changes between two member lists, both sorted by ID.
     pub(super) fn between(before: &[MemberView], after: &[MemberView]) -> Vec<Self> {
         let (mut changes, mut before) = (Vec::new(), before.iter().peekable());
-        let gone = |it: &MemberView| Self { state: None, voter: false, ..Self::from(it) };
+        let removal = |it: &MemberView| Self { state: None, voter: false, ..Self::from(it) };
         for member in after {
-            changes.extend(std::iter::from_fn(|| before.next_if(|it| it.id < member.id)).map(gone));
-            let was = before.next_if(|it| it.id == member.id);
-            if was.is_none_or(|was| (was.state, was.voter) != (member.state, member.voter)) {
+            changes.extend(std::iter::from_fn(|| before.next_if(|it| it.id < member.id)).map(removal));
+            let previous = before.next_if(|it| it.id == member.id);
+            if previous.is_none_or(|previous| (previous.state, previous.voter) != (member.state, member.voter)) {
                 changes.push(Self::from(member));
             }
         }
-        changes.extend(before.map(gone));
+        changes.extend(before.map(removal));
         changes
     }
 }
 
 impl From<&MemberView> for MemberChange {
     fn from(member: &MemberView) -> Self {
-        let life = (member.generation, member.incarnation, member.bump);
-        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter, gossip_version: life }
+        let gossip_version = (member.generation, member.incarnation, member.bump);
+        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter, gossip_version }
     }
 }
 
@@ -106,7 +106,7 @@ impl MemberView {
 
     /// Creates the view of a voter that is unknown to gossip. `addr` is its last known gossip address.
     pub fn missing(voter: &Voter, addr: Option<SocketAddr>) -> Self {
-        let unknown = SocketAddr::from(([0, 0, 0, 0], 0));
+        let unknown_addr = SocketAddr::from(([0, 0, 0, 0], 0));
         Self {
             id: voter.id.clone(),
             instance: voter.instance,
@@ -114,8 +114,8 @@ impl MemberView {
             generation: 0,
             incarnation: 0,
             bump: 0,
-            gossip_addr: addr.unwrap_or(unknown),
-            api_addr: unknown,
+            gossip_addr: addr.unwrap_or(unknown_addr),
+            api_addr: unknown_addr,
             address: String::new(),
             software: (0, 0, 0),
             version: None,
@@ -158,7 +158,7 @@ pub struct View {
     /// Whether an initial voter requested that the cluster start paused.
     pub bootstrapped_paused: bool,
     /// The first epoch after the last snapshot restore, or 0 if there was none.
-    pub restored: Epoch,
+    pub restore_epoch: Epoch,
     /// Whether there are learners but no quorum to promote them. `reason` explains how to recover.
     pub has_stranded_learners: bool,
     /// The cluster ID, once bootstrap is complete.
@@ -202,7 +202,7 @@ impl View {
             voters_alive: 0,
             voter_set: Arc::default(),
             bootstrapped_paused: false,
-            restored: Epoch(0),
+            restore_epoch: Epoch(0),
             has_stranded_learners: false,
             quorum_size: 0,
             formed: false,
@@ -237,7 +237,7 @@ pub struct TiebreakerView {
     /// The agents that can continue without the other one.
     pub listed_voters: Vec<MemberId>,
     /// Whether this agent is currently operating without the other one.
-    pub alone: bool,
+    pub is_solo: bool,
     /// Whether the other agent is the leader but is not listed by the witness yet, and so would stop without this
     /// agent.
     pub leader_needs_me: bool,

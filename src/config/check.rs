@@ -25,23 +25,24 @@ pub struct Check {
     /// Problems that prevent startup on this machine.
     pub machine: Vec<Finding>,
     /// The Terraform binary, or `None` if the lookup was skipped.
-    pub terraform: Option<Program>,
+    pub terraform: Option<TerraformBinary>,
     /// The resolved settings, if there are no errors.
     #[serde(skip)]
     pub settings: Option<Settings>,
     #[serde(skip)]
-    rendered: Vec<Diagnostic>,
+    raw_diagnostics: Vec<Diagnostic>,
 }
 
 /// Terraform or OpenTofu on this machine.
 #[derive(Debug, Clone, Serialize)]
-pub struct Program {
+pub struct TerraformBinary {
     /// Whether the binary exists and is recent enough.
     pub found: bool,
     /// Whether any configured task runs a module.
     pub needed: bool,
     /// The binary's name, version and path, or why none was found and how to fix that.
-    pub said: String,
+    #[serde(rename = "said")]
+    pub description: String,
 }
 
 /// A serializable diagnostic.
@@ -70,14 +71,14 @@ impl Finding {
 
 impl From<&Diagnostic> for Finding {
     fn from(diagnostic: &Diagnostic) -> Self {
-        let place = diagnostic.location();
+        let location = diagnostic.location();
         Self {
             severity: diagnostic.severity.as_str(),
             message: diagnostic.message.clone(),
             help: diagnostic.help.clone(),
-            file: place.map(|(file, ..)| file.to_owned()),
-            line: place.map(|(_, line, _)| line),
-            column: place.map(|(.., column)| column),
+            file: location.map(|(file, ..)| file.to_owned()),
+            line: location.map(|(_, line, _)| line),
+            column: location.map(|(.., column)| column),
             deprecated: diagnostic.is_deprecated,
         }
     }
@@ -86,19 +87,19 @@ impl From<&Diagnostic> for Finding {
 impl Check {
     /// Creates a check from the result of [`super::load`].
     pub fn new(loaded: &Result<Settings, Report>) -> Self {
-        let (settings, rendered) = match loaded {
+        let (settings, raw_diagnostics) = match loaded {
             Ok(settings) => (Some(settings.clone()), settings.metadata.warnings.clone()),
             Err(report) => (None, report.diagnostics.clone()),
         };
         Self {
             ok: settings.is_some(),
             summary: settings.as_ref().map(Summary::from),
-            diagnostics: rendered.iter().map(Finding::from).collect(),
+            diagnostics: raw_diagnostics.iter().map(Finding::from).collect(),
             differences: Vec::new(),
             machine: Vec::new(),
             terraform: None,
             settings,
-            rendered,
+            raw_diagnostics,
         }
     }
 
@@ -117,10 +118,10 @@ impl Check {
     /// Renders the findings with their text underlined, lists of deprecated keys and differences from CTS, then the
     /// summary.
     pub fn render(&self, color: bool, width: usize) -> String {
-        let boxed = self.rendered.iter().filter(|diagnostic| !diagnostic.is_deprecated);
-        let mut out: String = boxed.map(|diagnostic| diagnostic.render(color, width) + "\n").collect();
-        let old = self.diagnostics.iter().filter(|finding| finding.deprecated).collect();
-        write_findings(&mut out, "deprecated in CTS, still supported", NO_LOCATION, old, width);
+        let detailed = self.raw_diagnostics.iter().filter(|diagnostic| !diagnostic.is_deprecated);
+        let mut out: String = detailed.map(|diagnostic| diagnostic.render(color, width) + "\n").collect();
+        let deprecations = self.diagnostics.iter().filter(|finding| finding.deprecated).collect();
+        write_findings(&mut out, "deprecated in CTS, still supported", NO_LOCATION, deprecations, width);
         write_findings(&mut out, "different from CTS", NO_LOCATION, self.differences.iter().collect(), width);
         write_findings(&mut out, "on this machine", "", self.machine.iter().collect(), width);
         let count = |severity| self.diagnostics.iter().filter(|finding| finding.severity == severity).count();
@@ -130,12 +131,12 @@ impl Check {
                 let mut text = String::new();
                 // Writing into a string does not fail.
                 summary.write(&mut text).unwrap_or_default();
-                out += &plain_text::lines(&text);
-                if let Some(program) = &self.terraform {
-                    out = out + "driver   " + &plain_text::lines(&program.said) + "\n";
+                out += &plain_text::escape_multiline(&text);
+                if let Some(binary) = &self.terraform {
+                    out = out + "driver   " + &plain_text::escape_multiline(&binary.description) + "\n";
                 }
-                let on_machine = self.machine.iter().filter(|finding| finding.severity == "warning").count();
-                let warning_suffix = match (count("warning") + on_machine, count("note")) {
+                let machine_warnings = self.machine.iter().filter(|finding| finding.severity == "warning").count();
+                let warning_suffix = match (count("warning") + machine_warnings, count("note")) {
                     (0, 0) => String::new(),
                     (warnings, 0) => format!(", with {}", plural(warnings, "warning")),
                     (warnings, notes) => {
@@ -148,7 +149,7 @@ impl Check {
                 } else if self.machine.iter().any(|finding| finding.message.contains(Finding::CANNOT_RUN)) {
                     out += "A task cannot run here: see `on this machine` above.\n";
                 }
-                if self.terraform.as_ref().is_some_and(|program| program.needed && !program.found) {
+                if self.terraform.as_ref().is_some_and(|binary| binary.needed && !binary.found) {
                     out += "Terraform modules cannot run here: see `driver` above.\n";
                 }
             }
@@ -169,12 +170,12 @@ fn write_findings(out: &mut String, title: &str, no_location: &str, findings: Ve
     }
     *out = format!("{out}{title}\n");
     for finding in findings {
-        let place = match (&finding.file, finding.line, finding.column) {
+        let location = match (&finding.file, finding.line, finding.column) {
             (Some(file), Some(line), Some(column)) => format!("{file}:{line}:{column}"),
             _ if no_location.is_empty() => finding.severity.to_owned(),
             _ => no_location.to_owned(),
         };
-        *out = format!("{out}  {}\n", plain_text::line(&place));
+        *out = format!("{out}  {}\n", plain_text::escape_line(&location));
         *out += &wrap_text(&finding.message, "      ", width);
         if let Some(help) = &finding.help {
             *out += &wrap_text(&format!("-> {help}"), "      ", width);
@@ -187,7 +188,7 @@ fn write_findings(out: &mut String, title: &str, no_location: &str, findings: Ve
 fn wrap_text(text: &str, indent: &str, width: usize) -> String {
     let mut out = String::new();
     let mut column = 0;
-    for word in plain_text::lines(text).split_whitespace() {
+    for word in plain_text::escape_multiline(text).split_whitespace() {
         let length = word.chars().count();
         if column > 0 && column + 1 + length > width {
             out.push('\n');

@@ -58,13 +58,20 @@ pub struct Diagnostic {
     /// The finding is about a deprecated form that still works.
     pub is_deprecated: bool,
     /// Whether the finding is about an implicit type conversion, as in CTS.
-    pub is_weak: bool,
+    pub is_coercion: bool,
     labels: Vec<(Span, String)>,
 }
 
 impl Diagnostic {
     fn new(severity: Severity, message: impl Into<String>) -> Self {
-        Self { severity, message: message.into(), help: None, is_deprecated: false, is_weak: false, labels: Vec::new() }
+        Self {
+            severity,
+            message: message.into(),
+            help: None,
+            is_deprecated: false,
+            is_coercion: false,
+            labels: Vec::new(),
+        }
     }
 
     pub(super) fn error(message: impl Into<String>) -> Self {
@@ -81,8 +88,8 @@ impl Diagnostic {
     }
 
     /// Creates a warning about an implicit type conversion.
-    pub(super) fn weak(message: impl Into<String>) -> Self {
-        Self { is_weak: true, ..Self::warning(message) }
+    pub(super) fn coercion(message: impl Into<String>) -> Self {
+        Self { is_coercion: true, ..Self::warning(message) }
     }
 
     pub(super) fn note(message: impl Into<String>) -> Self {
@@ -112,8 +119,8 @@ impl Diagnostic {
 
     /// Sanitizes the diagnostic for display: redacts secrets, escapes control characters and truncates long strings.
     fn sanitize(&mut self) {
-        let places: Vec<Span> = self.labels.iter().map(|(span, _)| span.clone()).collect();
-        let secrets = places.iter().filter_map(Span::hidden_text).filter(|secret| secret.len() >= QUOTED_SECRET_MIN);
+        let spans: Vec<Span> = self.labels.iter().map(|(span, _)| span.clone()).collect();
+        let secrets = spans.iter().filter_map(Span::hidden_text).filter(|secret| secret.len() >= QUOTED_SECRET_MIN);
         let labels = self.labels.iter_mut().map(|(_, label)| label);
         for text in labels.chain(&mut self.help).chain([&mut self.message]) {
             for secret in secrets.clone() {
@@ -124,7 +131,7 @@ impl Diagnostic {
                     (text.floor_char_boundary(TEXT_MAX / 2), text.ceil_char_boundary(text.len() - TEXT_MAX / 2));
                 text.replace_range(head..tail, "…");
             }
-            *text = plain_text::lines(text).into_owned();
+            *text = plain_text::escape_multiline(text).into_owned();
         }
     }
 
@@ -150,7 +157,7 @@ impl fmt::Display for Diagnostic {
     /// Formats the location, severity and message on one line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some((file, line, column)) = self.location() {
-            write!(f, "{}:{line}:{column}: ", plain_text::line(file))?;
+            write!(f, "{}:{line}:{column}: ", plain_text::escape_line(file))?;
         }
         write!(f, "{}: {}", self.severity.as_str(), self.message)
     }
@@ -173,7 +180,7 @@ struct RedactedSource(Arc<SourceFile>);
 
 impl RedactedSource {
     fn named(file: &Arc<SourceFile>) -> NamedSource<Self> {
-        NamedSource::new(plain_text::line(&file.name), Self(Arc::clone(file)))
+        NamedSource::new(plain_text::escape_line(&file.name), Self(Arc::clone(file)))
     }
 }
 
@@ -195,14 +202,18 @@ impl MietteDiagnostic {
             Severity::Warning => miette::Severity::Warning,
             Severity::Note => miette::Severity::Advice,
         };
-        let (shown, named): (Vec<_>, Vec<_>) =
+        let (with_excerpt, location_only): (Vec<_>, Vec<_>) =
             diagnostic.labels.iter().partition(|(span, _)| span.excerpt_length() <= EXCERPT_MAX);
         let mut message = vec![diagnostic.message.clone()];
-        message.extend(named.iter().map(|(span, label)| plain_text::line(&format!("{span:?}: {label}")).into_owned()));
-        let first = shown.first().map(|(span, _)| span.file.clone());
-        let (here, elsewhere): (Vec<&(Span, String)>, Vec<_>) =
-            shown.into_iter().partition(|(span, _)| Some(&span.file) == first.as_ref());
-        let related = elsewhere
+        message.extend(
+            location_only
+                .iter()
+                .map(|(span, label)| plain_text::escape_line(&format!("{span:?}: {label}")).into_owned()),
+        );
+        let primary_file = with_excerpt.first().map(|(span, _)| span.file.clone());
+        let (primary_labels, other_labels): (Vec<&(Span, String)>, Vec<_>) =
+            with_excerpt.into_iter().partition(|(span, _)| Some(&span.file) == primary_file.as_ref());
+        let related = other_labels
             .into_iter()
             .map(|(span, label)| Self {
                 message: label.clone(),
@@ -217,8 +228,8 @@ impl MietteDiagnostic {
             message: message.join("\n"),
             severity,
             help: diagnostic.help.clone(),
-            source: first.as_ref().map(RedactedSource::named),
-            labels: here.into_iter().map(|(span, label)| labeled_span(span, Some(label))).collect(),
+            source: primary_file.as_ref().map(RedactedSource::named),
+            labels: primary_labels.into_iter().map(|(span, label)| labeled_span(span, Some(label))).collect(),
             related,
         }
     }
@@ -256,7 +267,8 @@ impl miette::Diagnostic for MietteDiagnostic {
 
     fn related<'a>(&'a self) -> Option<Box<dyn Iterator<Item = &'a dyn miette::Diagnostic> + 'a>> {
         (!self.related.is_empty()).then(|| {
-            Box::new(self.related.iter().map(|shown| shown as &dyn miette::Diagnostic)) as Box<dyn Iterator<Item = _>>
+            Box::new(self.related.iter().map(|diagnostic| diagnostic as &dyn miette::Diagnostic))
+                as Box<dyn Iterator<Item = _>>
         })
     }
 }
@@ -284,15 +296,16 @@ impl Problems {
         }
         diagnostic.sanitize();
         // Two rules may report the same error with the same message.
-        let closest = self.by_offset.entry(diagnostic.labels.first().map(|(span, _)| span.range.start)).or_default();
-        if !closest.iter().any(|index| self.diagnostics[*index] == diagnostic) {
-            closest.push(self.diagnostics.len());
+        let same_offset =
+            self.by_offset.entry(diagnostic.labels.first().map(|(span, _)| span.range.start)).or_default();
+        if !same_offset.iter().any(|index| self.diagnostics[*index] == diagnostic) {
+            same_offset.push(self.diagnostics.len());
             self.diagnostics.push(diagnostic);
             self.errors += usize::from(is_error);
         }
     }
 
-    pub(super) fn any_error(&self) -> bool {
+    pub(super) fn has_errors(&self) -> bool {
         self.errors > 0
     }
 
@@ -325,12 +338,12 @@ impl Report {
     /// All diagnostics as text, with the number of errors at the end.
     pub fn render(&self, color: bool, width: usize) -> String {
         let out: String = self.diagnostics.iter().map(|diagnostic| diagnostic.render(color, width) + "\n").collect();
-        let errors = self.errors();
+        let errors = self.error_count();
         out + &format!("{errors} {} in the configuration\n", if errors == 1 { "error" } else { "errors" })
     }
 
     /// The number of errors.
-    pub fn errors(&self) -> usize {
+    pub fn error_count(&self) -> usize {
         self.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count()
     }
 }

@@ -26,9 +26,9 @@ pub(super) fn find_all(raw: &RawRoot, settings: &Settings, config_context: &Conf
 }
 
 /// Creates a note that explains a difference from CTS and how to get the CTS behavior.
-fn difference_note(place: Option<&Span>, message: impl Into<String>, help: impl Into<String>) -> Diagnostic {
+fn difference_note(location: Option<&Span>, message: impl Into<String>, help: impl Into<String>) -> Diagnostic {
     let note = Diagnostic::note(message).help(help);
-    match place {
+    match location {
         Some(span) => note.at(span, ""),
         None => note,
     }
@@ -92,7 +92,7 @@ fn check_state_storage(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagn
 }
 
 fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
-    let place = raw.consul.as_ref().map(|consul| &consul.key);
+    let location = raw.consul.as_ref().map(|consul| &consul.key);
     if settings.sources.consul.is_none() && !has_module_tasks(settings) {
         return;
     }
@@ -104,15 +104,15 @@ fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>)
     }
     let message = "the agent keeps retrying while Consul is unavailable, at startup or later: CTS exits, or stops \
                    watching after about ten minutes";
-    notes.push(difference_note(place, message, "monitor /readyz or `quorate status` instead of the process"));
+    notes.push(difference_note(location, message, "monitor /readyz or `quorate status` instead of the process"));
 }
 
 fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
-    let places: Vec<&Span> = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|block| &block.key).collect();
+    let task_spans: Vec<&Span> = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|block| &block.key).collect();
     for (i, task) in settings.tasks.iter().enumerate() {
-        let place = places.get(i).copied();
+        let location = task_spans.get(i).copied();
         let name = &task.name;
-        let mut add_note = |message: String, help: &str| notes.push(difference_note(place, message, help));
+        let mut add_note = |message: String, help: &str| notes.push(difference_note(location, message, help));
         if task.condition.services().any(|services| matches!(services, Services::Regexp { .. })) {
             let message = format!(
                 "task {name} runs on every health change of a service that matches its regexp, immediately: \
@@ -120,9 +120,9 @@ fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) 
             );
             add_note(message, "expect more runs; min_instances and max_change_percent block suspicious changes");
         }
-        let keys = task.condition.blocks().iter().any(|block| matches!(block, Condition::ConsulKv { .. }))
+        let reads_kv = task.condition.blocks().iter().any(|block| matches!(block, Condition::ConsulKv { .. }))
             || task.inputs.iter().any(|input| matches!(input, ModuleInput::ConsulKv(_)));
-        if keys && matches!(task.work, Work::Terraform(_)) {
+        if reads_kv && matches!(task.work, Work::Terraform(_)) {
             let message = format!(
                 "KV values are passed verbatim to the module of task {name}: in CTS, quotes, newlines and \
                  ${{ in a value break the variables file or are evaluated"

@@ -45,9 +45,9 @@ pub fn task_object(bytes: &[u8]) -> bool {
     };
     let Ok(object) = serde_json::from_slice::<Value>(bytes) else { return false };
     let Ok(spec) = from_object(&object, &context) else { return false };
-    let shown = to_object(&spec, &context);
-    if let Err(why) = from_object(&shown, &context) {
-        panic!("an accepted input does not round-trip: {why}: {shown}");
+    let serialized = to_object(&spec, &context);
+    if let Err(error) = from_object(&serialized, &context) {
+        panic!("an accepted input does not round-trip: {error}: {serialized}");
     }
     true
 }

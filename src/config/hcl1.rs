@@ -34,19 +34,21 @@ const DEPTH_MAX: usize = 64;
 
 /// Parses a whole file. Stops at the first syntax error, because later errors would be misleading.
 ///
-/// Input that CTS accepts has the same meaning as in CTS. Only other input is parsed with [`ParseMode::Leniently`].
+/// Input that CTS accepts has the same meaning as in CTS. Only other input is parsed with [`ParseMode::Lenient`].
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
     // CTS accepts JSON regardless of the file name.
     if file.text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {
         return super::json::parse(file);
     }
-    let read = |mode| {
+    let parse_with = |mode| {
         let mut parser = Parser { lexer: Lexer::new(file, mode), token: (Token::End, 0..0) };
         let object = parser.advance().and_then(|()| parser.body(&Token::End, 0));
         object.map_err(|error| (parser.token.1.end, error))
     };
-    read(ParseMode::AsCts).or_else(|(far, strict)| {
-        read(ParseMode::Leniently).map_err(|(further, lenient)| if further >= far { lenient } else { strict })
+    parse_with(ParseMode::CtsCompatible).or_else(|(strict_offset, strict_error)| {
+        parse_with(ParseMode::Lenient).map_err(|(lenient_offset, lenient_error)| {
+            if lenient_offset >= strict_offset { lenient_error } else { strict_error }
+        })
     })
 }
 
@@ -70,9 +72,9 @@ impl Parser<'_> {
         self.lexer.error_at(range, message, label)
     }
 
-    fn body(&mut self, close: &Token, depth: usize) -> Result<Object, Diagnostic> {
+    fn body(&mut self, terminator: &Token, depth: usize) -> Result<Object, Diagnostic> {
         let mut object = Object::default();
-        while self.token.0 != *close {
+        while self.token.0 != *terminator {
             object.entries.push(self.item(depth)?);
             if self.token.0 == Token::Punct(',') {
                 self.advance()?;
@@ -103,12 +105,12 @@ impl Parser<'_> {
         let mut value = self.value(depth + keys.len() - 1, &(start..end))?;
         while keys.len() > 1 {
             if let Some((key, range)) = keys.pop() {
-                let entry = Entry { key, key_span: self.span(range), label: true, value };
+                let entry = Entry { key, key_span: self.span(range), is_label: true, value };
                 value = Value { span: self.span(start..end), kind: Kind::Object(Object { entries: vec![entry] }) };
             }
         }
         let (key, range) = keys.pop().unwrap_or_default();
-        Ok(Entry { key, key_span: self.span(range), label: false, value })
+        Ok(Entry { key, key_span: self.span(range), is_label: false, value })
     }
 
     fn nesting_error(&self, range: Range<usize>) -> Diagnostic {
@@ -123,19 +125,21 @@ impl Parser<'_> {
     /// the others may be values with a missing `=`. A line break after them is the likely location of the mistake.
     fn missing_value_error(&self, keys: &[(String, Range<usize>)]) -> Diagnostic {
         let file = self.lexer.file;
-        let first = keys.first().map_or(0..0, |(_, range)| range.clone());
-        let name = file.redacted.get(first.clone()).unwrap_or_default().trim_matches('"');
-        let on_line =
-            |(_, range): &&(String, Range<usize>)| !file.text[first.end.min(range.start)..range.start].contains('\n');
-        let (labels, end) =
-            keys.iter().skip(1).take_while(on_line).fold((0, first.end), |(n, _), it| (n + 1, it.1.end));
-        let found = if labels + 1 < keys.len() { "the end of the line".to_owned() } else { self.token.0.describe() };
-        let message = if labels == 0 {
+        let first_key = keys.first().map_or(0..0, |(_, range)| range.clone());
+        let name = file.redacted.get(first_key.clone()).unwrap_or_default().trim_matches('"');
+        let is_on_same_line = |(_, range): &&(String, Range<usize>)| {
+            !file.text[first_key.end.min(range.start)..range.start].contains('\n')
+        };
+        let (label_count, end) =
+            keys.iter().skip(1).take_while(is_on_same_line).fold((0, first_key.end), |(n, _), it| (n + 1, it.1.end));
+        let found =
+            if label_count + 1 < keys.len() { "the end of the line".to_owned() } else { self.token.0.describe() };
+        let message = if label_count == 0 {
             format!("expected `=` or `{{` after `{name}`, found {found}")
         } else {
             format!("expected `=` after `{name}`, or `{{` after its labels, found {found}")
         };
-        self.error_at(first.start..end, message, "this key has no value")
+        self.error_at(first_key.start..end, message, "this key has no value")
             .help(format!("write `{name} = ..` for a value, `{name} {{ .. }}` for a block"))
     }
 
@@ -166,13 +170,15 @@ impl Parser<'_> {
         let kind = match token {
             Token::Text(text) => Kind::Text(text),
             Token::Number(text) => Kind::Number(text),
-            Token::Identifier(word) if word == "true" || word == "false" => Kind::Bool(word == "true"),
+            Token::Identifier(identifier) if identifier == "true" || identifier == "false" => {
+                Kind::Bool(identifier == "true")
+            }
             Token::Identifier(_) => {
                 // Use the redacted text, because this word may be an unquoted secret.
-                let word = self.lexer.file.redacted.get(range.clone()).unwrap_or_default();
-                return Err(self
-                    .error_at(range, format!("`{word}` is not a value"), "not a value")
-                    .help(format!("strings must be quoted: \"{word}\"; variables and functions are not supported")));
+                let identifier = self.lexer.file.redacted.get(range.clone()).unwrap_or_default();
+                return Err(self.error_at(range, format!("`{identifier}` is not a value"), "not a value").help(
+                    format!("strings must be quoted: \"{identifier}\"; variables and functions are not supported"),
+                ));
             }
             Token::Punct('{') => {
                 self.advance()?;

@@ -16,8 +16,8 @@ pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
     if let Err(error) = serde_json::from_str::<serde_json::Value>(text(file)) {
         return Err(syntax_error(file, &error));
     }
-    let mut walk = SpanParser { file, offset: file.text.len() - text(file).len() };
-    match walk.value(None).map(|value| value.kind) {
+    let mut parser = SpanParser { file, offset: file.text.len() - text(file).len() };
+    match parser.value(None).map(|value| value.kind) {
         Some(Kind::Object(object)) => Ok(object),
         _ => Err(Diagnostic::error("a JSON configuration must be one object")
             .at(&Span::new(file, 0..1), "expected `{` here")),
@@ -29,9 +29,9 @@ fn text(file: &SourceFile) -> &str {
 }
 
 fn syntax_error(file: &Arc<SourceFile>, error: &serde_json::Error) -> Diagnostic {
-    let skipped = file.text.len() - text(file).len();
-    let line: usize = text(file).split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
-    let mut start = (skipped + line + error.column().saturating_sub(1)).min(file.text.len());
+    let bom_len = file.text.len() - text(file).len();
+    let line_start: usize = text(file).split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    let mut start = (bom_len + line_start + error.column().saturating_sub(1)).min(file.text.len());
     while !file.text.is_char_boundary(start) {
         start -= 1;
     }
@@ -63,11 +63,11 @@ impl SpanParser<'_> {
                 self.offset += 1;
                 let mut object = Object::default();
                 while self.peek()? != '}' {
-                    let from = self.offset;
+                    let key_start = self.offset;
                     let key = self.string()?;
-                    let range = from..self.offset;
+                    let range = key_start..self.offset;
                     let value = self.value(Some(range.clone()))?;
-                    object.entries.push(Entry { key, key_span: Span::new(self.file, range), label: false, value });
+                    object.entries.push(Entry { key, key_span: Span::new(self.file, range), is_label: false, value });
                 }
                 self.offset += 1;
                 let head = head.unwrap_or(start..start + 1);
@@ -85,12 +85,12 @@ impl SpanParser<'_> {
             '"' => Kind::Text(self.string()?),
             _ => {
                 let rest = self.file.text.get(start..)?;
-                let more = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '+' | '.');
-                let word = rest.get(..rest.find(|c| !more(c)).unwrap_or(rest.len()))?;
-                self.offset += word.len();
-                match word {
+                let is_literal_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '+' | '.');
+                let literal = rest.get(..rest.find(|c| !is_literal_char(c)).unwrap_or(rest.len()))?;
+                self.offset += literal.len();
+                match literal {
                     "null" => Kind::Null,
-                    "true" | "false" => Kind::Bool(word == "true"),
+                    "true" | "false" => Kind::Bool(literal == "true"),
                     number => Kind::Number(number.to_owned()),
                 }
             }
@@ -102,9 +102,9 @@ impl SpanParser<'_> {
         let rest = self.file.text.get(self.offset..)?;
         let mut escaped = false;
         let end = rest.char_indices().skip(1).find(|&(_, c)| {
-            let ends = c == '"' && !escaped;
+            let is_closing_quote = c == '"' && !escaped;
             escaped = c == '\\' && !escaped;
-            ends
+            is_closing_quote
         })?;
         let quoted = rest.get(..=end.0)?;
         self.offset += quoted.len();

@@ -41,7 +41,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use check::{BlocksSummary, Check, ClusterSummary, Finding, Program, RolloutSummary, Summary, TaskSummary};
+pub use check::{BlocksSummary, Check, ClusterSummary, Finding, RolloutSummary, Summary, TaskSummary, TerraformBinary};
 use diagnostic::Problems;
 pub use diagnostic::{Diagnostic, Report, Severity};
 pub use endpoints::Endpoints;
@@ -86,7 +86,7 @@ fn read(
 ) -> (Result<Settings, Report>, RawRoot) {
     let mut problems = Problems::default();
     let files = source::collect(sources, config_context.cwd, &mut problems);
-    if files.is_empty() && !problems.any_error() && (overrides.is_empty() || !sources.is_empty()) {
+    if files.is_empty() && !problems.has_errors() && (overrides.is_empty() || !sources.is_empty()) {
         problems.add(no_files_error(sources));
     }
     resolve(&files, overrides, config_context, problems)
@@ -117,13 +117,13 @@ pub fn load_tasks(
     cwd: &Path,
 ) -> Option<Vec<quorate_core::definition::TaskSpec>> {
     let config_context = ConfigContext { env, hostname, cwd };
-    let mut ignored = Problems::default();
-    let files = source::collect(sources, cwd, &mut ignored);
+    let mut ignored_problems = Problems::default();
+    let files = source::collect(sources, cwd, &mut ignored_problems);
     if files.is_empty() {
         return None;
     }
     let (loaded, raw) = resolve(&files, overrides, &config_context, Problems::default());
-    let settings = loaded.ok().or_else(|| resolve::settings(&raw, &config_context, &mut ignored));
+    let settings = loaded.ok().or_else(|| resolve::settings(&raw, &config_context, &mut ignored_problems));
     Some(settings.map(|settings| settings.tasks).unwrap_or_default())
 }
 
@@ -160,7 +160,7 @@ fn resolve(
     let mut raw = RawRoot::default();
     let mut env_names = EnvNames::default();
     // If a file could not be read, skip whole-configuration validation, which would report false errors.
-    let mut all_parsed = !problems.any_error();
+    let mut all_parsed = !problems.has_errors();
     for file in files {
         let parsed = match file.format {
             Format::Json => json::parse(file),
@@ -170,7 +170,7 @@ fn resolve(
             Ok(mut object) => {
                 templates::check(&object, &mut env_names, &mut problems);
                 repeated::deduplicate(&mut object, &mut problems);
-                raw.absorb(RawRoot::from_object(&object, "", &mut problems));
+                raw.merge_from(RawRoot::from_object(&object, "", &mut problems));
             }
             Err(problem) => {
                 problems.add(problem);
@@ -178,9 +178,9 @@ fn resolve(
             }
         }
     }
-    raw.absorb(overrides.to_raw(&mut problems));
+    raw.merge_from(overrides.to_raw(&mut problems));
     let settings = if all_parsed { resolve::settings(&raw, config_context, &mut problems) } else { None };
-    let failed = problems.any_error();
+    let failed = problems.has_errors();
     let loaded = match settings {
         Some(settings) if !failed => {
             let metadata = Metadata { warnings: problems.into_sorted(), env_names, ..settings.metadata };

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::diagnostic::Problems;
-use super::read::{Labelled, Many, Read, Spanned, raw};
+use super::read::{Labeled, Read, Repeated, Spanned, raw};
 use super::tree::{Kind, Value};
 
 raw! {
@@ -34,26 +34,26 @@ raw! {
         run_env: task::RawRunEnv = "run_env",
         syslog: RawSyslog = "syslog",
         consul: consul::RawConsul = "consul",
-        inventory: Many<Labelled> = "inventory",
+        inventory: Repeated<Labeled> = "inventory",
         vault: consul::RawVault = "vault",
         tls: RawApiTls = "tls",
         limits: RawLimits = "limits",
         audit: RawAudit = "audit",
         runs: RawRuns = "runs",
-        notify: Many<Labelled> = "notify",
+        notify: Repeated<Labeled> = "notify",
         telemetry: RawTelemetry = "telemetry",
         access: access::RawAccess = "access",
         insecure: bool = "insecure",
-        driver: Labelled = "driver",
+        driver: Labeled = "driver",
         buffer_period: RawBuffer = "buffer_period",
         timezone: String = "timezone",
         warn_behind: std::time::Duration = "warn_behind",
         high_availability: cluster::RawHighAvailability = "high_availability",
-        task: Many<task::RawTask> = "task",
-        target: Many<Labelled> = "target",
-        window: Many<Labelled> = "window",
-        terraform_provider: Many<Value> = "terraform_provider",
-        service: Many<consul::RawService> = "service",
+        task: Repeated<task::RawTask> = "task",
+        target: Repeated<Labeled> = "target",
+        window: Repeated<Labeled> = "window",
+        terraform_provider: Repeated<Value> = "terraform_provider",
+        service: Repeated<consul::RawService> = "service",
         license: RawLicense = "license",
         license_path: String = "license_path",
     }
@@ -124,7 +124,7 @@ raw! {
         checksums: Vec<Spanned<String>> = "checksums",
         persist_log: bool = "persist_log",
         prepare_ahead: bool = "prepare_ahead",
-        backend: Labelled = "backend",
+        backend: Labeled = "backend",
         required_providers: BTreeMap<String, Spanned<RawRequirement>> = "required_providers",
         working_dir: String = "working_dir",
     }

@@ -5,11 +5,11 @@
 //! case-insensitive. Unknown keys are rejected with a suggestion.
 
 mod collections;
-mod labelled;
+mod labeled;
 mod scalar;
 
-pub(super) use collections::Many;
-pub(super) use labelled::Labelled;
+pub(super) use collections::Repeated;
+pub(super) use labeled::Labeled;
 
 use super::diagnostic::{Diagnostic, Problems};
 use super::span::{Format, Span};
@@ -34,21 +34,22 @@ pub(super) trait Read: Sized {
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self>;
 
     /// Merges in the same key's value from a later configuration file.
-    fn absorb(&mut self, later: Self) {
-        *self = later;
+    fn merge_from(&mut self, other: Self) {
+        *self = other;
     }
 
     /// Reads all entries of one key. Most keys may occur only once.
     fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
-        let (first, more) = entries.split_first()?;
-        if let Some(again) = more.first() {
+        let (first, duplicates) = entries.split_first()?;
+        if let Some(duplicate) = duplicates.first() {
             let name = path.rsplit('.').next().unwrap_or(path);
-            let message = match again.value.kind {
+            let message = match duplicate.value.kind {
                 Kind::Object(_) => format!("only one '{name}' block can be configured"),
                 _ => format!("`{name}` is set twice"),
             };
-            problems
-                .add(Diagnostic::error(message).at(&again.key_span, "again here").at(&first.key_span, "first here"));
+            problems.add(
+                Diagnostic::error(message).at(&duplicate.key_span, "again here").at(&first.key_span, "first here"),
+            );
         }
         Some(spanned(first, Self::read(&first.value, path, problems)?))
     }
@@ -59,7 +60,7 @@ fn spanned<T>(entry: &Entry, value: T) -> Spanned<T> {
 }
 
 /// Adds the problem "expected .., found .." and returns `None`.
-pub(super) fn mismatch<T>(
+pub(super) fn report_type_mismatch<T>(
     value: &Value,
     path: &str,
     expected: &str,
@@ -85,7 +86,7 @@ fn warn_converted(value: &Value, path: &str, expected: &str, meaning: &str, help
     }
     let name = path.rsplit('.').next().unwrap_or(path);
     let message = format!("`{name}` must be {expected}, found {}: {meaning}", value.type_name());
-    problems.add(Diagnostic::weak(message).at(&value.span, meaning).help(help));
+    problems.add(Diagnostic::coercion(message).at(&value.span, meaning).help(help));
 }
 
 /// Unwraps a one-item list with a warning. Returns any other value unchanged.
@@ -111,7 +112,7 @@ impl Read for Value {
 fn unwrap_single_kind(value: &Value) -> &Kind {
     match &value.kind {
         Kind::List(items) => match items.as_slice() {
-            [only] => &only.kind,
+            [item] => &item.kind,
             _ => &value.kind,
         },
         kind => kind,
@@ -121,9 +122,9 @@ fn unwrap_single_kind(value: &Value) -> &Kind {
 /// Returns a block's body, or reports an error.
 pub(super) fn object<'a>(value: &'a Value, path: &str, problems: &mut Problems) -> Option<&'a Object> {
     let Kind::Object(object) = unwrap_single_kind(value) else {
-        return mismatch(value, path, "a block", None, problems);
+        return report_type_mismatch(value, path, "a block", None, problems);
     };
-    let [Entry { key, key_span, label: true, value: Value { kind: Kind::Object(inner), .. } }] =
+    let [Entry { key, key_span, is_label: true, value: Value { kind: Kind::Object(inner), .. } }] =
         object.entries.as_slice()
     else {
         return Some(object);
@@ -145,27 +146,27 @@ pub(super) fn field<T: Read>(
     path: &str,
     problems: &mut Problems,
 ) -> (Option<Spanned<T>>, bool) {
-    let null = |entry: &&Entry| !matches!(entry.value.kind, Kind::Null);
+    let is_not_null = |entry: &&Entry| !matches!(entry.value.kind, Kind::Null);
     let mut entries: Vec<&Entry> =
-        object.entries.iter().filter(|entry| entry.key.eq_ignore_ascii_case(key)).filter(null).collect();
+        object.entries.iter().filter(|entry| entry.key.eq_ignore_ascii_case(key)).filter(is_not_null).collect();
     let path = if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
     if !T::TAKES_LISTS {
         entries.retain(|entry| {
             let is_empty = matches!(&entry.value.kind, Kind::List(items) if items.is_empty());
             if is_empty {
                 let message = format!("`{key}` is an empty list: it is treated as unset");
-                problems.add(Diagnostic::weak(message).at(&entry.value.span, "nothing").help("remove it"));
+                problems.add(Diagnostic::coercion(message).at(&entry.value.span, "nothing").help("remove it"));
             }
             !is_empty
         });
     }
-    let read = T::collect(&entries, &path, problems);
-    let broken = read.is_none() && !entries.is_empty();
-    (read, broken)
+    let value = T::collect(&entries, &path, problems);
+    let is_invalid = value.is_none() && !entries.is_empty();
+    (value, is_invalid)
 }
 
 /// Rejects unknown keys.
-pub(super) fn known(object: &Object, keys: &[&str], path: &str, problems: &mut Problems) {
+pub(super) fn reject_unknown_keys(object: &Object, keys: &[&str], path: &str, problems: &mut Problems) {
     for entry in &object.entries {
         if !problems.is_full() && !keys.iter().any(|key| key.eq_ignore_ascii_case(&entry.key)) {
             problems.add(unknown_key_error(entry, keys, path));
@@ -174,13 +175,13 @@ pub(super) fn known(object: &Object, keys: &[&str], path: &str, problems: &mut P
 }
 
 fn unknown_key_error(entry: &Entry, keys: &[&str], path: &str) -> Diagnostic {
-    let place = if path.is_empty() { "at the top level".to_owned() } else { format!("in `{path}`") };
+    let location = if path.is_empty() { "at the top level".to_owned() } else { format!("in `{path}`") };
     let key = &entry.key;
-    let message = format!("unknown key `{key}` {place}");
+    let message = format!("unknown key `{key}` {location}");
     let help = match (path, key.as_str()) {
         ("", "provider") => "use `terraform_provider`".to_owned(),
         ("", "gossip" | "cluster") => format!("`{key}` belongs inside `high_availability {{ cluster {{ .. }} }}`"),
-        _ => match nearest(key, keys) {
+        _ => match closest_match(key, keys) {
             Some(closest) => format!("did you mean `{closest}`?"),
             None if keys.is_empty() => "this block takes no keys".to_owned(),
             None => format!("valid keys: {}", keys.join(", ")),
@@ -190,12 +191,12 @@ fn unknown_key_error(entry: &Entry, keys: &[&str], path: &str) -> Diagnostic {
 }
 
 /// Returns the closest known name, if at most a third of its letters differ.
-pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    let word = word.to_ascii_lowercase().replace('-', "_");
-    known
+pub(super) fn closest_match<'a>(input: &str, candidates: &[&'a str]) -> Option<&'a str> {
+    let input = input.to_ascii_lowercase().replace('-', "_");
+    candidates
         .iter()
-        .filter(|name| name.len().abs_diff(word.chars().count()) <= name.len().max(3) / 3)
-        .map(|name| (strsim::damerau_levenshtein(&word, &name.replace('-', "_")), *name))
+        .filter(|name| name.len().abs_diff(input.chars().count()) <= name.len().max(3) / 3)
+        .map(|name| (strsim::damerau_levenshtein(&input, &name.replace('-', "_")), *name))
         .filter(|(distance, name)| *distance <= (name.len().max(3)) / 3)
         .min()
         .map(|(_, name)| name)
@@ -211,7 +212,7 @@ macro_rules! raw {
         #[derive(Debug, Clone, Default, PartialEq)]
         pub(crate) struct $name {
             /// Keys that exist but could not be read. They must not be reported as missing.
-            pub(crate) broken: Vec<&'static str>,
+            pub(crate) invalid_keys: Vec<&'static str>,
             $(pub(crate) $field: Option<$crate::read::Spanned<$ty>>,)*
         }
 
@@ -225,15 +226,15 @@ macro_rules! raw {
                 Some(Self::from_object(object, path, problems))
             }
 
-            fn absorb(&mut self, later: Self) {
-                self.broken.extend(later.broken);
+            fn merge_from(&mut self, later: Self) {
+                self.invalid_keys.extend(later.invalid_keys);
                 $(match (&mut self.$field, later.$field) {
-                    (Some(mine), Some(later)) => {
-                        $crate::read::Read::absorb(&mut mine.value, later.value);
-                        mine.span = later.span;
-                        mine.key = later.key;
+                    (Some(current), Some(later)) => {
+                        $crate::read::Read::merge_from(&mut current.value, later.value);
+                        current.span = later.span;
+                        current.key = later.key;
                     }
-                    (mine @ None, later) => *mine = later,
+                    (current @ None, later) => *current = later,
                     (Some(_), None) => {}
                 })*
             }
@@ -247,12 +248,12 @@ macro_rules! raw {
                 problems: &mut $crate::diagnostic::Problems,
             ) -> Self {
                 let mut raw = Self::default();
-                $crate::read::known(object, &[$($key),*], path, problems);
+                $crate::read::reject_unknown_keys(object, &[$($key),*], path, problems);
                 $({
-                    let (read, broken) = $crate::read::field(object, $key, path, problems);
+                    let (read, is_invalid) = $crate::read::field(object, $key, path, problems);
                     raw.$field = read;
-                    if broken {
-                        raw.broken.push($key);
+                    if is_invalid {
+                        raw.invalid_keys.push($key);
                     }
                 })*
                 raw

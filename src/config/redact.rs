@@ -14,7 +14,7 @@ use quorate_base::plain_text::is_control;
 use quorate_base::secret::{is_secret_name, looks_like_secret};
 
 use super::raw;
-use super::read::nearest;
+use super::read::closest_match;
 
 /// Blocks and keys in which any value may be a secret.
 const SECRET_BLOCKS: [&str; 9] =
@@ -24,11 +24,11 @@ const PUBLIC_MAPS: [&str; 4] = ["cts_user_defined_meta", "labels", "node_meta", 
 /// Additional non-secret keys: those of `driver "terraform-cloud"`, and booleans that are named like secrets.
 const OTHER_PUBLIC_KEYS: [&str; 4] = ["hostname", "organization", "renew_token", "unwrap_token"];
 /// The value of an unknown key is shown if it is shorter than this.
-const LENGTH_MIN: usize = 4;
+const SECRET_LEN_MIN: usize = 4;
 
 /// Redacts an HCL or JSON configuration.
 pub(super) fn configuration(text: &str) -> String {
-    let mut scanner = Scanner { redacted: RedactedText::new(text), offset: 0, open: Vec::new() };
+    let mut scanner = Scanner { redacted: RedactedText::new(text), offset: 0, open_brackets: Vec::new() };
     scanner.scan();
     scanner.redacted.into_text()
 }
@@ -38,14 +38,14 @@ pub(super) fn variables(text: &str) -> String {
     let mut redacted = RedactedText::new(text);
     let (mut start, mut heredoc) = (0, None);
     for line in text.split_inclusive('\n') {
-        let mut kept = 0;
-        if let Some(anchor) = heredoc {
-            heredoc = Some(anchor).filter(|anchor| line.trim() != *anchor);
+        let mut visible_len = 0;
+        if let Some(delimiter) = heredoc {
+            heredoc = Some(delimiter).filter(|delimiter| line.trim() != *delimiter);
         } else {
-            kept = assignment_prefix_len(line).unwrap_or(0);
-            heredoc = line.rsplit_once("<<").map(|(_, anchor)| anchor.trim_start_matches('-').trim());
+            visible_len = assignment_prefix_len(line).unwrap_or(0);
+            heredoc = line.rsplit_once("<<").map(|(_, delimiter)| delimiter.trim_start_matches('-').trim());
         }
-        redacted.hide(start + kept..start + line.len());
+        redacted.hide(start + visible_len..start + line.len());
         start += line.len();
     }
     redacted.into_text()
@@ -82,9 +82,9 @@ impl<'a> RedactedText<'a> {
     /// Control characters become `?`, so that they do not reach a terminal.
     fn new(text: &'a str) -> Self {
         let mut redacted = Self { text, bytes: text.as_bytes().to_vec() };
-        for (at, c) in text.char_indices().filter(|(_, c)| is_control(*c) && !matches!(c, '\n' | '\t')) {
-            if !text[at..].starts_with("\r\n") {
-                redacted.overwrite(at..at + c.len_utf8(), b'?');
+        for (offset, c) in text.char_indices().filter(|(_, c)| is_control(*c) && !matches!(c, '\n' | '\t')) {
+            if !text[offset..].starts_with("\r\n") {
+                redacted.overwrite(offset..offset + c.len_utf8(), b'?');
             }
         }
         redacted
@@ -94,10 +94,10 @@ impl<'a> RedactedText<'a> {
         self.overwrite(range, b'*');
     }
 
-    fn overwrite(&mut self, range: Range<usize>, with: u8) {
-        for at in range {
-            if !matches!(self.text.as_bytes()[at..], [b'\n', ..] | [b'\r', b'\n', ..]) {
-                self.bytes[at] = with;
+    fn overwrite(&mut self, range: Range<usize>, fill: u8) {
+        for offset in range {
+            if !matches!(self.text.as_bytes()[offset..], [b'\n', ..] | [b'\r', b'\n', ..]) {
+                self.bytes[offset] = fill;
             }
         }
     }
@@ -126,7 +126,7 @@ struct Scope {
 
 impl Scope {
     /// The scope after a bracket that has no key.
-    const STRAY: Self = Self { value: Privacy::Secret, block: Privacy::Unknown };
+    const KEYLESS: Self = Self { value: Privacy::Secret, block: Privacy::Unknown };
 
     /// Returns the scope of `key`. `enclosing` is the privacy of the enclosing block.
     fn for_key(key: &str, enclosing: Privacy) -> Self {
@@ -134,8 +134,8 @@ impl Scope {
             return Self { value: enclosing, block: enclosing };
         }
         let is_in = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(key));
-        let is_known = is_known(key);
-        let block = if is_in(&SECRET_BLOCKS) || !is_known && nearest(key, &SECRET_BLOCKS).is_some() {
+        let is_known = is_known_key(key);
+        let block = if is_in(&SECRET_BLOCKS) || !is_known && closest_match(key, &SECRET_BLOCKS).is_some() {
             Privacy::Secret
         } else if is_in(&PUBLIC_MAPS) {
             Privacy::Public
@@ -153,7 +153,7 @@ impl Scope {
     }
 }
 
-fn is_known(key: &str) -> bool {
+fn is_known_key(key: &str) -> bool {
     let keys =
         [raw::KEYS, raw::access::KEYS, raw::cluster::KEYS, raw::consul::KEYS, raw::inventory::KEYS, raw::task::KEYS];
     keys.into_iter().flatten().chain(&OTHER_PUBLIC_KEYS).any(|known| known.eq_ignore_ascii_case(key))
@@ -169,7 +169,7 @@ struct OpenBracket {
 struct Scanner<'a> {
     redacted: RedactedText<'a>,
     offset: usize,
-    open: Vec<OpenBracket>,
+    open_brackets: Vec<OpenBracket>,
 }
 
 impl<'a> Scanner<'a> {
@@ -177,18 +177,18 @@ impl<'a> Scanner<'a> {
         // The key that still needs a value or block, and whether its `=` has been read.
         let mut key: Option<(Scope, bool)> = None;
         while let Some(next) = self.peek() {
-            let list = self.open.last().filter(|open| open.is_list).map(|open| open.scope);
-            let waiting = key.take();
+            let list_scope = self.open_brackets.last().filter(|bracket| bracket.is_list).map(|bracket| bracket.scope);
+            let pending_key = key.take();
             if matches!(next, '{' | '[' | '}' | ']' | '=' | ':' | ',') {
                 self.offset += 1;
             }
-            match (next, waiting, list) {
+            match (next, pending_key, list_scope) {
                 ('{' | '[', ..) => {
-                    let inner = Scope { block: self.enclosing_privacy(), ..Scope::STRAY };
-                    let scope = waiting.map(|(scope, _)| scope).or(list).unwrap_or(inner);
-                    self.open.push(OpenBracket { is_list: next == '[', scope });
+                    let default_scope = Scope { block: self.enclosing_privacy(), ..Scope::KEYLESS };
+                    let scope = pending_key.map(|(scope, _)| scope).or(list_scope).unwrap_or(default_scope);
+                    self.open_brackets.push(OpenBracket { is_list: next == '[', scope });
                 }
-                ('}' | ']', ..) => drop(self.open.pop()),
+                ('}' | ']', ..) => drop(self.open_brackets.pop()),
                 (',', ..) => {}
                 ('=' | ':', Some((scope, false)), _) => key = Some((scope, true)),
                 ('=' | ':', ..) => key = Some((Scope { value: Privacy::Secret, block: Privacy::Secret }, true)),
@@ -208,22 +208,22 @@ impl<'a> Scanner<'a> {
 
     /// The privacy of the values in the innermost block.
     fn enclosing_privacy(&self) -> Privacy {
-        self.open.last().map_or(Privacy::Unknown, |open| open.scope.block)
+        self.open_brackets.last().map_or(Privacy::Unknown, |bracket| bracket.scope.block)
     }
 
     /// Skips whitespace and comments, and returns the next character.
     fn peek(&mut self) -> Option<char> {
         loop {
             self.offset += self.rest().len() - self.rest().trim_start().len();
-            let (mark, end) = match self.rest().as_bytes() {
+            let (marker_len, end) = match self.rest().as_bytes() {
                 [b'#', ..] => (1, self.line_end()),
                 [b'/', b'/', ..] => (2, self.line_end()),
                 [b'/', b'*', ..] => {
-                    (2, self.offset + self.rest()[2..].find("*/").map_or(self.rest().len(), |at| at + 4))
+                    (2, self.offset + self.rest()[2..].find("*/").map_or(self.rest().len(), |offset| offset + 4))
                 }
                 _ => return self.rest().chars().next(),
             };
-            self.redacted.overwrite(self.offset + mark..end, b' ');
+            self.redacted.overwrite(self.offset + marker_len..end, b' ');
             self.offset = end;
         }
     }
@@ -235,18 +235,18 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads a string or a word. Returns its content, and `false` for a string without its closing quote.
-    fn token(&mut self, ends_word: &[char]) -> (Range<usize>, bool) {
+    fn token(&mut self, delimiters: &[char]) -> (Range<usize>, bool) {
         let (start, rest) = (self.offset, self.rest());
         let Some(quoted) = rest.strip_prefix('"') else {
-            let ends = |(at, c): &(usize, char)| *at > 0 && (c.is_whitespace() || ends_word.contains(c));
-            self.offset += rest.char_indices().find(ends).map_or(rest.len(), |(at, _)| at);
+            let is_end = |(offset, c): &(usize, char)| *offset > 0 && (c.is_whitespace() || delimiters.contains(c));
+            self.offset += rest.char_indices().find(is_end).map_or(rest.len(), |(offset, _)| offset);
             return (start..self.offset, true);
         };
         let mut escaped = false;
         let length = quoted.bytes().position(|byte| {
-            let ends = byte == b'\n' || (byte == b'"' && !escaped);
+            let is_end = byte == b'\n' || (byte == b'"' && !escaped);
             escaped = byte == b'\\' && !escaped;
-            ends
+            is_end
         });
         let end = start + 1 + length.unwrap_or(quoted.len());
         let is_closed = self.redacted.text[end..].starts_with('"');
@@ -256,10 +256,10 @@ impl<'a> Scanner<'a> {
 
     /// Reads a key and its labels. Returns `None` if the token is not a key; it may be a value whose key is missing.
     fn key(&mut self) -> Option<Scope> {
-        const ENDS: [char; 8] = ['{', '}', '[', ']', ',', '"', '=', ':'];
-        let is_word = |c: &char| *c == '"' || !ENDS.contains(c);
+        const DELIMITERS: [char; 8] = ['{', '}', '[', ']', ',', '"', '=', ':'];
+        let is_word = |c: &char| *c == '"' || !DELIMITERS.contains(c);
         let is_quoted = self.rest().starts_with('"');
-        let (range, is_closed) = self.token(&ENDS);
+        let (range, is_closed) = self.token(&DELIMITERS);
         let key = &self.redacted.text[range.clone()];
         if self.rest().starts_with(|c: char| c == '"' || is_quoted && c.is_alphanumeric()) {
             self.hide_line_from(range.start);
@@ -268,14 +268,18 @@ impl<'a> Scanner<'a> {
         let next = self.next_on_line();
         let is_key = matches!(next, Some('=' | ':' | '{' | '[')) || !is_quoted && next.as_ref().is_some_and(is_word);
         let holds_value = key.contains(['=', ':']) && self.enclosing_privacy() == Privacy::Secret;
-        if !is_closed || holds_value || looks_like_secret(key) || !is_key && !is_known(key) && key.len() >= LENGTH_MIN {
+        if !is_closed
+            || holds_value
+            || looks_like_secret(key)
+            || !is_key && !is_known_key(key) && key.len() >= SECRET_LEN_MIN
+        {
             self.redacted.hide(range);
             return None;
         }
         let mut scope = Scope::for_key(key, self.enclosing_privacy());
         let mut labels = Vec::new();
         while self.next_on_line().as_ref().is_some_and(is_word) && !self.rest().starts_with(['/', '<']) {
-            labels.push(self.token(&ENDS).0);
+            labels.push(self.token(&DELIMITERS).0);
         }
         if self.rest().starts_with("<<") {
             self.value(scope.value);
@@ -302,7 +306,7 @@ impl<'a> Scanner<'a> {
         let line = &self.redacted.text[start..self.offset];
         for _ in line.matches('}').count()..line.matches('{').count() {
             let scope = Scope { value: Privacy::Secret, block: Privacy::Secret };
-            self.open.push(OpenBracket { is_list: false, scope });
+            self.open_brackets.push(OpenBracket { is_list: false, scope });
         }
         self.redacted.hide(start..self.offset);
     }
@@ -322,24 +326,24 @@ impl<'a> Scanner<'a> {
         let is_quoted = self.rest().starts_with('"');
         let (range, is_closed) = self.token(&['{', '}', '[', ']', ',', '"']);
         let text = &self.redacted.text[range.clone()];
-        let is_shown = match privacy {
+        let is_visible = match privacy {
             _ if looks_like_secret(text) => false,
             _ if !is_quoted && matches!(text, "true" | "false" | "null") => true,
             Privacy::Public => true,
-            Privacy::Unknown => text.len() < LENGTH_MIN,
+            Privacy::Unknown => text.len() < SECRET_LEN_MIN,
             Privacy::Secret => false,
         };
-        let is_joined = self.rest().starts_with(|c: char| !c.is_whitespace() && !"{}[],#/".contains(c));
+        let has_trailing_text = self.rest().starts_with(|c: char| !c.is_whitespace() && !"{}[],#/".contains(c));
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-'));
-        if !is_shown && !is_closed {
+        if !is_visible && !is_closed {
             // The secret continues on the following lines, and its end is unknown.
             self.offset = self.redacted.text.len();
-        } else if is_joined || !is_shown && !is_quoted && !is_number {
+        } else if has_trailing_text || !is_visible && !is_quoted && !is_number {
             // A quote is missing or not escaped, so strings and keys cannot be told apart in the rest of the line.
             self.offset = self.line_end();
         }
         let end = if self.offset > range.end + 1 { self.offset } else { range.end };
-        if is_shown {
+        if is_visible {
             self.hide_credentials(range.clone());
             self.redacted.hide(range.end..end);
         } else {
@@ -355,8 +359,8 @@ impl<'a> Scanner<'a> {
             && (text.contains('@') || text.contains('/') && text.contains('?') && text.contains('='));
         let Some(rest) = text.split_once("://").map(|(_, rest)| rest).or(is_address.then_some(text)) else { return };
         let start = range.end - rest.len();
-        let host = rest.rfind('@').unwrap_or(0);
-        self.redacted.hide(start..start + host);
+        let userinfo_len = rest.rfind('@').unwrap_or(0);
+        self.redacted.hide(start..start + userinfo_len);
         if let Some(query) = rest.find(['?', '#']) {
             self.redacted.hide(start + query + 1..range.end);
         }
@@ -364,10 +368,10 @@ impl<'a> Scanner<'a> {
 
     fn heredoc(&mut self, privacy: Privacy) {
         let start = self.line_end();
-        let anchor = self.redacted.text[self.offset..start].trim_start_matches(['<', '-']).trim();
+        let delimiter = self.redacted.text[self.offset..start].trim_start_matches(['<', '-']).trim();
         let body = &self.redacted.text[start..];
-        let length: usize = body.split_inclusive('\n').take_while(|line| line.trim() != anchor).map(str::len).sum();
-        let is_name = !anchor.is_empty() && anchor.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
+        let length: usize = body.split_inclusive('\n').take_while(|line| line.trim() != delimiter).map(str::len).sum();
+        let is_name = !delimiter.is_empty() && delimiter.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-'));
         if !is_name {
             self.redacted.hide(self.offset + 2..self.redacted.text.len());
             self.offset = self.redacted.text.len();
@@ -384,8 +388,8 @@ impl<'a> Scanner<'a> {
 /// Returns the length of a leading `file("..")` or `env("..")`. These calls reference a secret without containing it.
 fn call_len(text: &str) -> Option<usize> {
     let argument = text.strip_prefix("file(\"").or_else(|| text.strip_prefix("env(\""))?;
-    let after = argument[argument.find(['"', '\n'])?..].strip_prefix("\")")?;
-    Some(text.len() - after.len())
+    let remainder = argument[argument.find(['"', '\n'])?..].strip_prefix("\")")?;
+    Some(text.len() - remainder.len())
 }
 
 #[cfg(test)]
@@ -473,7 +477,7 @@ mod tests {
         fn positions_stay_in_any_text(
             text in r#"(token|id|set|é|file\("|"\)|<<|E|a://|/\*|\*/|//|[ \n\r"\\=:,{}\[\]#@?\u{9b}]){0,24}"#,
         ) {
-            let line_ends = |text: &str| text.match_indices('\n').map(|(at, _)| at).collect::<Vec<_>>();
+            let line_ends = |text: &str| text.match_indices('\n').map(|(offset, _)| offset).collect::<Vec<_>>();
             for redacted in [configuration(&text), variables(&text)] {
                 prop_assert_eq!((redacted.len(), line_ends(&redacted)), (text.len(), line_ends(&text)));
             }

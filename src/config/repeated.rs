@@ -10,22 +10,24 @@ use super::tree::{Entry, Kind, Object, Value};
 
 /// Keeps only the last entry of each repeated key.
 pub(super) fn deduplicate(object: &mut Object, problems: &mut Problems) {
-    let all = std::mem::take(&mut object.entries);
-    let mut last: BTreeMap<&str, usize> = BTreeMap::new();
-    for (index, entry) in all.iter().enumerate().filter(|(_, entry)| is_replaceable(entry)) {
-        last.insert(&entry.key, index);
+    let entries = std::mem::take(&mut object.entries);
+    let mut last_index_by_key: BTreeMap<&str, usize> = BTreeMap::new();
+    for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| is_replaceable(entry)) {
+        last_index_by_key.insert(&entry.key, index);
     }
     let mut is_effective = |index: usize, entry: &Entry| {
-        let Some(later) = last.get(entry.key.as_str()).filter(|last| **last > index && is_replaceable(entry)) else {
+        let Some(last_index) =
+            last_index_by_key.get(entry.key.as_str()).filter(|last| **last > index && is_replaceable(entry))
+        else {
             return true;
         };
         let message = format!("`{}` is set twice: the last value is used", entry.key);
-        let warning = Diagnostic::weak(message).at(&all[*later].key_span, "this value is used");
+        let warning = Diagnostic::coercion(message).at(&entries[*last_index].key_span, "this value is used");
         problems.add(warning.at(&entry.key_span, "this value is ignored").help("remove one of the two"));
         false
     };
-    let kept: Vec<bool> = all.iter().enumerate().map(|(index, entry)| is_effective(index, entry)).collect();
-    object.entries = all.into_iter().zip(kept).filter_map(|(entry, kept)| kept.then_some(entry)).collect();
+    let keep_flags: Vec<bool> = entries.iter().enumerate().map(|(index, entry)| is_effective(index, entry)).collect();
+    object.entries = entries.into_iter().zip(keep_flags).filter_map(|(entry, keep)| keep.then_some(entry)).collect();
     for entry in &mut object.entries {
         deduplicate_nested(&mut entry.value, problems);
     }

@@ -48,12 +48,12 @@ pub(super) use paths::check_task_overlaps;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
-pub(super) use task::{default_times, one as one_task};
+pub(super) use task::{default_grace_and_timeout, resolve_task as one_task};
 
 use super::diagnostic::{Diagnostic, Problems};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
-use super::read::{Spanned, nearest};
+use super::read::{Spanned, closest_match};
 use super::settings::{ApiSettings, EnvNames, Metadata, Reporting, RunSettings, Settings, Sources};
 
 /// The default `max_parallel`, which matches the default in the `task` module.
@@ -70,15 +70,15 @@ pub(super) struct ConfigContext<'a> {
 impl ConfigContext<'_> {
     /// Returns a normalized absolute path. As in CTS, relative paths are resolved against the current directory.
     fn path(&self, text: &str) -> PathBuf {
-        let mut clean = PathBuf::new();
+        let mut normalized = PathBuf::new();
         for part in self.cwd.join(text).components() {
             match part {
                 Component::CurDir => {}
-                Component::ParentDir => drop(clean.pop()),
-                Component::Prefix(_) | Component::RootDir | Component::Normal(_) => clean.push(part),
+                Component::ParentDir => drop(normalized.pop()),
+                Component::Prefix(_) | Component::RootDir | Component::Normal(_) => normalized.push(part),
             }
         }
-        clean
+        normalized
     }
 }
 
@@ -119,16 +119,18 @@ pub(super) fn settings(raw: &RawRoot, config_context: &ConfigContext<'_>, proble
     driver::check_state_backend(raw, &terraform, &tasks, mode, problems);
     let consul = consul::consul(raw.consul.as_ref(), config_context, problems);
     let vault = consul::vault(raw.vault.as_ref(), config_context, problems);
-    let template_needs = provider::template_sources(raw);
-    if let (Some(span), None) = (template_needs.vault, &vault) {
+    let template_sources = provider::template_sources(raw);
+    if let (Some(span), None) = (template_sources.vault, &vault) {
         let message = "detected dynamic configuration using Vault: missing Vault configuration";
         let help = "add vault { address = \"https://vault.example.com:8200\" }, or set VAULT_ADDR";
         problems.add(Diagnostic::error(message).at(&span, "reads from Vault").help(help));
     }
     let backend = terraform.backend.as_ref().is_some_and(|backend| backend.kind == "consul");
-    let queries = tasks.iter().any(|task| task.sources().contains(&quorate_core::definition::SourceId::Consul));
-    let witness = cluster.as_ref().is_some_and(|ha| ha.witness.is_some());
-    let uses_consul = raw.consul.is_some() || template_needs.consul || backend || queries || witness;
+    let has_consul_queries =
+        tasks.iter().any(|task| task.sources().contains(&quorate_core::definition::SourceId::Consul));
+    let has_consul_witness = cluster.as_ref().is_some_and(|ha| ha.witness.is_some());
+    let uses_consul =
+        raw.consul.is_some() || template_sources.consul || backend || has_consul_queries || has_consul_witness;
     let settings = Settings {
         id: id(raw, config_context, problems)?,
         metadata: Metadata {
@@ -144,7 +146,7 @@ pub(super) fn settings(raw: &RawRoot, config_context: &ConfigContext<'_>, proble
             access,
             insecure,
             audit: audit::audit(raw.audit.as_ref(), config_context, problems),
-            objects: context,
+            object_context: context,
         },
         data_dir,
         reporting: Reporting {
@@ -208,13 +210,13 @@ fn id(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems
 
 /// Returns the same default ID as CTS. A long host name is truncated, with a hash appended to keep it unique.
 fn default_id(hostname: &str) -> String {
-    let whole = format!("cts-{hostname}");
-    if whole.len() <= MEMBER_ID_MAX {
-        return whole;
+    let full_id = format!("cts-{hostname}");
+    if full_id.len() <= MEMBER_ID_MAX {
+        return full_id;
     }
     let hash = blake3::hash(hostname.as_bytes()).to_hex();
-    let start: String = whole.chars().take(MEMBER_ID_MAX - 9).collect();
-    format!("{start}-{}", &hash.as_str()[..8])
+    let prefix: String = full_id.chars().take(MEMBER_ID_MAX - 9).collect();
+    format!("{prefix}-{}", &hash.as_str()[..8])
 }
 
 fn log(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> LogSettings {
@@ -228,32 +230,32 @@ fn log(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problem
     ];
     let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
     LogSettings {
-        level: choice(raw.log_level.as_ref(), "log_level", &levels, LogLevel::Info, problems),
-        format: choice(raw.log_format.as_ref(), "log_format", &formats, LogFormat::Text, problems),
+        level: parse_choice(raw.log_level.as_ref(), "log_level", &levels, LogLevel::Info, problems),
+        format: parse_choice(raw.log_format.as_ref(), "log_format", &formats, LogFormat::Text, problems),
         syslog: syslog::syslog(raw.syslog.as_ref(), config_context, problems),
     }
 }
 
 /// Parses an enumerated value, ignoring case.
-fn choice<T: Copy>(
+fn parse_choice<T: Copy>(
     raw: Option<&Spanned<String>>,
     name: &str,
-    words: &[(&str, T)],
+    choices: &[(&str, T)],
     default: T,
     problems: &mut Problems,
 ) -> T {
     let Some(raw) = raw else { return default };
-    if let Some((_, value)) = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(&raw.value)) {
+    if let Some((_, value)) = choices.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(&raw.value)) {
         return *value;
     }
-    let known: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-    let folded: Vec<String> = known.iter().map(|word| word.to_ascii_lowercase()).collect();
-    let closest = nearest(&raw.value, &folded.iter().map(String::as_str).collect::<Vec<_>>())
+    let valid_values: Vec<&str> = choices.iter().map(|(keyword, _)| *keyword).collect();
+    let lowercased: Vec<String> = valid_values.iter().map(|keyword| keyword.to_ascii_lowercase()).collect();
+    let closest = closest_match(&raw.value, &lowercased.iter().map(String::as_str).collect::<Vec<_>>())
         .map(|closest| format!("did you mean \"{closest}\"?"));
     problems.add(
         Diagnostic::error(format!("invalid `{name}` value {:?}", raw.value))
-            .at(&raw.span, format!("expected one of: {}", known.join(", ")))
-            .help(closest.unwrap_or_else(|| format!("use one of: {}", known.join(", ")))),
+            .at(&raw.span, format!("expected one of: {}", valid_values.join(", ")))
+            .help(closest.unwrap_or_else(|| format!("use one of: {}", valid_values.join(", ")))),
     );
     default
 }

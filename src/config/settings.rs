@@ -110,7 +110,7 @@ pub struct ApiSettings {
     /// The audit settings, or `None` if auditing is disabled.
     pub audit: Option<audit::Settings>,
     /// The context for parsing task objects from the API.
-    pub objects: ObjectContext,
+    pub object_context: ObjectContext,
 }
 
 /// Logging, notifications and tracing.
@@ -136,7 +136,7 @@ pub struct RunSettings {
     /// This agent's labels and capacity.
     pub executor: definition::spec::Executor,
     /// The retention limits for run logs.
-    pub logs: task::LogBounds,
+    pub logs: task::LogLimits,
     /// The run environment for all tasks.
     pub env: definition::spec::RunEnv,
 }
@@ -176,7 +176,7 @@ pub struct HighAvailability {
     /// `instance { address }`: the host of the API for other agents; empty if not configured.
     pub instance_address: String,
     /// `take_over = "all"`: a new leader runs every task once, not only those whose data changed.
-    pub take_over_all: bool,
+    pub run_all_on_failover: bool,
     /// `witness "consul"`: the Consul key that acts as the tiebreaker for two agents.
     pub witness: Option<String>,
     /// How a follower handles requests that only the leader can serve.
@@ -208,7 +208,7 @@ impl fmt::Debug for ClusterKey {
 /// Settings for encryption at rest. `Debug` redacts the keys.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AtRest {
-    file: Option<Vec<[u8; 32]>>,
+    file_keys: Option<Vec<[u8; 32]>>,
     encrypts: bool,
 }
 
@@ -216,8 +216,8 @@ impl AtRest {
     /// Creates the settings. `file_keys` has the keys from the key file (the first encrypts, all decrypt), or is `None`
     /// to use the gossip encryption keys. If `encrypts` is `false`, new data is not encrypted and the keys only decrypt
     /// old data.
-    pub fn new(file: Option<Vec<[u8; 32]>>, seals: bool) -> Self {
-        Self { file, encrypts: seals }
+    pub fn new(file_keys: Option<Vec<[u8; 32]>>, encrypts: bool) -> Self {
+        Self { file_keys, encrypts }
     }
 
     /// Whether new data is encrypted. If not, the keys only decrypt old data.
@@ -226,14 +226,14 @@ impl AtRest {
     }
 
     /// Returns the keys from the key file, or `None` if the gossip encryption keys are used.
-    pub fn file(&self) -> Option<Keys> {
-        self.file.as_ref().map(|keys| Keys::new(keys, self.encrypts))
+    pub fn file_keys(&self) -> Option<Keys> {
+        self.file_keys.as_ref().map(|keys| Keys::new(keys, self.encrypts))
     }
 }
 
 impl fmt::Debug for AtRest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AtRest(file {:?}, seals {})", self.file.as_ref().map(Vec::len), self.encrypts)
+        write!(f, "AtRest(file {:?}, seals {})", self.file_keys.as_ref().map(Vec::len), self.encrypts)
     }
 }
 

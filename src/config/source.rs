@@ -16,7 +16,7 @@ use super::read::Spanned;
 use super::span::{Format, SourceFile};
 
 /// The maximum file size. A configuration is a few kilobytes, so a larger file is probably the wrong one.
-pub(super) const FILE_MAX: u64 = 4 << 20;
+pub(super) const FILE_SIZE_MAX: u64 = 4 << 20;
 
 /// Reads all sources in order. A source that cannot be read adds a problem; the others are still returned.
 pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) -> Vec<Arc<SourceFile>> {
@@ -27,7 +27,7 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
 pub(super) fn collect_where(
     paths: &[PathBuf],
     cwd: &Path,
-    is_wanted: fn(&Path) -> bool,
+    should_include: fn(&Path) -> bool,
     problems: &mut Problems,
 ) -> Vec<Arc<SourceFile>> {
     let mut files = Vec::new();
@@ -36,9 +36,9 @@ pub(super) fn collect_where(
         match fs::metadata(&full_path) {
             Err(error) => problems.add(read_diagnostic(path, ReadError::from_open_error(path, error))),
             Ok(meta) if meta.is_dir() => {
-                let before = files.len();
-                read_directory(path, &full_path, is_wanted, &mut files, problems);
-                if files.len() == before && !problems.any_error() {
+                let initial_len = files.len();
+                read_directory(path, &full_path, should_include, &mut files, problems);
+                if files.len() == initial_len && !problems.has_errors() {
                     problems.add(skipped_warning(path, "it has no non-empty .hcl or .json file"));
                 }
             }
@@ -52,7 +52,7 @@ pub(super) fn collect_where(
 /// Reads standard input, as JSON if it starts with a brace and as HCL otherwise.
 pub(super) fn standard_input(problems: &mut Problems) -> Vec<Arc<SourceFile>> {
     const NAME: &str = "standard input";
-    match text_file::read_stream(std::io::stdin().lock(), FILE_MAX) {
+    match text_file::read_stream(std::io::stdin().lock(), FILE_SIZE_MAX) {
         Ok(text) => {
             let format = if text.trim_start().starts_with('{') { Format::Json } else { Format::Hcl };
             vec![SourceFile::new(NAME.to_owned(), text, format)]
@@ -67,7 +67,7 @@ pub(super) fn standard_input(problems: &mut Problems) -> Vec<Arc<SourceFile>> {
 fn read_directory(
     path: &Path,
     full_path: &Path,
-    is_wanted: fn(&Path) -> bool,
+    should_include: fn(&Path) -> bool,
     files: &mut Vec<Arc<SourceFile>>,
     problems: &mut Problems,
 ) {
@@ -76,7 +76,7 @@ fn read_directory(
     match names {
         Err(error) => problems.add(read_error(path, &error)),
         Ok(mut names) => {
-            names.retain(|name| is_wanted(&full_path.join(name)));
+            names.retain(|name| should_include(&full_path.join(name)));
             names.order();
             for name in names {
                 let (path, full_path) = (path.join(&name), full_path.join(&name));
@@ -89,8 +89,8 @@ fn read_directory(
                     }
                     // An uppercase extension, or the `.txt` that a Windows editor appends.
                     (_, None) if format(name.to_ascii_lowercase().trim_end_matches(".txt")).is_some() => {
-                        let why = "in a directory, only names that end in lowercase .hcl or .json are read";
-                        problems.add(skipped_warning(&path, why).help("rename it"));
+                        let reason = "in a directory, only names that end in lowercase .hcl or .json are read";
+                        problems.add(skipped_warning(&path, reason).help("rename it"));
                     }
                     // Files with other extensions are ignored, whatever their type.
                     (_, None) => {}
@@ -125,8 +125,8 @@ fn format(name: &str) -> Option<Format> {
     }
 }
 
-fn skipped_warning(path: &Path, why: &str) -> Diagnostic {
-    Diagnostic::warning(format!("{} is skipped: {why}", path.display()))
+fn skipped_warning(path: &Path, reason: &str) -> Diagnostic {
+    Diagnostic::warning(format!("{} is skipped: {reason}", path.display()))
 }
 
 /// Reads a file that a key references. On failure, reports an error at that key with `help` and returns `None`.
@@ -136,9 +136,9 @@ pub(super) fn read_referenced_file(
     help: &str,
     problems: &mut Problems,
 ) -> Option<String> {
-    let mut unread = Problems::default();
-    let text = read_text(Path::new(&file.value), full_path, &mut unread);
-    for problem in unread.into_sorted() {
+    let mut read_problems = Problems::default();
+    let text = read_text(Path::new(&file.value), full_path, &mut read_problems);
+    for problem in read_problems.into_sorted() {
         let help = problem.help.clone().unwrap_or_else(|| help.to_owned());
         problems.add(problem.at(&file.span, "referenced here").help(help));
     }
@@ -147,7 +147,7 @@ pub(super) fn read_referenced_file(
 
 /// Reads a text file of limited size. Returns `None` after reporting an error.
 pub(super) fn read_text(path: &Path, full_path: &Path, problems: &mut Problems) -> Option<String> {
-    match text_file::read(full_path, FILE_MAX) {
+    match text_file::read(full_path, FILE_SIZE_MAX) {
         // Lines that end in a carriage return alone would be one line, and the first comment would hide all others.
         Ok(text) if text.contains('\r') && !text.trim_end().contains('\n') => {
             Some(text.replace("\r\n", "\n").replace('\r', "\n"))

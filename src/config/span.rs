@@ -48,31 +48,31 @@ impl fmt::Debug for SourceFile {
 impl SourceFile {
     pub(super) fn new(name: impl Into<String>, text: impl Into<String>, format: Format) -> Arc<Self> {
         let text = text.into();
-        let shown = match format {
+        let redacted = match format {
             Format::Hcl | Format::Json => redact::configuration(&text),
             Format::Plain => redact::variables(&text),
         };
-        Arc::new(Self { name: name.into(), text, redacted: shown, format, line_starts: OnceLock::new() })
+        Arc::new(Self { name: name.into(), text, redacted, format, line_starts: OnceLock::new() })
     }
 
     /// Creates a virtual source file from the command-line flags, none of which takes a secret.
     pub(super) fn command_line(text: String) -> Arc<Self> {
-        let (name, shown) = ("command line".to_owned(), redact::command_line(&text));
-        Arc::new(Self { name, text, redacted: shown, format: Format::Plain, line_starts: OnceLock::new() })
+        let (name, redacted) = ("command line".to_owned(), redact::command_line(&text));
+        Arc::new(Self { name, text, redacted, format: Format::Plain, line_starts: OnceLock::new() })
     }
 
     /// Returns the 0-based line that contains this offset.
-    fn line_of(&self, at: usize) -> usize {
-        self.line_starts().partition_point(|start| *start <= at)
+    fn line_at(&self, offset: usize) -> usize {
+        self.line_starts().partition_point(|start| *start <= offset)
     }
 
     /// The offset of a line; for a line after the last, the length of the text.
-    fn start_of(&self, line: usize) -> usize {
-        line.checked_sub(1).map_or(0, |before| self.line_starts().get(before).copied().unwrap_or(self.text.len()))
+    fn line_start(&self, line: usize) -> usize {
+        line.checked_sub(1).map_or(0, |previous| self.line_starts().get(previous).copied().unwrap_or(self.text.len()))
     }
 
     fn line_starts(&self) -> &[usize] {
-        self.line_starts.get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at + 1).collect())
+        self.line_starts.get_or_init(|| self.text.match_indices('\n').map(|(offset, _)| offset + 1).collect())
     }
 }
 
@@ -91,22 +91,22 @@ impl Span {
 
     /// Returns the 1-based line and column where the span starts. Columns count characters.
     pub(super) fn line_column(&self) -> (usize, usize) {
-        let line = self.file.line_of(self.range.start);
-        let before = self.file.text.get(self.file.start_of(line)..self.range.start.min(self.file.text.len()));
-        (line + 1, before.map_or(0, |before| before.chars().count()) + 1)
+        let line = self.file.line_at(self.range.start);
+        let prefix = self.file.text.get(self.file.line_start(line)..self.range.start.min(self.file.text.len()));
+        (line + 1, prefix.map_or(0, |prefix| prefix.chars().count()) + 1)
     }
 
     /// Returns the byte length of the span's lines, plus one line of context on each side.
     pub(super) fn excerpt_length(&self) -> usize {
-        let (first, last) = (self.file.line_of(self.range.start), self.file.line_of(self.range.end));
-        self.file.start_of(last + 2) - self.file.start_of(first.saturating_sub(1))
+        let (first, last) = (self.file.line_at(self.range.start), self.file.line_at(self.range.end));
+        self.file.line_start(last + 2) - self.file.line_start(first.saturating_sub(1))
     }
 
     /// Returns the span's original text without quotes, if it is redacted in diagnostics.
     pub(super) fn hidden_text(&self) -> Option<&str> {
         let text = self.file.text.get(self.range.clone())?;
-        let shown = self.file.redacted.get(self.range.clone())?;
-        (shown != text && shown.contains('*')).then(|| text.trim_matches(['"', '\\']))
+        let redacted = self.file.redacted.get(self.range.clone())?;
+        (redacted != text && redacted.contains('*')).then(|| text.trim_matches(['"', '\\']))
     }
 }
 

@@ -66,7 +66,7 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, TaskFileError> {
     match blocks(&raw) {
         [] => Err(TaskFileError::NoTask(path.to_owned())),
         [block] => resolve(block, cwd.join(path), warnings, cwd).map_err(TaskFileError::Invalid),
-        more => Err(TaskFileError::SeveralTasks(path.to_owned(), more.len())),
+        task_blocks => Err(TaskFileError::SeveralTasks(path.to_owned(), task_blocks.len())),
     }
 }
 
@@ -75,18 +75,18 @@ pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, TaskFile
     let mut problems = Problems::default();
     let files =
         source::collect_where(&[path.to_owned()], cwd, |file| !is_dotfile(file) || defines_task(file), &mut problems);
-    let mut unreported = warnings(problems).map_err(TaskFileError::Invalid)?;
+    let mut pending_warnings = warnings(problems).map_err(TaskFileError::Invalid)?;
     let mut tasks: Vec<TaskFile> = Vec::new();
     let mut errors = Vec::new();
-    for file in files.iter().filter(|file| !TERRAFORM_SUFFIXES.iter().any(|end| file.name.ends_with(end))) {
-        let (raw, found) = match parse_tasks(std::slice::from_ref(file), Problems::default()) {
+    for file in files.iter().filter(|file| !TERRAFORM_SUFFIXES.iter().any(|suffix| file.name.ends_with(suffix))) {
+        let (raw, file_warnings) = match parse_tasks(std::slice::from_ref(file), Problems::default()) {
             Ok(parsed) => parsed,
-            Err(why) => {
-                errors.push(why);
+            Err(error) => {
+                errors.push(error);
                 continue;
             }
         };
-        unreported.extend(found);
+        pending_warnings.extend(file_warnings);
         for block in blocks(&raw) {
             match resolve(block, cwd.join(&file.name), Vec::new(), cwd) {
                 Ok(task)
@@ -100,7 +100,7 @@ pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, TaskFile
                     ));
                 }
                 Ok(task) => tasks.push(task),
-                Err(why) => errors.push(format!("{}: {why}", file.name)),
+                Err(error) => errors.push(format!("{}: {error}", file.name)),
             }
         }
     }
@@ -108,7 +108,7 @@ pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, TaskFile
         return Err(TaskFileError::Invalid(errors.join("\n")));
     }
     if let Some(first) = tasks.first_mut() {
-        first.warnings.append(&mut unreported);
+        first.warnings.append(&mut pending_warnings);
     }
     Ok(tasks)
 }
@@ -128,7 +128,7 @@ fn defines_task(path: &Path) -> bool {
     }
     let bytes = match files.first() {
         Some(file) => file.text.as_bytes().to_vec(),
-        None => text_file::read_bytes(path, source::FILE_MAX).unwrap_or_default(),
+        None => text_file::read_bytes(path, source::FILE_SIZE_MAX).unwrap_or_default(),
     };
     Regex::new(r#"(?im)^[\s{]*"?task"?[\s:=]*[\[{]"#).is_ok_and(|block| block.is_match(&bytes))
 }
@@ -144,11 +144,13 @@ fn parse_tasks(files: &[Arc<SourceFile>], mut problems: Problems) -> Result<(Raw
         match parse(file) {
             Ok(mut object) => {
                 repeated::deduplicate(&mut object, &mut problems);
-                for other in object.entries.iter().filter(|entry| !entry.key.eq_ignore_ascii_case("task")) {
-                    let warning = Diagnostic::warning(format!("`{}` is not sent: only the task is", other.key));
-                    problems.add(warning.at(&other.key_span, "not used").help("put it in the agents' configuration"));
+                for ignored_entry in object.entries.iter().filter(|entry| !entry.key.eq_ignore_ascii_case("task")) {
+                    let warning = Diagnostic::warning(format!("`{}` is not sent: only the task is", ignored_entry.key));
+                    problems.add(
+                        warning.at(&ignored_entry.key_span, "not used").help("put it in the agents' configuration"),
+                    );
                 }
-                raw.absorb(RawRoot::from_object(&object, "", &mut problems));
+                raw.merge_from(RawRoot::from_object(&object, "", &mut problems));
             }
             Err(problem) => problems.add(problem),
         }
@@ -183,7 +185,7 @@ fn resolve(
     let mut problems = Problems::default();
     let spec = one_task(block, &RawRoot::default(), &context, &config_context, &mut problems);
     // The server checks the rest (the path of the module, the providers).
-    diagnostics.extend(warnings(problems)?.into_iter().filter(|finding| finding.is_weak));
+    diagnostics.extend(warnings(problems)?.into_iter().filter(|finding| finding.is_coercion));
     let mut object = to_unredacted_object(&spec, &context);
     if let Some(module) = &task.module {
         object["module"] = json!(module.value);
@@ -206,7 +208,7 @@ fn parse(file: &Arc<SourceFile>) -> Result<super::tree::Object, Diagnostic> {
 
 /// Returns the warnings, or the rendered report if there are errors.
 fn warnings(problems: Problems) -> Result<Vec<Diagnostic>, String> {
-    if !problems.any_error() {
+    if !problems.has_errors() {
         return Ok(problems.into_sorted());
     }
     Err(Report { diagnostics: problems.into_sorted() }.to_string())
@@ -214,27 +216,30 @@ fn warnings(problems: Problems) -> Result<Vec<Diagnostic>, String> {
 
 /// Rejects keys that the API does not support: deprecated names, and keys that only configuration files can set.
 fn reject_unsupported_keys(task: &RawTask) -> Result<(), String> {
-    let old = |name: &str, instead: &str| {
-        Err(format!("the '{name}' field in the task block is no longer supported; write instead:\n    {instead}"))
+    let removed_field_error = |name: &str, replacement: &str| {
+        Err(format!("the '{name}' field in the task block is no longer supported; write instead:\n    {replacement}"))
     };
     if let Some(services) = &task.services {
         let names: Vec<String> = services.value.iter().map(|name| format!("{:?}", name.value)).collect();
-        return old("services", &format!("condition \"services\" {{ names = [{}] }}", names.join(", ")));
+        return removed_field_error(
+            "services",
+            &format!("condition \"services\" {{ names = [{}] }}", names.join(", ")),
+        );
     }
     if let Some(source) = &task.source {
-        return old("source", &format!("module = {:?}", source.value));
+        return removed_field_error("source", &format!("module = {:?}", source.value));
     }
     if task.source_input.is_some() {
-        return old("source_input", "module_input \"<type>\" { .. }");
+        return removed_field_error("source_input", "module_input \"<type>\" { .. }");
     }
-    let bodies = task.condition.iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0);
+    let bodies = task.condition.iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0);
     for body in bodies {
         let body = body.value.to_json();
         if body.get("source_includes_var").is_some() {
-            return old("source_includes_var", "use_as_module_input = true");
+            return removed_field_error("source_includes_var", "use_as_module_input = true");
         }
     }
-    let files_only = [
+    let config_only_keys = [
         ("working_dir", task.working_dir.is_some()),
         ("policy.command", task.policy.as_ref().is_some_and(|policy| policy.value.command.is_some())),
         ("run_env", task.run_env.is_some()),
@@ -242,14 +247,15 @@ fn reject_unsupported_keys(task: &RawTask) -> Result<(), String> {
         ("no_new_privs", task.no_new_privs.is_some()),
         ("limits", task.limits.is_some()),
     ];
-    let named: Vec<&str> = files_only.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
-    if named.is_empty() {
+    let rejected_keys: Vec<&str> =
+        config_only_keys.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
+    if rejected_keys.is_empty() {
         return Ok(());
     }
     Err(format!(
         "the API cannot set {}: only the agents' configuration files can confine a run. Remove this; a \
          deployment keeps the task's existing values",
-        named.join(", ")
+        rejected_keys.join(", ")
     ))
 }
 
@@ -288,8 +294,8 @@ mod tests {
         write(".a.hcl", br#"task { name = "a" command = ["true"] }"#);
         write(".b.json", br#"{"task": [{"name": "b", "command": ["true"]}]}"#);
         let tasks = task_directory(Path::new("."), dir.path()).unwrap();
-        let found: Vec<_> = tasks.iter().map(|task| (task.spec.name.as_str(), task.warnings.len())).collect();
-        assert_eq!(found, [("a", 0), ("b", 0)]);
+        let file_warnings: Vec<_> = tasks.iter().map(|task| (task.spec.name.as_str(), task.warnings.len())).collect();
+        assert_eq!(file_warnings, [("a", 0), ("b", 0)]);
         for broken in [&b"task {\n name = "[..], b"# caf\xe9\ntask {}"] {
             write(".a.hcl", broken);
             assert!(task_directory(Path::new("."), dir.path()).unwrap_err().to_string().contains(".a.hcl"));
@@ -299,7 +305,7 @@ mod tests {
     #[test]
     fn settings_that_the_api_does_not_support_are_refused() {
         let task = |inner: &str| format!("task {{\n name = \"t\"\n module = \"m/x\"\n {inner}\n}}\n");
-        for (text, why) in [
+        for (text, error) in [
             ("port = 1".to_owned(), "does not contain a task"),
             (task("") + &task(""), "cannot contain more than 1 task, contains 2 tasks"),
             (task("services = [\"web\"]"), "the 'services' field in the task block is no longer supported"),
@@ -314,7 +320,7 @@ mod tests {
             ("task {".to_owned(), "1 error"),
         ] {
             let said = read(&text).expect_err(&text);
-            assert!(said.contains(why), "{text}: {said}");
+            assert!(said.contains(error), "{text}: {said}");
         }
         assert!(task_file(Path::new("/no/such.hcl"), Path::new("/")).is_err());
     }

@@ -81,7 +81,7 @@ pub enum ObjectError {
     Field(String),
     /// The task sets a policy command.
     #[error("`command` in `policy` confines a task's runs, so only the agents' configuration files can set it")]
-    Policy,
+    PolicyCommand,
 }
 
 /// Converts an API task object to a task definition.
@@ -90,8 +90,8 @@ pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, 
     reject_unknown_keys(fields, &FIELDS, "task").map_err(ObjectError::Field)?;
     let mut fields = fields.clone();
     let buffer = buffer(fields.remove("buffer_period").as_ref()).map_err(ObjectError::Field)?;
-    let [first, all] = ["condition", "conditions"].map(|key| fields.remove(key).unwrap_or_default());
-    let conditions = condition_blocks(&first, &all).map_err(ObjectError::Field)?;
+    let [single, list] = ["condition", "conditions"].map(|key| fields.remove(key).unwrap_or_default());
+    let conditions = condition_blocks(&single, &list).map_err(ObjectError::Field)?;
     fields.extend(conditions.map(|blocks| ("condition".to_owned(), blocks)));
     if let Some(input) = fields.remove("module_input") {
         fields.extend(
@@ -100,10 +100,10 @@ pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, 
     }
     let mut spec = parse_as_config(&Value::Object(fields), context).map_err(ObjectError::Field)?;
     if !spec.run.review.policy.is_empty() {
-        return Err(ObjectError::Policy);
+        return Err(ObjectError::PolicyCommand);
     }
-    if let (Some(own), false) = (buffer, matches!(spec.condition, Condition::Schedule { .. })) {
-        spec.buffer = own;
+    if let (Some(task_buffer), false) = (buffer, matches!(spec.condition, Condition::Schedule { .. })) {
+        spec.buffer = task_buffer;
     }
     Ok(spec)
 }
@@ -113,9 +113,9 @@ fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<TaskSpec, St
     let file = SourceFile::new("task", task.to_string(), Format::Json);
     let object = json::parse(&file).map_err(|problem| problem.message)?;
     let mut problems = Problems::default();
-    let whole = Span::new(&file, 0..0);
+    let span = Span::new(&file, 0..0);
     let value = RawTask::from_object(&object, "task", &mut problems);
-    let block = Spanned { value, span: whole.clone(), key: whole };
+    let block = Spanned { value, span: span.clone(), key: span };
     let env = BTreeMap::new();
     let config_context = ConfigContext { env: &env, hostname: "", cwd: &context.cwd };
     let spec = one_task(&block, &RawRoot::default(), context, &config_context, &mut problems);
@@ -145,24 +145,24 @@ fn buffer(value: Option<&Value>) -> Result<Option<Option<Buffer>>, String> {
         Some(Value::Bool(enabled)) => Some(*enabled),
         Some(_) => return Err("`enabled` in `buffer_period` must be true or false".to_owned()),
     };
-    let bound = |name: &str| -> Result<Option<Duration>, String> {
+    let parse_bound = |name: &str| -> Result<Option<Duration>, String> {
         match fields.get(name) {
             None | Some(Value::Null) => Ok(None),
-            Some(Value::String(text)) => duration::parse(text).map(Some).map_err(|why| {
-                format!("`{name}` {text:?} in `buffer_period` {why} (write it like \"5s\" or \"1m30s\")")
+            Some(Value::String(text)) => duration::parse(text).map(Some).map_err(|error| {
+                format!("`{name}` {text:?} in `buffer_period` {error} (write it like \"5s\" or \"1m30s\")")
             }),
             Some(_) => Err(format!("`{name}` in `buffer_period` must be a string like \"5s\"")),
         }
     };
-    Ok(Some(api_buffer(enabled, bound("min")?, bound("max")?)))
+    Ok(Some(api_buffer(enabled, parse_bound("min")?, parse_bound("max")?)))
 }
 
 /// Combines `condition` and `conditions`. A response has both, so a request may repeat the first of the list.
-fn condition_blocks(first: &Value, all: &Value) -> Result<Option<Value>, String> {
-    let first = condition_block(first)?;
-    let items = match all {
+fn condition_blocks(single: &Value, list: &Value) -> Result<Option<Value>, String> {
+    let single = condition_block(single)?;
+    let items = match list {
         Value::Array(items) if !items.is_empty() => items,
-        Value::Array(_) | Value::Null => return Ok(first),
+        Value::Array(_) | Value::Null => return Ok(single),
         _ => return Err("`conditions` must be a list".to_owned()),
     };
     let mut blocks = Vec::new();
@@ -174,7 +174,7 @@ fn condition_blocks(first: &Value, all: &Value) -> Result<Option<Value>, String>
         }
         blocks.extend(condition_block(item)?);
     }
-    if first.is_some_and(|first| blocks.first() != Some(&first)) {
+    if single.is_some_and(|single| blocks.first() != Some(&single)) {
         return Err("`condition` differs from `conditions[0]`: list every condition in `conditions`, and leave `condition` empty".to_owned());
     }
     Ok(Some(blocks.into()))
@@ -185,10 +185,10 @@ fn condition_block(value: &Value) -> Result<Option<Value>, String> {
         return if value.is_null() { Ok(None) } else { Err("`condition` must be an object".to_owned()) };
     };
     reject_unknown_keys(fields, &CONDITIONS.map(|(name, _)| name), "condition")?;
-    let configured = |(api, _): &&(&str, &str)| fields.get(*api).is_some_and(|body| !body.is_null());
-    let Some((api, file)) = CONDITIONS.iter().find(configured) else { return Ok(None) };
-    let body = normalize_body(fields.get(*api).unwrap_or(&Value::Null))?;
-    Ok(Some(Value::Object(Map::from_iter([((*file).to_owned(), body)]))))
+    let is_set = |(api_name, _): &&(&str, &str)| fields.get(*api_name).is_some_and(|body| !body.is_null());
+    let Some((api_name, config_name)) = CONDITIONS.iter().find(is_set) else { return Ok(None) };
+    let body = normalize_body(fields.get(*api_name).unwrap_or(&Value::Null))?;
+    Ok(Some(Value::Object(Map::from_iter([((*config_name).to_owned(), body)]))))
 }
 
 fn input_blocks(value: &Value) -> Result<Option<Value>, String> {
@@ -220,12 +220,12 @@ fn normalize_body(body: &Value) -> Result<Value, String> {
     Ok(body)
 }
 
-fn reject_unknown_keys(fields: &Map<String, Value>, known: &[&str], place: &str) -> Result<(), String> {
-    let unknown: Vec<&str> = fields.keys().map(String::as_str).filter(|key| !known.contains(key)).collect();
+fn reject_unknown_keys(fields: &Map<String, Value>, valid_keys: &[&str], block_name: &str) -> Result<(), String> {
+    let unknown: Vec<&str> = fields.keys().map(String::as_str).filter(|key| !valid_keys.contains(key)).collect();
     if unknown.is_empty() {
         return Ok(());
     }
-    Err(format!("`{place}` has invalid keys: {} (known: {})", unknown.join(", "), known.join(", ")))
+    Err(format!("`{block_name}` has invalid keys: {} (known: {})", unknown.join(", "), valid_keys.join(", ")))
 }
 
 #[cfg(test)]

@@ -59,9 +59,12 @@ fn check_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, names: &mut EnvName
 
 /// Records the environment variables that a template reads, or rejects it if its key does not allow templates.
 fn check_template(text: &str, node: &Value, path: &[&str], names: &mut EnvNames, problems: &mut Problems) {
-    let has_prefix = |with: &&[&str]| {
-        path.len() >= with.len()
-            && path.iter().zip(with.iter()).all(|(is, should)| *should == "*" || is.eq_ignore_ascii_case(should))
+    let has_prefix = |prefix: &&[&str]| {
+        path.len() >= prefix.len()
+            && path
+                .iter()
+                .zip(prefix.iter())
+                .all(|(actual, expected)| *expected == "*" || actual.eq_ignore_ascii_case(expected))
     };
     if has_prefix(&&["task", "variables"][..]) && !is_template_variable(text) {
         return;
@@ -71,7 +74,7 @@ fn check_template(text: &str, node: &Value, path: &[&str], names: &mut EnvNames,
         return;
     }
     let env_variables: BTreeSet<String> = variables(text).into_iter().collect_set();
-    if AGENT_SECRET_KEYS.iter().any(|own| has_prefix(own) && own.len() == path.len()) {
+    if AGENT_SECRET_KEYS.iter().any(|key_path| has_prefix(key_path) && key_path.len() == path.len()) {
         names.agent_secrets.extend(env_variables);
     } else if RUN_TEMPLATE_KEYS.iter().any(has_prefix) {
         names.run_secrets.extend(env_variables);

@@ -33,7 +33,7 @@ pub(super) struct Entry {
     pub(super) key: String,
     pub(super) key_span: Span,
     /// The key was written as the label of a block.
-    pub(super) label: bool,
+    pub(super) is_label: bool,
     pub(super) value: Value,
 }
 

@@ -29,6 +29,6 @@ pub use self::lockout::{Locked, Lockout};
 pub use self::pattern::{PATTERN_MAX, PatternError, check_pattern, matches};
 pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, RecordError, TokenRecord};
 pub use self::role::{RequiredPermission, Role, Scope, ScopedRole, ScopedRoles, TaskSelector};
-pub use self::rules::{AccessRules, Anonymous, CertificateRule, OPEN_BY_DEFAULT, OPENABLE, UnknownToken};
+pub use self::rules::{AccessRules, AnonymousPolicy, CertificateRule, OPEN_BY_DEFAULT, OPENABLE_PATHS, UnknownToken};
 pub use self::token::{PREFIX, Secret, TokenError, TokenHash, fuzz_token};
 pub use self::token_table::TokenTable;

@@ -7,22 +7,22 @@ pub mod fingerprint;
 mod review;
 mod saved_plans;
 
-pub use self::review::{Outdated, PlanSource, Verdict, check_approved, invalidates_pending_plan, is_reviewed};
+pub use self::review::{PlanSource, StalePlanReason, Verdict, check_approved, invalidates_pending_plan, is_reviewed};
 pub use self::saved_plans::{SAVED_BYTES_MAX, SavedPlan, SavedPlans};
 use crate::definition::Fingerprint;
 use crate::delegation::calls::RunEnd;
 use crate::task::manual::ManualRun;
-use crate::task::{Outcome, RunKind, Start};
+use crate::task::{Outcome, RunKind, StartAttempt};
 
 /// Whether this attempt picks up edits to the module on the leader. Drift checks, destroys and most Terraform commands
 /// operate on what is already applied.
-pub fn picks_up_edits(start: &Start) -> bool {
+pub fn picks_up_edits(start: &StartAttempt) -> bool {
     start.manual.as_ref().is_none_or(ManualRun::includes_module_edits) && start.kind != RunKind::DriftCheck
 }
 
 /// Whether this attempt may be skipped based on its fingerprint. The fingerprint excludes dynamic secrets, which change
 /// on every run.
-pub fn may_skip(start: &Start, has_dynamic_secrets: bool) -> bool {
+pub fn may_skip(start: &StartAttempt, has_dynamic_secrets: bool) -> bool {
     start.skip_if_fingerprint.is_some()
         && start.kind.applies()
         && !(has_dynamic_secrets && start.trigger.is_condition_change())
@@ -30,34 +30,34 @@ pub fn may_skip(start: &Start, has_dynamic_secrets: bool) -> bool {
 
 /// Whether a remote data source prevents skipping this attempt. A condition trigger signals an external change, and the
 /// module may read data that is not in its variables.
-pub fn considers_data_sources(start: &Start) -> bool {
+pub fn considers_data_sources(start: &StartAttempt) -> bool {
     start.trigger.is_condition_change() && !start.spec.run.ignores_data_sources
 }
 
 /// Whether `fingerprint` matches the last successful run. An unknown fingerprint is treated as changed.
-pub fn matches_last_apply(start: &Start, fingerprint: Option<Fingerprint>) -> bool {
+pub fn matches_last_apply(start: &StartAttempt, fingerprint: Option<Fingerprint>) -> bool {
     fingerprint.is_some() && fingerprint == start.skip_if_fingerprint
 }
 
 /// Builds the report of a finished attempt for the leader. See [`RunEnd`] for the arguments after `start`.
 pub fn completion_report(
-    start: &Start,
+    start: &StartAttempt,
     outcome: Outcome,
     fingerprint: Option<Fingerprint>,
-    counts: bool,
+    counts_in_metrics: bool,
     exit_code: Option<i32>,
 ) -> RunEnd {
-    let is_cut_short = match outcome {
+    let was_aborted = match outcome {
         Outcome::Interrupted(_) | Outcome::Cancelled(_) => true,
         // A schedule-only task that timed out, such as a backup, waits for its next scheduled time.
         Outcome::TimedOut(_) => !start.spec.runs_only_on_schedule(),
         _ => false,
     };
-    let interrupted = start.kind.applies() && is_cut_short;
+    let interrupted = start.kind.applies() && was_aborted;
     RunEnd {
         outcome: outcome.into(),
         fingerprint,
-        counts,
+        counts_in_metrics,
         interrupted,
         exit_code: if interrupted { None } else { exit_code },
     }

@@ -30,10 +30,10 @@ pub enum ProposeError {
     NotLeader,
     /// Nothing was written, because the write is too large or the disk is full.
     #[error("rejected: {0}")]
-    Refused(String),
+    Rejected(String),
     /// The write may or may not have taken effect.
     #[error("leadership was lost before a majority acknowledged the write; its outcome is unknown")]
-    Unknown,
+    OutcomeUnknown,
 }
 
 /// How a read treats in-flight writes.
@@ -50,15 +50,15 @@ pub enum Freshness {
 pub struct QueuePosition(u64);
 
 /// The result of a read: the registers that have a value, sorted by key.
-pub type Committed = Vec<(String, WriteVersion, Value)>;
+pub type CommittedValues = Vec<(String, WriteVersion, Value)>;
 
 /// A completed write or read, with the handle for replying to its caller.
 #[derive(Debug)]
-pub enum Finished<W, R> {
+pub enum FinishedOperation<W, R> {
     /// The outcome of a write.
     Write(W, Result<(), ProposeError>),
     /// The result of a read.
-    Read(R, Committed),
+    Read(R, CommittedValues),
 }
 
 /// A queue of pending writes and reads. The driver uses `W` and `R` to reply to writers and readers.
@@ -69,8 +69,8 @@ pub struct CommitQueue<W, R> {
     /// Queued operations, in arrival order.
     waiting: Vec<Operation<W, R>>,
     /// In-flight writes. No two share a key.
-    proposed: BTreeMap<WriteId, Proposed<W>>,
-    finished: VecDeque<Finished<W, R>>,
+    in_flight: BTreeMap<WriteId, InFlightWrite<W>>,
+    finished: VecDeque<FinishedOperation<W, R>>,
 }
 
 #[derive(Debug)]
@@ -91,16 +91,16 @@ struct Write<W> {
 }
 
 #[derive(Debug)]
-struct Proposed<W> {
+struct InFlightWrite<W> {
     /// The committed values of the keys being written.
-    before: BTreeMap<String, Option<(WriteVersion, Value)>>,
+    previous_values: BTreeMap<String, Option<(WriteVersion, Value)>>,
     caller: W,
 }
 
 impl<W, R> CommitQueue<W, R> {
     /// Creates an empty queue.
     pub fn new(rules: Rules) -> Self {
-        Self { rules, last_position: 0, waiting: Vec::new(), proposed: BTreeMap::new(), finished: VecDeque::new() }
+        Self { rules, last_position: 0, waiting: Vec::new(), in_flight: BTreeMap::new(), finished: VecDeque::new() }
     }
 
     /// Queues a write to `keys` that is valid only in `epoch`. Supply the values with [`Self::handle_prepared`]. A key
@@ -109,20 +109,13 @@ impl<W, R> CommitQueue<W, R> {
         &mut self,
         epoch: Epoch,
         keys: BTreeSet<String>,
-        only: BTreeMap<String, WriteVersion>,
+        expected_versions: BTreeMap<String, WriteVersion>,
         caller: W,
     ) -> QueuePosition {
         self.last_position += 1;
-        let place = QueuePosition(self.last_position);
-        self.waiting.push(Operation::Write(Write {
-            position: place,
-            epoch,
-            keys,
-            puts: None,
-            expected_versions: only,
-            caller,
-        }));
-        place
+        let position = QueuePosition(self.last_position);
+        self.waiting.push(Operation::Write(Write { position, epoch, keys, puts: None, expected_versions, caller }));
+        position
     }
 
     /// Supplies the values of a queued write, or the error that prevented storing them.
@@ -142,14 +135,14 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     /// Drops the reads whose callers are gone, so that later writes need not wait for them.
-    pub fn drop_reads(&mut self, is_gone: impl Fn(&R) -> bool) {
-        self.waiting.retain(|operation| !matches!(operation, Operation::Read { caller, .. } if is_gone(caller)));
+    pub fn drop_reads(&mut self, is_abandoned: impl Fn(&R) -> bool) {
+        self.waiting.retain(|operation| !matches!(operation, Operation::Read { caller, .. } if is_abandoned(caller)));
     }
 
     /// Records that the cluster committed a write, or never will.
     pub fn handle_outcome(&mut self, id: WriteId, outcome: Result<(), ProposeError>) {
-        if let Some(Proposed { caller, .. }) = self.proposed.remove(&id) {
-            self.finished.push_back(Finished::Write(caller, outcome));
+        if let Some(InFlightWrite { caller, .. }) = self.in_flight.remove(&id) {
+            self.finished.push_back(FinishedOperation::Write(caller, outcome));
         }
     }
 
@@ -167,7 +160,7 @@ impl<W, R> CommitQueue<W, R> {
                     has_proposed = true;
                 }
                 Operation::Read { prefix, caller, .. } => {
-                    self.finished.push_back(Finished::Read(caller, self.committed(&prefix, cluster)));
+                    self.finished.push_back(FinishedOperation::Read(caller, self.read_committed(&prefix, cluster)));
                 }
             }
         }
@@ -175,39 +168,38 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     /// Returns the next completed write or read.
-    pub fn poll_finished(&mut self) -> Option<Finished<W, R>> {
+    pub fn poll_finished(&mut self) -> Option<FinishedOperation<W, R>> {
         self.finished.pop_front()
     }
 
     /// Whether `operation` is blocked. `self.waiting` must contain only earlier operations.
     fn must_wait(&self, operation: &Operation<W, R>, cluster: &Cluster) -> bool {
-        let keeps_order = self.rules.is_enabled(Rule::WaitForEarlierWrites);
-        let mut proposed = self.proposed.values().flat_map(|write| &write.before);
+        let enforces_order = self.rules.is_enabled(Rule::WaitForEarlierWrites);
+        let mut in_flight = self.in_flight.values().flat_map(|write| &write.previous_values);
         match operation {
             // Callers treat `NotLeader` as loss of leadership, so a write waits while the lease is suspended.
             Operation::Write(write) if write.puts.is_none() || cluster.is_suspended() => true,
-            _ if !keeps_order => false,
+            _ if !enforces_order => false,
             Operation::Write(Write { keys, .. }) => {
-                proposed.any(|(key, _)| keys.contains(key))
+                in_flight.any(|(key, _)| keys.contains(key))
                     || self.waiting.iter().any(|earlier| match earlier {
                         Operation::Write(earlier) => !earlier.keys.is_disjoint(keys),
                         Operation::Read { prefix, .. } => has_prefix(keys, prefix),
                     })
             }
             Operation::Read { prefix, freshness: Freshness::AfterWrites, .. } => {
-                let writes_it =
+                let writes_prefix =
                     |it: &Operation<W, R>| matches!(it, Operation::Write(it) if has_prefix(&it.keys, prefix));
-                proposed.any(|(key, _)| key.starts_with(prefix)) || self.waiting.iter().any(writes_it)
+                in_flight.any(|(key, _)| key.starts_with(prefix)) || self.waiting.iter().any(writes_prefix)
             }
             // The file of a replaced large value is deleted before the write is committed.
-            Operation::Read { prefix, freshness: Freshness::Committed, .. } => {
-                proposed.any(|(key, before)| key.starts_with(prefix) && matches!(before, Some((_, Value::Blob { .. }))))
-            }
+            Operation::Read { prefix, freshness: Freshness::Committed, .. } => in_flight
+                .any(|(key, previous)| key.starts_with(prefix) && matches!(previous, Some((_, Value::Blob { .. })))),
         }
     }
 
     fn propose(&mut self, write: Write<W>, cluster: &mut Cluster, now: Now) {
-        let Write { epoch, puts, expected_versions: only, caller, .. } = write;
+        let Write { epoch, puts, expected_versions, caller, .. } = write;
         let puts = puts.unwrap_or(Ok(Vec::new())).and_then(|puts| check_key_limit(&puts, cluster).map(|()| puts));
         let outcome = match puts {
             _ if cluster.lease(now).is_none_or(|lease| lease.epoch() != epoch) => Err(ProposeError::NotLeader),
@@ -215,32 +207,42 @@ impl<W, R> CommitQueue<W, R> {
             Ok(mut puts) => {
                 let registers = cluster.registers();
                 let version = |key: &String| registers.get(key).map(|(version, _)| version);
-                puts.retain(|put| only.get(&put.key).is_none_or(|expected| version(&put.key) == Some(expected)));
+                puts.retain(|put| {
+                    expected_versions.get(&put.key).is_none_or(|expected| version(&put.key) == Some(expected))
+                });
                 let value = |key: &String| registers.get(key).and_then(|(version, it)| Some((*version, it.clone()?)));
-                let before = puts.iter().map(|put| (put.key.clone(), value(&put.key))).collect_map();
-                if puts.is_empty() && !only.is_empty() {
+                let previous_values = puts.iter().map(|put| (put.key.clone(), value(&put.key))).collect_map();
+                if puts.is_empty() && !expected_versions.is_empty() {
                     Ok(())
                 } else if let Some(id) = cluster.propose(&puts, now) {
-                    self.proposed.insert(id, Proposed { before, caller });
+                    self.in_flight.insert(id, InFlightWrite { previous_values, caller });
                     return;
                 } else {
                     Err(ProposeError::NotLeader)
                 }
             }
         };
-        self.finished.push_back(Finished::Write(caller, outcome));
+        self.finished.push_back(FinishedOperation::Write(caller, outcome));
     }
 
-    fn committed(&self, prefix: &str, cluster: &Cluster) -> Committed {
-        let own = cluster.registers().range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
-        let hides = self.rules.is_enabled(Rule::WaitForEarlierWrites);
-        let before =
-            |key: &String| if hides { self.proposed.values().find_map(|write| write.before.get(key)) } else { None };
-        own.filter_map(|(key, (version, value))| {
-            let (version, value) = before(key).cloned().unwrap_or_else(|| Some((*version, value.clone()?)))?;
-            Some((key.clone(), version, value))
-        })
-        .collect()
+    fn read_committed(&self, prefix: &str, cluster: &Cluster) -> CommittedValues {
+        let local_entries =
+            cluster.registers().range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+        let hides_uncommitted = self.rules.is_enabled(Rule::WaitForEarlierWrites);
+        let previous_value = |key: &String| {
+            if hides_uncommitted {
+                self.in_flight.values().find_map(|write| write.previous_values.get(key))
+            } else {
+                None
+            }
+        };
+        local_entries
+            .filter_map(|(key, (version, value))| {
+                let (version, value) =
+                    previous_value(key).cloned().unwrap_or_else(|| Some((*version, value.clone()?)))?;
+                Some((key.clone(), version, value))
+            })
+            .collect()
     }
 }
 
@@ -251,10 +253,10 @@ fn has_prefix(keys: &BTreeSet<String>, prefix: &str) -> bool {
 /// Enforces the maximum number of keys. The coordinator is exempt and limits its task count instead, because a rejected
 /// write would block all its later writes, including deletions.
 fn check_key_limit(puts: &[Put], cluster: &Cluster) -> Result<(), ProposeError> {
-    let is_exempt = |put: &Put| records::COORDINATOR_REGISTERS.iter().any(|register| register.has(&put.key));
+    let is_exempt = |put: &Put| records::COORDINATOR_REGISTERS.iter().any(|register| register.matches_key(&put.key));
     if puts.iter().all(is_exempt) {
         Ok(())
     } else {
-        cluster.check_keys(puts).map_err(|error| ProposeError::Refused(error.to_string()))
+        cluster.check_keys(puts).map_err(|error| ProposeError::Rejected(error.to_string()))
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`tenure`] | when this agent acts as the leader, transfers leadership, leaves and stops |
-//! | [`ability`] | which voters are eligible, and when an ineligible leader transfers leadership |
+//! | [`leadership_term`] | when this agent acts as the leader, transfers leadership, leaves and stops |
+//! | [`eligibility`] | which voters are eligible, and when an ineligible leader transfers leadership |
 //! | [`recovery`] | what a new leader loads, and how long it waits for previous leaders' runs |
 //! | [`changes`] | operator requests; [`context`] has the changes that take effect immediately |
 //! | [`callers`] | responses to callers that are waiting for a run |
@@ -20,7 +20,7 @@
 //! | [`runs`] | each run's journal entries and event |
 //! | [`successes`] | scheduled commands that succeeded but whose agent failed to store the result |
 //! | [`detached_runs`] | late reports about runs that lost their leader |
-//! | [`turns`] | queuing deployments while a task is busy |
+//! | [`deployment_queue`] | queuing deployments while a task is busy |
 //! | [`revisions`] | which revision each run uses |
 //! | [`definitions`] | propagating configuration changes and new revisions |
 //! | [`rollout`] | restoring chains and targets after a failover, and validating the names in a task |
@@ -39,7 +39,6 @@
 //! The driver, which performs all I/O, passes in an input, then calls [`Coordinator::poll_output`] until it returns
 //! `None`.
 
-mod ability;
 mod after_restore;
 mod applied;
 mod callers;
@@ -47,13 +46,16 @@ mod changes;
 mod context;
 mod definitions;
 mod delegator;
+mod deployment_queue;
 mod deployments;
 mod desired;
 mod detached_runs;
+mod eligibility;
 mod events;
 mod first_init;
 mod inspections;
 mod leader_state;
+mod leadership_term;
 mod manual;
 mod messages;
 mod pausing;
@@ -70,8 +72,6 @@ mod snapshot;
 mod speculation;
 mod state;
 mod successes;
-mod tenure;
-mod turns;
 mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,14 +82,15 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
-pub use self::ability::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
 use self::context::Context;
-pub use self::definitions::own_process;
+pub use self::definitions::local_process;
 use self::delegator::Delegator;
 pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-pub use self::events::{Recap, TaskEvent, TaskEventKind};
+pub use self::eligibility::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
+pub use self::events::{EventReplay, TaskEvent, TaskEventKind};
+pub use self::leadership_term::{LeadershipState, SUCCESSOR_WAIT};
 pub use self::messages::{
-    CallId, CancelledReport, ChangeError, ChangeResponse, ClusterCommand, InputsView, LogEnd, Mode, OneOffResult,
+    CallId, CancellationReport, ChangeError, ChangeResponse, ClusterCommand, InputsView, LogAction, Mode, OneOffResult,
     Output, PendingWork, Plan, RecoverError, Request, RunMode, RunReport, SequenceError, Settings, Time,
 };
 use self::pausing::PauseState;
@@ -98,22 +99,21 @@ use self::recorder::DeferredAction;
 pub use self::recovery::RecoveredData;
 use self::recovery::Recovery;
 use self::removals::Removals;
-pub use self::renames::StatesRead;
-pub use self::revisions::RunReads;
+pub use self::renames::StateReadResult;
+pub use self::revisions::RequiredReads;
 use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::Snapshot;
 use self::state::State;
-pub use self::successes::success_of;
-pub use self::tenure::{LeadershipState, SUCCESSOR_WAIT};
-use crate::cluster::leadership::{PastLeaders, Released};
+pub use self::successes::success_report_for;
+use crate::cluster::leadership::{PastLeaders, ReleasedEpochs};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
-use crate::definition::{Data, Fault, PodEndpoints, Query, SourceId, TaskSpec};
+use crate::definition::{Data, PodEndpoints, Query, QueryFault, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use crate::registry::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
 use crate::revision::{ModuleSnapshot, RevisionAssignment, RevisionContent};
 use crate::rollout::RolloutBlocks;
-use crate::roster::{ModuleScan, ModuleScans, TaskRegistry, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{self, MemberInput, RunId, TaskName, TaskOutput};
 pub use crate::task::{ExecutorView, NewQueries};
@@ -135,11 +135,18 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates a follower with the tasks from its configuration files. `seed` is used for run IDs and jitter, and must
     /// be unique per process.
-    pub fn new(settings: Settings, files: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
-        let mut state = State::new(settings, files, view, seed, time);
-        let shows_files = !state.settings.clustered && !state.settings.rules.is_enabled(Rule::ShowAfterRecovery);
+    pub fn new(
+        settings: Settings,
+        configured_tasks: Vec<TaskSpec>,
+        view: Arc<View>,
+        seed: [u8; 32],
+        time: Time,
+    ) -> Self {
+        let mut state = State::new(settings, configured_tasks, view, seed, time);
+        let publishes_before_recovery =
+            !state.settings.clustered && !state.settings.rules.is_enabled(Rule::ReportAfterRecovery);
         Self {
-            committed_snapshot: shows_files.then(|| state.snapshot()),
+            committed_snapshot: publishes_before_recovery.then(|| state.snapshot()),
             state,
             leadership: LeadershipState::default(),
             recovery: Recovery::default(),
@@ -154,27 +161,27 @@ impl Coordinator {
 
     /// Starts a leadership term. `released` lists the previous leaders whose runs have all exited, and `past_leaders`
     /// records when each previous term was superseded.
-    pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: PastLeaders, time: Time) {
+    pub fn handle_lease(&mut self, lease: Lease, released: ReleasedEpochs, past_leaders: PastLeaders, time: Time) {
         self.state.time = time;
         self.state.is_reloaded = false;
-        self.leadership.begin(lease, &mut self.state);
-        self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);
+        self.leadership.begin_term(lease, &mut self.state);
+        self.recovery.begin(lease.epoch(), released, past_leaders, &mut self.state);
     }
 
     /// Loads the stored data that [`Output::Recover`] requested.
-    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<RecoveredData, RecoverError>, time: Time) {
+    pub fn handle_recovered_data(&mut self, epoch: Epoch, recovered: Result<RecoveredData, RecoverError>, time: Time) {
         self.state.time = time;
         if self.leadership.epoch() != Some(epoch) {
             return;
         }
-        match stored {
-            Err(why) => self.leadership.give_up(why, &mut self.state),
+        match recovered {
+            Err(error) => self.leadership.resign_permanently(error, &mut self.state),
             Ok(_) if self.leadership.is_transferring() => {}
             // The configuration was reloaded after the modules were read.
             Ok(_) if std::mem::take(&mut self.state.is_reloaded) => self.state.emit(Output::Recover(epoch)),
-            Ok(mut stored) => {
-                self.leadership.record_stepped_down(stored.stepped_down.take(), &mut self.state);
-                self.recovery.fail_over(epoch, stored, self.delegator.members(), &mut self.runs, &mut self.state);
+            Ok(mut recovered) => {
+                self.leadership.record_stepped_down(recovered.stepped_down.take(), &mut self.state);
+                self.recovery.fail_over(epoch, recovered, self.delegator.members(), &mut self.runs, &mut self.state);
                 self.state.begin_events(epoch);
                 self.sequence.begin(&mut self.state);
             }
@@ -182,11 +189,11 @@ impl Coordinator {
     }
 
     /// Handles the response to [`Output::ReadStates`].
-    pub fn handle_states(&mut self, epoch: Epoch, read: &StatesRead, time: Time) {
+    pub fn handle_states(&mut self, epoch: Epoch, states: &StateReadResult, time: Time) {
         self.state.time = time;
         if self.state.is_recovered && self.leadership.epoch() == Some(epoch) {
-            renames::decide(
-                read,
+            renames::resolve_renames(
+                states,
                 |task| self.runs.has_task(task) || self.recovery.has_previous_run(task),
                 &mut self.state,
             );
@@ -198,18 +205,18 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         match event {
-            Event::LeaseExtended(lease) => self.leadership.extend(*lease, state),
-            Event::LeaseSuspended { .. } => self.leadership.suspend(state),
-            Event::LeaseLost { why, .. } => self.handle_lease_lost(why, time),
-            Event::TransferLeadership { successor, after_runs, .. } => {
-                self.leadership.transfer_leadership(successor.as_ref(), *after_runs, &self.runs, state);
+            Event::LeaseExtended(lease) => self.leadership.renew_lease(*lease, state),
+            Event::LeaseSuspended { .. } => self.leadership.suspend_lease(state),
+            Event::LeaseLost { reason, .. } => self.handle_lease_lost(reason, time),
+            Event::TransferLeadership { successor, wait_for_runs, .. } => {
+                self.leadership.transfer_leadership(successor.as_ref(), *wait_for_runs, &self.runs, state);
             }
             Event::MemberChanged(change) => state.publish_member_change(change),
-            Event::Released { epoch, by, is_final } => {
-                self.recovery.handle_released(*epoch, by, state);
+            Event::Released { epoch, holder, is_final } => {
+                self.recovery.handle_released(*epoch, holder, state);
                 if *is_final {
                     detached_runs::handle_death_notification(
-                        by,
+                        holder,
                         |run| run.boot.is_none() && run.epoch == *epoch,
                         state,
                     );
@@ -232,20 +239,20 @@ impl Coordinator {
 
     /// Ends the leadership term in every component and responds to all waiting callers. Also called when the agent
     /// exits with an error.
-    pub fn handle_lease_lost(&mut self, why: &str, time: Time) {
+    pub fn handle_lease_lost(&mut self, reason: &str, time: Time) {
         self.state.time = time;
         self.committed_snapshot = None;
         let callers = std::mem::take(&mut self.state.term.callers);
         let deferred = self.state.end_leadership();
-        self.leadership.end(why, &mut self.state);
+        self.leadership.end_term(reason, &mut self.state);
         for deferred in deferred {
             self.abandon_deferred(deferred);
         }
-        self.recovery.end();
-        self.delegator.end(&mut self.runs, &mut self.state);
-        callers.end(&mut self.state);
-        self.removals.end(&mut self.state);
-        self.sequence.end(why, &mut self.state);
+        self.recovery.end_term();
+        self.delegator.end_term(&mut self.runs, &mut self.state);
+        callers.fail_all(&mut self.state);
+        self.removals.fail_all(&mut self.state);
+        self.sequence.abort(reason, &mut self.state);
     }
 
     /// Handles a new cluster view. `members` is the member list that tasks receive as input, if it also changed.
@@ -270,7 +277,7 @@ impl Coordinator {
     }
 
     /// Handles the outcome of the last [`Output::Propose`] in this epoch.
-    pub fn handle_written(&mut self, epoch: Epoch, outcome: Result<(), ProposeError>, time: Time) {
+    pub fn handle_write_outcome(&mut self, epoch: Epoch, outcome: Result<(), ProposeError>, time: Time) {
         self.state.time = time;
         for deferred in self.state.recorder.handle_written(epoch, outcome, time.now) {
             self.perform_deferred(deferred);
@@ -284,7 +291,7 @@ impl Coordinator {
         applied::new_queries(&self.state)
     }
 
-    /// Returns [`Self::new_queries`], restricted to the queries of an [`Output::WatchAlso`].
+    /// Returns [`Self::new_queries`], restricted to the queries of an [`Output::AddWatches`].
     pub fn new_queries_among(&self, queries: &BTreeSet<Query>) -> NewQueries {
         applied::new_queries_among(queries, &self.state)
     }
@@ -301,44 +308,49 @@ impl Coordinator {
     }
 
     /// Records that the query's data is at least as recent as the [`Output::Refresh`] issued at the given time.
-    pub fn handle_fresh(&mut self, query: &Query, asked: Duration) {
-        self.state.tasks.waits().record_fresh(query, asked);
+    pub fn handle_refreshed(&mut self, query: &Query, requested_at: Duration) {
+        self.state.tasks.waits().record_fresh(query, requested_at);
     }
 
     /// Records the queries that are currently failing, with human-readable reasons.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, Fault>, time: Time) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, QueryFault>, time: Time) {
         self.state.time = time;
         self.state.tasks.inputs().handle_faults(faults);
     }
 
     // Operator requests.
 
-    /// Handles a request. Each request gets exactly one [`Output::Answer`].
+    /// Handles a request. Each request gets exactly one [`Output::Response`].
     pub fn handle_request(&mut self, id: CallId, request: Request, time: Time) {
         let state = &mut self.state;
         state.time = time;
         match request {
             Request::StepDown => self.leadership.step_down(id, state),
             Request::Leave => self.leadership.leave(id, state),
-            Request::Reload(files, _, blocks) if !self.leadership.accepts_changes(state) => {
-                state.registry.set_files(files);
+            Request::Reload(configured_tasks, _, blocks) if !self.leadership.accepts_changes(state) => {
+                state.registry.set_local_specs(configured_tasks);
                 state.is_reloaded = true;
-                state.tasks.set_blocks(blocks);
-                state.emit(Output::Answer(id, Ok(ChangeResponse::Done)));
+                state.tasks.set_rollout_blocks(blocks);
+                state.emit(Output::Response(id, Ok(ChangeResponse::Done)));
             }
-            Request::Reload(files, module_scans, blocks) => {
-                match definitions::reload(files, module_scans, blocks, &mut self.runs, &self.recovery, state) {
-                    Ok(difference) => state.respond(id, Ok(ChangeResponse::Reloaded(difference))),
+            Request::Reload(configured_tasks, module_scans, blocks) => {
+                match definitions::reload(configured_tasks, module_scans, blocks, &mut self.runs, &self.recovery, state)
+                {
+                    Ok(diff) => state.respond(id, Ok(ChangeResponse::Reloaded(diff))),
                     Err(error) => state.respond_unchanged(id, Err(error)),
                 }
             }
-            Request::ForceLeave { ref by, ref member } if self.leadership.may_respond(&request, state) => {
-                self.removals.begin(id, member.clone(), by, state);
+            Request::ForceLeave { ref caller, ref member } if self.leadership.may_respond(&request, state) => {
+                self.removals.begin(id, member.clone(), caller, state);
             }
             request if self.leadership.may_respond(&request, state) => {
-                turns::serve(id, request, &mut Context::new(&self.leadership, &self.recovery, &mut self.runs, state));
+                deployment_queue::serve_or_queue(
+                    id,
+                    request,
+                    &mut Context::new(&self.leadership, &self.recovery, &mut self.runs, state),
+                );
             }
-            _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeader))),
+            _ => state.emit(Output::Response(id, Err(ChangeError::NotLeader))),
         }
     }
 
@@ -350,8 +362,8 @@ impl Coordinator {
     }
 
     /// Sets the targets and windows from this agent's configuration at startup.
-    pub fn handle_blocks(&mut self, blocks: RolloutBlocks) {
-        self.state.tasks.set_blocks(blocks);
+    pub fn set_rollout_blocks(&mut self, blocks: RolloutBlocks) {
+        self.state.tasks.set_rollout_blocks(blocks);
     }
 
     /// Starts a graceful shutdown, transferring leadership first.
@@ -367,9 +379,9 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         match self.leadership.live_lease(time.now) {
-            _ if let Call::Files { report } = &call => {
+            _ if let Call::ReportFiles { report } = &call => {
                 if !self.leadership.accepts_changes(state) {
-                    return state.emit(Output::Reply(id, Reply::NotLeading));
+                    return state.emit(Output::Reply(id, Reply::NotLeader));
                 }
                 let report = serde_json::from_slice(report).ok();
                 let diff = report.and_then(|it| definitions::handle_report(&it, &mut self.runs, &self.recovery, state));
@@ -382,7 +394,7 @@ impl Coordinator {
                 if self.leadership.accepts_changes(state) {
                     detached_runs::handle_report(id, agent, runs, &mut self.recovery, state);
                 } else {
-                    state.emit(Output::Reply(id, Reply::NotLeading));
+                    state.emit(Output::Reply(id, Reply::NotLeader));
                 }
             }
             // A local run checks the lease before it starts each process. A suspended lease must not cause its plan to
@@ -392,18 +404,18 @@ impl Coordinator {
                 let recovery = (state.is_recovered && !self.leadership.is_transferring()).then_some(&mut self.recovery);
                 self.delegator.handle_call(id, call, lease, recovery, &mut self.runs, state);
             }
-            None => state.emit(Output::Reply(id, Reply::NotLeading)),
+            None => state.emit(Output::Reply(id, Reply::NotLeader)),
         }
     }
 
     /// Finishes an [`Output::Run`] attempt after all its processes have exited. The optional result is for a client
     /// that is waiting for the run.
-    pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, found: Option<OneOffResult>, time: Time) {
+    pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, one_off_result: Option<OneOffResult>, time: Time) {
         let state = &mut self.state;
         state.time = time;
         let is_one_off = self.runs.get(run).is_some_and(|attempt| attempt.kind.is_one_off());
         if is_one_off {
-            state.term.callers.one_off_results.extend(found.map(|found| (run, found)));
+            state.term.callers.one_off_results.extend(one_off_result.map(|one_off_result| (run, one_off_result)));
         }
         if let Some(success) = self.runs.late_success(run, &end, state) {
             state.successes.record(success, true, time.wall);
@@ -413,12 +425,12 @@ impl Coordinator {
     }
 
     /// Handles an [`Output::Assign`] that the member rejected or did not respond to. `reason` is human-readable.
-    pub fn handle_not_assigned(&mut self, run: RunId, attempt: u32, why: String, time: Time) {
+    pub fn handle_assign_failed(&mut self, run: RunId, attempt: u32, reason: String, time: Time) {
         self.state.time = time;
-        self.delegator.handle_not_assigned(run, attempt, why, &mut self.runs, &mut self.state);
+        self.delegator.handle_assignment_failure(run, attempt, reason, &mut self.runs, &mut self.state);
     }
 
-    /// Handles an [`Output::CancelAt`] that the member did not respond to.
+    /// Handles an [`Output::CancelRemote`] that the member did not respond to.
     pub fn handle_cancel_unanswered(&mut self, run: RunId, time: Time) {
         self.state.time = time;
         self.delegator.withdraw(run, "it was canceled before it started".to_owned(), &mut self.runs, &mut self.state);
@@ -427,15 +439,15 @@ impl Coordinator {
     // Revisions.
 
     /// Returns the run's task, if this leader assigned the run to the process `from`.
-    fn task_of(&self, from: &ExecutorProcess, run: RunId) -> Option<TaskName> {
+    fn task_for_run(&self, from: &ExecutorProcess, run: RunId) -> Option<TaskName> {
         self.runs.get(run).filter(|attempt| self.state.recorder.epoch() == Some(attempt.epoch))?;
-        self.runs.task_if_executed_by(from, run).map(|slot| task::speculative::task_of(slot).into())
+        self.runs.task_if_executed_by(from, run).map(|slot| task::speculative::base_task_name(slot).into())
     }
 
     /// Returns what the driver must read before calling [`Self::assign_revision`], or `None` if this leader has no such
     /// run on the process `from`.
-    pub fn reads_for(&self, from: &ExecutorProcess, run: RunId, takes_edits: bool) -> Option<RunReads> {
-        Some(revisions::required_reads(&self.task_of(from, run)?, run, takes_edits, &self.state))
+    pub fn required_reads(&self, from: &ExecutorProcess, run: RunId, picks_up_edits: bool) -> Option<RequiredReads> {
+        Some(revisions::required_reads(&self.task_for_run(from, run)?, run, picks_up_edits, &self.state))
     }
 
     /// Assigns a revision to a run. `module_scan` is the leader's scan of its module directory. If the run gets no
@@ -447,24 +459,24 @@ impl Coordinator {
         module_scan: Option<ModuleScan>,
         time: Time,
     ) -> Result<(RevisionAssignment, Arc<TaskRevision>), Reply> {
-        let task = self.task_of(from, run).ok_or(Reply::NotLeading)?;
+        let task = self.task_for_run(from, run).ok_or(Reply::NotLeader)?;
         let state = &mut self.state;
         state.time = time;
-        let fit = revisions::handle_module_scan(&task, run, module_scan, state);
-        let is_served = fit == revisions::RunRevisionMatch::UsesDesired;
-        definitions::apply_registry_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
-        if is_served {
+        let revision_match = revisions::handle_module_scan(&task, run, module_scan, state);
+        let uses_desired = revision_match == revisions::RunRevisionMatch::UsesDesired;
+        definitions::apply_registry_changes(uses_desired.then_some(&task), &mut self.runs, &self.recovery, state);
+        if uses_desired {
             state.tasks.run(run).record_uses_current_revision();
         }
         if state.term.revisions.for_run(run).is_none() && !definitions::uses_local_config(state) {
-            return Err(Reply::Refused("the task was changed or deleted before its run started".to_owned()));
+            return Err(Reply::Rejected("the task was changed or deleted before its run started".to_owned()));
         }
-        revisions::check_files_are_loaded(&task, run, fit, state)?;
+        revisions::check_files_are_loaded(&task, run, revision_match, state)?;
         revisions::revision_assignment(&task, run, state).ok_or(Reply::Done)
     }
 
     /// Returns the revision of an attempt in progress.
-    pub fn revision_of(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
+    pub fn revision_for_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
         self.state.term.revisions.for_run(run)
     }
 
@@ -472,8 +484,9 @@ impl Coordinator {
     pub fn missing_modules(&self) -> Vec<(TaskSpec, MemberId)> {
         let tasks = self.state.registry.stored_tasks().iter();
         let with_module = tasks.filter(|(_, task)| task.desired().is_some_and(|it| it.spec.module().is_some()));
-        let idle = with_module.filter_map(|(task, _)| revisions::last_run_without_stored_module(task, &self.state));
-        idle.filter(|(spec, _)| !self.runs.has_task(&spec.name)).collect()
+        let last_runs =
+            with_module.filter_map(|(task, _)| revisions::last_run_without_stored_module(task, &self.state));
+        last_runs.filter(|(spec, _)| !self.runs.has_task(&spec.name)).collect()
     }
 
     /// Stores the module that a task from [`Self::missing_modules`] last ran with.
@@ -487,7 +500,7 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         if content.fits() && revisions::last_run_without_stored_module(task, state).is_some() {
-            state.reconciler(&definitions::leader(state)).adopt_last_module(task, module, content);
+            state.reconciler(&definitions::leader_info(state)).adopt_last_module(task, module, content);
             definitions::apply_registry_changes(Some(task), &mut self.runs, &self.recovery, state);
         }
     }
@@ -508,7 +521,7 @@ impl Coordinator {
     pub fn retry_candidates(&mut self, time: Time) {
         self.state.time = time;
         if self.leadership.accepts_changes(&self.state) {
-            self.state.registry.retry_due(&definitions::leader(&self.state));
+            self.state.registry.retry_due(&definitions::leader_info(&self.state));
         }
     }
 
@@ -532,7 +545,7 @@ impl Coordinator {
         if accepts_changes {
             PauseState::handle_timeout(&mut self.state);
         }
-        PauseState::schedule(accepts_changes, &mut self.state);
+        PauseState::schedule_expiry_check(accepts_changes, &mut self.state);
         self.state.tasks.handle_timeout(time.moment());
         self.state.recorder.handle_timeout(time.now);
         self.removals.handle_timeout(&mut self.state);
@@ -546,20 +559,21 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let recovery = self.recovery.poll_timeout();
         let delegator = self.delegator.poll_timeout();
-        let all =
+        let deadlines =
             [tasks, state.recorder.poll_timeout(), self.leadership.poll_timeout(state.time.now), recovery, delegator];
-        let more = [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
-        all.into_iter().chain(more).flatten().chain(state.term.callers.poll_timeout()).min()
+        let other_deadlines =
+            [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
+        deadlines.into_iter().chain(other_deadlines).flatten().chain(state.term.callers.poll_timeout()).min()
     }
 
     /// Returns the next output. `pending_work` reports the driver's outstanding work after it has processed all earlier
     /// outputs.
-    pub fn poll_output(&mut self, load: impl FnOnce() -> PendingWork) -> Option<Output> {
+    pub fn poll_output(&mut self, pending_work: impl FnOnce() -> PendingWork) -> Option<Output> {
         if !self.state.has_outputs() {
             self.advance();
         }
         if !self.state.has_outputs() {
-            self.leadership.advance(load, &self.runs, &mut self.state);
+            self.leadership.advance(pending_work, &self.runs, &mut self.state);
             self.advance();
         }
         self.state.poll_output()
@@ -569,7 +583,7 @@ impl Coordinator {
     fn advance(&mut self) {
         loop {
             self.drain_tasks();
-            if self.recovery.close_ended(&mut self.state) {
+            if self.recovery.close_exited(&mut self.state) {
                 continue;
             }
             let state = &mut self.state;
@@ -578,11 +592,11 @@ impl Coordinator {
                 let snapshot = state.snapshot();
                 state.recorder.defer_first(DeferredAction::PublishSnapshot(snapshot));
             }
-            let released = state.flush();
-            if released.is_empty() {
+            let ready_actions = state.flush();
+            if ready_actions.is_empty() {
                 return;
             }
-            for deferred in released {
+            for deferred in ready_actions {
                 self.perform_deferred(deferred);
             }
         }
@@ -597,14 +611,19 @@ impl Coordinator {
             }
             // No other run may start between a deployment's plan and its apply.
             if !(state.term.callers.has_deployment() && state.tasks.has_one_off_result()) {
-                turns::serve_queued(&mut Context::new(&self.leadership, &self.recovery, &mut self.runs, state));
+                deployment_queue::serve_queued(&mut Context::new(
+                    &self.leadership,
+                    &self.recovery,
+                    &mut self.runs,
+                    state,
+                ));
                 state.tasks.process_changes(state.time.moment());
             }
             applied::record_progress(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 TaskOutput::Start(mut start) => {
-                    self.recovery.close_before_start(&start.slot, state);
+                    self.recovery.close_before_start(&start.run_name, state);
                     if !plans::handle_start(&mut start, state) {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;
@@ -612,27 +631,27 @@ impl Coordinator {
                     start.tick = state.tasks.view().scheduled_time(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     applied::record_start(&start, state);
-                    revisions::begin(&start, state);
+                    revisions::begin_attempt(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }
-                TaskOutput::Changed => state.is_snapshot_stale = true,
-                TaskOutput::Served { ticket, task, error } => {
+                TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
+                TaskOutput::RequestCompleted { ticket, task, error } => {
                     callers::complete_run_request(ticket, &task, error, state);
                 }
                 TaskOutput::SyncChanged(task) => applied::record_sync(&task, state),
-                TaskOutput::Behind(task, behind) => state.events.enqueue(&task, TaskEventKind::Behind(behind)),
+                TaskOutput::OutOfSync(task, behind) => state.events.enqueue(&task, TaskEventKind::Behind(behind)),
                 TaskOutput::InSync(task) => state.events.enqueue(&task, TaskEventKind::InSync),
-                TaskOutput::Recorded(task) => applied::record_history(&task, state),
+                TaskOutput::HistoryChanged(task) => applied::record_history(&task, state),
                 TaskOutput::OneOffFinished { run, outcome } => {
-                    let found = state.term.callers.one_off_results.remove(&run);
-                    if self.sequence.has(run) {
-                        self.sequence.handle_one_off_finished(outcome, &found.into(), state);
+                    let one_off_result = state.term.callers.one_off_results.remove(&run);
+                    if self.sequence.is_current_run(run) {
+                        self.sequence.handle_one_off_finished(outcome, &one_off_result.into(), state);
                     } else {
                         let mut cx = Context::new(&self.leadership, &self.recovery, &mut self.runs, state);
-                        callers::handle_one_off_finished(run, outcome, found, &mut cx);
+                        callers::handle_one_off_finished(run, outcome, one_off_result, &mut cx);
                     }
                 }
-                TaskOutput::TerraformEnded(task, event) => {
+                TaskOutput::TerraformFinished(task, event) => {
                     state.record_terraform_run(&task, event);
                 }
                 TaskOutput::Log(line) => log(&line),
@@ -650,14 +669,14 @@ impl Coordinator {
                 state.emit(Output::Publish);
             }
             DeferredAction::Output(output) | DeferredAction::Event(output) => state.emit(output),
-            DeferredAction::Answer { id, result, .. } => state.emit(Output::Answer(id, result)),
+            DeferredAction::Response { id, result, .. } => state.emit(Output::Response(id, result)),
             DeferredAction::Reply(id, reply) => state.emit(Output::Reply(id, reply)),
             DeferredAction::StartJournaled(id, run) => {
                 let lease = self.leadership.live_lease(state.time.now);
                 self.delegator.handle_start_journaled(id, run, lease, &mut self.runs, state);
             }
             DeferredAction::Adopted(run) => self.delegator.handle_adopted(run),
-            DeferredAction::Ended(report) => self.runs.report(report, true, state),
+            DeferredAction::RunEnded(report) => self.runs.report(report, true, state),
         }
     }
 
@@ -667,14 +686,16 @@ impl Coordinator {
         match deferred {
             DeferredAction::PublishSnapshot(_) | DeferredAction::Event(_) | DeferredAction::Adopted(_) => {}
             DeferredAction::Output(Output::Finished(_)) => {
-                state.emit(Output::Finished(Err(SequenceError::Write(ProposeError::Unknown))));
+                state.emit(Output::Finished(Err(SequenceError::Write(ProposeError::OutcomeUnknown))));
             }
             DeferredAction::Output(output) => state.emit(output),
-            DeferredAction::Answer { id, otherwise, .. } => state.emit(Output::Answer(id, Err(otherwise))),
-            DeferredAction::Reply(id, _) | DeferredAction::StartJournaled(id, _) => {
-                state.emit(Output::Reply(id, Reply::NotLeading));
+            DeferredAction::Response { id, fallback_error, .. } => {
+                state.emit(Output::Response(id, Err(fallback_error)))
             }
-            DeferredAction::Ended(report) => self.runs.report(report, false, state),
+            DeferredAction::Reply(id, _) | DeferredAction::StartJournaled(id, _) => {
+                state.emit(Output::Reply(id, Reply::NotLeader));
+            }
+            DeferredAction::RunEnded(report) => self.runs.report(report, false, state),
         }
     }
 
@@ -702,14 +723,14 @@ impl Coordinator {
     }
 
     /// Whether the run has a process, a pending retry, or a result that has not been reported yet.
-    pub fn is_open(&self, run: RunId) -> bool {
-        self.runs.has(run) || self.state.tasks.view().is_in_progress(run)
+    pub fn is_run_open(&self, run: RunId) -> bool {
+        self.runs.contains(run) || self.state.tasks.view().is_in_progress(run)
     }
 
     /// Returns the approved plan that a run in progress must apply. Fails if this leader has no such run on the process
     /// `from`.
     pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<ApprovedPlan>, Reply> {
-        let task = self.runs.task_if_executed_by(from, run).ok_or(Reply::NotLeading)?;
+        let task = self.runs.task_if_executed_by(from, run).ok_or(Reply::NotLeader)?;
         Ok(plans::approved_plan(task, self.runs.get(run).and_then(|attempt| attempt.basis.as_ref()), &self.state))
     }
 }

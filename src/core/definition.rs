@@ -1,7 +1,6 @@
 //! Task definitions and input data types, shared by `rollout` and the scheduler in `task`.
 
 pub mod address;
-mod answer;
 pub mod consul_query;
 pub mod cron;
 mod data;
@@ -11,6 +10,7 @@ pub(crate) mod fingerprint;
 mod inherited;
 mod pod;
 mod query;
+mod query_result;
 pub(crate) mod retry_later;
 pub mod review;
 mod rollout;
@@ -19,11 +19,11 @@ pub mod run_on;
 mod run_options;
 pub mod spec;
 
-pub(crate) use answer::{QueryResult, hashed_name};
 pub use cron::{Cron, CronError};
 pub use data::{Attribute, Data, Instance, Presence};
-pub use fingerprint::{Fingerprint, MODULE_HASH};
+pub use fingerprint::{Fingerprint, MODULE_HASH_LEN};
 pub use pod::{PodEndpoint, PodEndpoints};
-pub use query::{Fault, InventoryQuery, Query, Selector, Site, SourceId};
+pub use query::{InventoryQuery, Query, QueryFault, Selector, Site, SourceId};
+pub(crate) use query_result::{QueryResult, hashed_name};
 pub use rollout::Rollout;
 pub use spec::TaskSpec;

@@ -60,7 +60,7 @@ impl DelegationTiming {
     /// about one lease duration later, and the run must still be alive then. Three lease durations are enough, even on
     /// a busy machine.
     pub fn from_lease_timing(timing: &LeaseTiming) -> Self {
-        let keep = timing.grant * 3;
-        Self { adoption_window: keep, max_overrun: timing.grant + keep, poll_interval: timing.renew }
+        let adoption_window = timing.grant * 3;
+        Self { adoption_window, max_overrun: timing.grant + adoption_window, poll_interval: timing.renew }
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::RunId;
 
 /// Maximum number of holds and warnings per task.
-const HOLDS_MAX: usize = 10;
+const MAX_HOLDS: usize = 10;
 
 /// Why a task has a hold or warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]
@@ -127,7 +127,7 @@ impl Hold {
     }
 
     /// Formats the description and release command on one line.
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         format!("{}. Then run: {}", self.text, self.command)
     }
 }
@@ -158,7 +158,7 @@ pub enum HoldChange {
 impl HoldChange {
     /// Applies the change to a task's holds, which are sorted by age. Returns whether anything changed.
     pub fn apply(self, holds: &mut Vec<Hold>, now_ms: i64) -> bool {
-        let before = holds.clone();
+        let old_holds = holds.clone();
         match self {
             Self::Place(hold) => place(holds, hold, now_ms),
             Self::Release(reason) => holds.retain(|hold| hold.reason != reason),
@@ -167,19 +167,20 @@ impl HoldChange {
             }
             Self::Dismiss => holds.clear(),
         }
-        *holds != before
+        *holds != old_holds
     }
 }
 
 fn place(holds: &mut Vec<Hold>, hold: Hold, now_ms: i64) {
-    if let Some(known) =
-        holds.iter_mut().find(|known| (known.reason, known.run, &known.agent) == (hold.reason, hold.run, &hold.agent))
+    if let Some(existing) = holds
+        .iter_mut()
+        .find(|existing| (existing.reason, existing.run, &existing.agent) == (hold.reason, hold.run, &hold.agent))
     {
-        *known = Hold { since_ms: known.since_ms, ..hold };
+        *existing = Hold { since_ms: existing.since_ms, ..hold };
         return;
     }
     holds.push(Hold { since_ms: now_ms, ..hold });
-    if holds.len() > HOLDS_MAX {
+    if holds.len() > MAX_HOLDS {
         // A warning never evicts a hold.
         holds.remove(holds.iter().position(|hold| !hold.blocks).unwrap_or_default());
     }
@@ -216,7 +217,7 @@ mod tests {
         for run in 1..30 {
             HoldChange::Place(Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")).apply(&mut holds, 1);
         }
-        assert_eq!((holds.len(), &holds[0]), (HOLDS_MAX, &unsaved(0)));
+        assert_eq!((holds.len(), &holds[0]), (MAX_HOLDS, &unsaved(0)));
     }
 
     #[test]

@@ -11,13 +11,13 @@ use std::time::Duration;
 use quorate_proto::{BootNonce, Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::leadership::Released;
+use crate::cluster::leadership::ReleasedEpochs;
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::records::{self, Undecodable, Values};
 use crate::task::{Outcome, RunId, TaskName, Trigger};
 
 /// The maximum relative clock drift, ρ, as in `cluster::leadership`.
-const RATE_BOUND: f64 = 0.01;
+const CLOCK_DRIFT_BOUND: f64 = 0.01;
 /// Time allowed for killing and reaping processes after the grace period.
 const KILL_LATENCY: Duration = Duration::from_secs(1);
 
@@ -41,10 +41,12 @@ pub struct JournalEntry {
     pub interrupted: bool,
     /// The executor process, if the run was delegated.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub placed: Option<RunPlacement>,
+    #[serde(rename = "placed")]
+    pub placement: Option<RunPlacement>,
     /// When and why the run started, if the leader recorded it.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub begun: Option<JournalStart>,
+    #[serde(rename = "begun")]
+    pub start: Option<JournalStart>,
     /// The run's revision number. Earlier releases store it only for delegated runs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<u64>,
@@ -69,8 +71,8 @@ impl JournalEntry {
             grace_ms,
             finished: false,
             interrupted: false,
-            placed: None,
-            begun: None,
+            placement: None,
+            start: None,
             revision: None,
             targets: BTreeSet::new(),
             inputs: None,
@@ -91,23 +93,25 @@ impl JournalEntry {
 
     /// Detaches the run from its task name, so that no leader repeats or continues it. Used when a new task reuses a
     /// deleted task's name.
-    pub fn disown(&mut self) {
-        self.begun = Some(JournalStart { trigger: DELETED_TASK_TRIGGER.to_owned(), at: 0, only_looks: true });
+    pub fn mark_task_deleted(&mut self) {
+        self.start = Some(JournalStart { trigger: DELETED_TASK_TRIGGER.to_owned(), at: 0, is_non_applying: true });
     }
 
-    /// Whether the run belongs to a deleted task. See [`Self::disown`].
+    /// Whether the run belongs to a deleted task. See [`Self::mark_task_deleted`].
     pub fn belongs_to_deleted_task(&self) -> bool {
-        self.begun.as_ref().is_some_and(|begun| begun.trigger == DELETED_TASK_TRIGGER)
+        self.start.as_ref().is_some_and(|start| start.trigger == DELETED_TASK_TRIGGER)
     }
 
     /// Whether the run applies or destroys.
     pub fn changes_resources(&self) -> bool {
-        self.begun.as_ref().is_none_or(|it| !it.only_looks || Trigger::parse(&it.trigger) == Some(Trigger::Destroy))
+        self.start
+            .as_ref()
+            .is_none_or(|it| !it.is_non_applying || Trigger::parse(&it.trigger) == Some(Trigger::Destroy))
     }
 
     /// Whether the run only checks or plans.
     pub fn is_non_applying(&self) -> bool {
-        self.begun.as_ref().is_some_and(|begun| begun.only_looks)
+        self.start.as_ref().is_some_and(|start| start.is_non_applying)
     }
 }
 
@@ -117,7 +121,8 @@ pub struct RunPlacement {
     /// Identifies the executor's process.
     pub boot: BootNonce,
     /// How long the run can continue after its leader has stopped acting, in milliseconds (`delegation`, D4).
-    pub outlives_ms: u64,
+    #[serde(rename = "outlives_ms")]
+    pub max_overrun_ms: u64,
 }
 
 /// When and why a run started, for use by a leader that finds it interrupted.
@@ -128,7 +133,8 @@ pub struct JournalStart {
     /// The start time, in Unix microseconds.
     pub at: i64,
     /// Whether the run does not apply the inputs, in which case the next leader does not rerun the task for it.
-    pub only_looks: bool,
+    #[serde(rename = "only_looks")]
+    pub is_non_applying: bool,
 }
 
 /// The inputs of a run, for a new leader that takes it over. The record is [`extensible`].
@@ -157,7 +163,7 @@ impl RunInputs {
 }
 
 /// Agent processes whose guardian reported that all their runs have exited.
-pub type EndedProcesses = BTreeSet<(MemberId, BootNonce)>;
+pub type ExitedProcesses = BTreeSet<(MemberId, BootNonce)>;
 
 /// The journal entries that a new leader loads, keyed by task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -182,12 +188,12 @@ pub struct UnfinishedRun {
 }
 
 /// Returns the outcome to report, given the result of journaling the run's completion.
-pub fn outcome(outcome: Outcome, journalled: Result<(), impl Display>) -> Outcome {
-    match (journalled, outcome) {
+pub fn outcome(outcome: Outcome, journal_result: Result<(), impl Display>) -> Outcome {
+    match (journal_result, outcome) {
         (Ok(()), outcome) => outcome,
         // The completion did not reach a majority. The next leader will repeat the run, so it is not reported as done.
-        (Err(error), stopped) => match stopped {
-            Outcome::Interrupted(_) | Outcome::Cancelled(_) => stopped,
+        (Err(error), unjournaled) => match unjournaled {
+            Outcome::Interrupted(_) | Outcome::Cancelled(_) => unjournaled,
             _ => Outcome::Interrupted(error.to_string()),
         },
     }
@@ -196,13 +202,13 @@ pub fn outcome(outcome: Outcome, journalled: Result<(), impl Display>) -> Outcom
 /// Returns how long a run with this grace period may take to exit after its deadline (W in docs/protocol.md, "Runs and
 /// fencing").
 pub fn termination_time(grace: Duration) -> Duration {
-    grace.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND)) + KILL_LATENCY
+    grace.mul_f64((1.0 + CLOCK_DRIFT_BOUND) / (1.0 - CLOCK_DRIFT_BOUND)) + KILL_LATENCY
 }
 
 /// Whether a run was probably killed, given that its guardian reported the exit `elapsed` after the stop signal. Allows
 /// for the leader learning of the signal slightly late.
-pub fn exhausted_grace(grace: Duration, took: Duration) -> bool {
-    took + (grace / 4).min(KILL_LATENCY) >= grace
+pub fn exhausted_grace(grace: Duration, elapsed: Duration) -> bool {
+    elapsed + (grace / 4).min(KILL_LATENCY) >= grace
 }
 
 /// Returns the runs that may still be alive when the leadership term of `epoch` starts.
@@ -214,24 +220,24 @@ pub fn exhausted_grace(grace: Duration, took: Duration) -> bool {
 ///
 /// `time_since_superseded` returns how long ago an epoch's authority expired. That time is deducted from the wait, even
 /// if it elapsed under other leaders. Otherwise, frequent leader changes could block interrupted tasks forever.
-pub fn unfinished(
+pub fn unfinished_runs(
     journal: &Journal,
-    released: &Released,
-    ended: &EndedProcesses,
+    released: &ReleasedEpochs,
+    exited_processes: &ExitedProcesses,
     epoch: Epoch,
-    over_for: impl Fn(Epoch) -> Duration,
+    time_since_superseded: impl Fn(Epoch) -> Duration,
 ) -> Vec<UnfinishedRun> {
-    let open = journal.0.iter().filter(|(_, run)| !run.finished && run.epoch < epoch);
-    let unfinished = open.filter_map(|(task, e)| {
-        let wait = termination_time(Duration::from_millis(e.grace_ms));
-        let (wait, what) = match &e.placed {
-            Some(placed) if ended.contains(&(e.agent.clone(), placed.boot)) => return None,
-            Some(placed) => (wait + Duration::from_millis(placed.outlives_ms), "run"),
-            None if released.contains(&(e.epoch, e.agent.clone())) => return None,
+    let open_entries = journal.0.iter().filter(|(_, run)| !run.finished && run.epoch < epoch);
+    let unfinished = open_entries.filter_map(|(task, entry)| {
+        let wait = termination_time(Duration::from_millis(entry.grace_ms));
+        let (wait, label) = match &entry.placement {
+            Some(placement) if exited_processes.contains(&(entry.agent.clone(), placement.boot)) => return None,
+            Some(placement) => (wait + Duration::from_millis(placement.max_overrun_ms), "run"),
+            None if released.contains(&(entry.epoch, entry.agent.clone())) => return None,
             None => (wait, "interrupted run"),
         };
-        let wait = wait.checked_sub(over_for(e.epoch)).filter(|left| !left.is_zero())?;
-        let text = format!("waiting for the {what} of {} (epoch {})", e.agent, e.epoch);
+        let wait = wait.checked_sub(time_since_superseded(entry.epoch)).filter(|remaining| !remaining.is_zero())?;
+        let text = format!("waiting for the {label} of {} (epoch {})", entry.agent, entry.epoch);
         Some(UnfinishedRun { task: task.clone(), wait, text })
     });
     unfinished.collect()
@@ -256,24 +262,30 @@ mod tests {
     }
 
     fn placed() -> Journal {
-        let placed = RunPlacement { boot: BootNonce([3; 16]), outlives_ms: 2_500 };
-        read([RUN.put("fw", &JournalEntry { placed: Some(placed), ..entered(6, false) })])
+        let placement = RunPlacement { boot: BootNonce([3; 16]), max_overrun_ms: 2_500 };
+        read([RUN.put("fw", &JournalEntry { placement: Some(placement), ..entered(6, false) })])
     }
 
-    fn released(by: &[(u64, &str)]) -> Released {
+    fn released(by: &[(u64, &str)]) -> ReleasedEpochs {
         by.iter().map(|(epoch, agent)| (Epoch(*epoch), MemberId::new(*agent).unwrap())).collect()
     }
 
     fn found(journal: &Journal, by: &[(u64, &str)], ended: &[u8]) -> Vec<UnfinishedRun> {
         let ended = ended.iter().map(|boot| (MemberId::new("a1").unwrap(), BootNonce([*boot; 16]))).collect();
-        unfinished(journal, &released(by), &ended, Epoch(7), |_| Duration::ZERO)
+        unfinished_runs(journal, &released(by), &ended, Epoch(7), |_| Duration::ZERO)
     }
 
     #[test]
     fn the_time_that_passed_under_other_leaders_counts() {
         let waits = |seconds| {
             let over_for = |epoch| if epoch == Epoch(6) { Duration::from_secs(seconds) } else { Duration::ZERO };
-            let found = unfinished(&journal(6, false), &Released::new(), &EndedProcesses::new(), Epoch(9), over_for);
+            let found = unfinished_runs(
+                &journal(6, false),
+                &ReleasedEpochs::new(),
+                &ExitedProcesses::new(),
+                Epoch(9),
+                over_for,
+            );
             found.first().map(|unfinished| unfinished.wait.as_secs())
         };
         assert_eq!((waits(0), waits(8), waits(11), waits(12)), (Some(11), Some(3), Some(0), None));

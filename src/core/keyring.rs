@@ -20,7 +20,7 @@
 mod agreed;
 mod decide;
 mod first_seen;
-mod own;
+mod local;
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use agreed::{ClusterKeyring, InvalidKeyring, REGISTER, encode_key, parse_key};
 pub use decide::{KeyringChange, KeyringChangeError, KeyringDecision, MemberKeyState, MemberKeyStates, decide, find};
 pub use first_seen::FirstSeen;
-pub use own::{ConfiguredKeyStatus, LocalKeyring};
+pub use local::{ConfiguredKeyStatus, LocalKeyring};
 
 /// Describes an agent's keyring to other agents and operators. Contains no key material.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,11 +45,11 @@ pub struct KeyringReport {
 impl KeyringReport {
     /// Creates the report for a keyring.
     pub fn new(revision: u64, ring: &Ring) -> Self {
-        Self { revision, keys: ring.fingerprints().map(|print| print.to_string()).collect() }
+        Self { revision, keys: ring.fingerprints().map(|fingerprint| fingerprint.to_string()).collect() }
     }
 
     /// Whether the agent can decrypt with this key.
-    pub fn has(&self, key: Fingerprint) -> bool {
+    pub fn has_key(&self, key: Fingerprint) -> bool {
         self.keys.contains(&key.to_string())
     }
 

@@ -24,7 +24,7 @@ pub const PART_SIZE: usize = 4 << 20;
 /// The magic prefix of a manifest, which no JSON document or plan file starts with.
 const MAGIC: &[u8] = b"\0QrP\x01";
 /// The fastest level that still shrinks base64.
-const LEVEL: u32 = 2;
+const COMPRESSION_LEVEL: u32 = 2;
 
 /// The parts of one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -86,13 +86,13 @@ pub enum PartError {
     Missing(u16),
     /// The parts do not match the manifest.
     #[error("its parts are corrupted")]
-    Damaged,
+    Corrupted,
 }
 
 /// Compresses one part of up to [`PART_SIZE`] bytes.
-pub fn compress(piece: &[u8]) -> Vec<u8> {
-    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(LEVEL));
-    encoder.write_all(piece).and_then(|()| encoder.finish()).expect("writing to memory does not fail")
+pub fn compress(chunk: &[u8]) -> Vec<u8> {
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(COMPRESSION_LEVEL));
+    encoder.write_all(chunk).and_then(|()| encoder.finish()).expect("writing to memory does not fail")
 }
 
 /// Decompresses up to `size` leading bytes of a part, ignoring errors.
@@ -103,12 +103,12 @@ pub fn decompress_prefix(part: &[u8], size: usize) -> Vec<u8> {
 }
 
 /// Reassembles a value from its parts, in order.
-pub struct Assembly {
+pub struct Reassembler {
     manifest: Manifest,
     value: Vec<u8>,
 }
 
-impl Assembly {
+impl Reassembler {
     /// Starts reassembling the value that `manifest` describes.
     pub fn new(manifest: Manifest) -> Self {
         let size = usize::try_from(manifest.size).unwrap_or(usize::MAX);
@@ -117,8 +117,8 @@ impl Assembly {
 
     /// Adds the next part.
     pub fn with_part(mut self, part: &[u8]) -> Result<Self, PartError> {
-        let most = self.manifest.size.min(VALUE_MAX as u64).saturating_sub(self.value.len() as u64);
-        DeflateDecoder::new(part).take(most).read_to_end(&mut self.value).map_err(|_| PartError::Damaged)?;
+        let max_bytes = self.manifest.size.min(VALUE_MAX as u64).saturating_sub(self.value.len() as u64);
+        DeflateDecoder::new(part).take(max_bytes).read_to_end(&mut self.value).map_err(|_| PartError::Corrupted)?;
         Ok(self)
     }
 
@@ -127,13 +127,13 @@ impl Assembly {
         if *blake3::hash(&self.value).as_bytes() == self.manifest.hash {
             Ok(self.value)
         } else {
-            Err(PartError::Damaged)
+            Err(PartError::Corrupted)
         }
     }
 }
 
 /// Returns the keys of a stored value's parts. A small value has none.
-pub fn keys_of(stored: &[u8]) -> Vec<String> {
+pub fn part_keys(stored: &[u8]) -> Vec<String> {
     let Some(Manifest { parts, .. }) = Manifest::decode(stored) else { return Vec::new() };
     (0..parts.count).map(|number| parts.key(number)).collect()
 }
@@ -141,11 +141,11 @@ pub fn keys_of(stored: &[u8]) -> Vec<String> {
 /// Returns the original value, reassembling it if necessary. `get` returns a register's decrypted value.
 pub fn reassemble(stored: &[u8], mut get: impl FnMut(&str) -> Option<Vec<u8>>) -> Result<Vec<u8>, PartError> {
     let Some(manifest) = Manifest::decode(stored) else { return Ok(stored.to_vec()) };
-    let mut assembly = Assembly::new(manifest);
+    let mut reassembler = Reassembler::new(manifest);
     for number in 0..manifest.parts.count {
-        assembly = assembly.with_part(&get(&manifest.parts.key(number)).ok_or(PartError::Missing(number))?)?;
+        reassembler = reassembler.with_part(&get(&manifest.parts.key(number)).ok_or(PartError::Missing(number))?)?;
     }
-    assembly.finish()
+    reassembler.finish()
 }
 
 #[cfg(test)]
@@ -160,17 +160,17 @@ mod tests {
         let manifest = Manifest::for_value(&value, [7; 16]);
         let stored = manifest.encode();
         let mut parts: BTreeMap<_, _> =
-            keys_of(&stored).into_iter().zip(value.chunks(PART_SIZE).map(compress)).collect();
+            part_keys(&stored).into_iter().zip(value.chunks(PART_SIZE).map(compress)).collect();
         assert!(parts.len() == 2 && parts.values().all(|part| part.len() < PART_SIZE / 20));
         assert!(reassemble(&stored, |key| parts.get(key).cloned()) == Ok(value));
         parts.insert(manifest.parts.key(1), compress(b"another"));
-        assert_eq!(reassemble(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Damaged));
+        assert_eq!(reassemble(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Corrupted));
         parts.remove(&manifest.parts.key(1));
         assert_eq!(reassemble(&stored, |key| parts.get(key).cloned()).err(), Some(PartError::Missing(1)));
     }
 
     #[test]
     fn a_small_value_is_its_own_text() {
-        assert_eq!((keys_of(b"{}"), reassemble(b"{}", |_| None)), (Vec::new(), Ok(b"{}".to_vec())));
+        assert_eq!((part_keys(b"{}"), reassemble(b"{}", |_| None)), (Vec::new(), Ok(b"{}".to_vec())));
     }
 }

@@ -124,14 +124,14 @@ impl TerraformPlan {
     /// Parses the planned actions from human-readable output, skipping the leading section on changes made outside of
     /// Terraform.
     pub fn from_text(text: &str) -> Self {
-        let planned = text.split_once("will perform the following actions:").map_or(text, |(_, rest)| rest);
-        let headings = planned.lines().filter(|line| line.starts_with("  # "));
+        let actions_section = text.split_once("will perform the following actions:").map_or(text, |(_, rest)| rest);
+        let headings = actions_section.lines().filter(|line| line.starts_with("  # "));
         Self { headings: headings.map(str::to_owned).collect(), ..Self::default() }
     }
 
     /// Whether this plan matches the reviewed plan whose [`Self::digest`] is `reviewed`.
-    pub fn matches(&self, seen: Digest, strictness: Strictness<'_>) -> bool {
-        self.digest(strictness) == seen
+    pub fn matches(&self, reviewed: Digest, strictness: Strictness<'_>) -> bool {
+        self.digest(strictness) == reviewed
     }
 
     /// Hashes the parts that `strictness` compares. Agents of different releases exchange these hashes, so they must
@@ -173,7 +173,7 @@ impl TerraformPlan {
 
     /// Counts the changes.
     pub fn summary(&self) -> ChangeSummary {
-        let outputs = self.output_changes.values().filter(|output| !output.has("no-op")).count();
+        let outputs = self.output_changes.values().filter(|output| !output.has_action("no-op")).count();
         ChangeSummary { outputs: outputs as u64, ..ChangeSummary::from_changes(&self.changes()) }
     }
 
@@ -182,7 +182,7 @@ impl TerraformPlan {
     pub fn redacted(mut self) -> Self {
         self.resource_drift.clear();
         self.resource_changes.retain(PlannedResource::is_changed);
-        self.output_changes.retain(|_, output| !output.has("no-op"));
+        self.output_changes.retain(|_, output| !output.has_action("no-op"));
         let resources = self.resource_changes.iter_mut().map(|resource| &mut resource.change);
         for change in resources.chain(self.output_changes.values_mut()) {
             sensitive::redact(&mut change.before, change.before_sensitive.as_ref());
@@ -193,18 +193,18 @@ impl TerraformPlan {
 
     /// Serializes the plan as JSON. If it exceeds `max_bytes`, only addresses, actions and a hash of the rest are
     /// included.
-    pub fn to_stored(&self, bytes_max: usize) -> String {
-        let whole = json!(self).to_string();
-        if whole.len() <= bytes_max {
-            return whole;
+    pub fn to_stored(&self, max_bytes: usize) -> String {
+        let full_json = json!(self).to_string();
+        if full_json.len() <= max_bytes {
+            return full_json;
         }
         let without_values = |PlannedResource { address, previous_address, change, .. }: &PlannedResource| {
             let change = json!({"actions": change.actions, "importing": change.importing});
             json!({"address": address, "previous_address": previous_address, "change": change})
         };
         json!({
-            "left_out": format!("{} MiB of changes are left out: read the text of the plan", whole.len() >> 20),
-            "blake3": blake3::hash(whole.as_bytes()).to_hex().as_str(),
+            "left_out": format!("{} MiB of changes are left out: read the text of the plan", full_json.len() >> 20),
+            "blake3": blake3::hash(full_json.as_bytes()).to_hex().as_str(),
             "resource_changes": self.resource_changes.iter().map(without_values).collect::<Vec<_>>(),
         })
         .to_string()
@@ -224,7 +224,7 @@ impl PlannedResource {
     }
 
     fn changes(&self) -> impl Iterator<Item = ResourceChange> {
-        let has = |action| self.change.has(action);
+        let has = |action| self.change.has_action(action);
         let actions = [
             (has("delete") && has("create"), Action::Replace),
             (has("delete") && !has("create"), Action::Delete),
@@ -241,7 +241,7 @@ impl PlannedResource {
 
 impl PlannedChange {
     /// Whether the change includes a Terraform action, such as `delete`.
-    pub fn has(&self, action: &str) -> bool {
+    pub fn has_action(&self, action: &str) -> bool {
         self.actions.iter().any(|it| it == action)
     }
 

@@ -35,7 +35,7 @@ pub use self::input_hashes::StoredInputHashes;
 pub use self::last_apply::LastApply;
 pub use self::pause::Pause;
 pub use self::rename::{RemovedTask, Rename};
-pub use self::requests::{Cancellation, RunRequest, SteppedDown};
+pub use self::requests::{Cancellation, RunRequest, StepDownRecord};
 pub use self::resignation::Resignations;
 pub use self::restore_point::RestorePoint;
 pub use self::sync::SyncRecord;
@@ -46,11 +46,11 @@ pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
+use crate::registry::{self, TaskRecord};
 use crate::revision::RevisionContent;
 use crate::rollout::ChainProgress;
-use crate::roster::{self, TaskRecord};
 use crate::task::report::RunEvent;
-use crate::task::{Accepted, SeenByQuery, TaskName};
+use crate::task::{AcceptedLoss, SeenNamesByQuery, TaskName};
 use crate::workspace::Workspace;
 
 /// A task's identity, current revision, runtime changes, and the configuration files that agents have for it.
@@ -70,7 +70,7 @@ pub const HISTORY: Register = Register { owner: Owner::Task, ..Register::new("hi
 /// A task's older run events.
 pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/", 7).owned_by(Owner::Task);
 /// Hashed names of the last applied instances.
-const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
+const APPLIED_INSTANCES: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
 /// Names and hashes of the latest run's inputs.
 const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
 /// The desired state of a task's last successful run, and when the task went out of sync.
@@ -84,11 +84,11 @@ pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::with_legacy_decoder("t
 pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
 /// A requested run that has not finished.
 pub const RUN_REQUEST: Record<RunRequest> =
-    Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
+    Record::new("asked/", 1, Encoding::Custom, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
         .owned_by(Owner::Task);
 /// The ID of the last run request for a guarded task, and the instance loss that it accepts. Older agents ignore it, so
 /// it is written at every cluster version.
-pub const ACCEPTED: Record<(u64, Accepted)> = Record::json("accepted/", 6).owned_by(Owner::Task);
+pub const ACCEPTED_LOSS: Record<(u64, AcceptedLoss)> = Record::json("accepted/", 6).owned_by(Owner::Task);
 /// The last canceled run.
 pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
 /// A plan that needs approval.
@@ -99,9 +99,9 @@ pub const APPROVAL: Record<plans::ApprovalDecision> = Record::json("approval/", 
 /// cluster version.
 pub const PLAN_BASIS: Record<plans::PlanBasis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
 /// A task revision, keyed by task name, task identity and revision number.
-pub const TASK_REVISION: Record<roster::TaskRevision> = Record::json("task-revision/", 7);
+pub const TASK_REVISION: Record<registry::TaskRevision> = Record::json("task-revision/", 7);
 /// The agents that have reported their configuration files.
-pub const REPORTERS: Record<roster::Reporters> = Record::json("file-reports", 7);
+pub const REPORTERS: Record<registry::Reporters> = Record::json("file-reports", 7);
 /// One layer of a module's files. Not loaded when an agent becomes the leader.
 pub const REVISION_CONTENT: Record<RevisionContent> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
 /// The revision and inputs of a module's last successful apply. Not loaded when an agent becomes the leader.
@@ -122,18 +122,18 @@ const PROGRESS: Record<ChainProgress> = Record::compressed_json("progress/", 7).
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
     5,
-    Encoding::Own,
-    |by| Some(String::as_bytes(by).to_vec()),
-    |by| Some(String::from_utf8_lossy(by).into_owned()),
+    Encoding::Custom,
+    |caller| Some(String::as_bytes(caller).to_vec()),
+    |bytes| Some(String::from_utf8_lossy(bytes).into_owned()),
 );
 /// The last request for a leader to step down.
-pub const STEPPED_DOWN: Record<SteppedDown> = Record::json("stepped-down", 5);
+pub const STEPPED_DOWN: Record<StepDownRecord> = Record::json("stepped-down", 5);
 /// The cluster-wide pause, if one is active.
 pub const PAUSE: Record<Pause> = Record::json("pause", 6);
 /// When the cluster was last resumed, in Unix seconds.
 pub const RESUMED: Record<i64> = Record::json("resumed", 6);
 /// The Consul names that a task's latest run saw. Older agents ignore it, so it is written at every cluster version.
-pub const SEEN: Record<SeenByQuery> = Record::json("seen/", 6).owned_by(Owner::Task);
+pub const SEEN_NAMES: Record<SeenNamesByQuery> = Record::json("seen/", 6).owned_by(Owner::Task);
 /// When a voter became ineligible, in Unix seconds.
 pub const INELIGIBLE: Record<i64> = Record::json(INELIGIBLE_PREFIX, 6);
 /// How often and why a voter transferred leadership because it was ineligible.
@@ -144,9 +144,9 @@ pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/", 8);
 /// The index of a task's Terraform state: `state::StateIndex`.
 pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
 /// One version of a Terraform state.
-pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Own);
+pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Custom);
 /// One compressed part of a large state or plan.
-pub const PART: Register = Register::new(PART_PREFIX, 6, Encoding::Own);
+pub const PART: Register = Register::new(PART_PREFIX, 6, Encoding::Custom);
 /// Parts that no state or plan references yet.
 pub const STAGED: Record<PartSet> = Record::binary("staged/", 6);
 /// The index of a task's logs.
@@ -163,7 +163,7 @@ pub const TOKEN: Register = Register::new("token/", 5, Encoding::Json).unencrypt
 /// unencrypted.
 pub const ACCESS: Register = Register::new("access/", 5, Encoding::Json).unencrypted();
 /// The cluster keyring, which decrypts the other registers.
-pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encoding::Own).unencrypted();
+pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encoding::Custom).unencrypted();
 /// The voter set.
 pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
 /// When the Consul witness took effect.
@@ -175,9 +175,9 @@ pub const RESTORE: Register = Register::new(restore::PENDING_KEY, 6, Encoding::B
 /// The last complete restore.
 pub const RESTORED: Register = Register::new(restore::DONE_KEY, 6, Encoding::Binary).unencrypted();
 /// A staged register from a snapshot that is being restored. The value is encrypted for its final register key.
-pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, 6, Encoding::Own).unencrypted();
+pub const RESTORING: Register = Register::new(restore::STAGED_PREFIX, 6, Encoding::Custom).unencrypted();
 /// Marks a data directory whose cluster was replaced.
-pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, 6, Encoding::Own).unencrypted();
+pub const REPLACED: Register = Register::new(restore::REPLACED_KEY, 6, Encoding::Custom).unencrypted();
 
 /// The registers that the coordinator writes, and loads when its agent becomes the leader.
 pub const COORDINATOR_REGISTERS: &[Register] =
@@ -190,13 +190,13 @@ const CURRENT: &[Register] = &[
     RUN_INPUTS.register,
     HISTORY,
     OLDER_EVENTS.register,
-    APPLIED.register,
+    APPLIED_INSTANCES.register,
     INPUT_HASHES.register,
     SYNC.register,
     RENAME.register,
     TERRAFORM_RUNS.register,
     RUN_REQUEST.register,
-    ACCEPTED.register,
+    ACCEPTED_LOSS.register,
     CANCELLATION.register,
     PLAN.register,
     APPROVAL.register,
@@ -212,7 +212,7 @@ const CURRENT: &[Register] = &[
     STEPPED_DOWN.register,
     PAUSE.register,
     RESUMED.register,
-    SEEN.register,
+    SEEN_NAMES.register,
     INELIGIBLE.register,
     RESIGNATIONS.register,
 ];
@@ -244,7 +244,11 @@ const fn concat_registers<const N: usize>(first: &[Register], second: &[Register
 
 /// Whether this key's value is encrypted when `at_rest` is enabled. Returns `true` for unknown keys.
 pub fn is_encrypted(key: &str) -> bool {
-    ALL.iter().copied().flatten().find(|register| register.has(key)).is_none_or(|register| register.is_encrypted)
+    ALL.iter()
+        .copied()
+        .flatten()
+        .find(|register| register.matches_key(key))
+        .is_none_or(|register| register.is_encrypted)
 }
 
 /// Returns the writes that delete all of a task's records whose lifetime is tied to `owner`.
@@ -254,7 +258,7 @@ pub fn delete_owned(owner: Owner, task: &str) -> Vec<Entry> {
 }
 
 /// Returns the write that stores a task's holds and warnings, or deletes the register if there are none.
-pub fn holds(task: &str, holds: &[Hold]) -> Entry {
+pub fn holds_entry(task: &str, holds: &[Hold]) -> Entry {
     if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds.to_vec()) }
 }
 
@@ -281,7 +285,7 @@ pub enum Encoding {
     /// JSON.
     Json,
     /// A custom encoding, documented on the value's type.
-    Own,
+    Custom,
 }
 
 /// What a register belongs to, which determines its lifetime.
@@ -310,15 +314,15 @@ impl Register {
     }
 
     /// Whether the key is of this kind.
-    pub fn has(&self, key: &str) -> bool {
+    pub fn matches_key(&self, key: &str) -> bool {
         if self.name.ends_with('/') { key.starts_with(self.name) } else { key == self.name }
     }
 
     /// Iterates over the names and raw values of this kind.
-    pub fn each<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
+    pub fn scan<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, &'a [u8])> + use<'a> {
         let prefix = self.name;
-        let from = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_slice())))
+        let range = values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        range.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_slice())))
     }
 }
 
@@ -395,20 +399,20 @@ impl<T> Record<T> {
     }
 
     /// Iterates over the names and values of this kind, yielding `None` for a value that cannot be decoded.
-    pub fn each<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, Option<T>)> + use<'a, T> {
+    pub fn scan<'a>(&self, values: &'a Values) -> impl Iterator<Item = (&'a str, Option<T>)> + use<'a, T> {
         let decode = self.decode;
-        self.register.each(values).map(move |(name, value)| (name, decode(value)))
+        self.register.scan(values).map(move |(name, value)| (name, decode(value)))
     }
 
     /// Returns all decodable values of this kind, by name.
     pub fn all(&self, values: &Values) -> BTreeMap<TaskName, T> {
-        self.each(values).filter_map(|(name, value)| Some((name.into(), value?))).collect_map()
+        self.scan(values).filter_map(|(name, value)| Some((name.into(), value?))).collect_map()
     }
 
     /// Returns all decodable values of this kind, and adds the keys of the others to `undecodable`.
     pub fn decode_all(&self, values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, T> {
         let mut decoded = BTreeMap::new();
-        for (task, value) in self.each(values) {
+        for (task, value) in self.scan(values) {
             match value {
                 Some(value) => drop(decoded.insert(task.into(), value)),
                 None => drop(undecodable.insert(task.into(), self.register.key(task))),
@@ -426,7 +430,7 @@ mod tests {
     fn each_key_is_of_one_kind() {
         for register in ALL.iter().copied().flatten() {
             let key = register.key(if register.name.ends_with('/') { "web" } else { "" });
-            assert_eq!(ALL.iter().copied().flatten().filter(|other| other.has(&key)).count(), 1, "{key}");
+            assert_eq!(ALL.iter().copied().flatten().filter(|other| other.matches_key(&key)).count(), 1, "{key}");
         }
     }
 
@@ -439,9 +443,9 @@ mod tests {
 
     #[test]
     fn a_value_that_cannot_be_decoded_is_not_absent() {
-        let entry = APPLIED.put("a", &vec![7]);
+        let entry = APPLIED_INSTANCES.put("a", &vec![7]);
         let odd = [("applied/b", vec![9]), ("approval/a", vec![])].map(|(key, value)| (key.to_owned(), value));
         let values: Values = odd.into_iter().chain([(entry.key, entry.value.unwrap())]).collect();
-        assert_eq!(APPLIED.each(&values).collect::<Vec<_>>(), [("a", Some(vec![7])), ("b", None)]);
+        assert_eq!(APPLIED_INSTANCES.scan(&values).collect::<Vec<_>>(), [("a", Some(vec![7])), ("b", None)]);
     }
 }

@@ -28,7 +28,7 @@ pub use self::layer::Layer;
 /// Maximum total size of a revision's compressed files, in bytes.
 pub const FILES_SIZE_MAX: usize = 8 << 20;
 /// The maximum number of hashes retained from earlier revisions to detect outdated files.
-const REPLACED_MAX: usize = 32;
+const MAX_REPLACED_HASHES: usize = 32;
 
 /// The hashes of a package's files, by name.
 pub type FileHashes = BTreeMap<String, Digest>;
@@ -215,30 +215,30 @@ impl ModuleSnapshot {
 
     /// Returns the hashes of the revision's parts that come from local files: the module definition, the variables and
     /// each local module directory.
-    fn parts(&self) -> impl Iterator<Item = RevisionId> {
+    fn part_hashes(&self) -> impl Iterator<Item = RevisionId> {
         let files = self.local_packages().map(|(_, package)| package.digest);
         [self.definition.digest(), self.variables].into_iter().chain(files).map(Digest::short)
     }
 
     /// Turns this unvalidated module into the successor of the stored revision `previous`.
     #[must_use]
-    pub fn into_successor_of(mut self, before: Option<&Self>) -> Self {
-        let Some(before) = before else { return Self { number: 1, ..self } };
-        self.replaced.clone_from(&before.replaced);
+    pub fn into_successor_of(mut self, previous: Option<&Self>) -> Self {
+        let Some(previous) = previous else { return Self { number: 1, ..self } };
+        self.replaced.clone_from(&previous.replaced);
         // The first revision keeps the module hash from earlier releases, so upgrading the agent triggers no runs.
-        self.module_hash = if self.code_digest() == before.code_digest() {
-            before.module_hash
+        self.module_hash = if self.code_digest() == previous.code_digest() {
+            previous.module_hash
         } else {
             self.module_hash.map(|_| (self.code_digest(), self.code_digest()))
         };
-        if self.id() == before.id() {
-            return Self { number: before.number, origin: before.origin.clone(), ..self };
+        if self.id() == previous.id() {
+            return Self { number: previous.number, origin: previous.origin.clone(), ..self };
         }
-        let present: Vec<RevisionId> = self.parts().collect();
-        self.replaced.extend(before.parts());
-        self.replaced.retain(|part| !present.contains(part));
-        self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
-        Self { number: before.number + 1, ..self }
+        let current_parts: Vec<RevisionId> = self.part_hashes().collect();
+        self.replaced.extend(previous.part_hashes());
+        self.replaced.retain(|part| !current_parts.contains(part));
+        self.replaced.drain(..self.replaced.len().saturating_sub(MAX_REPLACED_HASHES));
+        Self { number: previous.number + 1, ..self }
     }
 }
 
@@ -288,10 +288,12 @@ pub struct RevisionAssignment {
     /// A module that is not validated yet, which the run uses instead of the stored revision.
     pub draft: Option<ModuleSnapshot>,
     /// Whether the run sends the draft back once it is validated. `false` for an inspection of edited files.
-    pub is_kept: bool,
+    #[serde(rename = "is_kept")]
+    pub is_persisted: bool,
     /// The deployment step that the run performs, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deploying: Option<DeploymentRunKind>,
+    #[serde(rename = "deploying")]
+    pub deployment_role: Option<DeploymentRunKind>,
 }
 
 impl RevisionAssignment {
@@ -334,12 +336,12 @@ pub enum DeploymentRunKind {
     /// Plans again after the user confirms.
     Check,
     /// Applies this plan. The leader has verified that the revision and inputs are unchanged.
-    Apply(ShownPlan),
+    Apply(ReviewedPlan),
 }
 
 /// The plan that a deployment showed to the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShownPlan {
+pub struct ReviewedPlan {
     /// The run that generated the plan.
     pub run: crate::ids::RunId,
     /// A hash of the planned resource actions.
@@ -354,7 +356,7 @@ pub struct PackedModule {
     /// The package files.
     pub content: RevisionContent,
     /// The files of the task's own package.
-    pub listing: FileHashes,
+    pub file_hashes: FileHashes,
     /// The documents, backups and dotfiles that the module does not use, in this listing or an earlier one.
     pub unused: BTreeSet<String>,
     /// See [`ModuleSnapshot::module_hash`].

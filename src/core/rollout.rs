@@ -23,7 +23,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::order::{ChangedInputs, HeldBack, Order};
+pub use self::order::{ChangedInputs, HeldBack, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
 pub use self::progress::{ChainProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
@@ -41,15 +41,15 @@ pub struct RolloutBlocks {
 
 impl RolloutBlocks {
     /// Returns the undefined blocks that a task references, each formatted like `target "fw-1"`.
-    pub fn undefined_blocks(&self, task: &Rollout) -> Vec<String> {
-        let targets = task.targets.iter().filter(|name| !self.targets.contains_key(*name));
-        let windows = task.windows().filter(|name| !self.windows.contains_key(*name));
+    pub fn undefined_blocks(&self, rollout: &Rollout) -> Vec<String> {
+        let targets = rollout.targets.iter().filter(|name| !self.targets.contains_key(*name));
+        let windows = rollout.windows().filter(|name| !self.windows.contains_key(*name));
         targets.map(|name| format!("target {name:?}")).chain(windows.map(|name| format!("window {name:?}"))).collect()
     }
 
     /// Returns the hours during which a task may apply. Undefined windows are ignored.
-    pub fn task_windows(&self, task: &Rollout) -> TaskWindows<'_> {
-        let named = |names: &BTreeSet<String>| names.iter().filter_map(|it| self.windows.get_key_value(it)).collect();
-        TaskWindows { only_in: named(&task.only_in), never_in: named(&task.never_in) }
+    pub fn task_windows(&self, rollout: &Rollout) -> TaskWindows<'_> {
+        let lookup = |names: &BTreeSet<String>| names.iter().filter_map(|it| self.windows.get_key_value(it)).collect();
+        TaskWindows { only_in: lookup(&rollout.only_in), never_in: lookup(&rollout.never_in) }
     }
 }

@@ -4,13 +4,13 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// The coordinator's writes take effect in the order of its decisions (O1).
-    OneOrder,
+    OrderedWrites,
     /// Responses and published task status wait until all preceding writes are committed (O2).
-    ShowCommitted,
+    RespondAfterCommit,
     /// Reads and writes wait for earlier writes to the same register (O3).
     WaitForEarlierWrites,
     /// An agent reports tasks as current only after loading them from the store (O4).
-    ShowAfterRecovery,
+    ReportAfterRecovery,
     /// A deleted task's journal entry is retained until its run is guaranteed to have exited (O5).
     FenceOutlivesTask,
     /// A change during a new task's first run triggers another run (O6).
@@ -24,7 +24,7 @@ pub enum Rule {
     /// A new leader loads the holds before starting any run (O10).
     HoldOutlivesLeader,
     /// An event is published only after the corresponding writes are committed (O11).
-    TellCommitted,
+    PublishAfterCommit,
     /// A cancellation is persisted, so that no later leader continues or repeats the run (O12).
     CancelOutlivesLeader,
     /// Only the latest plan can be approved or rejected, and only once (O13).
@@ -36,7 +36,7 @@ pub enum Rule {
     /// A scheduled command's success is recorded even if its agent died or lost its lease (O16).
     LateSuccess,
     /// A plan is not applied if the review settings changed or an operator replaced the state (O17).
-    PlanKeepsBasis,
+    StalePlanIsRejected,
     /// An exit report ends the wait for an interrupted run (X1).
     ExitEndsWait,
     /// A run that was presumed dead is killed when its agent reports it (X2).
@@ -50,25 +50,25 @@ pub enum Rule {
     /// Holds for unsaved states and lost applies survive a restore (W2).
     RestoreKeepsHolds,
     /// Scheduled runs that were due before a restore are treated as done (W3).
-    RestoreServesTicks,
+    RestoreSkipsMissedTicks,
     /// No run is skipped because of a success before a restore (W4).
-    RestoreEndsSkips,
+    NoSkipAfterRestore,
     /// A new task is held if it would do the same work as a removed task that has resources (W5).
-    RenameWaits,
+    RenamedTaskIsHeld,
     /// A new task whose condition or variables differ from the removed task's is not held (W5).
-    OtherTasksRun,
+    UnrelatedTaskIsNotHeld,
     /// A run takes no task settings from the leader's configuration files (T1).
-    WholeRevision,
+    RunUsesOnlyRevision,
     /// Configuration files take effect when they change, not merely because they differ (T2).
-    FilesCountByChanging,
+    AdoptOnlyChangedFiles,
     /// Configuration files that all agents have take effect, even if they match an earlier revision (T3).
-    FilesMayGoBack,
+    AdoptRevertedFiles,
     /// A new, unvalidated revision is persisted before the reload request returns (T4).
     CandidateIsStored,
     /// A Terraform command that writes state stores the revision that it uses (T5).
     StoreBeforeWrite,
     /// A new task inherits no revision from a previous task with the same name (T6).
-    NewTaskIsNew,
+    NewTaskInheritsNothing,
     /// A task that inherits another task's state also inherits its pinned module and provider versions (T7).
     PinsFollowState,
     /// A planned revision is rejected if the task's revision has changed since (T8).
@@ -78,17 +78,17 @@ pub enum Rule {
     /// A deployment applies the plan that it showed (T10).
     DeploymentAppliesPlan,
     /// An earlier file edit does not undo a deployment or rollback (T11).
-    RevisionEndsOffers,
+    RevisionClosesPendingChanges,
     /// Reading a module also checks the configuration on disk (T12).
     FilesAreReadTogether,
     /// A plan is applied only with the inputs that it was generated for, even if its fingerprint is unknown.
-    PlanNamesInputs,
+    PlanIsBoundToInputs,
     /// A task is out of sync if its condition's data changed since its last successful run.
     CompareInputs,
     /// A task is out of sync if its revision changed since its last successful run.
     CompareRevision,
     /// A pause or closed window never rejects a command that an obstacle suggests.
-    DecisionsAreAdmitted,
+    SuggestedCommandsAreAllowed,
     /// A task receives a new instance only once its upstream tasks are guaranteed to have it.
     AdditionsForward,
     /// A task keeps a removed instance while a downstream task may still have it.
@@ -105,20 +105,20 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rules {
     #[cfg(any(test, feature = "testing"))]
-    removed: Option<Rule>,
+    disabled: Option<Rule>,
 }
 
 impl Rules {
     /// Enables all rules except `rule`. Only available in test builds.
     #[cfg(any(test, feature = "testing"))]
     pub fn without(rule: Rule) -> Self {
-        Self { removed: Some(rule) }
+        Self { disabled: Some(rule) }
     }
 
     /// Whether `rule` is enabled. Always `true` in production builds.
     pub fn is_enabled(self, rule: Rule) -> bool {
         #[cfg(any(test, feature = "testing"))]
-        return self.removed != Some(rule);
+        return self.disabled != Some(rule);
         #[cfg(not(any(test, feature = "testing")))]
         {
             let _: (Self, Rule) = (self, rule);

@@ -2,7 +2,7 @@
 //! request and its registers to a response and one batch of writes.
 //!
 //! Each task has a small *index* (register `state/<task>`) that records the state versions, the lock, and states that
-//! runs failed to write. The contents are in a ring buffer of [`VERSIONS`] separate registers
+//! runs failed to write. The contents are in a ring buffer of [`RETAINED_VERSIONS`] separate registers
 //! (`state-content/<task>/<slot>`), so listing the indexes never reads them.
 //!
 //! `run::state` reads and writes the registers and serializes requests per task. `api` handles HTTP.
@@ -33,10 +33,10 @@ mod token;
 
 pub use self::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, StateResponse};
 pub use self::content::{ContentError, ContentKind, StateMetadata, md5 as content_md5};
-pub use self::credentials::{Credential, Denied, StateAccess, StateCredentials};
+pub use self::credentials::{Credential, StateAccess, StateAuthError, StateCredentials};
 pub use self::decide::{StateDecision, decide, is_task_name, required_content_key};
 pub use self::document::{
-    CONTENT_PREFIX, INDEX_PREFIX, Lock, StateIndex, UnsavedStateRecord, Version, index_key, shell_quote, slot_key,
+    CONTENT_PREFIX, INDEX_PREFIX, Lock, StateIndex, UnsavedStateRecord, Version, content_key, index_key, shell_quote,
 };
 pub use self::file::{StateFile, StateVersion};
 pub use self::list::{LockSummary, StateSummary, UnsavedStateSummary, VersionSummary, summary};
@@ -46,7 +46,7 @@ pub use self::token::Token;
 pub use crate::parts;
 
 /// The number of state versions retained per task.
-pub const VERSIONS: u64 = 10;
+pub const RETAINED_VERSIONS: u64 = 10;
 /// Maximum size of a state or plan file, in bytes.
 pub const CONTENT_MAX: usize = parts::VALUE_MAX;
 /// Maximum size of a state or plan file in a single message or register. This is the overall limit until the cluster
@@ -58,6 +58,6 @@ pub const LOCK_INFO_MAX: usize = 16 << 10;
 pub const UNSAVED_STATES_MAX: usize = 10;
 
 /// Explains why the cluster does not store Terraform state in leadership mode `alive`.
-pub const ALIVE_MODE: &str = "leadership mode \"alive\" elects a leader without a majority, so there may be two leaders at once and \
+pub const ALIVE_MODE_ERROR: &str = "leadership mode \"alive\" elects a leader without a majority, so there may be two leaders at once and \
      Terraform state stored in the cluster could fork; use mode \"quorum\", or configure a backend in driver \
      \"terraform\"";

@@ -1,11 +1,11 @@
 //! Pure logic that decides when a task runs and interprets run results.
 //!
 //! The inputs of [`Tasks`] are leases, data changes, the time and run results. Its outputs are [`TaskOutput`]s, most
-//! importantly [`Start`]. The coordinator dispatches each `Start` and reports its result exactly once.
+//! importantly [`StartAttempt`]. The coordinator dispatches each `Start` and reports its result exactly once.
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`slot`], [`slots`] | one task with its definition, trigger, run and [`history`]; the indexed set of all tasks |
+//! | [`task_state`], [`task_states`] | one task with its definition, trigger, run and [`history`]; the indexed set of all tasks |
 //! | [`applied`], [`attempts`] | the two values in a history that record what the task has applied |
 //! | [`sources`] | the latest inputs |
 //! | [`holds`] | restrictions that the coordinator has placed on tasks |
@@ -41,7 +41,7 @@ mod history;
 mod holds;
 mod input_changes;
 mod list;
-mod log_bounds;
+mod log_limits;
 pub mod manual;
 pub mod members;
 pub mod obstacle;
@@ -51,38 +51,38 @@ pub mod report;
 pub mod resource_changes;
 mod run_kind;
 mod scheduler;
-pub mod seen;
+pub mod seen_names;
 mod skip;
-mod slot;
-mod slots;
 mod sources;
 pub mod speculative;
 pub(crate) mod stale_runs;
 pub mod sync;
+mod task_state;
+mod task_states;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod timers;
 
 pub use crate::ids::{RunId, TaskName};
-pub use accepted::Accepted;
+pub use accepted::AcceptedLoss;
 pub(crate) use applied::DesiredState;
-pub use applied::{Applied, LastSuccess, RevisionKey, SyncDifference};
+pub use applied::{AppliedState, LastSuccess, RevisionKey, SyncDifference};
 pub use assigner::{Assigner, NoExecutor};
 pub use attempts::Attempts;
 pub use conflicts::KeyConflict;
-pub use document::Document;
+pub use document::InputsDocument;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
 pub use input_changes::{ChangeAction, ChangedItem, ChangedKind, InputChange, InputChanges, InputHashes};
 pub use list::TaskList;
-pub use log_bounds::LogBounds;
+pub use log_limits::LogLimits;
 pub use members::MemberInput;
 pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind};
-pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, Start, TaskOutput, Trigger, TriggerTimes};
+pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, TaskOutput, Trigger, TriggerTimes};
 pub use report::TaskReport;
 pub use run_kind::RunKind;
 pub use scheduler::SchedulerSettings;
-pub use seen::{NewQueries, Seen, SeenByQuery};
-pub use slot::Moment;
-pub use tasks::{AdoptedRun, Cancelling, PreviousRunWait, TaskError, Tasks};
+pub use seen_names::{NewQueries, SeenNames, SeenNamesByQuery};
+pub use task_state::Moment;
+pub use tasks::{AdoptedRun, PendingCancellation, PreviousRunWait, TaskError, Tasks};

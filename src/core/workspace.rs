@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use self::usage::Usage;
+use self::usage::StateUsage;
 use crate::extensible::{UnknownFields, is_default};
 use crate::state::StateVersion;
 
@@ -47,7 +47,7 @@ impl fmt::Display for Location {
 
 /// A state location and the address through which one agent reaches it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Access {
+pub struct BackendAccess {
     /// Where the state is stored.
     pub location: Location,
     /// A hash of the address. Different addresses may or may not point to the same server.
@@ -57,7 +57,7 @@ pub struct Access {
     pub url: Option<String>,
 }
 
-impl Access {
+impl BackendAccess {
     /// Whether this points to the cluster's state storage. A configured `backend "http" {}` looks identical in a task
     /// directory and in stored locations, but has a URL.
     fn is_cluster(&self) -> bool {
@@ -65,7 +65,7 @@ impl Access {
     }
 }
 
-impl fmt::Display for Access {
+impl fmt::Display for BackendAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.url.is_some() { f.write_str("backend \"http\"") } else { self.location.fmt(f) }
     }
@@ -80,7 +80,7 @@ pub struct Workspace {
     /// Hashes of the addresses that are known to serve the latest state version.
     #[serde(default, skip_serializing_if = "is_default")]
     addresses: Vec<String>,
-    /// [`Access::url`] of the last run.
+    /// [`BackendAccess::url`] of the last run.
     #[serde(default, skip_serializing_if = "is_default")]
     url: Option<String>,
     /// A version previously seen in the backend. The current state is this version or a successor.
@@ -91,21 +91,22 @@ pub struct Workspace {
     imported: Vec<StateVersion>,
     /// Whether the task created resources before the cluster recorded locations.
     #[serde(default, skip_serializing_if = "is_default")]
-    is_unlocated: bool,
+    #[serde(rename = "is_unlocated")]
+    is_location_unknown: bool,
     /// Whether `task destroy` succeeded and no run has used the state since.
     #[serde(default, skip_serializing_if = "is_default")]
     is_destroyed: bool,
     /// The state's possible lock holders and URL ownership.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub usage: Usage,
+    pub usage: StateUsage,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
 
 impl Workspace {
     /// Creates the record for a task that has resources, but whose state location is unknown.
-    pub fn unlocated() -> Self {
-        Self { is_unlocated: true, ..Self::default() }
+    pub fn with_unknown_location() -> Self {
+        Self { is_location_unknown: true, ..Self::default() }
     }
 
     /// Returns where the last run stored the state.
@@ -119,13 +120,13 @@ impl Workspace {
     }
 
     /// Whether `access` is known to point to the state.
-    pub fn is_at(&self, access: &Access) -> bool {
+    pub fn is_located_at(&self, access: &BackendAccess) -> bool {
         self.location.as_ref() == Some(&access.location)
             && self.addresses.contains(&access.address)
             && !self.has_other_url(access)
     }
 
-    fn has_other_url(&self, access: &Access) -> bool {
+    fn has_other_url(&self, access: &BackendAccess) -> bool {
         self.url.is_some() && self.url != access.url
     }
 
@@ -133,14 +134,14 @@ impl Workspace {
     fn accepts(&self, found: Option<&StateVersion>) -> bool {
         match &self.version {
             _ if self.is_destroyed && found.is_none() => true,
-            Some(known) => found.is_some_and(|found| found.is_same_or_newer(known)),
-            None => found.is_some() || !self.is_unlocated,
+            Some(recorded) => found.is_some_and(|found| found.is_same_or_newer(recorded)),
+            None => found.is_some() || !self.is_location_unknown,
         }
     }
 
     /// Records that a run verified the state, or its absence, at an additional address.
-    fn record_verified(&mut self, access: &Access) {
-        if self.location.as_ref() == Some(&access.location) && !self.is_at(access) {
+    fn record_verified(&mut self, access: &BackendAccess) {
+        if self.location.as_ref() == Some(&access.location) && !self.is_located_at(access) {
             self.addresses.retain(|address| *address != access.address);
             push_recent(&mut self.addresses, access.address.clone());
             self.url.clone_from(&access.url);
@@ -148,9 +149,9 @@ impl Workspace {
     }
 
     /// Records that a run is about to use this backend. If the backend is new, copies in all others may become stale.
-    pub fn record_used(&mut self, access: &Access) {
+    pub fn record_used(&mut self, access: &BackendAccess) {
         self.is_destroyed = false;
-        if !self.is_at(access) {
+        if !self.is_located_at(access) {
             self.clear_location();
             self.location = Some(access.location.clone());
             self.addresses = vec![access.address.clone()];
@@ -177,7 +178,7 @@ impl Workspace {
 
     /// Records that a run wrote `version` through `access`. Any other address may point to a stale copy, and must be
     /// verified again.
-    pub fn record_written(&mut self, access: &Access, version: StateVersion) {
+    pub fn record_written(&mut self, access: &BackendAccess, version: StateVersion) {
         if self.version.replace(version) != self.version {
             self.addresses.retain(|address| *address == access.address);
         }
@@ -194,7 +195,7 @@ impl Workspace {
         self.addresses.clear();
         self.url = None;
         self.version = None;
-        self.is_unlocated = false;
+        self.is_location_unknown = false;
     }
 
     /// Whether this state, left by CTS or an earlier release, was already imported.
@@ -208,7 +209,7 @@ impl Workspace {
     }
 }
 
-fn push_recent<T>(list: &mut Vec<T>, newest: T) {
-    list.insert(0, newest);
+fn push_recent<T>(list: &mut Vec<T>, item: T) {
+    list.insert(0, item);
     list.truncate(RETAINED_MAX);
 }

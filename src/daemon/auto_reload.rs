@@ -15,21 +15,21 @@ use tokio::sync::mpsc;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The inode, size and ctime of each file.
-type Versions = BTreeMap<PathBuf, (u64, u64, i64, i64)>;
+type FileVersions = BTreeMap<PathBuf, (u64, u64, i64, i64)>;
 
 /// Watches the configuration files for changes since the last load.
 #[derive(Debug)]
 pub(super) struct AutoReload {
     paths: Vec<PathBuf>,
-    loaded: Versions,
-    seen: Versions,
+    loaded: FileVersions,
+    last_polled: FileVersions,
 }
 
 impl AutoReload {
     /// Records the current file versions. Call this before reading the files, so that no change is missed.
     pub(super) fn new(paths: Vec<PathBuf>) -> Self {
         let loaded = versions(&paths);
-        Self { paths, seen: loaded.clone(), loaded }
+        Self { paths, last_polled: loaded.clone(), loaded }
     }
 
     /// Requests a reload after each change, until the agent stops.
@@ -37,8 +37,8 @@ impl AutoReload {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let paths = self.paths.clone();
-            let Ok(now) = runtime::spawn_blocking(move || versions(&paths)).await else { return };
-            if self.is_due(now) {
+            let Ok(current) = runtime::spawn_blocking(move || versions(&paths)).await else { return };
+            if self.is_due(current) {
                 tracing::info!("configuration file changed");
                 if reload.send(()).await.is_err() {
                     return;
@@ -49,17 +49,17 @@ impl AutoReload {
 
     /// Whether to reload. Files must be unchanged for one interval, because loading a partially written file would
     /// delete tasks.
-    fn is_due(&mut self, now: Versions) -> bool {
-        let is_due = now == self.seen && now != self.loaded;
+    fn is_due(&mut self, current: FileVersions) -> bool {
+        let is_due = current == self.last_polled && current != self.loaded;
         if is_due {
-            self.loaded.clone_from(&now);
+            self.loaded.clone_from(&current);
         }
-        self.seen = now;
+        self.last_polled = current;
         is_due
     }
 }
 
-fn versions(paths: &[PathBuf]) -> Versions {
+fn versions(paths: &[PathBuf]) -> FileVersions {
     let files = paths.iter().flat_map(|path| match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| entry.path()).filter(|file| is_configuration(file)).collect(),
         Err(_) => vec![path.clone()],

@@ -2,9 +2,9 @@
 
 /// Describes the API's authentication, as a suffix for a log message.
 pub(super) fn describe_authentication(settings: &quorate_config::Settings, http: &quorate_api::Settings) -> String {
-    let certificates = http.tls.as_ref().is_some_and(|tls| tls.client_cas.is_some());
-    let certificate_note = if certificates { ", client certificate required" } else { "" };
-    match (&settings.api.access, &http.admin) {
+    let requires_client_cert = http.tls.as_ref().is_some_and(|tls| tls.client_cas.is_some());
+    let certificate_note = if requires_client_cert { ", client certificate required" } else { "" };
+    match (&settings.api.access, &http.admin_socket) {
         (Some(rules), Some(admin)) => {
             format!(
                 "{certificate_note}; access control is enabled, default {:?}, {} for the local administrator",
@@ -12,7 +12,7 @@ pub(super) fn describe_authentication(settings: &quorate_config::Settings, http:
                 admin.display()
             )
         }
-        _ if certificates => certificate_note.to_owned(),
+        _ if requires_client_cert => certificate_note.to_owned(),
         _ => " (no authentication)".to_owned(),
     }
 }

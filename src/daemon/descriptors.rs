@@ -10,16 +10,16 @@ const NON_API_DESCRIPTORS: u64 = 2_048;
 
 /// Raises the open file limit to what the agent may need. Returns the API limits, reduced with a warning if the machine
 /// does not allow enough files.
-pub(super) fn raise_limit(wanted: quorate_api::Limits) -> quorate_api::Limits {
-    let needed = wanted.connections as u64 + NON_API_DESCRIPTORS;
-    let now = getrlimit(Resource::Nofile);
+pub(super) fn raise_limit(configured: quorate_api::Limits) -> quorate_api::Limits {
+    let required = configured.connections as u64 + NON_API_DESCRIPTORS;
+    let rlimit = getrlimit(Resource::Nofile);
     // `None` means that there is no limit.
-    let soft = now.current.unwrap_or(u64::MAX);
-    let reached = if soft >= needed {
+    let soft = rlimit.current.unwrap_or(u64::MAX);
+    let effective_limit = if soft >= required {
         soft
     } else {
-        let current = now.maximum.map_or(needed, |hard| hard.min(needed));
-        match setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..now }) {
+        let current = rlimit.maximum.map_or(required, |hard| hard.min(required));
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(current), ..rlimit }) {
             Ok(()) => current,
             Err(error) => {
                 tracing::warn!(%error, "failed to raise the open file limit");
@@ -27,24 +27,24 @@ pub(super) fn raise_limit(wanted: quorate_api::Limits) -> quorate_api::Limits {
             }
         }
     };
-    let fits = cap_limits(wanted, reached);
-    if fits != wanted {
+    let capped = cap_limits(configured, effective_limit);
+    if capped != configured {
         tracing::warn!(
-            open_files = reached,
-            connections = fits.connections,
+            open_files = effective_limit,
+            connections = capped.connections,
             "the open file limit is too low for limits {{ http_max_conns = {} }}: raise it (LimitNOFILE, \
-             ulimit -n) to {needed}",
-            wanted.connections
+             ulimit -n) to {required}",
+            configured.connections
         );
     }
-    fits
+    capped
 }
 
 /// Caps the API limits at the unreserved descriptors, or at half of all descriptors if that is more.
-fn cap_limits(wanted: quorate_api::Limits, descriptors: u64) -> quorate_api::Limits {
-    let left = descriptors.saturating_sub(NON_API_DESCRIPTORS).max(descriptors / 2).max(1);
-    let connections = wanted.connections.min(usize::try_from(left).unwrap_or(usize::MAX));
-    quorate_api::Limits { connections, per_client: wanted.per_client.min(connections) }
+fn cap_limits(configured: quorate_api::Limits, descriptors: u64) -> quorate_api::Limits {
+    let available = descriptors.saturating_sub(NON_API_DESCRIPTORS).max(descriptors / 2).max(1);
+    let connections = configured.connections.min(usize::try_from(available).unwrap_or(usize::MAX));
+    quorate_api::Limits { connections, per_client: configured.per_client.min(connections) }
 }
 
 #[cfg(test)]
@@ -53,13 +53,13 @@ mod tests {
 
     #[test]
     fn the_api_gets_the_remaining_descriptors_or_half_of_all() {
-        let fits = |descriptors| {
+        let capped = |descriptors| {
             let limits = cap_limits(quorate_api::Limits { connections: 768, per_client: 200 }, descriptors);
             (limits.connections, limits.per_client)
         };
-        assert_eq!(fits(1 << 20), (768, 200));
-        assert_eq!(fits(2_816), (768, 200));
-        assert_eq!(fits(1_024), (512, 200));
-        assert_eq!(fits(256), (128, 128));
+        assert_eq!(capped(1 << 20), (768, 200));
+        assert_eq!(capped(2_816), (768, 200));
+        assert_eq!(capped(1_024), (512, 200));
+        assert_eq!(capped(256), (128, 128));
     }
 }

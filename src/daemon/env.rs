@@ -28,21 +28,21 @@ static HIDDEN_VARIABLES: OnceLock<Vec<(OsString, OsString)>> = OnceLock::new();
 
 /// Returns a variable's value, or `None` if it is unset, empty or not UTF-8.
 pub fn read(name: &str) -> Option<String> {
-    let all = all();
-    let found = all.into_iter().find(|(found, _)| found == name);
+    let variables = all();
+    let found = variables.into_iter().find(|(found, _)| found == name);
     found.and_then(|(_, value)| value.into_string().ok()).filter(|value| !value.is_empty())
 }
 
 /// All variables, including those that were removed from the environment.
 pub(crate) fn all() -> Vec<(OsString, OsString)> {
-    let taken = HIDDEN_VARIABLES.get().into_iter().flatten();
-    std::env::vars_os().chain(taken.cloned()).collect()
+    let hidden = HIDDEN_VARIABLES.get().into_iter().flatten();
+    std::env::vars_os().chain(hidden.cloned()).collect()
 }
 
 /// Returns all variables that are valid UTF-8.
 pub(crate) fn utf8_vars() -> BTreeMap<String, String> {
-    let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
-    all().into_iter().filter_map(text).collect_map()
+    let to_utf8 = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
+    all().into_iter().filter_map(to_utf8).collect_map()
 }
 
 /// The environment in which a configuration is read.
@@ -75,9 +75,9 @@ pub(crate) fn load_hidden() {
         return;
     }
     let mut bytes = Vec::new();
-    let read = io::stdin().lock().read_to_end(&mut bytes);
-    let closed = std::fs::File::open("/dev/null").and_then(|null| Ok(rustix::stdio::dup2_stdin(&null)?));
-    if let Err(error) = read.and(closed) {
+    let read_result = io::stdin().lock().read_to_end(&mut bytes);
+    let close_result = std::fs::File::open("/dev/null").and_then(|null| Ok(rustix::stdio::dup2_stdin(&null)?));
+    if let Err(error) = read_result.and(close_result) {
         eprintln!("failed to read the secret environment variables: {error}");
     }
     // Cannot be set yet, because this function runs first.
@@ -86,30 +86,32 @@ pub(crate) fn load_hidden() {
 
 /// Re-executes the binary without the secrets in its environment. `secret_names` lists additional secrets from the
 /// configuration. Returns only if there is nothing to remove or the exec fails.
-pub(crate) fn reexec_without_secrets(named: &BTreeSet<String>) -> io::Result<()> {
+pub(crate) fn reexec_without_secrets(secret_names: &BTreeSet<String>) -> io::Result<()> {
     if HIDDEN_VARIABLES.get().is_some() {
         return Ok(());
     }
-    let (secrets, rest): (Vec<_>, Vec<_>) =
-        std::env::vars_os().partition(|(name, _)| name.to_str().is_some_and(|name| is_secret(name, named)));
+    let (secrets, other_variables): (Vec<_>, Vec<_>) =
+        std::env::vars_os().partition(|(name, _)| name.to_str().is_some_and(|name| is_secret(name, secret_names)));
     if secrets.is_empty() {
         return Ok(());
     }
-    let mut memory = std::fs::File::from(memfd_create(MEMFD_NAME, MemfdFlags::CLOEXEC)?);
-    memory.write_all(&encode_variables(&secrets))?;
-    io::Seek::rewind(&mut memory)?;
+    let mut memfd = std::fs::File::from(memfd_create(MEMFD_NAME, MemfdFlags::CLOEXEC)?);
+    memfd.write_all(&encode_variables(&secrets))?;
+    io::Seek::rewind(&mut memfd)?;
     let exe = std::env::current_exe()?;
     let mut args = std::env::args_os();
-    let called = args.next().unwrap_or_else(|| exe.clone().into());
+    let arg0 = args.next().unwrap_or_else(|| exe.clone().into());
     // The re-executed binary disables core dumps again. It needs the original limit for runs.
     core_dumps::restore_limit()?;
     // `exec` returns only when it fails.
-    Err(std::process::Command::new(exe).arg0(called).args(args).env_clear().envs(rest).stdin(memory).exec())
+    Err(std::process::Command::new(exe).arg0(arg0).args(args).env_clear().envs(other_variables).stdin(memfd).exec())
 }
 
-fn is_secret(name: &str, named: &BTreeSet<String>) -> bool {
+fn is_secret(name: &str, secret_names: &BTreeSet<String>) -> bool {
     let upper = name.to_ascii_uppercase();
-    named.contains(name) || SECRET_SUFFIXES.iter().any(|end| upper.ends_with(end)) || upper.starts_with(SECRET_PREFIX)
+    secret_names.contains(name)
+        || SECRET_SUFFIXES.iter().any(|suffix| upper.ends_with(suffix))
+        || upper.starts_with(SECRET_PREFIX)
 }
 
 /// Encodes each variable as a NUL-terminated `NAME=value`. Names and values cannot contain a NUL.
@@ -124,12 +126,15 @@ fn encode_variables(variables: &[(OsString, OsString)]) -> Vec<u8> {
 }
 
 fn parse(bytes: &[u8]) -> Vec<(OsString, OsString)> {
-    let one = |entry: &[u8]| {
+    let parse_entry = |entry: &[u8]| {
         // A name may start with `=`, as some do on Windows.
-        let sign = 1 + entry.get(1..)?.iter().position(|byte| *byte == b'=')?;
-        Some((OsStr::from_bytes(&entry[..sign]).to_owned(), OsString::from_vec(entry[sign + 1..].to_vec())))
+        let equals_index = 1 + entry.get(1..)?.iter().position(|byte| *byte == b'=')?;
+        Some((
+            OsStr::from_bytes(&entry[..equals_index]).to_owned(),
+            OsString::from_vec(entry[equals_index + 1..].to_vec()),
+        ))
     };
-    bytes.split(|byte| *byte == 0).filter_map(one).collect()
+    bytes.split(|byte| *byte == 0).filter_map(parse_entry).collect()
 }
 
 #[cfg(test)]
@@ -146,14 +151,14 @@ mod tests {
 
     #[test]
     fn secrets_are_recognised_by_name_or_by_configuration() {
-        let named = BTreeSet::from(["GOSSIP".to_owned()]);
+        let secret_names = BTreeSet::from(["GOSSIP".to_owned()]);
         for name in
             ["VAULT_TOKEN", "AWS_SECRET_ACCESS_KEY", "db_password", "CONSUL_HTTP_AUTH", "GOSSIP", "TF_TOKEN_x_io"]
         {
-            assert!(is_secret(name, &named), "{name}");
+            assert!(is_secret(name, &secret_names), "{name}");
         }
         for name in ["PATH", "HOME", "SSH_AUTH_SOCK", "KEYBOARD", "VAULT_TOKEN_FILE", "GOSSIP_ADDR"] {
-            assert!(!is_secret(name, &named), "{name}");
+            assert!(!is_secret(name, &secret_names), "{name}");
         }
     }
 }

@@ -11,11 +11,11 @@ pub enum Exit {
     /// The command failed.
     Error = 11,
     /// Shutdown did not finish in time.
-    Shutdown = 12,
+    ShutdownTimeout = 12,
     /// A required flag or argument is missing.
-    Missing = 13,
+    MissingArgument = 13,
     /// The flags could not be parsed.
-    Flags = 14,
+    InvalidFlags = 14,
     /// The configuration is invalid, or a resource that it specifies cannot be set up.
     Config = 15,
     /// Terraform is missing or not supported.

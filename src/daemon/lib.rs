@@ -51,7 +51,7 @@ use tokio_util::sync::CancellationToken;
 use self::auto_reload::AutoReload;
 use self::env::Environment;
 use self::exit::Exit;
-use self::objects::Objects;
+use self::objects::TaskObjectCodec;
 use self::preflight::StartResources;
 use self::providers::TemplateClients;
 use self::reload::ConfigReloader;
@@ -90,48 +90,51 @@ pub fn run(
     mode: Mode,
     flags: Flags,
 ) -> Result<Exit, LaunchError> {
-    let dumps = core_dumps::disable(None);
+    let core_dumps_result = core_dumps::disable(None);
     env::load_hidden();
     let auto_reload = flags.auto_reload.then(|| AutoReload::new(files.to_vec()));
-    let world = Environment::read();
-    let mut settings = quorate_config::load(files, &overrides, &world.env, &world.hostname, &world.cwd)
-        .map_err(LaunchError::Configuration)?;
+    let environment = Environment::read();
+    let mut settings =
+        quorate_config::load(files, &overrides, &environment.env, &environment.hostname, &environment.cwd)
+            .map_err(LaunchError::Configuration)?;
     // This re-executes the binary, so it must happen before any thread starts or any file is opened.
-    let mut names: BTreeSet<String> = settings
+    let mut secret_names: BTreeSet<String> = settings
         .metadata
         .env_names
         .agent_secrets
         .union(&settings.metadata.env_names.run_secrets)
         .cloned()
         .collect_set();
-    names.extend(service_manager::VARIABLES.map(str::to_owned));
-    let hidden = env::reexec_without_secrets(&names);
-    quorate_agent::fail_stop::on_panic();
-    let guards = logging::start(&settings.reporting.log);
-    if let Err(error) = hidden {
+    secret_names.extend(service_manager::VARIABLES.map(str::to_owned));
+    let reexec_result = env::reexec_without_secrets(&secret_names);
+    quorate_agent::fail_stop::install_panic_hook();
+    let log_guards = logging::start(&settings.reporting.log);
+    if let Err(error) = reexec_result {
         tracing::warn!(%error, "failed to remove secrets from the environment: same-user processes can read them");
     }
-    if let Err(error) = dumps {
+    if let Err(error) = core_dumps_result {
         tracing::warn!(%error, "failed to disable core dumps, which would contain the cluster's encryption keys");
     }
     for warning in &settings.metadata.warnings {
-        warn(warning);
+        log_diagnostic(warning);
     }
-    if let Some(why) = mode_error(&mode, &settings) {
-        return Err(LaunchError::Mode(why));
+    if let Some(reason) = mode_error(&mode, &settings) {
+        return Err(LaunchError::Mode(reason));
     }
     if mode == Mode::Daemon
-        && let Some(kept) = stored_id::restore(&mut settings)
+        && let Some(message) = stored_id::restore(&mut settings)
     {
-        tracing::info!("{kept}");
+        tracing::info!("{message}");
     }
-    if let Some(exit) = report_problems(&preflight::start_problems(&settings, &world.env, resources_for_mode(&mode))) {
-        drop(guards);
+    if let Some(exit) =
+        report_problems(&preflight::start_problems(&settings, &environment.env, resources_for_mode(&mode)))
+    {
+        drop(log_guards);
         return Ok(exit);
     }
-    let objects = Objects::new(settings.api.objects.clone());
+    let objects = TaskObjectCodec::new(settings.api.object_context.clone());
     let manager = ServiceManager::find();
-    let reload = ConfigReloader::new(files.to_vec(), overrides, &settings, manager.clone(), objects.clone());
+    let reloader = ConfigReloader::new(files.to_vec(), overrides, &settings, manager.clone(), objects.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)
         .max_blocking_threads(BLOCKING_THREADS)
@@ -144,7 +147,7 @@ pub fn run(
             let clients = runtime.block_on(TemplateClients::connect(&settings.sources));
             let exit = match mode {
                 Mode::Daemon => {
-                    runtime.block_on(serve(settings, flags, objects, reload, auto_reload, manager, clients.clone()))
+                    runtime.block_on(serve(settings, flags, objects, reloader, auto_reload, manager, clients.clone()))
                 }
                 mode => runtime.block_on(run_once(settings, objects, mode, clients.clone())),
             };
@@ -157,14 +160,14 @@ pub fn run(
             Exit::Error
         }
     };
-    drop(guards);
+    drop(log_guards);
     Ok(exit)
 }
 
 /// Returns the resources to check for a mode. The data directory is skipped: a daemon opens it next and reports errors
 /// then, and the other modes use a temporary directory.
 fn resources_for_mode(mode: &Mode) -> StartResources {
-    StartResources { data_dir: false, listens: *mode == Mode::Daemon }
+    StartResources { data_dir: false, listeners: *mode == Mode::Daemon }
 }
 
 /// Logs all problems. Returns an exit code if any of them prevents startup.
@@ -183,36 +186,37 @@ fn report_problems(problems: &[StartProblem]) -> Option<Exit> {
 async fn serve(
     settings: quorate_config::Settings,
     flags: Flags,
-    objects: Objects,
-    reload: ConfigReloader,
+    objects: TaskObjectCodec,
+    reloader: ConfigReloader,
     auto_reload: Option<AutoReload>,
     manager: ServiceManager,
     clients: TemplateClients,
 ) -> Exit {
     log_startup(&settings);
     let (settings, clients) = match providers::render_at_startup(settings, &env::utf8_vars(), clients).await {
-        Ok(fetched) => fetched,
+        Ok(rendered) => rendered,
         Err(error) => {
             tracing::error!("{error}");
             return Exit::Error;
         }
     };
     let http = settings::for_api(&settings);
-    let before = settings.clone();
-    let mut runtime = match settings::for_agent(settings, objects, Some(Arc::new(reload)), clients) {
-        Ok(runtime) => runtime,
+    let config = settings.clone();
+    let mut agent_settings = match settings::for_agent(settings, objects, Some(Arc::new(reloader)), clients) {
+        Ok(agent_settings) => agent_settings,
         Err(error) => return report_keyring_error(error),
     };
-    runtime.cluster.bootstraps_paused = flags.paused;
-    let agent = match Agent::start(runtime, seeds()).await {
+    agent_settings.cluster.bootstraps_paused = flags.paused;
+    let agent = match Agent::start(agent_settings, seeds()).await {
         Ok(agent) => agent,
         Err(error) => {
             tracing::error!("{}", format_error_chain(&error));
             return Exit::Config;
         }
     };
-    let open = |audit| sinks::start(audit, before.reporting.log.syslog.as_ref(), agent.handle.metrics.clone());
-    let audit = match before.api.audit.as_ref().map(open).transpose() {
+    let open_audit_trail =
+        |audit| sinks::start(audit, config.reporting.log.syslog.as_ref(), agent.handle.metrics.clone());
+    let audit = match config.api.audit.as_ref().map(open_audit_trail).transpose() {
         Ok(audit) => audit,
         Err(error) => {
             tracing::error!("failed to open the audit trail: {error}");
@@ -239,7 +243,7 @@ async fn serve(
     }
     tracing::info!(
         address = %server.addr(), tls = http.tls.is_some(),
-        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::describe_authentication(&before, &http)
+        "the HTTP API listens; change it with http_addr or -http-addr{}", credentials::describe_authentication(&config, &http)
     );
     if http.insecure {
         tracing::warn!(
@@ -249,9 +253,9 @@ async fn serve(
         );
     }
     manager.ready();
-    runtime::spawn(manager.clone().keep_notified(agent.handle.clone(), agent.watchdog.clone()));
-    let registered = match registration::register(
-        &before,
+    runtime::spawn(manager.clone().run_notifier(agent.handle.clone(), agent.watchdog.clone()));
+    let registration = match registration::register(
+        &config,
         agent.handle.clone(),
         server.addr().tcp().map(|addr| addr.port()),
         http.tls.is_some(),
@@ -259,30 +263,30 @@ async fn serve(
     )
     .await
     {
-        Ok(registered) => registered,
+        Ok(registration) => registration,
         Err(error) => {
             tracing::error!("{}", format_error_chain(&error));
             None
         }
     };
-    let stop_runs = CancellationToken::new();
-    if before.role() == AgentRole::Agent {
-        serve_runs(
+    let stop_state_listener = CancellationToken::new();
+    if config.role() == AgentRole::Agent {
+        start_state_listener(
             agent.state_socket,
             agent.state.clone(),
             agent.credentials.clone(),
             &agent.state_listener_addr,
-            &stop_runs,
+            &stop_state_listener,
         );
     }
     let outcome = agent.done.await;
     signals.abort();
     // The agent may have stopped without a signal.
     manager.stopping();
-    stop_runs.cancel();
+    stop_state_listener.cancel();
     // After an error, the registration may belong to another agent with the same ID.
-    if let Some(registered) = registered.filter(|_| matches!(outcome, Ok(Ok(())))) {
-        registered.deregister().await;
+    if let Some(registration) = registration.filter(|_| matches!(outcome, Ok(Ok(())))) {
+        registration.deregister().await;
     }
     stop_http.cancel();
     if let Err(error) = server.stopped().await {
@@ -292,18 +296,18 @@ async fn serve(
 }
 
 /// Starts the listener through which local runs store Terraform state in the cluster.
-fn serve_runs(
+fn start_state_listener(
     socket: Option<std::net::TcpListener>,
     state: Arc<ClusterState>,
     credentials: RunCredentials,
     listener_addr: &watch::Sender<Option<SocketAddr>>,
     stop: &CancellationToken,
 ) {
-    let served = match socket {
+    let result = match socket {
         Some(socket) => quorate_api::serve_runs_on(socket, state, credentials, stop.clone()),
         None => quorate_api::serve_runs(0, state, credentials, stop.clone()),
     };
-    match served {
+    match result {
         Ok(listener) => {
             tracing::debug!(address = %listener.addr(), "Terraform state listener started");
             listener_addr.send_replace(Some(listener.addr()));
@@ -362,8 +366,8 @@ fn seeds() -> Seeds {
         instance: Instance(rand::random()),
         boot: BootNonce(rand::random()),
         session: rand::random(),
-        sealing: rand::random(),
-        death_notices_sealing: rand::random(),
+        encryption: rand::random(),
+        guardian_encryption: rand::random(),
         core: rand::random(),
         tasks: rand::random(),
     }
@@ -375,13 +379,13 @@ fn retry_seed() -> u64 {
 }
 
 /// Logs a configuration diagnostic at the level of its severity.
-fn warn(finding: &quorate_config::Diagnostic) {
-    let help = finding.help.as_deref();
-    let place = finding.location().map(|(file, line, column)| format!("{file}:{line}:{column}"));
-    if finding.severity == quorate_config::Severity::Note {
-        tracing::info!(place, help, "configuration: {}", finding.message);
+fn log_diagnostic(diagnostic: &quorate_config::Diagnostic) {
+    let help = diagnostic.help.as_deref();
+    let location = diagnostic.location().map(|(file, line, column)| format!("{file}:{line}:{column}"));
+    if diagnostic.severity == quorate_config::Severity::Note {
+        tracing::info!(place = location, help, "configuration: {}", diagnostic.message);
     } else {
-        tracing::warn!(place, help, "configuration: {}", finding.message);
+        tracing::warn!(place = location, help, "configuration: {}", diagnostic.message);
     }
 }
 
@@ -405,16 +409,16 @@ fn mode_error(mode: &Mode, settings: &quorate_config::Settings) -> Option<String
 /// Runs or inspects the tasks once, without the API and without a registration. Removes its temporary data at the end.
 async fn run_once(
     mut settings: quorate_config::Settings,
-    objects: Objects,
+    objects: TaskObjectCodec,
     mode: Mode,
     mut clients: TemplateClients,
 ) -> Exit {
     if let Some(consul) = &settings.sources.consul {
-        let responses = match consul::Client::new(consul).await {
+        let result = match consul::Client::new(consul).await {
             Ok(client) => consul::watcher::wait_for_leader(&client).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = responses {
+        if let Err(error) = result {
             tracing::error!("error setting up controller: {error}");
             return Exit::Config;
         }
@@ -424,7 +428,7 @@ async fn run_once(
         return Exit::Driver;
     }
     (settings, clients) = match providers::render_at_startup(settings, &env::utf8_vars(), clients).await {
-        Ok(fetched) => fetched,
+        Ok(rendered) => rendered,
         Err(error) => {
             tracing::error!("{error}");
             return Exit::Error;
@@ -433,11 +437,11 @@ async fn run_once(
     let temp_data_dir = std::env::temp_dir().join(format!("quorate-{}", std::process::id()));
     settings.data_dir.clone_from(&temp_data_dir);
     settings.api.addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
-    let runtime = match settings::for_agent(settings, objects, None, clients) {
-        Ok(runtime) => quorate_agent::Settings { mode, ..runtime },
+    let agent_settings = match settings::for_agent(settings, objects, None, clients) {
+        Ok(agent_settings) => quorate_agent::Settings { mode, ..agent_settings },
         Err(error) => return report_keyring_error(error),
     };
-    let agent = match Agent::start(runtime, seeds()).await {
+    let agent = match Agent::start(agent_settings, seeds()).await {
         Ok(agent) => agent,
         Err(error) => {
             tracing::error!("{}", format_error_chain(&error));
@@ -456,13 +460,13 @@ async fn run_once(
 
 /// Finds or downloads Terraform if one of the chosen tasks needs it, so that the exit code shows that it is missing.
 async fn find_terraform(settings: &mut quorate_config::Settings, mode: &Mode) -> Result<(), BinaryError> {
-    let is_chosen = |task: &TaskSpec| match mode {
+    let is_selected = |task: &TaskSpec| match mode {
         Mode::Inspect(names) => task.enabled && (names.is_empty() || names.contains(&task.name)),
         Mode::Daemon | Mode::Once => true,
     };
-    if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)) && is_chosen(task)) {
-        let found = binary::find_or_install_in(&env::all(), &settings.terraform).await?;
-        settings.terraform.path = Some(found.path);
+    if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)) && is_selected(task)) {
+        let terraform = binary::find_or_install_in(&env::all(), &settings.terraform).await?;
+        settings.terraform.path = Some(terraform.path);
     }
     Ok(())
 }
@@ -474,8 +478,8 @@ fn report_exit(outcome: Result<Result<(), quorate_agent::FatalError>, tokio::tas
             tracing::info!("graceful shutdown");
             Exit::Ok
         }
-        Ok(Err(why)) => {
-            tracing::error!("stopped: {why}");
+        Ok(Err(fatal_error)) => {
+            tracing::error!("stopped: {fatal_error}");
             Exit::Error
         }
         Err(error) => {

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]
-pub(super) struct Objects {
+pub(super) struct TaskObjectCodec {
     context: Arc<RwLock<ObjectContext>>,
 }
 
-impl Objects {
+impl TaskObjectCodec {
     pub(super) fn new(context: ObjectContext) -> Self {
         Self { context: Arc::new(RwLock::new(context)) }
     }
@@ -33,12 +33,12 @@ impl Objects {
     }
 }
 
-impl TaskObjects for Objects {
-    fn read(&self, object: &Value) -> Result<TaskSpec, InvalidTask> {
+impl TaskObjects for TaskObjectCodec {
+    fn parse(&self, object: &Value) -> Result<TaskSpec, InvalidTask> {
         from_object(object, &self.context()).map_err(|error| InvalidTask(error.to_string()))
     }
 
-    fn show(&self, spec: &TaskSpec) -> Value {
+    fn to_json(&self, spec: &TaskSpec) -> Value {
         to_object(spec, &self.context())
     }
 }

@@ -23,7 +23,7 @@ use quorate_report::syslog::{Socket, Syslog};
 use quorate_report::telemetry;
 use quorate_run::runner::machine::DEFAULT_PATH;
 use quorate_source::{consul, vault};
-use quorate_terraform::revision::{Sources, VariableFiles};
+use quorate_terraform::revision::{LocalModules, VariableFiles};
 use quorate_terraform::template::{self, Lookup, RunTemplates};
 use quorate_terraform::{handler, module_syntax, module_variables, workspace};
 
@@ -37,17 +37,21 @@ pub struct StartResources {
     /// then.
     pub data_dir: bool,
     /// Whether to check the API and gossip addresses.
-    pub listens: bool,
+    pub listeners: bool,
 }
 
 /// Returns all problems that would affect startup or runs on this machine.
-pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses: StartResources) -> Vec<StartProblem> {
-    let mut found = Vec::from_iter(quorate_base::clock::local_zone().problem.map(StartProblem::warning));
-    let mut add = |outcome: Result<(), StartProblem>| found.extend(outcome.err());
-    if uses.data_dir {
+pub fn start_problems(
+    settings: &Settings,
+    env: &BTreeMap<String, String>,
+    resources: StartResources,
+) -> Vec<StartProblem> {
+    let mut problems = Vec::from_iter(quorate_base::clock::local_zone().problem.map(StartProblem::warning));
+    let mut add = |outcome: Result<(), StartProblem>| problems.extend(outcome.err());
+    if resources.data_dir {
         add(check::data_dir(&settings.data_dir, &settings.id).map_err(|error| StartProblem::from_start_error(&error)));
     }
-    if uses.listens {
+    if resources.listeners {
         add(check_api_address(settings));
         add(check_admin_socket(settings));
         if let Some(ha) = &settings.cluster {
@@ -55,7 +59,7 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
             add(check::network(ha.bind, ha.advertise).map_err(|error| StartProblem::from_start_error(&error)));
         }
     }
-    if let Some(audit) = settings.api.audit.as_ref().filter(|_| uses.listens) {
+    if let Some(audit) = settings.api.audit.as_ref().filter(|_| resources.listeners) {
         add(check_audit_trail(audit, settings.reporting.log.syslog.as_ref()));
     }
     if settings.tasks.iter().any(|task| matches!(task.work, Work::Terraform(_))) {
@@ -68,21 +72,21 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
         add(consul::Client::check(consul).map_err(|error| StartProblem::from_start_error(&StartError::Consul(error))));
     }
     for block in &settings.reporting.notify {
-        add(notify::Sender::new(block.clone(), Vec::new()).map(drop).map_err(|why| {
-            StartProblem::from_start_error(&StartError::Notify { name: block.name.clone(), why: why.to_string() })
+        add(notify::Sender::new(block.clone(), Vec::new()).map(drop).map_err(|reason| {
+            StartProblem::from_start_error(&StartError::Notify { name: block.name.clone(), why: reason.to_string() })
         }));
     }
     if let Some(telemetry) = &settings.reporting.telemetry {
         let exporter = telemetry::Exporter::new(telemetry, Vec::new());
-        add(exporter.map(drop).map_err(|why| StartProblem::from_start_error(&StartError::Telemetry(why))));
+        add(exporter.map(drop).map_err(|reason| StartProblem::from_start_error(&StartError::Telemetry(reason))));
     }
     let template_lookups = template::lookups(&settings.terraform, settings.sources.vault.is_some());
     if let Some(vault) = &settings.sources.vault {
-        let needed = template_lookups.as_ref().is_ok_and(|all| all.keys().any(Lookup::is_vault));
+        let needs_vault = template_lookups.as_ref().is_ok_and(|lookups| lookups.keys().any(Lookup::is_vault));
         add(vault::Client::check(vault).map_err(|error| StartProblem {
             text: error.to_string(),
             // Vault is needed only if there is a secret to read.
-            exit: needed.then_some(Exit::Error),
+            exit: needs_vault.then_some(Exit::Error),
             is_reported_later: false,
         }));
     }
@@ -94,32 +98,32 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
     }
     for task in &settings.tasks {
         // This finds only what can be checked without a server.
-        let of_module = module_syntax::errors(task).into_iter().chain(module_variables::mismatches(task));
-        for why in secrets_missing(task, settings, env).into_iter().chain(of_module) {
-            add(Err(cannot_run(task, &why)));
+        let module_errors = module_syntax::errors(task).into_iter().chain(module_variables::mismatches(task));
+        for reason in missing_secrets(task, settings, env).into_iter().chain(module_errors) {
+            add(Err(cannot_run(task, &reason)));
         }
     }
     for inventory in &settings.sources.inventories {
-        for why in check::inventory_problems(inventory, &run_search_path(&inventory.as_task(), settings, env)) {
-            add(Err(StartProblem::warning(format!("inventory {:?} cannot be polled: {why}", inventory.name))));
+        for reason in check::inventory_problems(inventory, &run_search_path(&inventory.as_task(), settings, env)) {
+            add(Err(StartProblem::warning(format!("inventory {:?} cannot be polled: {reason}", inventory.name))));
         }
     }
     // Skip tasks that may run on other members, which have their own programs and directories.
     for task in settings.tasks.iter().filter(|task| task.run.run_on.is_default()) {
-        for why in check::task_problems(task, &run_search_path(task, settings, env)) {
-            add(Err(cannot_run(task, &why)));
+        for reason in check::task_problems(task, &run_search_path(task, settings, env)) {
+            add(Err(cannot_run(task, &reason)));
         }
     }
     for task in &settings.tasks {
         let Work::Terraform(work) = &task.work else { continue };
-        add(workspace::check(task, work, &settings.terraform).map_err(|why| cannot_run(task, &why.to_string())));
+        add(workspace::check(task, work, &settings.terraform).map_err(|reason| cannot_run(task, &reason.to_string())));
         let handler = handler::for_task(&settings.terraform, work, env);
-        add(handler.map(drop).map_err(|why| cannot_run(task, &why.to_string())));
+        add(handler.map(drop).map_err(|reason| cannot_run(task, &reason.to_string())));
     }
-    if uses.listens {
-        found.extend(super::registration::unreachable_check(settings).map(StartProblem::warning));
+    if resources.listeners {
+        problems.extend(super::registration::unreachable_check_warning(settings).map(StartProblem::warning));
     }
-    found
+    problems
 }
 
 /// Returns warnings about the local module files that will be stored with task revisions. An agent reports the same
@@ -129,7 +133,7 @@ pub fn module_file_warnings(settings: &Settings) -> Vec<StartProblem> {
         return Vec::new();
     }
     let variable_files = VariableFiles::from_paths(&settings.metadata.variable_files);
-    let sources = Sources::new(&settings.data_dir, &settings.runs.working_dir, variable_files);
+    let sources = LocalModules::new(&settings.data_dir, &settings.runs.working_dir, variable_files);
     let directory = |task: &TaskSpec| {
         let Work::Terraform(work) = &task.work else { return None };
         ModuleDefinition { module: work.module.clone(), ..ModuleDefinition::default() }.directory().map(str::to_owned)
@@ -157,25 +161,28 @@ pub fn secret_argument_warnings(settings: &Settings) -> Vec<StartProblem> {
 }
 
 /// Creates a warning that a task's runs will fail. The agent still starts.
-fn cannot_run(task: &TaskSpec, why: &str) -> StartProblem {
-    let text = format!("task {:?} {} {why}", task.name, Finding::CANNOT_RUN);
+fn cannot_run(task: &TaskSpec, reason: &str) -> StartProblem {
+    let text = format!("task {:?} {} {reason}", task.name, Finding::CANNOT_RUN);
     StartProblem { text, exit: None, is_reported_later: false }
 }
 
 /// Returns the `PATH` of a task's runs.
 fn run_search_path(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> String {
-    let set = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
-    set.get("PATH").or_else(|| env.get("PATH")).map_or(DEFAULT_PATH, String::as_str).to_owned()
+    let env_overrides = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
+    env_overrides.get("PATH").or_else(|| env.get("PATH")).map_or(DEFAULT_PATH, String::as_str).to_owned()
 }
 
 /// Returns an error for each missing file or environment variable that the task's templates reference.
-fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> Vec<String> {
+fn missing_secrets(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> Vec<String> {
     let variables = match &task.work {
         Work::Terraform(work) => work.variables.clone(),
         Work::Command { .. } => BTreeMap::new(),
     };
-    let set = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
-    template::local_errors(RunTemplates { task: task.name.to_string(), variables, set, ..RunTemplates::default() }, env)
+    let env_overrides = task.run.env.clone().unwrap_or_default().merged_over(&settings.runs.env).set;
+    template::local_errors(
+        RunTemplates { task: task.name.to_string(), variables, run_env: env_overrides, ..RunTemplates::default() },
+        env,
+    )
 }
 
 fn check_api_address(settings: &Settings) -> Result<(), StartProblem> {
@@ -208,8 +215,8 @@ fn check_admin_socket(settings: &Settings) -> Result<(), StartProblem> {
 
 /// Checks that the API and gossip do not use the same TCP port.
 fn check_port_conflict(api: &Addr, gossip: SocketAddr) -> Result<(), StartProblem> {
-    let covers = |wide: SocketAddr, other: SocketAddr| {
-        wide.ip() == other.ip() || wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    let covers = |listener: SocketAddr, other: SocketAddr| {
+        listener.ip() == other.ip() || listener.ip().is_unspecified() && (listener.is_ipv6() || other.is_ipv4())
     };
     let collides = |api: &SocketAddr| {
         api.port() == gossip.port() && api.port() != 0 && (covers(*api, gossip) || covers(gossip, *api))

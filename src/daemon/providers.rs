@@ -15,17 +15,17 @@ use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
-    DynamicError, FetchError, Lookup, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
+    FetchError, Lookup, RenderError, RenderedTemplates, RunTemplates, Templated, TextLocation, Visit, lookups, render,
     render_local,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
 
 /// The retry interval for fetching new Consul credentials from Vault.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for Vault Agent to write its token, at startup and in each run attempt.
-const TOKEN_WAIT_AT_START: Duration = Duration::from_mins(5);
-const TOKEN_WAIT_OF_RUN: Duration = Duration::from_secs(15);
+const STARTUP_TOKEN_TIMEOUT: Duration = Duration::from_mins(5);
+const RUN_TOKEN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The Vault and Consul clients used to render templates.
 #[derive(Debug, Clone)]
@@ -46,15 +46,15 @@ impl KnownKeys {
 
     /// Handles missing Consul keys. A key that this agent read earlier has been deleted, which is an error because a
     /// run with an empty password could do harm. Other missing keys are empty as in CTS, with a warning.
-    fn check_missing(&self, missing: &[(TextLocation, String)]) -> Result<(), DynamicError> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn check_missing(&self, missing: &[(TextLocation, String)]) -> Result<(), RenderError> {
+        let known_keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (location, path) in missing {
-            if known.contains(path) {
-                let why = format!(
+            if known_keys.contains(path) {
+                let reason = format!(
                     "key {path:?} was deleted from Consul; set it again, or write {{{{ keyOrDefault {path:?} \"\" }}}} if it \
                      may be missing"
                 );
-                return Err(DynamicError::Template(location.clone(), why));
+                return Err(RenderError::Template(location.clone(), reason));
             }
             tracing::warn!("{location}: there is no key {path:?} in Consul, so its value is empty");
         }
@@ -90,27 +90,28 @@ impl TemplateClients {
     }
 
     /// Waits for the Vault token file, if the templates read from Vault.
-    async fn wait_for_token(&self, texts: &impl Templated, limit: Duration) {
-        let needs_vault = lookups(texts, true).is_ok_and(|needed| needed.keys().any(Lookup::is_vault));
+    async fn wait_for_token(&self, templates: &impl Templated, timeout: Duration) {
+        let needs_vault =
+            lookups(templates, true).is_ok_and(|required_lookups| required_lookups.keys().any(Lookup::is_vault));
         if let (true, Ok(vault)) = (needs_vault, self.vault()) {
-            vault.wait_for_token_file(limit).await;
+            vault.wait_for_token_file(timeout).await;
         }
     }
 
     /// Renders `templates`.
     async fn render_templates<T: Templated>(
         &self,
-        texts: &T,
+        templates: &T,
         env: &BTreeMap<String, String>,
-    ) -> Result<(RenderedTemplates<T>, FetchedSecrets), DynamicError> {
+    ) -> Result<(RenderedTemplates<T>, FetchedSecrets), RenderError> {
         let fetched = Mutex::new(FetchedSecrets::default());
-        let rendered = render(texts, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await?;
-        self.keys.check_missing(&rendered.missing)?;
+        let rendered = render(templates, env, self.vault.is_some(), |lookup| self.fetch(lookup, &fetched)).await?;
+        self.keys.check_missing(&rendered.missing_keys)?;
         Ok((rendered, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
     }
 
     async fn fetch(&self, lookup: Lookup, fetched: &Mutex<FetchedSecrets>) -> Result<Value, FetchError> {
-        let plain = |answer| Ok(vault::Secret { body: answer, is_dynamic: false, lease: None });
+        let static_secret = |response| Ok(vault::Secret { body: response, is_dynamic: false, lease: None });
         let client = || self.vault().map_err(|error| FetchError(error.to_string()));
         let secret = match &lookup {
             Lookup::Key(path) => {
@@ -118,21 +119,21 @@ impl TemplateClients {
                 if !value.is_null() {
                     self.keys.record(path);
                 }
-                plain(value)
+                static_secret(value)
             }
             Lookup::Secret(path) => client()?.read(path).await,
             Lookup::SecretWrite(path, data) => client()?.write(path, &data.0).await,
-            Lookup::File(_) => plain(Value::Null),
+            Lookup::File(_) => static_secret(Value::Null),
         };
-        let vault::Secret { body: answer, is_dynamic, lease } =
+        let vault::Secret { body: response, is_dynamic, lease } =
             secret.map_err(|error| FetchError(error.to_string()))?;
-        let stable = if is_dynamic { stable::placeholder(&lookup, &answer) } else { answer.clone() };
+        let stable = if is_dynamic { stable::placeholder(&lookup, &response) } else { response.clone() };
         let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
-        fetched.responses.insert(lookup.clone(), answer.clone());
+        fetched.responses.insert(lookup.clone(), response.clone());
         fetched.stable.insert(lookup.clone(), stable);
         fetched.has_dynamic |= is_dynamic;
         fetched.leases.extend(lease.map(|lease| (lookup, lease)));
-        Ok(answer)
+        Ok(response)
     }
 
     fn vault(&self) -> Result<&vault::Client, NoVaultClient> {
@@ -140,7 +141,7 @@ impl TemplateClients {
             .as_ref()
             .ok_or(NoVaultClient::NotConfigured)?
             .as_ref()
-            .map_err(|why| NoVaultClient::Failed(why.clone()))
+            .map_err(|reason| NoVaultClient::Failed(reason.clone()))
     }
 }
 
@@ -160,58 +161,66 @@ impl std::fmt::Debug for RunTemplateRenderer {
 
 impl RunTemplateRenderer {
     /// Creates the renderer with the environment and clients from agent startup.
-    pub(super) fn new(settings: &Settings, env: BTreeMap<String, String>, asked: TemplateClients) -> Self {
-        let consul = settings.sources.consul.as_ref().map(|consul| consul.leased.clone()).unwrap_or_default();
-        Self { env, clients: asked, consul }
+    pub(super) fn new(settings: &Settings, env: BTreeMap<String, String>, clients: TemplateClients) -> Self {
+        let consul =
+            settings.sources.consul.as_ref().map(|consul| consul.leased_credentials.clone()).unwrap_or_default();
+        Self { env, clients, consul }
     }
 
-    async fn values(&self, texts: &RunTemplates) -> Result<RunValues, DynamicError> {
-        let needed = lookups(texts, self.clients.vault.is_some())?;
-        if needed.keys().all(|lookup| matches!(lookup, Lookup::File(_))) {
+    async fn values(&self, templates: &RunTemplates) -> Result<RunValues, RenderError> {
+        let required_lookups = lookups(templates, self.clients.vault.is_some())?;
+        if required_lookups.keys().all(|lookup| matches!(lookup, Lookup::File(_))) {
             return Ok(RunValues {
-                filled: render_local(texts, &self.env)?,
-                stable: None,
+                rendered: render_local(templates, &self.env)?,
+                with_placeholders: None,
                 leases: RunLeases::default(),
             });
         }
-        self.clients.wait_for_token(texts, TOKEN_WAIT_OF_RUN).await;
-        let (filled, FetchedSecrets { responses: answers, stable, has_dynamic, leases }) =
-            self.clients.render_templates(texts, &self.env).await?;
-        let stable =
-            if has_dynamic { Some(stable::render_with_placeholders(texts, &self.env, &stable).await?) } else { None };
-        Ok(RunValues { filled, stable, leases: self.group_leases_by_use(texts, &answers, leases).await? })
+        self.clients.wait_for_token(templates, RUN_TOKEN_TIMEOUT).await;
+        let (rendered, FetchedSecrets { responses, stable, has_dynamic, leases }) =
+            self.clients.render_templates(templates, &self.env).await?;
+        let with_placeholders = if has_dynamic {
+            Some(stable::render_with_placeholders(templates, &self.env, &stable).await?)
+        } else {
+            None
+        };
+        Ok(RunValues {
+            rendered,
+            with_placeholders,
+            leases: self.group_leases_by_use(templates, &responses, leases).await?,
+        })
     }
 
     /// Groups the leases by where their secrets are used. A template may compute its path, so the variables are
     /// evaluated again.
     async fn group_leases_by_use(
         &self,
-        texts: &RunTemplates,
+        templates: &RunTemplates,
         responses: &BTreeMap<Lookup, Value>,
         mut leases: BTreeMap<Lookup, vault::Lease>,
-    ) -> Result<RunLeases, DynamicError> {
+    ) -> Result<RunLeases, RenderError> {
         if leases.is_empty() {
             return Ok(RunLeases::default());
         }
-        let variables = RunTemplates { settings: quorate_terraform::Settings::default(), ..texts.clone() };
-        let (sender, used) = std::sync::mpsc::channel();
-        let known = |lookup| {
+        let variables = RunTemplates { settings: quorate_terraform::Settings::default(), ..templates.clone() };
+        let (sender, used_lookups) = std::sync::mpsc::channel();
+        let cached_lookup = |lookup| {
             let response = responses.get(&lookup).cloned().unwrap_or_default();
             sender.send(lookup).ok();
             std::future::ready(Ok(response))
         };
-        render(&variables, &self.env, true, known).await?;
-        let of_variables = used.try_iter().filter_map(|lookup| leases.remove(&lookup)).collect();
-        Ok(RunLeases { of_variables, of_logins: leases.into_values().collect() })
+        render(&variables, &self.env, true, cached_lookup).await?;
+        let variable_leases = used_lookups.try_iter().filter_map(|lookup| leases.remove(&lookup)).collect();
+        Ok(RunLeases { variable_leases, auth_leases: leases.into_values().collect() })
     }
 }
 
 impl Secrets for RunTemplateRenderer {
-    fn fill<'a>(&'a self, texts: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, DynamicError>> {
-        Box::pin(self.values(texts))
+    fn render<'a>(&'a self, templates: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, RenderError>> {
+        Box::pin(self.values(templates))
     }
 
-    fn leased_for_consul(&self) -> Option<Credentials> {
+    fn consul_credentials(&self) -> Option<Credentials> {
         self.consul.get()
     }
 
@@ -222,19 +231,19 @@ impl Secrets for RunTemplateRenderer {
 
 /// The configured Consul credentials, which may contain templates.
 #[derive(Clone)]
-struct CredentialTexts(Credentials);
+struct CredentialTemplates(Credentials);
 
-impl Templated for CredentialTexts {
-    fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
+impl Templated for CredentialTemplates {
+    fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         let location = |key: &str| TextLocation { block: "consul".to_owned(), key: key.to_owned(), is_strict: true };
-        let mut one = |key: &str, text: &mut String| {
+        let mut visit_field = |key: &str, text: &mut String| {
             let location = location(key);
-            visit(&location, text).map_err(|why| DynamicError::Template(location.clone(), why.to_string()))
+            visit(&location, text).map_err(|reason| RenderError::Template(location.clone(), reason.to_string()))
         };
-        one("token", self.0.token.expose_mut())?;
+        visit_field("token", self.0.token.expose_mut())?;
         if let Some((user, password)) = &mut self.0.auth {
-            one("auth.username", user)?;
-            one("auth.password", password.expose_mut())?;
+            visit_field("auth.username", user)?;
+            visit_field("auth.password", password.expose_mut())?;
         }
         Ok(())
     }
@@ -246,19 +255,19 @@ pub(super) async fn render_at_startup(
     mut settings: Settings,
     env: &BTreeMap<String, String>,
     mut clients: TemplateClients,
-) -> Result<(Settings, TemplateClients), DynamicError> {
+) -> Result<(Settings, TemplateClients), RenderError> {
     if let Some(consul) = &mut settings.sources.consul {
-        let templates = CredentialTexts(Credentials { token: consul.token.clone(), auth: consul.auth.clone() });
+        let templates = CredentialTemplates(Credentials { token: consul.token.clone(), auth: consul.auth.clone() });
         if !lookups(&templates, clients.vault.is_some())?.is_empty() {
-            clients.wait_for_token(&templates, TOKEN_WAIT_AT_START).await;
+            clients.wait_for_token(&templates, STARTUP_TOKEN_TIMEOUT).await;
             let (rendered, FetchedSecrets { leases, .. }) = clients.render_templates(&templates, env).await?;
             if !leases.is_empty() {
-                consul.leased.set(rendered.texts.0.clone());
-                runtime::spawn(replace_expiring(
+                consul.leased_credentials.set(rendered.texts.0.clone());
+                runtime::spawn(rotate_consul_credentials(
                     clients.clone(),
                     templates,
                     env.clone(),
-                    consul.leased.clone(),
+                    consul.leased_credentials.clone(),
                     leases,
                 ));
             }
@@ -268,39 +277,39 @@ pub(super) async fn render_at_startup(
     if let Some(consul) = settings.sources.consul_for_tasks() {
         clients.consul = Some(consul::Client::new(consul).await.map_err(|error| error.to_string()));
     }
-    clients.wait_for_token(&settings.terraform, TOKEN_WAIT_AT_START).await;
+    clients.wait_for_token(&settings.terraform, STARTUP_TOKEN_TIMEOUT).await;
     clients.render_templates(&settings.terraform, env).await?;
     Ok((settings, clients))
 }
 
 /// Holds the leases on the agent's Consul credentials, and fetches new credentials when a lease cannot be renewed. The
 /// old ones are not revoked, because runs may still use them.
-async fn replace_expiring(
+async fn rotate_consul_credentials(
     clients: TemplateClients,
-    templates: CredentialTexts,
+    templates: CredentialTemplates,
     env: BTreeMap<String, String>,
-    shared: consul::settings::LeasedCredentials,
+    credentials: consul::settings::LeasedCredentials,
     mut leases: BTreeMap<Lookup, vault::Lease>,
 ) {
-    let mut old = Vec::new();
+    let mut old_leases = Vec::new();
     while !leases.is_empty() {
         futures_util::future::select_all(leases.values().map(|lease| Box::pin(lease.expiring()))).await;
-        let mut known_error = None;
+        let mut last_error = None;
         let (rendered, fetched) = loop {
             match clients.render_templates(&templates, &env).await {
-                Ok(new) => break new,
-                Err(error) if known_error.as_ref() == Some(&error) => {}
+                Ok(result) => break result,
+                Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "failed to replace the expiring Consul credentials from Vault; retrying");
-                    known_error = Some(error);
+                    last_error = Some(error);
                 }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
         tracing::info!("fetched new credentials for Consul from Vault");
-        shared.set(rendered.texts.0);
-        old.extend(std::mem::replace(&mut leases, fetched.leases).into_values());
-        old.retain(|lease| !lease.is_finished());
+        credentials.set(rendered.texts.0);
+        old_leases.extend(std::mem::replace(&mut leases, fetched.leases).into_values());
+        old_leases.retain(|lease| !lease.is_finished());
     }
 }
 
@@ -322,11 +331,11 @@ pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
         key: tls.key.clone(),
         server_name: tls.server_name.clone(),
     });
-    let (address, written) = split_credentials(&consul.address);
+    let (address, url_credentials) = split_credentials(&consul.address);
     Some(ConsulAccess {
         address,
-        token: if consul.token.is_empty() { written.token } else { consul.token.clone() },
-        auth: consul.auth.clone().or(written.auth),
+        token: if consul.token.is_empty() { url_credentials.token } else { consul.token.clone() },
+        auth: consul.auth.clone().or(url_credentials.auth),
         kv_path: consul.kv_path.clone(),
         tls,
     })
@@ -340,12 +349,12 @@ fn split_credentials(address: &str) -> (String, Credentials) {
     let Some(url) = url.ok().filter(|_| without_credentials(address) != address) else {
         return (address.to_owned(), Credentials::default());
     };
-    let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let token = url.query_pairs().find(|(name, _)| name == "token").map(|(_, token)| token.as_ref().into());
     let auth = (!url.username().is_empty())
-        .then(|| (decoded(url.username()), decoded(url.password().unwrap_or_default()).into()));
-    let bare = without_credentials(address.split(['?', '#']).next().unwrap_or_default());
-    (bare.trim_end_matches('/').to_owned(), Credentials { token: token.unwrap_or_default(), auth })
+        .then(|| (decode(url.username()), decode(url.password().unwrap_or_default()).into()));
+    let bare_address = without_credentials(address.split(['?', '#']).next().unwrap_or_default());
+    (bare_address.trim_end_matches('/').to_owned(), Credentials { token: token.unwrap_or_default(), auth })
 }
 
 #[cfg(test)]
@@ -354,12 +363,15 @@ mod tests {
 
     #[test]
     fn terraform_gets_the_credentials_of_an_address_apart_from_it() {
-        let (address, written) = split_credentials("http://me:p%40ss@consul:8500/?token=a@b");
-        assert_eq!((address.as_str(), written.token.expose()), ("http://consul:8500", "a@b"));
-        assert_eq!(written.auth, Some(("me".to_owned(), "p@ss".into())));
+        let (address, url_credentials) = split_credentials("http://me:p%40ss@consul:8500/?token=a@b");
+        assert_eq!((address.as_str(), url_credentials.token.expose()), ("http://consul:8500", "a@b"));
+        assert_eq!(url_credentials.auth, Some(("me".to_owned(), "p@ss".into())));
         assert_eq!(split_credentials("me:pw@consul:8500").0, "consul:8500");
-        for plain in ["consul:8500", "https://consul/", "unix:///run/consul@1.sock"] {
-            assert!(split_credentials(plain) == (plain.to_owned(), Credentials::default()), "{plain}");
+        for static_secret in ["consul:8500", "https://consul/", "unix:///run/consul@1.sock"] {
+            assert!(
+                split_credentials(static_secret) == (static_secret.to_owned(), Credentials::default()),
+                "{static_secret}"
+            );
         }
     }
 

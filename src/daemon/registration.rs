@@ -17,7 +17,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 
-pub(super) use self::address::unreachable_check;
+pub(super) use self::address::unreachable_check_warning;
 
 /// How long an agent without a leader waits before it registers anyway.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ const CHECK_ADVICE: &str = "In `consul { service_registration { .. } }`, set `de
 pub(super) struct RegistrationHandle {
     registrar: Registrar,
     /// Registers, then checks the registration until it is stopped.
-    registering: JoinHandle<()>,
+    task: JoinHandle<()>,
     /// Whether Consul accepted the registration.
     is_accepted: Arc<AtomicBool>,
     rng: StdRng,
@@ -61,36 +61,39 @@ pub(super) async fn register(
         cluster: settings.cluster.as_ref().map(|ha| ha.cluster.name.clone()),
     };
     let mut rng = StdRng::seed_from_u64(seed);
-    let (own, mut random) = (registrar.clone(), StdRng::from_rng(&mut rng));
+    let (task_registrar, mut task_rng) = (registrar.clone(), StdRng::from_rng(&mut rng));
     let is_accepted = Arc::new(AtomicBool::new(false));
-    let registered = is_accepted.clone();
-    let registering = runtime::spawn(async move {
+    let accepted_flag = is_accepted.clone();
+    let task = runtime::spawn(async move {
         if !agent.wait_for_leader(LEADER_WAIT).await {
             return;
         }
-        match own.register(&mut random).await {
-            Ok(()) => registered.store(true, Ordering::Relaxed),
+        match task_registrar.register(&mut task_rng).await {
+            Ok(()) => accepted_flag.store(true, Ordering::Relaxed),
             Err(error) => {
                 tracing::error!(%error, "this agent will continue without registering itself as a service with Consul");
             }
         }
-        tokio::join!(own.keep_registered(|| registered.store(true, Ordering::Relaxed)), watch_check(&own, &agent));
+        tokio::join!(
+            task_registrar.keep_registered(|| accepted_flag.store(true, Ordering::Relaxed)),
+            watch_health_check(&task_registrar, &agent)
+        );
     });
-    Ok(Some(RegistrationHandle { registrar, registering, is_accepted, rng }))
+    Ok(Some(RegistrationHandle { registrar, task, is_accepted, rng }))
 }
 
 /// Reports in the log and in `quorate status` that Consul's check fails although this agent is healthy. Never returns.
-async fn watch_check(registrar: &Registrar, agent: &Handle) {
+async fn watch_health_check(registrar: &Registrar, agent: &Handle) {
     let mut is_reported = false;
     let mut was_healthy = true;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Ok(output) = registrar.failing_check().await else { continue };
         // The result may be as old as the interval.
-        let is_healthy = agent.health().not_ready.is_none();
-        let unexplained = if was_healthy && is_healthy { output } else { None };
-        let warning =
-            unexplained.map(|output| format!("its health check in Consul is critical: {output}. {CHECK_ADVICE}"));
+        let is_healthy = agent.health().not_ready_reason.is_none();
+        let unexpected_failure = if was_healthy && is_healthy { output } else { None };
+        let warning = unexpected_failure
+            .map(|output| format!("its health check in Consul is critical: {output}. {CHECK_ADVICE}"));
         if !is_reported && let Some(warning) = &warning {
             tracing::warn!("this agent is healthy, but {warning}");
         }
@@ -105,9 +108,9 @@ async fn watch_check(registrar: &Registrar, agent: &Handle) {
 impl RegistrationHandle {
     /// Deregisters the service during a graceful shutdown.
     pub(super) async fn deregister(mut self) {
-        self.registering.abort();
+        self.task.abort();
         // An in-flight registration must not arrive after the deregistration.
-        drop(self.registering.await);
+        drop(self.task.await);
         if !self.is_accepted.load(Ordering::Relaxed) {
             return;
         }

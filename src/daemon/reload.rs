@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use quorate_agent::settings::{ConfigOnDisk, Reload, ReloadError, Reloaded};
+use quorate_agent::settings::{ConfigOnDisk, Reload, ReloadError, ReloadedConfig};
 use quorate_config::{Overrides, REPORT_WIDTH, Settings};
 use quorate_core::definition::TaskSpec;
 use quorate_terraform::revision::VariableFiles;
 
 use super::env::Environment;
-use super::objects::Objects;
+use super::objects::TaskObjectCodec;
 use super::service_manager::ServiceManager;
 
 /// The configuration sources, retained for reloads.
@@ -20,7 +20,7 @@ pub(super) struct ConfigReloader {
     running: Settings,
     manager: ServiceManager,
     /// The API's task parser, which also depends on the global buffer period.
-    objects: Objects,
+    objects: TaskObjectCodec,
     variables: VariableFiles,
 }
 
@@ -30,7 +30,7 @@ impl ConfigReloader {
         overrides: Overrides,
         running: &Settings,
         manager: ServiceManager,
-        objects: Objects,
+        objects: TaskObjectCodec,
     ) -> Self {
         let variables = VariableFiles::from_paths(&running.metadata.variable_files);
         Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variables }
@@ -51,7 +51,7 @@ impl ConfigOnDisk for ConfigReloader {
 }
 
 impl Reload for ConfigReloader {
-    fn load(&self) -> Result<Reloaded, ReloadError> {
+    fn load(&self) -> Result<ReloadedConfig, ReloadError> {
         let loaded = self.read(&Environment::read());
         self.manager.ready();
         loaded
@@ -63,7 +63,7 @@ impl Reload for ConfigReloader {
 }
 
 impl ConfigReloader {
-    fn read(&self, environment: &Environment) -> Result<Reloaded, ReloadError> {
+    fn read(&self, environment: &Environment) -> Result<ReloadedConfig, ReloadError> {
         let mut settings = quorate_config::load(
             &self.paths,
             &self.overrides,
@@ -77,8 +77,8 @@ impl ConfigReloader {
         }
         self.variables.add(&settings.metadata.variable_files);
         let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
-        self.objects.set_defaults(&settings.api.objects);
-        Ok(Reloaded {
+        self.objects.set_defaults(&settings.api.object_context);
+        Ok(ReloadedConfig {
             tasks,
             blocks: settings.blocks.clone(),
             inventories,
@@ -94,10 +94,10 @@ fn without_tasks(mut settings: Settings) -> Settings {
     settings.sources.inventories = Vec::new();
     // Not from the configuration files. A rotated token file must not require a restart if Consul is unused.
     settings.sources.default_consul = None;
-    settings.api.objects.inventories = None;
+    settings.api.object_context.inventories = None;
     settings.blocks = quorate_core::rollout::RolloutBlocks::default();
-    settings.api.objects.buffer = None;
-    settings.api.objects.timezone = None;
+    settings.api.object_context.buffer = None;
+    settings.api.object_context.timezone = None;
     settings.metadata.warnings = Vec::new();
     settings.metadata.variable_files = Vec::new();
     settings.metadata.is_id_configured = false;
@@ -105,40 +105,40 @@ fn without_tasks(mut settings: Settings) -> Settings {
 }
 
 /// Returns the configuration keys whose changes require a restart.
-fn keys_needing_restart(running: &Settings, now: &Settings) -> Vec<String> {
-    let differs = [
-        ("id", running.id != now.id),
-        ("role", running.role() != now.role()),
-        ("http_addr", running.api.addr != now.api.addr),
-        ("tls", running.api.tls != now.api.tls),
-        ("limits", running.api.limits != now.api.limits),
-        ("audit", running.api.audit != now.api.audit),
-        ("notify", running.reporting.notify != now.reporting.notify),
-        ("telemetry", running.reporting.telemetry != now.reporting.telemetry),
-        ("access", running.api.access != now.api.access),
-        ("insecure", running.api.insecure != now.api.insecure),
-        ("data_dir", running.data_dir != now.data_dir),
-        ("working_dir", running.runs.working_dir != now.runs.working_dir),
-        ("log_level", running.reporting.log != now.reporting.log),
-        ("high_availability", running.cluster != now.cluster),
-        ("consul", running.sources.consul != now.sources.consul),
-        ("vault", running.sources.vault != now.sources.vault),
-        ("run_env", running.runs.env != now.runs.env),
-        ("max_parallel", running.runs.max_parallel != now.runs.max_parallel),
-        ("executors", running.runs.executors != now.runs.executors),
-        ("labels", running.runs.executor.labels != now.runs.executor.labels),
-        ("capacity", running.runs.executor.capacity != now.runs.executor.capacity),
-        ("runs", running.runs.logs != now.runs.logs),
-        ("driver or terraform_provider", running.terraform != now.terraform),
+fn keys_needing_restart(running: &Settings, reloaded: &Settings) -> Vec<String> {
+    let comparisons = [
+        ("id", running.id != reloaded.id),
+        ("role", running.role() != reloaded.role()),
+        ("http_addr", running.api.addr != reloaded.api.addr),
+        ("tls", running.api.tls != reloaded.api.tls),
+        ("limits", running.api.limits != reloaded.api.limits),
+        ("audit", running.api.audit != reloaded.api.audit),
+        ("notify", running.reporting.notify != reloaded.reporting.notify),
+        ("telemetry", running.reporting.telemetry != reloaded.reporting.telemetry),
+        ("access", running.api.access != reloaded.api.access),
+        ("insecure", running.api.insecure != reloaded.api.insecure),
+        ("data_dir", running.data_dir != reloaded.data_dir),
+        ("working_dir", running.runs.working_dir != reloaded.runs.working_dir),
+        ("log_level", running.reporting.log != reloaded.reporting.log),
+        ("high_availability", running.cluster != reloaded.cluster),
+        ("consul", running.sources.consul != reloaded.sources.consul),
+        ("vault", running.sources.vault != reloaded.sources.vault),
+        ("run_env", running.runs.env != reloaded.runs.env),
+        ("max_parallel", running.runs.max_parallel != reloaded.runs.max_parallel),
+        ("executors", running.runs.executors != reloaded.runs.executors),
+        ("labels", running.runs.executor.labels != reloaded.runs.executor.labels),
+        ("capacity", running.runs.executor.capacity != reloaded.runs.executor.capacity),
+        ("runs", running.runs.logs != reloaded.runs.logs),
+        ("driver or terraform_provider", running.terraform != reloaded.terraform),
         (
             "protection of the environment variables that templates read",
-            running.metadata.env_names != now.metadata.env_names,
+            running.metadata.env_names != reloaded.metadata.env_names,
         ),
     ];
-    let named: Vec<String> =
-        differs.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect();
+    let changed_keys: Vec<String> =
+        comparisons.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()).collect();
     // Also report settings that the list above does not cover.
-    if named.is_empty() && running != now { vec!["other settings".to_owned()] } else { named }
+    if changed_keys.is_empty() && running != reloaded { vec!["other settings".to_owned()] } else { changed_keys }
 }
 
 #[cfg(test)]
@@ -148,13 +148,13 @@ mod tests {
     use super::*;
 
     /// An agent that was started with `before`, and the result of its reload with `after`.
-    fn reload(before: &str, after: &str) -> (Objects, Reloaded) {
+    fn reload(before: &str, after: &str) -> (TaskObjectCodec, ReloadedConfig) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.hcl");
         std::fs::write(&path, before).unwrap();
         let (paths, overrides) = (vec![path.clone()], Overrides::default());
         let running = quorate_config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
-        let objects = Objects::new(running.api.objects.clone());
+        let objects = TaskObjectCodec::new(running.api.object_context.clone());
         let files = ConfigReloader::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
         std::fs::write(&path, after).unwrap();
         let environment =
@@ -172,8 +172,8 @@ mod tests {
         let object = serde_json::json!({
             "name": "b", "command": ["true"], "condition": {"services": {"names": ["web"]}}
         });
-        assert_eq!(seconds(&objects.read(&object).unwrap()), Some(7), "a task of the API");
-        assert_eq!(objects.show(&reloaded.tasks[0]).get("buffer_period"), None, "it is not a setting of the task");
+        assert_eq!(seconds(&objects.parse(&object).unwrap()), Some(7), "a task of the API");
+        assert_eq!(objects.to_json(&reloaded.tasks[0]).get("buffer_period"), None, "it is not a setting of the task");
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl ServiceManager {
     }
 
     /// Reports leader changes and, if a watchdog is enabled, pings it while the agent is responsive. Runs until exit.
-    pub(super) async fn keep_notified(self, handle: Handle, watchdog: Watchdog) {
+    pub(super) async fn run_notifier(self, handle: Handle, watchdog: Watchdog) {
         if self.notify_socket.is_some() {
             tokio::join!(self.notify_leader(handle.snapshots.cluster.clone()), self.watchdog(&handle, &watchdog));
         }
@@ -97,8 +97,8 @@ impl ServiceManager {
         loop {
             ticks.tick().await;
             // A stopping agent does not respond to the check. Shutdown has its own timeouts.
-            let stops = handle.health().checks.iter().any(|check| check.name == "stopping" && !check.passed);
-            if stops || handle.requests.is_closed() || watchdog.is_alive().await {
+            let is_stopping = handle.health().checks.iter().any(|check| check.name == "stopping" && !check.passed);
+            if is_stopping || handle.requests.is_closed() || watchdog.is_alive().await {
                 self.notify("WATCHDOG=1");
             }
         }

@@ -14,7 +14,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::{Key, Ring, RingError};
 
 use super::env;
-use super::objects::Objects;
+use super::objects::TaskObjectCodec;
 use super::providers::{self, RunTemplateRenderer, TemplateClients};
 use super::service_manager;
 
@@ -34,7 +34,7 @@ pub(super) fn for_api(settings: &quorate_config::Settings) -> quorate_api::Setti
         tls: settings.api.tls.clone(),
         limits: settings.api.limits,
         audit: None,
-        admin: settings.api.access.is_some().then(|| settings.data_dir.join(quorate_config::ADMIN_SOCKET)),
+        admin_socket: settings.api.access.is_some().then(|| settings.data_dir.join(quorate_config::ADMIN_SOCKET)),
         insecure: settings.api.insecure,
         service_name: registration.map_or_else(String::new, |it| it.service_name.clone()),
     }
@@ -50,7 +50,7 @@ fn single_agent_timing() -> Timing {
 
 /// Builds the keyring. Returns `None` only if no key is configured: an invalid key is an error, so that it never
 /// results in unencrypted traffic.
-fn ring(keys: &[quorate_config::ClusterKey]) -> Result<Option<Ring>, RingError> {
+fn build_keyring(keys: &[quorate_config::ClusterKey]) -> Result<Option<Ring>, RingError> {
     if keys.is_empty() {
         return Ok(None);
     }
@@ -65,11 +65,11 @@ fn is_service_manager_variable(name: &std::ffi::OsStr) -> bool {
 /// Builds the agent settings.
 pub(super) fn for_agent(
     settings: quorate_config::Settings,
-    objects: Objects,
+    objects: TaskObjectCodec,
     reload: Option<Arc<dyn Reload>>,
     clients: TemplateClients,
 ) -> Result<quorate_agent::Settings, RingError> {
-    let single = || quorate_cluster::Settings {
+    let single_agent = || quorate_cluster::Settings {
         name: settings.id.to_string(),
         expect: 1,
         seeds: Vec::new(),
@@ -83,28 +83,31 @@ pub(super) fn for_agent(
         tiebreaker: false,
         version: quorate_cluster::version::NEWEST,
     };
-    let ring = settings.cluster.as_ref().map(|ha| ring(&ha.keys)).transpose()?.flatten();
+    let ring = settings.cluster.as_ref().map(|ha| build_keyring(&ha.keys)).transpose()?.flatten();
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
     let consul_backend = providers::consul_access(&settings);
     let secrets = RunTemplateRenderer::new(&settings, env::utf8_vars(), clients);
     let consul = settings.sources.consul_for_tasks().cloned();
-    let path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
-    let tiebreaker = consul.clone().zip(path).map(|(consul, path)| tiebreaker::Settings { consul, path });
+    let witness_path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
+    let tiebreaker = consul
+        .clone()
+        .zip(witness_path)
+        .map(|(consul, witness_path)| tiebreaker::Settings { consul, path: witness_path });
     let at_rest = settings.cluster.as_ref().and_then(|ha| ha.at_rest.as_ref());
-    let at_rest = at_rest.map_or(Source::Off, |at_rest| match at_rest.file() {
+    let at_rest = at_rest.map_or(Source::Off, |at_rest| match at_rest.file_keys() {
         Some(keys) => Source::File(keys),
-        None => Source::Cluster { seals: at_rest.encrypts() },
+        None => Source::Cluster { encrypts: at_rest.encrypts() },
     });
     Ok(quorate_agent::Settings {
         mode: Mode::Daemon,
-        cluster: settings.cluster.as_ref().map_or_else(single, |ha| ha.cluster.clone()),
+        cluster: settings.cluster.as_ref().map_or_else(single_agent, |ha| ha.cluster.clone()),
         network,
         // Other agents cannot reach a Unix socket, so they do not get its address.
         api: ApiSettings {
             addr: settings.api.addr.tcp().unwrap_or(std::net::SocketAddr::from(([127, 0, 0, 1], 0))),
             host: settings.cluster.as_ref().map_or_else(String::new, |ha| ha.instance_address.clone()),
             access: settings.api.access,
-            objects: Arc::new(objects),
+            task_objects: Arc::new(objects),
         },
         storage: Storage { data_dir: settings.data_dir, at_rest },
         tasks: TaskSettings {
@@ -113,7 +116,7 @@ pub(super) fn for_agent(
             reload,
             consul,
             inventories: settings.sources.inventories,
-            run_all_on_failover: settings.cluster.as_ref().is_some_and(|ha| ha.take_over_all),
+            run_all_on_failover: settings.cluster.as_ref().is_some_and(|ha| ha.run_all_on_failover),
             max_parallel: usize::from(settings.runs.max_parallel),
         },
         tiebreaker,
@@ -128,7 +131,7 @@ pub(super) fn for_agent(
             consul_backend,
             environment: RunEnvironment {
                 inherited: env::all().into_iter().filter(|(name, _)| !is_service_manager_variable(name)).collect(),
-                own_secrets: settings.metadata.env_names.agent_secrets,
+                agent_secrets: settings.metadata.env_names.agent_secrets,
                 run_env: settings.runs.env,
                 secrets: Arc::new(secrets),
             },

@@ -1,6 +1,6 @@
 //! Signal handling of a running agent.
 
-use quorate_report::audit::Trail;
+use quorate_report::audit::AuditTrail;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -13,18 +13,18 @@ use super::service_manager::ServiceManager;
 pub(super) fn wait(
     shutdown: CancellationToken,
     reload: mpsc::Sender<()>,
-    audit: Option<Trail>,
+    audit: Option<AuditTrail>,
     manager: ServiceManager,
 ) -> impl Future<Output = ()> + Send {
-    let open = |kind| signal(kind).inspect_err(|error| tracing::warn!(%error, "failed to install a signal handler"));
-    let caught = (
-        open(SignalKind::terminate()),
-        open(SignalKind::interrupt()),
-        open(SignalKind::quit()),
-        open(SignalKind::hangup()),
+    let install = |kind| signal(kind).inspect_err(|error| tracing::warn!(%error, "failed to install a signal handler"));
+    let handlers = (
+        install(SignalKind::terminate()),
+        install(SignalKind::interrupt()),
+        install(SignalKind::quit()),
+        install(SignalKind::hangup()),
     );
     async move {
-        let (Ok(mut term), Ok(mut int), Ok(mut quit), Ok(mut hup)) = caught else { return };
+        let (Ok(mut term), Ok(mut int), Ok(mut quit), Ok(mut hup)) = handlers else { return };
         let mut is_shutting_down = false;
         loop {
             tokio::select! {
@@ -32,16 +32,16 @@ pub(super) fn wait(
                 _ = int.recv() => {}
                 _ = quit.recv() => {}
                 _ = hup.recv() => {
-                    audit.iter().for_each(Trail::reopen);
+                    audit.iter().for_each(AuditTrail::reopen);
                     manager.reloading();
                     // One pending reload is enough.
-                    let _waiting = reload.try_send(());
+                    let _result = reload.try_send(());
                     continue;
                 }
             }
             if is_shutting_down {
                 tracing::warn!("second signal: exiting immediately; the guardian will terminate the runs");
-                std::process::exit(i32::from(Exit::Shutdown as u8));
+                std::process::exit(i32::from(Exit::ShutdownTimeout as u8));
             }
             is_shutting_down = true;
             tracing::info!("signal received to initiate graceful shutdown");

@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio_util::sync::CancellationToken;
 
 /// The agent is considered unresponsive if connections are pending for this many consecutive checks at this interval.
-const UNSERVED: (u32, Duration) = (6, Duration::from_millis(50));
+const UNRESPONSIVE_THRESHOLD: (u32, Duration) = (6, Duration::from_millis(50));
 
 /// Serves the runs until standard input is closed. Standard input starts with the length-prefixed settings. Standard
 /// output is the agent's listening socket.
@@ -45,14 +45,14 @@ fn serve(settings: RelaySettings) {
     let relay = Arc::new(StateRelay::new(&settings));
     let credentials = RunCredentials::restore(settings.agent, settings.credentials);
     let socket = io::stdout().as_fd().try_clone_to_owned().map(TcpListener::from);
-    let served = match socket.ok().filter(|socket| socket.local_addr().is_ok()) {
+    let result = match socket.ok().filter(|socket| socket.local_addr().is_ok()) {
         Some(socket) => {
-            wait_until_unserved(&socket);
+            wait_until_agent_unresponsive(&socket);
             quorate_api::serve_runs_on(socket, relay, credentials, CancellationToken::new())
         }
         None => quorate_api::serve_runs(settings.port, relay, credentials, CancellationToken::new()),
     };
-    if let Err(error) = served {
+    if let Err(error) = result {
         print_stderr(format_args!("runs cannot save their Terraform state without their agent: {error}"));
     }
 }
@@ -60,12 +60,12 @@ fn serve(settings: RelaySettings) {
 /// Waits until the agent stops accepting connections. An agent that only lost its lease still serves its runs. If both
 /// served them, each would wait half the grace period for a leader, leaving Terraform no time to write its state to a
 /// file.
-fn wait_until_unserved(socket: &TcpListener) {
+fn wait_until_agent_unresponsive(socket: &TcpListener) {
     let mut checks = 0;
-    while checks < UNSERVED.0 {
-        std::thread::sleep(UNSERVED.1);
-        let waiting = poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-        checks = if waiting == Ok(1) { checks + 1 } else { 0 };
+    while checks < UNRESPONSIVE_THRESHOLD.0 {
+        std::thread::sleep(UNRESPONSIVE_THRESHOLD.1);
+        let ready_count = poll(&mut [PollFd::new(socket, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+        checks = if ready_count == Ok(1) { checks + 1 } else { 0 };
     }
 }
 

@@ -27,24 +27,24 @@ pub(super) struct Cgroups {
 pub(super) struct Cgroup {
     path: PathBuf,
     /// The guardian failed to leave this cgroup, so it must not be killed as a whole.
-    holds_guardian: bool,
+    contains_guardian: bool,
 }
 
 impl Cgroups {
     /// Tests whether cgroups can be created. Also removes empty cgroups left by previous guardians.
     pub(super) fn probe() -> Option<Self> {
-        let own = own_path(
+        let parent = current_cgroup_path(
             &fs::read_to_string("/proc/self/mountinfo").ok()?,
             &fs::read_to_string("/proc/self/cgroup").ok()?,
         )?;
-        fs::read_dir(&own).ok()?;
-        remove_stale(&own);
-        let mut cgroups = Self { parent: own, next: None, created_count: 0 };
-        let moved = cgroups.enter_next();
-        let works = moved.is_ok()
+        fs::read_dir(&parent).ok()?;
+        remove_stale(&parent);
+        let mut cgroups = Self { parent, next: None, created_count: 0 };
+        let enter_result = cgroups.enter_next();
+        let is_supported = enter_result.is_ok()
             && cgroups.next.as_ref().is_some_and(|next| fs::exists(next.join("cgroup.kill")).unwrap_or(false));
         // On failure, the drop moves the guardian back to its original cgroup.
-        works.then_some(cgroups)
+        is_supported.then_some(cgroups)
     }
 
     /// Creates and enters the next run's cgroup. On error, the guardian stays in its current cgroup.
@@ -72,7 +72,7 @@ impl Cgroups {
         let spawned = spawn()?;
         let Some(path) = self.next.take() else { return Ok((spawned, None)) };
         let has_moved = self.enter_next().is_ok() || enter(&self.parent).is_ok();
-        Ok((spawned, Some(Cgroup { path, holds_guardian: !has_moved })))
+        Ok((spawned, Some(Cgroup { path, contains_guardian: !has_moved })))
     }
 }
 
@@ -88,8 +88,8 @@ impl Drop for Cgroups {
 
 impl Cgroup {
     /// Opens the cgroup at this path, for example to kill processes that a dead guardian left in it.
-    pub(super) fn at(path: &str) -> Self {
-        Self { path: PathBuf::from(path), holds_guardian: false }
+    pub(super) fn from_path(path: &str) -> Self {
+        Self { path: PathBuf::from(path), contains_guardian: false }
     }
 
     /// Returns the cgroup directory.
@@ -98,8 +98,8 @@ impl Cgroup {
     }
 
     /// Whether the guardian is stuck in this cgroup.
-    pub(super) fn holds_guardian(&self) -> bool {
-        self.holds_guardian
+    pub(super) fn contains_guardian(&self) -> bool {
+        self.contains_guardian
     }
 
     /// Returns the processes in this cgroup and its descendants.
@@ -116,7 +116,7 @@ impl Cgroup {
 
     /// Sends SIGKILL to the whole cgroup atomically.
     pub(super) fn kill(&self) {
-        if !self.holds_guardian {
+        if !self.contains_guardian {
             // This fails only when the cgroup is gone. The caller also kills each process individually.
             drop(fs::write(self.path.join("cgroup.kill"), "1"));
         }
@@ -129,8 +129,8 @@ impl Cgroup {
 }
 
 /// Removes the empty cgroups that earlier guardians left in a cgroup.
-pub(super) fn remove_stale(own: &Path) {
-    for entry in fs::read_dir(own).into_iter().flatten().flatten() {
+pub(super) fn remove_stale(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let guardian_pid =
             name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split_once('-')?.0.parse::<u32>().ok());
@@ -142,8 +142,8 @@ pub(super) fn remove_stale(own: &Path) {
 }
 
 fn remove(path: &Path) {
-    for inner in child_cgroups(path) {
-        remove(&inner);
+    for child in child_cgroups(path) {
+        remove(&child);
     }
     drop(fs::remove_dir(path));
 }
@@ -158,17 +158,17 @@ fn enter(path: &Path) -> io::Result<()> {
 }
 
 /// Returns this process's v2 cgroup directory, given the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
-pub(super) fn own_path(mountinfo: &str, cgroup: &str) -> Option<PathBuf> {
-    let own = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;
+pub(super) fn current_cgroup_path(mountinfo: &str, cgroup: &str) -> Option<PathBuf> {
+    let cgroup_path = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;
     let (root, mount) = mountinfo.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
         let mut fields = before.split(' ').skip(3);
         (after.split(' ').next() == Some("cgroup2")).then_some((fields.next()?, fields.next()?))
     })?;
     // The path is relative to the mount root. A cgroup outside of it (`/..`) is unreachable.
-    let relative = Path::new(own).strip_prefix(root).ok()?;
-    let inside = relative.components().all(|part| part != std::path::Component::ParentDir);
-    inside.then(|| Path::new(mount).join(relative))
+    let relative = Path::new(cgroup_path).strip_prefix(root).ok()?;
+    let is_under_mount = relative.components().all(|part| part != std::path::Component::ParentDir);
+    is_under_mount.then(|| Path::new(mount).join(relative))
 }
 
 #[cfg(test)]
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     fn check(mountinfo: &str, cgroup: &str, expected: Option<&str>) {
-        assert_eq!(own_path(mountinfo, cgroup), expected.map(PathBuf::from));
+        assert_eq!(current_cgroup_path(mountinfo, cgroup), expected.map(PathBuf::from));
     }
 
     #[test]

@@ -26,11 +26,11 @@ use tokio::process::Child;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::core_dumps;
-use super::frames::{FRAME_MAX, Frames, frame};
+use super::frames::{FRAME_MAX, FrameDecoder, frame};
 use super::leftovers::{Record, RecordedRun};
 use super::message::{
-    Cause, EncodedSpawn, Exit, Expiry, FromGuardian, OnDeath, OnSuccess, Refusal, RunKey, StateRelay, Stream,
-    ToGuardian,
+    EncodedSpawn, Exit, ExitCause, Expiry, FromGuardian, OnDeath, OnSuccess, RunKey, SpawnRejection, StateRelay,
+    Stream, ToGuardian,
 };
 use super::orphans::{self, KnownRun};
 use super::server::{CORE_LIMIT, NO_CGROUPS};
@@ -40,7 +40,7 @@ use super::{program, reaper, tree};
 /// Capacity of the event channel.
 const EVENT_QUEUE: usize = 256;
 /// Channel capacity that output never uses, so that exit events always fit. The guardian accepts 64 runs.
-const RESERVED: usize = 128;
+const RESERVED_EVENT_CAPACITY: usize = 128;
 /// Maximum number of queued requests. The guardian reads continuously, so a longer queue means that it is stuck.
 const REQUESTS_MAX: usize = 1024;
 
@@ -49,7 +49,7 @@ const REQUESTS_MAX: usize = 1024;
 pub enum Containment {
     /// Create a cgroup for each run where possible.
     #[default]
-    Best,
+    BestAvailable,
     /// Never create cgroups.
     NoCgroups,
 }
@@ -71,7 +71,7 @@ pub enum GuardianEvent {
         /// The raw output, which may end in the middle of a character.
         bytes: Vec<u8>,
         /// Number of bytes dropped before this chunk because the receiver was too slow.
-        lost: u64,
+        dropped_bytes: u64,
     },
     /// All processes of a run have exited.
     Exited {
@@ -80,19 +80,19 @@ pub enum GuardianEvent {
         /// Exit status of the main process.
         exit: Exit,
         /// Why the run exited.
-        by: Cause,
+        cause: ExitCause,
         /// Number of processes, other than the main process, that had to be terminated (SIGTERM or SIGKILL).
-        swept: u32,
+        terminated_count: u32,
         /// Whether the kernel killed a process because the run exceeded its memory limit.
         out_of_memory: bool,
         /// When the last process exited. An agent that was frozen gets this event much later.
-        at: Now,
+        exited_at: Now,
     },
     /// The guardian was lost. Step down, then call [`Guardian::sweep_orphans`]. Always the last event, and never sent
     /// after [`Guardian::shutdown`].
     Lost {
         /// Human-readable reason.
-        why: String,
+        reason: String,
     },
 }
 
@@ -104,7 +104,7 @@ pub enum GuardianError {
     NoLease(Epoch),
     /// The guardian rejected the request. The run never started.
     #[error("failed to start run: {0}")]
-    Refused(#[from] Refusal),
+    Rejected(#[from] SpawnRejection),
     /// Standard input and environment together exceed the message size limit. The run never started.
     #[error("failed to start run: input and environment total {0} bytes, the limit is {FRAME_MAX}")]
     TooLarge(usize),
@@ -117,7 +117,7 @@ pub enum GuardianError {
 #[derive(Debug, Clone)]
 pub struct Guardian {
     shared: Arc<Shared>,
-    _open: Arc<CloseOnDrop>,
+    _close_on_drop: Arc<CloseOnDrop>,
 }
 
 #[derive(Debug)]
@@ -127,7 +127,7 @@ struct Shared {
     program: PathBuf,
     state: Mutex<State>,
     wake: Notify,
-    ended: watch::Sender<bool>,
+    exited: watch::Sender<bool>,
     recorder: Option<Recorder>,
 }
 
@@ -148,10 +148,10 @@ enum RecordLocation<'a> {
 
 impl Recorder {
     /// Starts the recorder for the guardian with this PID.
-    fn start(place: RecordLocation<'_>, pid: u32, pipe: (io::PipeReader, PipeWriter)) -> io::Result<Self> {
-        let guardian = i32::try_from(pid).ok().and_then(tree::proc).ok_or(io::ErrorKind::NotFound)?;
-        let record = Record { guardian: (guardian.pid, guardian.start), runs: Vec::new() };
-        let file = match place {
+    fn start(location: RecordLocation<'_>, pid: u32, pipe: (io::PipeReader, PipeWriter)) -> io::Result<Self> {
+        let guardian = i32::try_from(pid).ok().and_then(tree::read_process).ok_or(io::ErrorKind::NotFound)?;
+        let record = Record { guardian: (guardian.pid, guardian.start_time), runs: Vec::new() };
+        let file = match location {
             RecordLocation::DataDir(dir) => record.create(dir)?,
             RecordLocation::Memory => rustix::fs::memfd_create("record", rustix::fs::MemfdFlags::CLOEXEC)?.into(),
         };
@@ -169,13 +169,13 @@ struct State {
     /// The runs with [`Spawn::lossless`].
     lossless: BTreeSet<RunKey>,
     /// The latest deadline received while idle. Sent just before the next run, so an idle guardian never wakes up.
-    deferred: Option<(Epoch, Expiry)>,
+    deferred_deadline: Option<(Epoch, Expiry)>,
     /// The last handle was dropped, so there are no more requests.
     closed: bool,
     /// `shutdown` was called, so the guardian is expected to exit.
     is_shutting_down: bool,
     /// The connection to the guardian is closed.
-    lost: bool,
+    is_disconnected: bool,
 }
 
 /// A pending spawn request.
@@ -190,7 +190,7 @@ struct PendingSpawn {
 struct CloseOnDrop {
     shared: Arc<Shared>,
     /// For [`Guardian::none`]: keeps the channel open, so that the receiver does not report a loss.
-    _silent: Option<mpsc::Sender<GuardianEvent>>,
+    _event_sender: Option<mpsc::Sender<GuardianEvent>>,
 }
 
 impl Drop for CloseOnDrop {
@@ -211,24 +211,25 @@ impl Shared {
         let Some(recorder) = &self.recorder else { return };
         let state = self.state();
         let starting = state.starting.keys().map(|run| RecordedRun { id: run.id(), main: None, cgroup: None });
-        let runs = state.runs.iter().map(|(run, known)| known.to_record(run)).chain(starting).collect();
+        let runs = state.runs.iter().map(|(run, known_run)| known_run.to_record(run)).chain(starting).collect();
         recorder.record.send_modify(|record| record.runs = runs);
     }
 
     /// Queues a request. Returns `false` if the guardian has exited or is unresponsive.
     fn push(&self, request: ToGuardian) -> bool {
         let mut state = self.state();
-        if state.lost || state.requests.len() >= REQUESTS_MAX {
+        if state.is_disconnected || state.requests.len() >= REQUESTS_MAX {
             return false;
         }
         match request {
-            ToGuardian::Deadline { epoch, ends } if state.runs.is_empty() && state.starting.is_empty() => {
-                state.deferred = state.deferred.filter(|(newest, _)| *newest > epoch).or(Some((epoch, ends)));
+            ToGuardian::Deadline { epoch, expiry } if state.runs.is_empty() && state.starting.is_empty() => {
+                state.deferred_deadline =
+                    state.deferred_deadline.filter(|(latest_epoch, _)| *latest_epoch > epoch).or(Some((epoch, expiry)));
                 return true;
             }
             ToGuardian::Spawn(_) => {
-                let deferred = state.deferred.take();
-                state.requests.extend(deferred.map(|(epoch, ends)| ToGuardian::Deadline { epoch, ends }));
+                let deferred = state.deferred_deadline.take();
+                state.requests.extend(deferred.map(|(epoch, expiry)| ToGuardian::Deadline { epoch, expiry }));
             }
             _ => {}
         }
@@ -257,7 +258,7 @@ impl Guardian {
     /// # Errors
     /// Fails without side effects if the process cannot be started.
     pub fn start(exe: &Path) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
-        Self::start_with(exe, Containment::Best)
+        Self::start_with(exe, Containment::BestAvailable)
     }
 
     /// Like [`Guardian::start`], but records the runs in `data_dir` so that they are terminated even if both the agent
@@ -271,12 +272,12 @@ impl Guardian {
         data_dir: &Path,
         state_socket: Option<&TcpListener>,
     ) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
-        Self::launch(exe, Containment::Best, Some(RecordLocation::DataDir(data_dir)), state_socket)
+        Self::launch(exe, Containment::BestAvailable, Some(RecordLocation::DataDir(data_dir)), state_socket)
     }
 
     /// Like [`Guardian::start_recorded`], but keeps the list of runs in memory instead of on disk.
     pub fn start_with_reaper(exe: &Path) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
-        Self::launch(exe, Containment::Best, Some(RecordLocation::Memory), None)
+        Self::launch(exe, Containment::BestAvailable, Some(RecordLocation::Memory), None)
     }
 
     /// Like [`Guardian::start`], but with the specified containment.
@@ -296,51 +297,55 @@ impl Guardian {
         set_child_subreaper(Some(getpid()))?;
         // The guardian only holds this pipe open and never writes to it.
         let pipe = io::pipe()?;
-        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let (agent_socket, guardian_socket) = std::os::unix::net::UnixStream::pair()?;
         if let Some(socket) = state_socket {
-            super::frames::send_with_descriptor(&ours, &ToGuardian::StateSocket, socket.as_fd())?;
+            super::frames::send_with_descriptor(&agent_socket, &ToGuardian::StateSocket, socket.as_fd())?;
         }
-        ours.set_nonblocking(true)?;
+        agent_socket.set_nonblocking(true)?;
         let mut command = tokio::process::Command::new(program::choose(exe));
         command.arg0("quorate").arg("guardian");
         command.args(core_dumps::limit_arg().map(|limit| [CORE_LIMIT.to_owned(), limit]).into_iter().flatten());
         command.args((containment == Containment::NoCgroups).then_some(NO_CGROUPS));
         // The guardian needs no environment, because each run has its own.
-        command.env_clear().stdin(Stdio::from(OwnedFd::from(theirs))).stdout(pipe.1.try_clone()?).kill_on_drop(false);
+        command
+            .env_clear()
+            .stdin(Stdio::from(OwnedFd::from(guardian_socket)))
+            .stdout(pipe.1.try_clone()?)
+            .kill_on_drop(false);
         let child = command.spawn()?;
         drop(command);
         let pid = child.id().ok_or_else(|| io::Error::other("the guardian exited immediately"))?;
         // An agent with a full disk must still start.
         let recorder =
-            record.and_then(|place| Recorder::start(place, pid, pipe).inspect_err(reaper::warn_unprotected).ok());
+            record.and_then(|location| Recorder::start(location, pid, pipe).inspect_err(reaper::warn_unprotected).ok());
         let shared = Arc::new(Shared {
             program: exe.to_owned(),
             pid,
             recorder,
             state: Mutex::default(),
             wake: Notify::new(),
-            ended: watch::Sender::new(false),
+            exited: watch::Sender::new(false),
         });
-        let (reader, writer) = UnixStream::from_std(ours)?.into_split();
+        let (reader, writer) = UnixStream::from_std(agent_socket)?.into_split();
         let (event_sender, receiver) = mpsc::channel(EVENT_QUEUE);
         runtime::spawn(write_requests(writer, Arc::clone(&shared)));
         runtime::spawn(
             Listener { shared: Arc::clone(&shared), events: event_sender, dropped: BTreeMap::new() }
                 .listen(reader, child),
         );
-        let open = CloseOnDrop { shared: Arc::clone(&shared), _silent: None };
-        Ok((Self { _open: Arc::new(open), shared }, receiver))
+        let close_on_drop = CloseOnDrop { shared: Arc::clone(&shared), _event_sender: None };
+        Ok((Self { _close_on_drop: Arc::new(close_on_drop), shared }, receiver))
     }
 
     /// Returns a stub with no process, for a witness. A witness never starts runs or becomes the leader, so its death
     /// needs no cleanup. Every request fails with [`GuardianError::Lost`], and no events are sent.
     pub fn none() -> (Self, mpsc::Receiver<GuardianEvent>) {
-        let (silent, receiver) = mpsc::channel(1);
-        let state = State { closed: true, is_shutting_down: true, lost: true, ..State::default() };
-        let (state, wake, ended) = (Mutex::new(state), Notify::new(), watch::Sender::new(true));
-        let shared = Arc::new(Shared { pid: 0, program: PathBuf::new(), state, wake, ended, recorder: None });
-        let open = CloseOnDrop { shared: Arc::clone(&shared), _silent: Some(silent) };
-        (Self { _open: Arc::new(open), shared }, receiver)
+        let (event_sender, receiver) = mpsc::channel(1);
+        let state = State { closed: true, is_shutting_down: true, is_disconnected: true, ..State::default() };
+        let (state, wake, exited) = (Mutex::new(state), Notify::new(), watch::Sender::new(true));
+        let shared = Arc::new(Shared { pid: 0, program: PathBuf::new(), state, wake, exited, recorder: None });
+        let close_on_drop = CloseOnDrop { shared: Arc::clone(&shared), _event_sender: Some(event_sender) };
+        (Self { _close_on_drop: Arc::new(close_on_drop), shared }, receiver)
     }
 
     /// Returns the guardian's PID, or 0 if there is no guardian process.
@@ -369,14 +374,14 @@ impl Guardian {
     ///
     /// # Errors
     /// See [`Guardian::spawn`].
-    pub async fn spawn_with_timeout(&self, spawn: Spawn, limit: Duration, now: Now) -> Result<u32, GuardianError> {
-        let ends = Expiry { boot: now.boot.saturating_add(limit), mono: now.mono.saturating_add(limit) };
-        self.request_spawn(spawn.into_encoded(Epoch(0), ends, ends)).await
+    pub async fn spawn_with_timeout(&self, spawn: Spawn, timeout: Duration, now: Now) -> Result<u32, GuardianError> {
+        let expiry = Expiry { boot: now.boot.saturating_add(timeout), mono: now.mono.saturating_add(timeout) };
+        self.request_spawn(spawn.into_encoded(Epoch(0), expiry, expiry)).await
     }
 
-    async fn request_spawn(&self, order: EncodedSpawn) -> Result<u32, GuardianError> {
-        let (run, grace, lossless) = (order.run.clone(), order.grace, order.lossless);
-        let request = ToGuardian::Spawn(order);
+    async fn request_spawn(&self, spawn: EncodedSpawn) -> Result<u32, GuardianError> {
+        let (run, grace, lossless) = (spawn.run.clone(), spawn.grace, spawn.lossless);
+        let request = ToGuardian::Spawn(spawn);
         if let Err(error) = frame(&request) {
             return Err(match error {
                 super::frames::FrameError::TooLong(bytes) => GuardianError::TooLarge(bytes),
@@ -387,7 +392,7 @@ impl Guardian {
         {
             let mut state = self.shared.state();
             if state.starting.contains_key(&run) {
-                return Err(Refusal::Busy(run).into());
+                return Err(SpawnRejection::Busy(run).into());
             }
             state.starting.insert(run.clone(), PendingSpawn { grace, reply: sender });
             state.lossless.extend(lossless.then(|| run.clone()));
@@ -402,41 +407,51 @@ impl Guardian {
 
     /// Reports a lease renewal, so that runs of the lease's epoch can continue until the new expiry.
     pub fn extend_deadline(&self, lease: &Lease) {
-        self.shared.push(ToGuardian::Deadline { epoch: lease.epoch(), ends: run_deadline(lease) });
+        self.shared.push(ToGuardian::Deadline { epoch: lease.epoch(), expiry: run_deadline(lease) });
     }
 
     /// Extends a run under a lease delegated by another agent, with the same or a newer epoch. Has no effect on a run
     /// that is already stopping.
     pub fn extend_delegated(&self, run: &RunKey, lease: &Lease) {
-        self.shared.push(ToGuardian::Lend { run: run.clone(), epoch: lease.epoch(), ends: run_deadline(lease) });
+        self.shared.push(ToGuardian::ExtendDelegated {
+            run: run.clone(),
+            epoch: lease.epoch(),
+            expiry: run_deadline(lease),
+        });
     }
 
     /// Stops a run with SIGINT, then SIGKILL after the run's grace period or `grace`, whichever is earlier.
     /// [`GuardianEvent::Exited`] follows.
-    pub fn stop(&self, run: &RunKey, why: impl Into<String>, grace: Option<Duration>) {
-        self.shared.push(ToGuardian::Stop { run: run.clone(), why: why.into(), grace });
+    pub fn stop(&self, run: &RunKey, reason: impl Into<String>, grace: Option<Duration>) {
+        self.shared.push(ToGuardian::Stop { run: run.clone(), reason: reason.into(), grace });
     }
 
     /// Stops every run and rejects new runs under this epoch or an earlier one. Used on lease expiry and before a
     /// leadership transfer.
-    pub fn stop_all(&self, epoch: Epoch, why: impl Into<String>, grace: Option<Duration>) {
-        self.stop_all_except(Vec::new(), epoch, why, grace);
+    pub fn stop_all(&self, epoch: Epoch, reason: impl Into<String>, grace: Option<Duration>) {
+        self.stop_all_except(Vec::new(), epoch, reason, grace);
     }
 
     /// Like `stop_all`, but skips the runs in `except`. Another agent controls those runs, possibly under a newer
     /// epoch.
-    pub fn stop_all_except(&self, except: Vec<RunKey>, epoch: Epoch, why: impl Into<String>, grace: Option<Duration>) {
-        self.shared.push(ToGuardian::StopAll { epoch, why: why.into(), grace, except });
+    pub fn stop_all_except(
+        &self,
+        except: Vec<RunKey>,
+        epoch: Epoch,
+        reason: impl Into<String>,
+        grace: Option<Duration>,
+    ) {
+        self.shared.push(ToGuardian::StopAll { epoch, reason: reason.into(), grace, except });
     }
 
     /// Sets the messages that the guardian sends if the agent dies.
-    pub fn on_death(&self, what: OnDeath) {
-        self.shared.push(ToGuardian::OnDeath(what));
+    pub fn on_death(&self, messages: OnDeath) {
+        self.shared.push(ToGuardian::OnDeath(messages));
     }
 
     /// Sets the messages that the guardian sends for successful runs.
-    pub fn on_success(&self, what: Vec<OnSuccess>) {
-        self.shared.push(ToGuardian::OnSuccess(what));
+    pub fn on_success(&self, messages: Vec<OnSuccess>) {
+        self.shared.push(ToGuardian::OnSuccess(messages));
     }
 
     /// Sets the input for `quorate state-relay`, the process through which runs save their Terraform state if the agent
@@ -449,9 +464,9 @@ impl Guardian {
     /// Shuts down the guardian, which rejects new runs and stops active ones. Returns when the guardian has exited.
     pub async fn shutdown(&self) {
         self.shared.state().is_shutting_down = true;
-        self.shared.push(ToGuardian::Bye);
+        self.shared.push(ToGuardian::Shutdown);
         // The sender lives in `shared`: waiting cannot fail.
-        drop(self.shared.ended.subscribe().wait_for(|ended| *ended).await);
+        drop(self.shared.exited.subscribe().wait_for(|exited| *exited).await);
     }
 
     /// Returns the requested runs that the guardian has neither rejected nor reported as exited.
@@ -486,7 +501,7 @@ async fn write_requests(mut writer: OwnedWriteHalf, shared: Arc<Shared>) {
     loop {
         let (request, closed) = {
             let mut state = shared.state();
-            (state.requests.pop_front(), state.closed || state.lost)
+            (state.requests.pop_front(), state.closed || state.is_disconnected)
         };
         match request {
             // Encoding never fails: `spawn` has tried it before, and other requests are small.
@@ -512,9 +527,9 @@ struct Listener {
 
 impl Listener {
     async fn listen(mut self, mut reader: OwnedReadHalf, mut child: Child) {
-        let mut frames = Frames::default();
+        let mut frames = FrameDecoder::default();
         let mut buffer = vec![0; 16 * 1024];
-        let why = 'connection: loop {
+        let reason = 'connection: loop {
             match reader.read(&mut buffer).await {
                 Ok(0) => break "it closed the connection".to_owned(),
                 Ok(count) => frames.push(&buffer[..count]),
@@ -529,9 +544,9 @@ impl Listener {
             }
         };
         drop(reader);
-        let (starting, bye) = {
+        let (starting, is_expected) = {
             let mut state = self.shared.state();
-            state.lost = true;
+            state.is_disconnected = true;
             let starting = std::mem::take(&mut state.starting);
             // The guardian may have started these runs and died before it could report them.
             for (run, pending) in &starting {
@@ -541,12 +556,12 @@ impl Listener {
         };
         self.shared.wake.notify_one();
         drop(starting);
-        if !bye {
+        if !is_expected {
             // Send this before waiting for the process, which may be stuck.
-            drop(self.events.send(GuardianEvent::Lost { why }).await);
+            drop(self.events.send(GuardianEvent::Lost { reason }).await);
         }
         drop(child.wait().await);
-        self.shared.ended.send_replace(true);
+        self.shared.exited.send_replace(true);
     }
 
     async fn handle_message(&mut self, message: FromGuardian) {
@@ -565,7 +580,7 @@ impl Listener {
                 starting.map(|pending| pending.reply.send(Ok(pid)));
                 return;
             }
-            FromGuardian::Refused { run, why } => {
+            FromGuardian::Rejected { run, reason } => {
                 let starting = {
                     let mut state = self.shared.state();
                     if !state.runs.contains_key(&run) {
@@ -574,42 +589,56 @@ impl Listener {
                     state.starting.remove(&run)
                 };
                 self.shared.update_reaper_record();
-                starting.map(|pending| pending.reply.send(Err(why.into())));
+                starting.map(|pending| pending.reply.send(Err(reason.into())));
                 return;
             }
-            FromGuardian::Output { run, stream, bytes, lost } => {
-                let waits = stream == Stream::Stdout && self.shared.state().lossless.contains(&run);
-                if waits {
-                    drop(self.events.reserve_many(RESERVED + 1).await);
+            FromGuardian::Output { run, stream, bytes, dropped_bytes } => {
+                let is_lossless = stream == Stream::Stdout && self.shared.state().lossless.contains(&run);
+                if is_lossless {
+                    drop(self.events.reserve_many(RESERVED_EVENT_CAPACITY + 1).await);
                 }
-                return self.forward_output(run, stream, bytes, lost);
+                return self.forward_output(run, stream, bytes, dropped_bytes);
             }
-            FromGuardian::Exited { run, exit, by, swept, out_of_memory, at: Expiry { boot, mono } } => {
+            FromGuardian::Exited {
+                run,
+                exit,
+                cause,
+                terminated_count,
+                out_of_memory,
+                exited_at: Expiry { boot, mono },
+            } => {
                 self.shared.state().runs.remove(&run);
                 self.shared.state().lossless.remove(&run);
                 self.shared.update_reaper_record();
                 for stream in [Stream::Stdout, Stream::Stderr] {
-                    if let Some(lost) = self.dropped.remove(&(run.clone(), stream)) {
-                        let last = GuardianEvent::Output { run: run.clone(), stream, bytes: Vec::new(), lost };
+                    if let Some(dropped_bytes) = self.dropped.remove(&(run.clone(), stream)) {
+                        let last = GuardianEvent::Output { run: run.clone(), stream, bytes: Vec::new(), dropped_bytes };
                         drop(self.events.send(last).await);
                     }
                 }
-                GuardianEvent::Exited { run, exit, by, swept, out_of_memory, at: Now { mono, boot } }
+                GuardianEvent::Exited {
+                    run,
+                    exit,
+                    cause,
+                    terminated_count,
+                    out_of_memory,
+                    exited_at: Now { mono, boot },
+                }
             }
         };
         // This fails when the receiver was dropped. The handle may still be used to stop runs.
         drop(self.events.send(event).await);
     }
 
-    fn forward_output(&mut self, run: RunKey, stream: Stream, bytes: Vec<u8>, lost: u64) {
+    fn forward_output(&mut self, run: RunKey, stream: Stream, bytes: Vec<u8>, dropped_bytes: u64) {
         let key = (run, stream);
-        let lost = lost + self.dropped.remove(&key).unwrap_or(0);
-        if self.events.capacity() <= RESERVED {
-            self.dropped.insert(key, lost + bytes.len() as u64);
+        let dropped_bytes = dropped_bytes + self.dropped.remove(&key).unwrap_or(0);
+        if self.events.capacity() <= RESERVED_EVENT_CAPACITY {
+            self.dropped.insert(key, dropped_bytes + bytes.len() as u64);
             return;
         }
         let (run, stream) = key;
         // There is room, because no other task sends.
-        drop(self.events.try_send(GuardianEvent::Output { run, stream, bytes, lost }));
+        drop(self.events.try_send(GuardianEvent::Output { run, stream, bytes, dropped_bytes }));
     }
 }

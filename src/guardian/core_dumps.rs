@@ -21,9 +21,9 @@ static ORIGINAL_LIMIT: OnceLock<Limit> = OnceLock::new();
 ///
 /// # Errors
 /// Fails if a system call fails, in which case core dumps are still possible.
-pub fn disable(of_runs: Option<Limit>) -> io::Result<()> {
+pub fn disable(run_limit: Option<Limit>) -> io::Result<()> {
     let limit = getrlimit(Resource::Core);
-    ORIGINAL_LIMIT.get_or_init(|| of_runs.unwrap_or(Limit(limit.current)));
+    ORIGINAL_LIMIT.get_or_init(|| run_limit.unwrap_or(Limit(limit.current)));
     setrlimit(Resource::Core, Rlimit { current: Some(0), ..limit })?;
     // The limit applies to files only, not to a program to which the kernel pipes the dump.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
@@ -34,12 +34,12 @@ pub fn disable(of_runs: Option<Limit>) -> io::Result<()> {
 /// # Errors
 /// Fails without side effects if the system call fails.
 pub fn restore_limit() -> io::Result<()> {
-    ORIGINAL_LIMIT.get().map_or(Ok(()), |before| set(*before))
+    ORIGINAL_LIMIT.get().map_or(Ok(()), |original| set(*original))
 }
 
 /// Returns the limit for runs as a command-line argument, if this process has disabled its own core dumps.
 pub(super) fn limit_arg() -> Option<String> {
-    ORIGINAL_LIMIT.get().map(|before| before.0.map_or_else(|| UNLIMITED.to_owned(), |bytes| bytes.to_string()))
+    ORIGINAL_LIMIT.get().map(|original| original.0.map_or_else(|| UNLIMITED.to_owned(), |bytes| bytes.to_string()))
 }
 
 /// Parses a limit from a command-line argument.

@@ -47,26 +47,27 @@ const INHERITED_VARIABLES: &[&str] = &[
 /// its exact name, because a pattern could match it by accident. The variables that the guardian sets (run ID, task,
 /// epoch) are never inherited.
 pub fn run_env<S: AsRef<str>>(
-    given: impl IntoIterator<Item = (OsString, OsString)>,
-    all: bool,
-    names: &[S],
-    own: &BTreeSet<String>,
+    agent_env: impl IntoIterator<Item = (OsString, OsString)>,
+    inherit_all: bool,
+    allowlist: &[S],
+    agent_secrets: &BTreeSet<String>,
 ) -> Vec<(OsString, OsString)> {
-    let may_pass = |name: &str| {
-        let is_own = own.contains(name) || name == TOKEN;
-        let passes = if is_own {
-            names.iter().any(|exact| exact.as_ref() == name)
+    let is_inherited = |name: &str| {
+        let is_agent_secret = agent_secrets.contains(name) || name == TOKEN;
+        let is_allowed = if is_agent_secret {
+            allowlist.iter().any(|exact| exact.as_ref() == name)
         } else {
-            all || INHERITED_VARIABLES
-                .iter()
-                .copied()
-                .chain(names.iter().map(AsRef::as_ref))
-                .any(|pattern| matches(pattern, name))
+            inherit_all
+                || INHERITED_VARIABLES
+                    .iter()
+                    .copied()
+                    .chain(allowlist.iter().map(AsRef::as_ref))
+                    .any(|pattern| matches(pattern, name))
         };
-        passes && ![RUN_ID, TASK, EPOCH].contains(&name)
+        is_allowed && ![RUN_ID, TASK, EPOCH].contains(&name)
     };
     // A non-UTF-8 name cannot appear in the configuration, so it is only inherited with `inherit_all`.
-    given.into_iter().filter(|(name, _)| name.to_str().map_or(all, may_pass)).collect()
+    agent_env.into_iter().filter(|(name, _)| name.to_str().map_or(inherit_all, is_inherited)).collect()
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
@@ -80,36 +81,47 @@ fn matches(pattern: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn names(given: &[&str], all: bool, pass: &[&str]) -> Vec<String> {
-        let given = given.iter().map(|name| (OsString::from(name), OsString::from("x")));
-        let own = BTreeSet::from(["GOSSIP_KEY".to_owned()]);
-        run_env(given, all, pass, &own).into_iter().map(|(name, _)| name.into_string().unwrap()).collect()
+    fn names(agent_env: &[&str], inherit_all: bool, pass: &[&str]) -> Vec<String> {
+        let agent_env = agent_env.iter().map(|name| (OsString::from(name), OsString::from("x")));
+        let agent_secrets = BTreeSet::from(["GOSSIP_KEY".to_owned()]);
+        run_env(agent_env, inherit_all, pass, &agent_secrets)
+            .into_iter()
+            .map(|(name, _)| name.into_string().unwrap())
+            .collect()
     }
 
     #[test]
     fn secrets_do_not_pass_unless_named() {
-        let given = ["PATH", "VAULT_TOKEN", "LC_ALL", "https_proxy", "CONSUL_HTTP_TOKEN"];
-        assert_eq!(names(&given, false, &[]), ["PATH", "LC_ALL", "https_proxy"]);
+        let agent_env = ["PATH", "VAULT_TOKEN", "LC_ALL", "https_proxy", "CONSUL_HTTP_TOKEN"];
+        assert_eq!(names(&agent_env, false, &[]), ["PATH", "LC_ALL", "https_proxy"]);
         assert_eq!(
-            names(&given, false, &["CONSUL_HTTP_TOKEN"]),
+            names(&agent_env, false, &["CONSUL_HTTP_TOKEN"]),
             ["PATH", "LC_ALL", "https_proxy", "CONSUL_HTTP_TOKEN"]
         );
     }
 
     #[test]
     fn all_variables_pass_except_those_of_the_agent() {
-        let given = ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "QUORATE_TOKEN", "X"];
-        assert_eq!(names(&given, true, &[]), ["PATH", "VAULT_TOKEN", "X"]);
-        assert_eq!(names(&given, true, &["GOSSIP_KEY"]), ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "X"]);
+        let agent_env = ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "QUORATE_TOKEN", "X"];
+        assert_eq!(names(&agent_env, true, &[]), ["PATH", "VAULT_TOKEN", "X"]);
+        assert_eq!(names(&agent_env, true, &["GOSSIP_KEY"]), ["PATH", "VAULT_TOKEN", "GOSSIP_KEY", "X"]);
     }
 
     #[test]
     fn a_variable_of_the_agent_passes_only_by_its_exact_name() {
-        let given = ["GOSSIP_KEY", "QUORATE_TOKEN", "QUORATE_TOKENS"];
-        for all in [false, true] {
-            assert_eq!(names(&given, all, &["*"]), ["QUORATE_TOKENS"], "{all}");
-            assert_eq!(names(&given, all, &["QUORATE_*", "GOSSIP_KEY*"]), ["QUORATE_TOKENS"], "{all}");
-            assert_eq!(names(&given, all, &["*", "QUORATE_TOKEN"]), ["QUORATE_TOKEN", "QUORATE_TOKENS"], "{all}");
+        let agent_env = ["GOSSIP_KEY", "QUORATE_TOKEN", "QUORATE_TOKENS"];
+        for inherit_all in [false, true] {
+            assert_eq!(names(&agent_env, inherit_all, &["*"]), ["QUORATE_TOKENS"], "{inherit_all}");
+            assert_eq!(
+                names(&agent_env, inherit_all, &["QUORATE_*", "GOSSIP_KEY*"]),
+                ["QUORATE_TOKENS"],
+                "{inherit_all}"
+            );
+            assert_eq!(
+                names(&agent_env, inherit_all, &["*", "QUORATE_TOKEN"]),
+                ["QUORATE_TOKEN", "QUORATE_TOKENS"],
+                "{inherit_all}"
+            );
         }
     }
 
@@ -121,8 +133,8 @@ mod tests {
 
     #[test]
     fn an_inherited_run_id_never_passes() {
-        let given = ["QUORATE_RUN_ID", "QUORATE_EPOCH", "QUORATE_INPUT"];
-        assert_eq!(names(&given, false, &["QUORATE_*"]), ["QUORATE_INPUT"]);
-        assert_eq!(names(&given, true, &[]), ["QUORATE_INPUT"]);
+        let agent_env = ["QUORATE_RUN_ID", "QUORATE_EPOCH", "QUORATE_INPUT"];
+        assert_eq!(names(&agent_env, false, &["QUORATE_*"]), ["QUORATE_INPUT"]);
+        assert_eq!(names(&agent_env, true, &[]), ["QUORATE_INPUT"]);
     }
 }

@@ -24,7 +24,7 @@ use rustix::thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, se
 
 use super::core_dumps;
 use super::environment::{EPOCH, RUN_ID, TASK};
-use super::message::{Launch, User};
+use super::message::{LaunchOptions, User};
 use super::stderr::print_stderr;
 
 /// The `guardian` flag that selects the launcher.
@@ -36,15 +36,20 @@ const CGROUP: &str = "--cgroup";
 const USER: &str = "--user";
 const INPUT: &str = "--input";
 const NO_NEW_PRIVS: &str = "--no-new-privs";
-const ENDS_WITH_GUARDIAN: &str = "--ends-with-guardian";
+const EXIT_WITH_GUARDIAN: &str = "--ends-with-guardian";
 /// Prefix for the run's environment variables. No program uses such names.
 const VARIABLE_PREFIX: &[u8] = b"RUN:";
 /// The exit code that shells use when a program cannot be executed.
-const FAILED: u8 = 126;
+const EXEC_FAILED_CODE: u8 = 126;
 
 /// Returns the launcher arguments that precede the run's program. `report_fd` is the descriptor for error messages.
-pub(super) fn launcher_args(launch: &Launch, directory: &Path, cgroups: &[PathBuf], report: RawFd) -> Vec<OsString> {
-    let mut args: Vec<OsString> = vec!["guardian".into(), LAUNCH.into(), REPORT.into(), report.to_string().into()];
+pub(super) fn launcher_args(
+    launch: &LaunchOptions,
+    directory: &Path,
+    cgroups: &[PathBuf],
+    report_fd: RawFd,
+) -> Vec<OsString> {
+    let mut args: Vec<OsString> = vec!["guardian".into(), LAUNCH.into(), REPORT.into(), report_fd.to_string().into()];
     args.extend([DIRECTORY.into(), directory.into()]);
     if let Some(limit) = core_dumps::limit_arg() {
         args.extend([CORE_LIMIT.into(), limit.into()]);
@@ -63,7 +68,7 @@ pub(super) fn launcher_args(launch: &Launch, directory: &Path, cgroups: &[PathBu
         args.push(NO_NEW_PRIVS.into());
     }
     // Must come after the user change, which would reset the parent death signal.
-    args.extend([ENDS_WITH_GUARDIAN.into(), "--".into()]);
+    args.extend([EXIT_WITH_GUARDIAN.into(), "--".into()]);
     args
 }
 
@@ -74,34 +79,34 @@ pub(super) fn prefixed_name(name: &[u8]) -> OsString {
 
 /// Extracts the run's environment from the launcher's. The guardian's three variables have no prefix and take
 /// precedence.
-fn environment(given: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<(OsString, OsString)> {
-    let (run_variables, others): (Vec<_>, Vec<_>) =
-        given.into_iter().partition(|(name, _)| [RUN_ID, TASK, EPOCH].iter().any(|ours| name == ours));
-    let own = |(name, value): (OsString, OsString)| {
+fn environment(launcher_env: impl IntoIterator<Item = (OsString, OsString)>) -> Vec<(OsString, OsString)> {
+    let (guardian_variables, others): (Vec<_>, Vec<_>) =
+        launcher_env.into_iter().partition(|(name, _)| [RUN_ID, TASK, EPOCH].iter().any(|reserved| name == reserved));
+    let strip_prefix = |(name, value): (OsString, OsString)| {
         let name = name.as_bytes().strip_prefix(VARIABLE_PREFIX)?;
         Some((OsStr::from_bytes(name).to_owned(), value))
     };
-    others.into_iter().filter_map(own).chain(run_variables).collect()
+    others.into_iter().filter_map(strip_prefix).chain(guardian_variables).collect()
 }
 
 /// Applies the flags after `--launch` and executes the program. Returns only on failure.
 pub(super) fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let mut args = args.peekable();
-    let report = args.next_if(|arg| arg == REPORT).and_then(|_| args.next());
-    let why = match exec_program(args) {
+    let report_fd = args.next_if(|arg| arg == REPORT).and_then(|_| args.next());
+    let message = match exec_program(args) {
         Ok(never) => match never {},
-        Err(why) => why,
+        Err(message) => message,
     };
-    if report.is_none_or(|report| write_report(&report, &why).is_err()) {
-        print_stderr(&why);
+    if report_fd.is_none_or(|report_fd| write_report(&report_fd, &message).is_err()) {
+        print_stderr(&message);
     }
-    ExitCode::from(FAILED)
+    ExitCode::from(EXEC_FAILED_CODE)
 }
 
 /// Writes an error to the inherited report descriptor, which has to be reopened first.
-fn write_report(report: &OsStr, why: &str) -> io::Result<()> {
-    let path = Path::new("/proc/self/fd").join(report);
-    std::fs::OpenOptions::new().write(true).open(path)?.write_all(why.as_bytes())
+fn write_report(report_fd: &OsStr, message: &str) -> io::Result<()> {
+    let path = Path::new("/proc/self/fd").join(report_fd);
+    std::fs::OpenOptions::new().write(true).open(path)?.write_all(message.as_bytes())
 }
 
 fn exec_program(mut args: impl Iterator<Item = OsString>) -> Result<std::convert::Infallible, String> {
@@ -122,8 +127,8 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> Result<std::convert
             }
             Some(CGROUP) => {
                 let path = PathBuf::from(args.next().unwrap_or_default());
-                let entered = std::fs::write(path.join("cgroup.procs"), "0");
-                entered.map_err(|error| format!("failed to enter cgroup {}: {error}", path.display()))?;
+                let result = std::fs::write(path.join("cgroup.procs"), "0");
+                result.map_err(|error| format!("failed to enter cgroup {}: {error}", path.display()))?;
             }
             Some(USER) => {
                 let user = args.next().as_deref().and_then(parse_user).ok_or("invalid user")?;
@@ -131,13 +136,13 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> Result<std::convert
             }
             Some(INPUT) => {
                 let path = PathBuf::from(args.next().unwrap_or_default());
-                let opened = std::fs::File::open(&path).and_then(|file| Ok(rustix::stdio::dup2_stdin(file)?));
-                opened.map_err(|error| format!("failed to read input file {}: {error}", path.display()))?;
+                let result = std::fs::File::open(&path).and_then(|file| Ok(rustix::stdio::dup2_stdin(file)?));
+                result.map_err(|error| format!("failed to read input file {}: {error}", path.display()))?;
             }
             Some(NO_NEW_PRIVS) => {
                 set_no_new_privs(true).map_err(|error| format!("cannot set no_new_privs for the run: {error}"))?;
             }
-            Some(ENDS_WITH_GUARDIAN) => exit_with_guardian()?,
+            Some(EXIT_WITH_GUARDIAN) => exit_with_guardian()?,
             Some("--") => break,
             _ => return Err(format!("unknown --launch option {}", arg.display())),
         }
@@ -177,21 +182,26 @@ fn parse_user(text: &OsStr) -> Option<User> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::message::Bounds;
+    use super::super::message::ResourceLimits;
     use super::*;
 
     #[test]
     fn a_plain_run_needs_its_directory_only_and_a_user_comes_through_the_words() {
-        let plain = launcher_args(&Launch::default(), Path::new("/d"), &[], 7);
+        let plain = launcher_args(&LaunchOptions::default(), Path::new("/d"), &[], 7);
         assert_eq!(plain, ["guardian", "--launch", "--report", "7", "--directory", "/d", "--ends-with-guardian", "--"]);
-        let given = User { uid: 1000, gid: 100, groups: vec![100, 27] };
-        let launch = Launch { user: Some(given.clone()), no_new_privs: true, bounds: Bounds::default(), input: None };
+        let launcher_env = User { uid: 1000, gid: 100, groups: vec![100, 27] };
+        let launch = LaunchOptions {
+            user: Some(launcher_env.clone()),
+            no_new_privs: true,
+            limits: ResourceLimits::default(),
+            input: None,
+        };
         let args = launcher_args(&launch, Path::new("/d"), &[PathBuf::from("/c")], 7);
         assert_eq!(
             args[6..],
             ["--cgroup", "/c", "--user", "1000:100:100,27", "--no-new-privs", "--ends-with-guardian", "--"]
         );
-        assert_eq!(parse_user(&args[9]), Some(given));
+        assert_eq!(parse_user(&args[9]), Some(launcher_env));
         assert_eq!(parse_user(OsStr::new("1:2:")), Some(User { uid: 1, gid: 2, groups: Vec::new() }));
         for bad in ["", "1:2", "x:1:", "1:2:a", "-1:1:"] {
             assert_eq!(parse_user(OsStr::new(bad)), None, "{bad:?}");
@@ -201,7 +211,7 @@ mod tests {
     #[test]
     fn the_program_has_the_variables_of_the_run_under_their_own_names_and_no_others() {
         let pair = |name: &str, value: &str| (OsString::from(name), OsString::from(value));
-        let given = [
+        let launcher_env = [
             pair(RUN_ID, "7"),
             (prefixed_name(b"PATH"), "/bin".into()),
             (prefixed_name(RUN_ID.as_bytes()), "forged".into()),
@@ -209,7 +219,7 @@ mod tests {
             pair("HOME", "/root"),
         ];
         let expected = [pair("PATH", "/bin"), pair(RUN_ID, "forged"), pair("RUN:X", "x"), pair(RUN_ID, "7")];
-        assert_eq!(environment(given), expected, "the last of a name counts");
+        assert_eq!(environment(launcher_env), expected, "the last of a name counts");
     }
 
     #[test]

@@ -76,13 +76,13 @@ pub fn kill_leftovers(data_dir: &Path) -> io::Result<usize> {
 }
 
 /// Returns this data directory's guardians that are still running. Blocks.
-pub(super) fn living_guardians(data_dir: &Path) -> Vec<ProcessId> {
+pub(super) fn live_guardians(data_dir: &Path) -> Vec<ProcessId> {
     let guardians = records(data_dir).unwrap_or_default().into_iter().filter_map(|(_, record)| Some(record?.guardian));
     guardians.filter(|guardian| live_process(*guardian).is_some()).collect()
 }
 
 pub(super) fn live_process((pid, start): ProcessId) -> Option<Proc> {
-    tree::proc(pid).filter(|process| process.start == start && !process.zombie)
+    tree::read_process(pid).filter(|process| process.start_time == start && !process.zombie)
 }
 
 /// Returns each record file with its parsed contents, if valid.
@@ -120,14 +120,14 @@ impl Record {
         let text = String::from_utf8_lossy(bytes);
         let mut lines = text.lines().take_while(|line| *line != END);
         let (pid, start) = lines.next()?.split_once(' ')?;
-        let run = |line: &str| {
-            let mut args = line.splitn(4, ' ');
-            let id = args.next()?.parse().ok()?;
-            let main: ProcessId = (args.next()?.parse().ok()?, args.next()?.parse().ok()?);
-            let cgroup = args.next().filter(|path| !path.is_empty()).map(str::to_owned);
+        let parse_run = |line: &str| {
+            let mut fields = line.splitn(4, ' ');
+            let id = fields.next()?.parse().ok()?;
+            let main: ProcessId = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+            let cgroup = fields.next().filter(|path| !path.is_empty()).map(str::to_owned);
             Some(RecordedRun { id, main: (main.0 != 0).then_some(main), cgroup })
         };
-        Some(Self { guardian: (pid.parse().ok()?, start.parse().ok()?), runs: lines.filter_map(run).collect() })
+        Some(Self { guardian: (pid.parse().ok()?, start.parse().ok()?), runs: lines.filter_map(parse_run).collect() })
     }
 
     /// Kills all processes of the runs and returns their number. There is no grace period: it may have started long
@@ -136,17 +136,17 @@ impl Record {
         if self.runs.is_empty() {
             return Ok(0);
         }
-        let (own, started_at) = (getpid().as_raw_nonzero().get(), clock::now());
+        let (own_pid, started_at) = (getpid().as_raw_nonzero().get(), clock::now());
         let mut killed = BTreeSet::new();
         let mut was_empty = false;
         loop {
-            let mut table = tree::table()?;
-            table.remove(&own);
+            let mut table = tree::read_table()?;
+            table.remove(&own_pid);
             let cgroups = self.cgroups(&table);
             let in_cgroups: BTreeSet<i32> = cgroups.iter().flat_map(Cgroup::pids).collect_set();
             let has_id = |pid| tree::run_id(pid).is_some_and(|id| self.runs.iter().any(|run| run.id == id));
             let remaining = self.find(&table, |process| {
-                killed.contains(&(process.pid, process.start))
+                killed.contains(&(process.pid, process.start_time))
                     || in_cgroups.contains(&process.pid)
                     || has_id(process.pid)
             });
@@ -163,12 +163,12 @@ impl Record {
                     pids.join(", ")
                 )));
             }
-            if !was_empty && !in_cgroups.contains(&own) {
+            if !was_empty && !in_cgroups.contains(&own_pid) {
                 cgroups.iter().for_each(Cgroup::kill);
             }
             for process in remaining {
                 signals::send(&process, Signal::KILL);
-                killed.insert((process.pid, process.start));
+                killed.insert((process.pid, process.start_time));
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -176,7 +176,7 @@ impl Record {
 
     /// Whether the guardian's PID was reused, in which case the session and cgroups with that number are not ours.
     fn is_id_reused(&self, table: &Table) -> bool {
-        table.get(&self.guardian.0).is_some_and(|process| process.start != self.guardian.1)
+        table.get(&self.guardian.0).is_some_and(|process| process.start_time != self.guardian.1)
     }
 
     fn cgroups(&self, table: &Table) -> Vec<Cgroup> {
@@ -184,27 +184,27 @@ impl Record {
         let is_ours = |path: &&str| {
             !self.is_id_reused(table) && path.rsplit('/').next().is_some_and(|name| name.starts_with(&prefix))
         };
-        self.runs.iter().filter_map(|run| run.cgroup.as_deref()).filter(is_ours).map(Cgroup::at).collect()
+        self.runs.iter().filter_map(|run| run.cgroup.as_deref()).filter(is_ours).map(Cgroup::from_path).collect()
     }
 
     /// Returns the live processes of the runs. `is_marked` identifies processes already known to belong to a run.
     fn find(&self, table: &Table, is_marked: impl Fn(&Proc) -> bool) -> Vec<Proc> {
-        let (session, since) = self.guardian;
+        let (session, guardian_start) = self.guardian;
         let in_session = |process: &Proc| process.session == session && !self.is_id_reused(table);
-        let is_main = |process: &Proc| self.runs.iter().any(|run| run.main == Some((process.pid, process.start)));
-        let later = || table.values().filter(|process| process.start >= since);
+        let is_main = |process: &Proc| self.runs.iter().any(|run| run.main == Some((process.pid, process.start_time)));
+        let newer_processes = || table.values().filter(|process| process.start_time >= guardian_start);
         let mut stack: Vec<&Proc> =
-            later().filter(|process| in_session(process) && is_main(process) || is_marked(process)).collect();
+            newer_processes().filter(|process| in_session(process) && is_main(process) || is_marked(process)).collect();
         if stack.iter().any(|process| in_session(process)) {
-            stack.extend(later().filter(|process| in_session(process)));
+            stack.extend(newer_processes().filter(|process| in_session(process)));
         }
-        let mut found = BTreeMap::new();
+        let mut run_processes = BTreeMap::new();
         while let Some(process) = stack.pop() {
-            if found.insert(process.pid, *process).is_none() {
-                stack.extend(later().filter(|child| child.parent == process.pid));
+            if run_processes.insert(process.pid, *process).is_none() {
+                stack.extend(newer_processes().filter(|child| child.parent == process.pid));
             }
         }
-        found.into_values().filter(|process| !process.zombie).collect()
+        run_processes.into_values().filter(|process| !process.zombie).collect()
     }
 }
 
@@ -223,8 +223,8 @@ mod tests {
 
     /// Builds a process table from (PID, parent, session, start time) tuples.
     fn table(processes: &[(i32, i32, i32, u64)]) -> Table {
-        let process = |&(pid, parent, session, start): &(i32, i32, i32, u64)| {
-            (pid, Proc { pid, parent, group: session, session, start, zombie: false })
+        let process = |&(pid, parent, session, start_time): &(i32, i32, i32, u64)| {
+            (pid, Proc { pid, parent, group: session, session, start_time, zombie: false })
         };
         processes.iter().map(process).collect()
     }

@@ -8,7 +8,7 @@
 //!
 //! # When a run is stopped
 //!
-//! | event | detected by | [`Cause`] |
+//! | event | detected by | [`ExitCause`] |
 //! |---|---|---|
 //! | the agent requests it | [`Guardian::stop`], [`Guardian::stop_all`] | `Stop` |
 //! | lease expired: agent suspended, hung or partitioned | `CLOCK_BOOTTIME` or `CLOCK_MONOTONIC_RAW` | `Deadline` |
@@ -71,6 +71,8 @@ mod tree;
 pub use client::{Containment, Guardian, GuardianError, GuardianEvent};
 pub use environment::{RUN_ID, run_env};
 pub use leftovers::kill_leftovers;
-pub use message::{Bounds, Cause, Datagram, Exit, Launch, OnDeath, OnSuccess, Refusal, RunKey, Stream, User};
+pub use message::{
+    Datagram, Exit, ExitCause, LaunchOptions, OnDeath, OnSuccess, ResourceLimits, RunKey, SpawnRejection, Stream, User,
+};
 pub use server::main;
 pub use spawn_request::Spawn;

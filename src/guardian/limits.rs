@@ -13,12 +13,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::cgroup;
-use super::message::Bounds;
+use super::message::ResourceLimits;
 
 /// The cgroup that the agent moves into when it must leave the one that it was started in.
-const AGENT: &str = "quorate-agent";
+const AGENT_CGROUP: &str = "quorate-agent";
 /// The CPU quota period, in microseconds.
-const PERIOD: u64 = 100_000;
+const CPU_PERIOD_US: u64 = 100_000;
 
 /// The cgroups of one limited run.
 #[derive(Debug)]
@@ -32,17 +32,17 @@ pub(super) struct LimitCgroups {
 }
 
 /// A controller with its files and values for v2 and v1. A file marked `false` is optional.
-struct Setting {
+struct ControllerSetting {
     controller: &'static str,
     v2_files: Vec<(&'static str, String, bool)>,
     v1_files: Vec<(&'static str, String, bool)>,
 }
 
-fn settings(bounds: &Bounds) -> Vec<Setting> {
+fn settings(limits: &ResourceLimits) -> Vec<ControllerSetting> {
     let mut settings = Vec::new();
-    if let Some(memory) = bounds.memory {
+    if let Some(memory) = limits.memory {
         let bytes = memory.to_string();
-        settings.push(Setting {
+        settings.push(ControllerSetting {
             controller: "memory",
             v2_files: vec![
                 ("memory.max", bytes.clone(), true),
@@ -55,20 +55,20 @@ fn settings(bounds: &Bounds) -> Vec<Setting> {
             ],
         });
     }
-    if let Some(percent) = bounds.cpu_percent {
-        let quota = u64::from(percent) * PERIOD / 100;
-        settings.push(Setting {
+    if let Some(percent) = limits.cpu_percent {
+        let quota = u64::from(percent) * CPU_PERIOD_US / 100;
+        settings.push(ControllerSetting {
             controller: "cpu",
-            v2_files: vec![("cpu.max", format!("{quota} {PERIOD}"), true)],
+            v2_files: vec![("cpu.max", format!("{quota} {CPU_PERIOD_US}"), true)],
             v1_files: vec![
-                ("cpu.cfs_period_us", PERIOD.to_string(), true),
+                ("cpu.cfs_period_us", CPU_PERIOD_US.to_string(), true),
                 ("cpu.cfs_quota_us", quota.to_string(), true),
             ],
         });
     }
-    if let Some(pids) = bounds.pids {
+    if let Some(pids) = limits.pids {
         let file = || vec![("pids.max", pids.to_string(), true)];
-        settings.push(Setting { controller: "pids", v2_files: file(), v1_files: file() });
+        settings.push(ControllerSetting { controller: "pids", v2_files: file(), v1_files: file() });
     }
     settings
 }
@@ -76,59 +76,60 @@ fn settings(bounds: &Bounds) -> Vec<Setting> {
 impl LimitCgroups {
     /// Creates the cgroups for these limits. `number` is unique among this guardian's runs. The error is
     /// human-readable.
-    pub(super) fn create(bounds: &Bounds, number: u64) -> Result<Self, String> {
+    pub(super) fn create(limits: &ResourceLimits, number: u64) -> Result<Self, String> {
         let read = |path: &str| fs::read_to_string(path).map_err(|error| format!("failed to read {path}: {error}"));
-        let (mounts, own) = (read("/proc/self/mountinfo")?, read("/proc/self/cgroup")?);
+        let (mounts, proc_cgroup) = (read("/proc/self/mountinfo")?, read("/proc/self/cgroup")?);
         let name = format!("{}{}-limited-{number}", cgroup::PREFIX, std::process::id());
         let mut cgroups = Self { dirs: Vec::new(), v2_dir: None, oom_counter_file: None };
         let mut v2_settings = Vec::new();
-        for setting in settings(bounds) {
-            let Some(parent) = v1_path(&mounts, &own, setting.controller) else {
+        for setting in settings(limits) {
+            let Some(parent) = v1_path(&mounts, &proc_cgroup, setting.controller) else {
                 v2_settings.push(setting);
                 continue;
             };
-            if let Err(why) = cgroups.limit_v1(&parent, &name, &setting) {
+            if let Err(error) = cgroups.limit_v1(&parent, &name, &setting) {
                 cgroups.remove();
-                return Err(why);
+                return Err(error);
             }
         }
         if !v2_settings.is_empty() {
-            let v2_result = cgroup::own_path(&mounts, &own)
+            let v2_result = cgroup::current_cgroup_path(&mounts, &proc_cgroup)
                 .ok_or_else(|| "no cgroup (v2) is accessible".to_owned())
-                .and_then(|own| cgroups.limit_v2(&limits_parent(&own), &name, &v2_settings));
-            if let Err(why) = v2_result {
+                .and_then(|current| cgroups.limit_v2(&limits_parent(&current), &name, &v2_settings));
+            if let Err(error) = v2_result {
                 cgroups.remove();
                 let names: Vec<&str> = v2_settings.iter().map(|setting| setting.controller).collect();
-                return Err(format!("failed to set {} limits: {why}", names.join(", ")));
+                return Err(format!("failed to set {} limits: {error}", names.join(", ")));
             }
         }
         Ok(cgroups)
     }
 
-    fn limit_v1(&mut self, parent: &Path, name: &str, setting: &Setting) -> Result<(), String> {
-        let Setting { controller, v1_files: first, .. } = setting;
-        let failed = |what: String, error: io::Error| format!("failed to set {controller} limits: {what}: {error}");
+    fn limit_v1(&mut self, parent: &Path, name: &str, setting: &ControllerSetting) -> Result<(), String> {
+        let ControllerSetting { controller, v1_files: files, .. } = setting;
+        let error_message =
+            |operation: String, error: io::Error| format!("failed to set {controller} limits: {operation}: {error}");
         cgroup::remove_stale(parent);
         let dir = parent.join(name);
-        fs::create_dir(&dir).map_err(|error| failed(format!("create {}", dir.display()), error))?;
+        fs::create_dir(&dir).map_err(|error| error_message(format!("create {}", dir.display()), error))?;
         self.dirs.push(dir.clone());
-        write_all(&dir, first).map_err(|(what, error)| failed(what, error))?;
+        write_all(&dir, files).map_err(|(operation, error)| error_message(operation, error))?;
         if *controller == "memory" {
             self.oom_counter_file = Some(dir.join("memory.oom_control"));
         }
         Ok(())
     }
 
-    fn limit_v2(&mut self, own: &Path, name: &str, settings: &[Setting]) -> Result<(), String> {
+    fn limit_v2(&mut self, parent: &Path, name: &str, settings: &[ControllerSetting]) -> Result<(), String> {
         for setting in settings {
-            enable_controller(own, setting.controller)?;
+            enable_controller(parent, setting.controller)?;
         }
-        let dir = own.join(name);
+        let dir = parent.join(name);
         fs::create_dir(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
         self.dirs.push(dir.clone());
         self.v2_dir = Some(dir.clone());
         for setting in settings {
-            write_all(&dir, &setting.v2_files).map_err(|(what, error)| format!("{what}: {error}"))?;
+            write_all(&dir, &setting.v2_files).map_err(|(operation, error)| format!("{operation}: {error}"))?;
             if setting.controller == "memory" {
                 self.oom_counter_file = Some(dir.join("memory.events"));
             }
@@ -149,11 +150,11 @@ impl LimitCgroups {
 }
 
 fn write_all(dir: &Path, files: &[(&str, String, bool)]) -> Result<(), (String, io::Error)> {
-    for (file, value, needed) in files {
+    for (file, value, is_required) in files {
         let path = dir.join(file);
         match fs::write(&path, value) {
             Ok(()) => {}
-            Err(_) if !needed => {}
+            Err(_) if !is_required => {}
             Err(error) => return Err((format!("write {value} to {}", path.display()), error)),
         }
     }
@@ -161,85 +162,86 @@ fn write_all(dir: &Path, files: &[(&str, String, bool)]) -> Result<(), (String, 
 }
 
 /// Returns the parent for limit cgroups: the agent's cgroup, or its parent if the agent had to move into a child.
-fn limits_parent(own: &Path) -> PathBuf {
-    let below = |path: &Path| path.file_name().is_some_and(|name| name == AGENT);
-    let inside = own.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(cgroup::PREFIX));
-    match own.parent() {
+fn limits_parent(current: &Path) -> PathBuf {
+    let is_agent_cgroup = |path: &Path| path.file_name().is_some_and(|name| name == AGENT_CGROUP);
+    let is_quorate_cgroup =
+        current.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(cgroup::PREFIX));
+    match current.parent() {
         // The guardian itself waits in the cgroup of the next run.
-        Some(parent) if inside && !below(own) => limits_parent(parent),
-        Some(parent) if below(own) => parent.to_owned(),
-        _ => own.to_owned(),
+        Some(parent) if is_quorate_cgroup && !is_agent_cgroup(current) => limits_parent(parent),
+        Some(parent) if is_agent_cgroup(current) => parent.to_owned(),
+        _ => current.to_owned(),
     }
 }
 
 /// Enables a controller for a cgroup's children.
-fn enable_controller(own: &Path, controller: &str) -> Result<(), String> {
-    let has = |file: &str| {
-        let text = fs::read_to_string(own.join(file)).unwrap_or_default();
+fn enable_controller(dir: &Path, controller: &str) -> Result<(), String> {
+    let lists_controller = |file: &str| {
+        let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
         text.split_whitespace().any(|arg| arg == controller)
     };
-    if has("cgroup.subtree_control") {
+    if lists_controller("cgroup.subtree_control") {
         return Ok(());
     }
-    if !has("cgroup.controllers") {
+    if !lists_controller("cgroup.controllers") {
         return Err(format!(
             "{} has no {controller} controller; under systemd, set Delegate=yes in the unit",
-            own.display()
+            dir.display()
         ));
     }
-    let file = own.join("cgroup.subtree_control");
-    let passed = fs::write(&file, format!("+{controller}"));
-    if passed.as_ref().is_err_and(|error| error.raw_os_error() == Some(rustix::io::Errno::BUSY.raw_os_error())) {
-        move_agent_to_child(own)
-            .map_err(|error| format!("failed to move the agent out of {}: {error}", own.display()))?;
+    let file = dir.join("cgroup.subtree_control");
+    let result = fs::write(&file, format!("+{controller}"));
+    if result.as_ref().is_err_and(|error| error.raw_os_error() == Some(rustix::io::Errno::BUSY.raw_os_error())) {
+        move_agent_to_child(dir)
+            .map_err(|error| format!("failed to move the agent out of {}: {error}", dir.display()))?;
         return fs::write(&file, format!("+{controller}")).map_err(|error| {
             format!(
                 "{} cannot enable {controller} for its child cgroups: {error}; does it contain other \
                  processes? The agent needs its own cgroup, such as a systemd unit with Delegate=yes",
-                own.display()
+                dir.display()
             )
         });
     }
-    passed.map_err(|error| format!("write +{controller} to {}: {error}", file.display()))
+    result.map_err(|error| format!("write +{controller} to {}: {error}", file.display()))
 }
 
 /// Moves the agent one level down, into a cgroup of its own. The guardian already has one.
-fn move_agent_to_child(own: &Path) -> io::Result<()> {
-    let below = own.join(AGENT);
-    match fs::create_dir(&below) {
+fn move_agent_to_child(parent: &Path) -> io::Result<()> {
+    let agent_cgroup = parent.join(AGENT_CGROUP);
+    match fs::create_dir(&agent_cgroup) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
     let Some(agent) = rustix::process::getppid() else { return Ok(()) };
-    fs::write(below.join("cgroup.procs"), agent.as_raw_nonzero().to_string())?;
+    fs::write(agent_cgroup.join("cgroup.procs"), agent.as_raw_nonzero().to_string())?;
     Ok(())
 }
 
 /// Returns this process's directory in a v1 controller hierarchy, given the contents of the `/proc/self` files.
 fn v1_path(mountinfo: &str, cgroup: &str, controller: &str) -> Option<PathBuf> {
-    let own = cgroup.lines().find_map(|line| {
+    let cgroup_path = cgroup.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
-        controllers.split(',').any(|one| one == controller).then_some(path)
+        controllers.split(',').any(|name| name == controller).then_some(path)
     })?;
     let (root, mount) = mountinfo.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
-        let mut about = after.split(' ');
-        let (kind, _, options) = (about.next()?, about.next()?, about.next()?);
+        let mut fs_fields = after.split(' ');
+        let (kind, _, options) = (fs_fields.next()?, fs_fields.next()?, fs_fields.next()?);
         let mut fields = before.split(' ').skip(3);
-        let is = kind == "cgroup" && options.split(',').any(|option| option == controller);
-        is.then_some((fields.next()?, fields.next()?))
+        let is_match = kind == "cgroup" && options.split(',').any(|option| option == controller);
+        is_match.then_some((fields.next()?, fields.next()?))
     })?;
-    let relative = Path::new(own).strip_prefix(root).ok()?;
-    let inside = relative.components().all(|part| part != std::path::Component::ParentDir);
-    inside.then(|| Path::new(mount).join(relative))
+    let relative = Path::new(cgroup_path).strip_prefix(root).ok()?;
+    let is_under_mount = relative.components().all(|part| part != std::path::Component::ParentDir);
+    is_under_mount.then(|| Path::new(mount).join(relative))
 }
 
 /// Parses the OOM kill count from `memory.events` (v2) or `memory.oom_control` (v1).
 fn oom_kills(text: &str) -> u64 {
-    let of = |line: &str| line.strip_prefix("oom_kill ").and_then(|count| count.trim().parse().ok());
-    text.lines().find_map(of).unwrap_or(0)
+    let parse_count = |line: &str| line.strip_prefix("oom_kill ").and_then(|count| count.trim().parse().ok());
+    text.lines().find_map(parse_count).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -284,16 +286,16 @@ mod tests {
         let own = dir.path();
         fs::write(own.join("cgroup.controllers"), "cpu memory pids\n").unwrap();
         fs::write(own.join("cgroup.subtree_control"), "memory cpu\n").unwrap();
-        let bounds = Bounds { memory: Some(64 << 20), cpu_percent: Some(50), pids: None };
+        let limits = ResourceLimits { memory: Some(64 << 20), cpu_percent: Some(50), pids: None };
         let mut cgroups = LimitCgroups { dirs: Vec::new(), v2_dir: None, oom_counter_file: None };
-        cgroups.limit_v2(own, "run", &settings(&bounds)).unwrap();
+        cgroups.limit_v2(own, "run", &settings(&limits)).unwrap();
         let read = |file: &str| fs::read_to_string(own.join("run").join(file)).unwrap();
         assert_eq!((read("memory.max").as_str(), read("cpu.max").as_str()), ("67108864", "50000 100000"));
         assert!(!cgroups.ran_out_of_memory());
         fs::write(own.join("run/memory.events"), "oom_kill 1\n").unwrap();
         assert!(cgroups.ran_out_of_memory());
         fs::write(own.join("cgroup.controllers"), "cpu\n").unwrap();
-        let why = enable_controller(own, "pids").unwrap_err();
-        assert!(why.contains("has no pids controller") && why.contains("Delegate=yes"), "{why}");
+        let error = enable_controller(own, "pids").unwrap_err();
+        assert!(error.contains("has no pids controller") && error.contains("Delegate=yes"), "{error}");
     }
 }

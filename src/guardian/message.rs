@@ -70,15 +70,15 @@ pub(super) struct EncodedSpawn {
     pub(super) env: Vec<(Vec<u8>, Vec<u8>)>,
     pub(super) cwd: Vec<u8>,
     pub(super) stdin: Vec<u8>,
-    pub(super) launch: Launch,
+    pub(super) launch: LaunchOptions,
     pub(super) grace: Duration,
     pub(super) has_successor: bool,
-    pub(super) keep: u32,
+    pub(super) output_buffer_size: u32,
     pub(super) lossless: bool,
     pub(super) second_interrupt: bool,
     pub(super) epoch: Epoch,
     /// When the run must be stopped.
-    pub(super) ends: Expiry,
+    pub(super) expiry: Expiry,
     /// The latest allowed start time. Earlier than `expiry` for a delegated lease.
     pub(super) start_by: Expiry,
 }
@@ -98,7 +98,7 @@ pub struct User {
 /// Resource limits for all processes of a run combined. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Bounds {
+pub struct ResourceLimits {
     /// Maximum memory, in bytes.
     pub memory: Option<u64>,
     /// CPU quota, as a percentage of one core.
@@ -110,13 +110,13 @@ pub struct Bounds {
 /// The user, privileges and limits to set before a run's program starts. The default changes nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Launch {
+pub struct LaunchOptions {
     /// The user to run as, or `None` for the agent's user.
     pub user: Option<User>,
     /// Whether to prevent the run from gaining privileges.
     pub no_new_privs: bool,
     /// The run's resource limits.
-    pub bounds: Bounds,
+    pub limits: ResourceLimits,
     /// A file to use as standard input when the input is too large for a message. Opened as the run's user.
     pub input: Option<Vec<u8>>,
 }
@@ -181,13 +181,13 @@ pub(super) enum ToGuardian {
     /// take arbitrarily long.
     Spawn(EncodedSpawn),
     /// The lease of this epoch was extended.
-    Deadline { epoch: Epoch, ends: Expiry },
+    Deadline { epoch: Epoch, expiry: Expiry },
     /// Extend a run under a delegated lease. Has no effect on a run that is already stopping.
-    Lend { run: RunKey, epoch: Epoch, ends: Expiry },
+    ExtendDelegated { run: RunKey, epoch: Epoch, expiry: Expiry },
     /// Stop one run, optionally with a different grace period.
-    Stop { run: RunKey, why: String, grace: Option<Duration> },
+    Stop { run: RunKey, reason: String, grace: Option<Duration> },
     /// Stop every run except these, and start none under this epoch or an earlier one.
-    StopAll { epoch: Epoch, why: String, grace: Option<Duration>, except: Vec<RunKey> },
+    StopAll { epoch: Epoch, reason: String, grace: Option<Duration>, except: Vec<RunKey> },
     /// Sets the messages to send if the agent dies.
     OnDeath(OnDeath),
     /// Sets the messages to send for successful runs.
@@ -195,7 +195,7 @@ pub(super) enum ToGuardian {
     /// Sets the state relay to start if the agent dies.
     StateRelay(StateRelay),
     /// The agent is shutting down: stop all runs, then exit.
-    Bye,
+    Shutdown,
     /// Carries the descriptor of the socket on which the agent listens for Terraform.
     StateSocket,
 }
@@ -209,11 +209,11 @@ pub(super) enum FromGuardian {
     /// The program of the run has started.
     Started { run: RunKey, pid: u32, cgroup: Option<String> },
     /// The request was rejected, and the run never started.
-    Refused { run: RunKey, why: Refusal },
+    Rejected { run: RunKey, reason: SpawnRejection },
     /// A chunk of output. `dropped_bytes` bytes were dropped before it because the agent was not reading.
-    Output { run: RunKey, stream: Stream, bytes: Vec<u8>, lost: u64 },
+    Output { run: RunKey, stream: Stream, bytes: Vec<u8>, dropped_bytes: u64 },
     /// All of the run's processes have exited.
-    Exited { run: RunKey, exit: Exit, by: Cause, swept: u32, out_of_memory: bool, at: Expiry },
+    Exited { run: RunKey, exit: Exit, cause: ExitCause, terminated_count: u32, out_of_memory: bool, exited_at: Expiry },
 }
 
 /// Where output came from.
@@ -248,9 +248,9 @@ impl fmt::Display for Exit {
 /// Why a run exited.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub enum Cause {
+pub enum ExitCause {
     /// The main process exited on its own.
-    Itself,
+    Natural,
     /// The lease was not renewed in time.
     Deadline,
     /// The agent stopped the run for this reason.
@@ -259,12 +259,12 @@ pub enum Cause {
     AgentGone,
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for ExitCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Itself => f.write_str("by itself"),
+            Self::Natural => f.write_str("by itself"),
             Self::Deadline => f.write_str("stopped: lease expired"),
-            Self::Stop(why) => write!(f, "stopped: {why}"),
+            Self::Stop(reason) => write!(f, "stopped: {reason}"),
             Self::AgentGone => f.write_str("stopped: agent exited"),
         }
     }
@@ -273,10 +273,10 @@ impl fmt::Display for Cause {
 /// Why the guardian rejected a run. In every case, the run never started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub enum Refusal {
+pub enum SpawnRejection {
     /// The epoch is stale or was stopped, or its lease expired. A new lease is needed.
     #[error("the lease of epoch {0} has expired")]
-    NoAuthority(Epoch),
+    LeaseExpired(Epoch),
     /// Another run of this task is active or stopping, and runs must not overlap (I9). Wait for it to exit.
     #[error("run {0} of the same task is still in progress")]
     Busy(RunKey),

@@ -42,7 +42,7 @@ pub(super) struct KnownRun {
 impl KnownRun {
     /// Records a run that has just started.
     pub(super) fn new(pid: u32, cgroup: Option<String>, grace: Duration) -> Self {
-        Self { main: i32::try_from(pid).ok().and_then(tree::proc), cgroup, grace }
+        Self { main: i32::try_from(pid).ok().and_then(tree::read_process), cgroup, grace }
     }
 
     /// Records a run that may or may not have started.
@@ -52,7 +52,11 @@ impl KnownRun {
 
     /// Returns the run's entry in the list of runs that the reaper process kills.
     pub(super) fn to_record(&self, run: &RunKey) -> RecordedRun {
-        RecordedRun { id: run.id(), main: self.main.map(|main| (main.pid, main.start)), cgroup: self.cgroup.clone() }
+        RecordedRun {
+            id: run.id(),
+            main: self.main.map(|main| (main.pid, main.start_time)),
+            cgroup: self.cgroup.clone(),
+        }
     }
 }
 
@@ -63,11 +67,11 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
     }
     let root = getpid().as_raw_nonzero().get();
     let mut tree = Tree::new(root, false);
-    for (run, known) in runs {
-        let gone = Proc { pid: 0, parent: 0, group: 0, session: 0, start: 0, zombie: true };
-        tree.begin(run, known.main.unwrap_or(gone));
+    for (run, known_run) in runs {
+        let placeholder = Proc { pid: 0, parent: 0, group: 0, session: 0, start_time: 0, zombie: true };
+        tree.track(run, known_run.main.unwrap_or(placeholder));
     }
-    let longest = runs.values().map(|known| known.grace).max().unwrap_or_default();
+    let max_grace = runs.values().map(|known_run| known_run.grace).max().unwrap_or_default();
     let started_at = clock::now();
     let mut killed = BTreeSet::new();
     let mut interrupted = false;
@@ -84,12 +88,12 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
             interrupt(runs, &remaining);
             interrupted = true;
         }
-        for (run, known) in runs.iter().filter(|(_, known)| elapsed >= known.grace) {
+        for (run, known_run) in runs.iter().filter(|(_, known_run)| elapsed >= known_run.grace) {
             let remaining = members.get(run).map(Vec::as_slice).unwrap_or_default();
-            kill(known, &table, root, remaining);
-            killed.extend(remaining.iter().map(|process| (process.pid, process.start)));
+            kill(known_run, &table, root, remaining);
+            killed.extend(remaining.iter().map(|process| (process.pid, process.start_time)));
         }
-        if elapsed >= longest + KILL_TIMEOUT {
+        if elapsed >= max_grace + KILL_TIMEOUT {
             return Err(io::Error::other(format!("{remaining} run processes cannot be killed")));
         }
         reap(&inherited);
@@ -102,12 +106,12 @@ pub(super) fn sweep(runs: &BTreeMap<RunKey, KnownRun>) -> io::Result<usize> {
 }
 
 fn scan(root: i32, runs: &BTreeMap<RunKey, KnownRun>, tree: &mut Tree) -> io::Result<(Table, Members)> {
-    let table = tree::table()?;
-    let own_session = table.get(&root).map(|own| own.session);
-    let mut claimed = BTreeMap::new();
-    for (run, known) in runs {
-        let cgroup = cgroup(known);
-        claimed.extend(cgroup.iter().flat_map(Cgroup::pids).map(|pid| (pid, run.clone())));
+    let table = tree::read_table()?;
+    let own_session = table.get(&root).map(|agent| agent.session);
+    let mut run_by_pid = BTreeMap::new();
+    for (run, known_run) in runs {
+        let cgroup = cgroup(known_run);
+        run_by_pid.extend(cgroup.iter().flat_map(Cgroup::pids).map(|pid| (pid, run.clone())));
     }
     let identify = |pid: i32| {
         let by_environment = tree::run_id(pid).and_then(|id| runs.keys().find(|run| run.id() == id));
@@ -115,13 +119,13 @@ fn scan(root: i32, runs: &BTreeMap<RunKey, KnownRun>, tree: &mut Tree) -> io::Re
         let is_inherited = table.get(&pid).is_some_and(|process| is_inherited(process, root, own_session));
         by_environment.or_else(|| runs.keys().next().filter(|_| is_inherited)).cloned()
     };
-    let members = tree.observe(&table, &claimed, identify);
+    let members = tree.observe(&table, &run_by_pid, identify);
     Ok((table, members))
 }
 
 /// Returns the children that the agent inherited from a guardian, including zombies.
 fn inherited_children(table: &Table, root: i32) -> Vec<Proc> {
-    let own_session = table.get(&root).map(|own| own.session);
+    let own_session = table.get(&root).map(|agent| agent.session);
     table.values().filter(|process| is_inherited(process, root, own_session)).copied().collect()
 }
 
@@ -139,18 +143,18 @@ fn is_guardian(pid: i32) -> bool {
 /// Sends SIGINT to each run's process group, except the main process. The kernel already signaled that one, and
 /// Terraform treats a second signal as "abort".
 fn interrupt(runs: &BTreeMap<RunKey, KnownRun>, remaining: &[Proc]) {
-    for main in runs.values().filter_map(|known| known.main) {
+    for main in runs.values().filter_map(|known_run| known_run.main) {
         for process in remaining.iter().filter(|process| process.group == main.pid && process.pid != main.pid) {
             signals::send(process, Signal::INT);
         }
     }
 }
 
-fn kill(known: &KnownRun, table: &Table, root: i32, remaining: &[Proc]) {
-    if let Some(cgroup) = cgroup(known) {
+fn kill(known_run: &KnownRun, table: &Table, root: i32, remaining: &[Proc]) {
+    if let Some(cgroup) = cgroup(known_run) {
         cgroup.kill();
     }
-    let own_group = table.get(&root).map(|own| own.group);
+    let own_group = table.get(&root).map(|agent| agent.group);
     let groups: BTreeSet<i32> = remaining.iter().map(|process| process.group).collect_set();
     for group in groups.into_iter().filter(|group| Some(*group) != own_group) {
         signals::send_group(group, Signal::KILL);
@@ -168,6 +172,6 @@ fn reap(inherited: &[Proc]) {
     }
 }
 
-fn cgroup(known: &KnownRun) -> Option<Cgroup> {
-    known.cgroup.as_deref().map(Cgroup::at)
+fn cgroup(known_run: &KnownRun) -> Option<Cgroup> {
+    known_run.cgroup.as_deref().map(Cgroup::from_path)
 }

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 /// File name of the standalone guardian, next to the agent binary.
 const NAME: &str = "quorate-guardian";
 /// The flag for the compatibility check. The guardian exits with 0 if its source hash matches the argument.
-pub(super) const IS_FROM: &str = "--is-from";
+pub(super) const CHECK_SOURCE_HASH: &str = "--is-from";
 
 /// A hash of the guardian's source files.
 pub(super) const SOURCE_HASH: u64 = hash_sources(&[
@@ -52,10 +52,10 @@ const fn hash_sources(sources: &[&[u8]]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut source = 0;
     while source < sources.len() {
-        let mut at = 0;
-        while at < sources[source].len() {
-            hash = (hash ^ sources[source][at] as u64).wrapping_mul(0x0100_0000_01b3);
-            at += 1;
+        let mut offset = 0;
+        while offset < sources[source].len() {
+            hash = (hash ^ sources[source][offset] as u64).wrapping_mul(0x0100_0000_01b3);
+            offset += 1;
         }
         source += 1;
     }
@@ -66,15 +66,15 @@ const fn hash_sources(sources: &[&[u8]]) -> u64 {
 pub(super) fn choose(exe: &Path) -> PathBuf {
     let standalone = exe.with_file_name(NAME);
     let mut probe = Command::new(&standalone);
-    probe.arg("guardian").arg(IS_FROM).arg(SOURCE_HASH.to_string());
+    probe.arg("guardian").arg(CHECK_SOURCE_HASH).arg(SOURCE_HASH.to_string());
     probe.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // Fall back to the agent binary if the standalone guardian is missing or is for another build or platform.
     if probe.status().is_ok_and(|status| status.success()) { standalone } else { exe.to_owned() }
 }
 
 /// Whether this binary's source hash equals `hash`.
-pub(super) fn has_source_hash(number: Option<&OsStr>) -> bool {
-    number.is_some_and(|number| *number == *SOURCE_HASH.to_string())
+pub(super) fn has_source_hash(hash: Option<&OsStr>) -> bool {
+    hash.is_some_and(|hash| *hash == *SOURCE_HASH.to_string())
 }
 
 #[cfg(test)]

@@ -46,9 +46,9 @@ fn reap() -> io::Result<usize> {
         return Err(io::Error::other("this is an internal command that the agent starts automatically"));
     }
     rustix::thread::set_name(NAME)?;
-    let heard = Arc::new(AtomicBool::new(false));
+    let signaled = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP, SIGQUIT] {
-        signal_hook::flag::register(signal, Arc::clone(&heard))?;
+        signal_hook::flag::register(signal, Arc::clone(&signaled))?;
     }
     io::copy(&mut io::stdin(), &mut io::sink())?;
     let mut bytes = Vec::new();
@@ -60,10 +60,10 @@ fn reap() -> io::Result<usize> {
 pub(super) async fn write_records(mut records: watch::Receiver<Record>, file: File, pipe: PipeReader) {
     let (file, mut pipe, mut has_failed) = (Arc::new(file), Some(pipe), false);
     while records.changed().await.is_ok() {
-        let (text, to) = (records.borrow_and_update().text(), Arc::clone(&file));
-        let written = runtime::spawn_blocking(move || to.write_all_at(text.as_bytes(), 0)).await;
-        let started = pipe.take().map_or(Ok(()), |pipe| start(pipe, &file));
-        if let Err(error) = written.unwrap_or(Ok(())).and(started)
+        let (text, target) = (records.borrow_and_update().text(), Arc::clone(&file));
+        let write_result = runtime::spawn_blocking(move || target.write_all_at(text.as_bytes(), 0)).await;
+        let start_result = pipe.take().map_or(Ok(()), |pipe| start(pipe, &file));
+        if let Err(error) = write_result.unwrap_or(Ok(())).and(start_result)
             && !std::mem::replace(&mut has_failed, true)
         {
             warn_unprotected(&error);

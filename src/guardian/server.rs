@@ -30,16 +30,16 @@ use rustix::io::Errno;
 use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, setsid, wait};
 use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 
-use self::agent::{Agent, AgentProcess};
-use self::authority::Authority;
+use self::agent::{AgentConnection, AgentProcess};
+use self::authority::LeaseState;
 use self::phase::{Action, Phase};
 use self::release::DeathNotifications;
-use self::run::{Finished, Run};
+use self::run::{FinishedRun, Run};
 use self::state_relay::Relay;
 use self::tracker::Tracker;
 use self::wakeups::Wakeups;
 use super::cgroup::Cgroups;
-use super::message::{Cause, Exit, FromGuardian, OnDeath, RunKey, ToGuardian};
+use super::message::{Exit, ExitCause, FromGuardian, OnDeath, RunKey, ToGuardian};
 use super::stderr::print_stderr;
 use super::tree::Members;
 use super::{core_dumps, launch, program};
@@ -69,7 +69,7 @@ pub fn main() -> ExitCode {
     if option.as_deref().is_some_and(|option| option == launch::LAUNCH) {
         return launch::main(options);
     }
-    if option.as_deref().is_some_and(|option| option == program::IS_FROM) {
+    if option.as_deref().is_some_and(|option| option == program::CHECK_SOURCE_HASH) {
         return if program::has_source_hash(options.next().as_deref()) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let run_limit = option.as_deref().filter(|option| *option == CORE_LIMIT).and_then(|_| options.next());
@@ -88,12 +88,12 @@ pub fn main() -> ExitCode {
 }
 
 struct Server {
-    agent: Agent,
+    agent: AgentConnection,
     agent_process: AgentProcess,
-    agent_end: AgentShutdown,
-    authority: Authority,
+    agent_shutdown: AgentShutdown,
+    lease: LeaseState,
     runs: BTreeMap<RunKey, Run>,
-    finished: BTreeMap<RunKey, Finished>,
+    finished: BTreeMap<RunKey, FinishedRun>,
     tracker: Tracker,
     notifications: DeathNotifications,
     relay: Relay,
@@ -105,14 +105,14 @@ struct Server {
 struct AgentShutdown {
     /// Whether the agent announced a clean shutdown.
     announced: bool,
-    gone: Option<AgentDisconnect>,
+    disconnect: Option<AgentDisconnect>,
 }
 
 /// The agent died or closed the connection.
 struct AgentDisconnect {
     since: Now,
     /// Number of runs that were stopped because of this.
-    stopped: usize,
+    stopped_runs: usize,
 }
 
 impl Server {
@@ -129,13 +129,13 @@ impl Server {
         let wakeups = Wakeups::new()?;
         let agent_process = AgentProcess::parent();
         let cgroups = if cgroups { Cgroups::probe() } else { None };
-        let mut agent = Agent::on_stdin()?;
+        let mut agent = AgentConnection::on_stdin()?;
         agent.send(&FromGuardian::Ready { cgroups: cgroups.is_some() });
         Ok(Self {
             agent,
             agent_process,
-            agent_end: AgentShutdown::default(),
-            authority: Authority::default(),
+            agent_shutdown: AgentShutdown::default(),
+            lease: LeaseState::default(),
             runs: BTreeMap::new(),
             finished: BTreeMap::new(),
             tracker: Tracker::new(cgroups),
@@ -149,8 +149,8 @@ impl Server {
         loop {
             self.send_reports();
             let timeout = match self.poll_timeout(clock::now()) {
-                Next::Exit => break,
-                Next::In(timeout) => timeout,
+                NextStep::Exit => break,
+                NextStep::Wait(timeout) => timeout,
             };
             self.wait_for_event(timeout)?;
             self.agent.fill();
@@ -174,11 +174,11 @@ impl Server {
 
     /// Prints a human-readable summary. Nothing depends on this process anymore, so it may block.
     fn print_summary(&self) {
-        let Some(AgentDisconnect { stopped, .. }) = self.agent_end.gone else { return };
-        if stopped > 0 || self.notifications.has_release() {
-            let end = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
-            let told = self.notifications.notified_count();
-            print_stderr(&format!("the agent {end}; runs terminated: {stopped}; agents notified: {told}"));
+        let Some(AgentDisconnect { stopped_runs, .. }) = self.agent_shutdown.disconnect else { return };
+        if stopped_runs > 0 || self.notifications.has_release() {
+            let cause = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
+            let notified = self.notifications.notified_count();
+            print_stderr(&format!("the agent {cause}; runs terminated: {stopped_runs}; agents notified: {notified}"));
         }
     }
 
@@ -186,7 +186,7 @@ impl Server {
     /// blocking.
     fn wait_for_event(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         if let Some(timeout) = timeout {
-            self.wakeups.set(timeout)?;
+            self.wakeups.set_timer(timeout)?;
         }
         let mut fds = Vec::from(self.wakeups.fds().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         if self.agent.is_open() {
@@ -199,13 +199,13 @@ impl Server {
             fds.extend(run.read_fds().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
             fds.extend(run.write_fd().map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::OUT)));
         }
-        let exit = self.agent_process.fd().map(|fd| (fds.len(), fd));
-        fds.extend(exit.map(|(_, fd)| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+        let agent_pidfd = self.agent_process.fd().map(|fd| (fds.len(), fd));
+        fds.extend(agent_pidfd.map(|(_, fd)| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         match poll(&mut fds, None) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        let exited = exit.is_some_and(|(index, _)| fds[index].revents().contains(PollFlags::IN));
+        let exited = agent_pidfd.is_some_and(|(index, _)| fds[index].revents().contains(PollFlags::IN));
         drop(fds);
         self.agent_process.check(exited);
         self.wakeups.clear();
@@ -216,49 +216,49 @@ impl Server {
         match message {
             ToGuardian::Spawn(request) => {
                 let run = request.run.clone();
-                if let Err(why) = self.spawn(request) {
-                    self.agent.send(&FromGuardian::Refused { run, why });
+                if let Err(reason) = self.spawn(request) {
+                    self.agent.send(&FromGuardian::Rejected { run, reason });
                 }
             }
-            ToGuardian::Deadline { epoch, ends } => {
-                self.authority.extend(epoch, ends);
+            ToGuardian::Deadline { epoch, expiry } => {
+                self.lease.extend(epoch, expiry);
                 for run in self.runs.values_mut().filter(|run| run.epoch == epoch) {
-                    run.ends = run.ends.max(ends);
+                    run.expiry = run.expiry.max(expiry);
                 }
             }
-            ToGuardian::Lend { run, epoch, ends } => {
+            ToGuardian::ExtendDelegated { run, epoch, expiry } => {
                 // Extends only this run. No other run may start or continue under that epoch as a result.
                 if let Some(run) = self.runs.get_mut(&run).filter(|run| run.phase == Phase::Running) {
-                    run.extend_delegated(epoch, ends);
+                    run.extend_delegated(epoch, expiry);
                 }
             }
-            ToGuardian::Stop { run, why, grace } => {
+            ToGuardian::Stop { run, reason, grace } => {
                 if let Some(run) = self.runs.get_mut(&run) {
-                    run.stop(Cause::Stop(why), grace, now);
+                    run.stop(ExitCause::Stop(reason), grace, now);
                 }
             }
-            ToGuardian::StopAll { epoch, why, grace, except } => {
-                self.authority.close(epoch);
+            ToGuardian::StopAll { epoch, reason, grace, except } => {
+                self.lease.close(epoch);
                 let others = self.runs.iter_mut().filter(|(key, _)| !except.contains(*key));
-                others.for_each(|(_, run)| run.stop(Cause::Stop(why.clone()), grace, now));
+                others.for_each(|(_, run)| run.stop(ExitCause::Stop(reason.clone()), grace, now));
             }
             ToGuardian::OnDeath(datagrams) => self.notifications.prepare(datagrams),
             ToGuardian::OnSuccess(datagrams) => self.notifications.prepare_successes(datagrams),
             ToGuardian::StateRelay(relay) => self.relay.prepare(relay),
             ToGuardian::StateSocket => {}
-            ToGuardian::Bye => {
-                self.agent_end.announced = true;
-                self.authority.end();
+            ToGuardian::Shutdown => {
+                self.agent_shutdown.announced = true;
+                self.lease.shut_down();
                 if self.runs.is_empty() {
                     // The agent sends these messages itself, or has none.
                     self.notifications.prepare(OnDeath::default());
                 }
-                self.stop_all(&Cause::Stop("the agent is shutting down".to_owned()), None, now);
+                self.stop_all(&ExitCause::Stop("the agent is shutting down".to_owned()), None, now);
             }
         }
     }
 
-    fn stop_all(&mut self, cause: &Cause, grace: Option<Duration>, now: Now) {
+    fn stop_all(&mut self, cause: &ExitCause, grace: Option<Duration>, now: Now) {
         for run in self.runs.values_mut() {
             run.stop(cause.clone(), grace, now);
         }
@@ -266,17 +266,17 @@ impl Server {
 
     /// Checks deadlines, reaps exited processes, and kills the remaining processes of finished runs.
     fn handle_time(&mut self, now: Now) {
-        if (!self.agent.is_open() || self.agent_process.is_dead()) && self.agent_end.gone.is_none() {
-            self.agent_end.gone = Some(AgentDisconnect { since: now, stopped: self.runs.len() });
-            self.authority.end();
-            self.stop_all(&Cause::AgentGone, None, now);
+        if (!self.agent.is_open() || self.agent_process.is_dead()) && self.agent_shutdown.disconnect.is_none() {
+            self.agent_shutdown.disconnect = Some(AgentDisconnect { since: now, stopped_runs: self.runs.len() });
+            self.lease.shut_down();
+            self.stop_all(&ExitCause::AgentGone, None, now);
         }
-        if self.runs.values().any(|run| self.agent_process.is_dead() || run.ends.remaining(now).is_zero()) {
+        if self.runs.values().any(|run| self.agent_process.is_dead() || run.expiry.remaining(now).is_zero()) {
             self.relay.start(self.agent.state_socket());
         }
         for run in self.runs.values_mut() {
-            if run.phase == Phase::Running && run.ends.remaining(now).is_zero() {
-                run.stop(Cause::Deadline, None, now);
+            if run.phase == Phase::Running && run.expiry.remaining(now).is_zero() {
+                run.stop(ExitCause::Deadline, None, now);
             }
             run.interrupt_again(now);
         }
@@ -288,8 +288,8 @@ impl Server {
         }
         for _ in 0..KILL_ROUNDS {
             let Ok(members) = self.tracker.scan(&self.runs, self.relay.pid()) else { return };
-            let is_proof = self.reap() != Reaped::Some;
-            if !self.advance(&members, is_proof, clock::now()) {
+            let is_scan_complete = self.reap() != Reaped::Some;
+            if !self.advance(&members, is_scan_complete, clock::now()) {
                 return;
             }
         }
@@ -297,30 +297,30 @@ impl Server {
 
     /// Advances each run's shutdown phase based on a `/proc` scan. `is_scan_complete` is whether the scan cannot have
     /// missed a process, so that a run without processes has exited. Returns whether to rescan immediately.
-    fn advance(&mut self, members: &Members, is_proof: bool, now: Now) -> bool {
-        let mut again = false;
-        let mut ended = Vec::new();
+    fn advance(&mut self, members: &Members, is_scan_complete: bool, now: Now) -> bool {
+        let mut should_rescan = false;
+        let mut exited_runs = Vec::new();
         for (key, run) in &mut self.runs {
             let processes = members.get(key).map(Vec::as_slice).unwrap_or_default();
             let action = run.phase.advance(run.summarize_scan(processes), now);
             match action {
                 Action::Terminate => run.signal_all(processes, Signal::TERM),
                 Action::Kill => run.signal_all(processes, Signal::KILL),
-                Action::Finish if is_proof => ended.push(key.clone()),
+                Action::Finish if is_scan_complete => exited_runs.push(key.clone()),
                 Action::Wait | Action::Finish => {}
             }
-            again |= action == Action::Finish || action == Action::Kill && run.phase.is_urgent(now);
+            should_rescan |= action == Action::Finish || action == Action::Kill && run.phase.is_urgent(now);
         }
-        for key in ended {
-            self.tracker.tree.end(&key);
+        for key in exited_runs {
+            self.tracker.tree.untrack(&key);
             if let Some(run) = self.runs.remove(&key) {
-                self.end(key, run);
+                self.finish_run(key, run);
             }
         }
         if self.runs.is_empty() {
             self.relay.stop();
         }
-        again && !self.runs.is_empty()
+        should_rescan && !self.runs.is_empty()
     }
 
     /// Reaps all exited children. Orphans are reparented to the guardian, so every unfinished run has at least one
@@ -335,7 +335,7 @@ impl Server {
                     reaped = Reaped::Some;
                     let pid = pid.as_raw_nonzero().get();
                     if let Some(run) = self.runs.values_mut().find(|run| run.pid == pid && run.has_main()) {
-                        run.exit = Some(exit(status));
+                        run.exit = Some(exit_from_status(status));
                     }
                 }
                 Ok(None) => return reaped,
@@ -360,76 +360,94 @@ impl Server {
 
     /// Queues as much output and as many results as fit. A run's exit is reported after all of its output.
     fn queue_reports(&mut self) {
-        let open = self.runs.iter_mut().map(|(key, run)| (key, run.outputs()));
-        let over = self.finished.iter_mut().map(|(key, run)| (key, run.outputs.as_mut_slice()));
-        for (key, outputs) in open.chain(over) {
+        let active = self.runs.iter_mut().map(|(key, run)| (key, run.outputs()));
+        let finished = self.finished.iter_mut().map(|(key, run)| (key, run.outputs.as_mut_slice()));
+        for (key, outputs) in active.chain(finished) {
             for output in outputs {
-                while let Some((bytes, lost)) = self.agent.has_capacity().then(|| output.poll_chunk()).flatten() {
+                while let Some((bytes, dropped_bytes)) =
+                    self.agent.has_capacity().then(|| output.poll_chunk()).flatten()
+                {
                     let run = key.clone();
-                    self.agent.send(&FromGuardian::Output { run, stream: output.stream, bytes, lost });
+                    self.agent.send(&FromGuardian::Output { run, stream: output.stream, bytes, dropped_bytes });
                 }
             }
         }
         if self.agent.has_capacity() {
-            for (run, ended) in std::mem::take(&mut self.finished) {
-                if ended.outputs.iter().all(output::Output::is_empty) || !self.agent.is_open() {
-                    let Finished { exit, by, swept, out_of_memory, at, .. } = ended;
-                    self.agent.send(&FromGuardian::Exited { run, exit, by, swept, out_of_memory, at });
+            for (run, finished) in std::mem::take(&mut self.finished) {
+                if finished.outputs.iter().all(output::Output::is_empty) || !self.agent.is_open() {
+                    let FinishedRun { exit, cause, terminated_count, out_of_memory, exited_at, .. } = finished;
+                    self.agent.send(&FromGuardian::Exited {
+                        run,
+                        exit,
+                        cause,
+                        terminated_count,
+                        out_of_memory,
+                        exited_at,
+                    });
                 } else {
-                    self.finished.insert(run, ended);
+                    self.finished.insert(run, finished);
                 }
             }
         }
     }
 
     /// Returns how long to wait for the next event, or that the guardian can exit.
-    fn poll_timeout(&mut self, now: Now) -> Next {
-        if !self.agent.is_open() && self.agent_end.gone.is_none() {
+    fn poll_timeout(&mut self, now: Now) -> NextStep {
+        if !self.agent.is_open() && self.agent_shutdown.disconnect.is_none() {
             // The last write found the connection closed. If the agent exited before its process could be watched,
             // there may be no further event.
-            return Next::In(Some(Duration::ZERO));
+            return NextStep::Wait(Some(Duration::ZERO));
         }
-        let successes =
-            self.notifications.send_successes(self.agent_end.announced || self.agent_end.gone.is_some(), now);
+        let next_success_report = self
+            .notifications
+            .send_successes(self.agent_shutdown.announced || self.agent_shutdown.disconnect.is_some(), now);
         // Report successes before releasing the lease, because the next leader then repeats every run that it does not
         // know to have succeeded.
-        let is_done = self.runs.is_empty() && successes.is_none();
+        let is_done = self.runs.is_empty() && next_success_report.is_none();
         if is_done {
-            if let Some(AgentDisconnect { since, .. }) = self.agent_end.gone {
-                return self.after_death(since, now);
+            if let Some(AgentDisconnect { since, .. }) = self.agent_shutdown.disconnect {
+                return self.handle_agent_death(since, now);
             }
-            if self.agent_end.announced && self.finished.is_empty() && !self.agent.wants_write() {
-                return Next::Exit;
+            if self.agent_shutdown.announced && self.finished.is_empty() && !self.agent.wants_write() {
+                return NextStep::Exit;
             }
         }
         let died_with_runs = self.agent_process.is_dead() && !is_done;
-        let told = if died_with_runs { self.notifications.send_lease_ended(now) } else { None };
+        let next_resend = if died_with_runs { self.notifications.send_lease_ended(now) } else { None };
         let phases = self.runs.values().filter_map(|run| run.phase.poll_timeout(run.has_main(), now));
         let phases = phases
             .chain(self.runs.values().filter_map(|run| Some((run.until_second_interrupt(now)?, "second SIGINT"))));
         // The deadline still matters for a run that is already stopping, because the Terraform state relay starts then.
         let deadlines =
-            self.runs.values().filter(|run| run.phase == Phase::Running || !run.ends.remaining(now).is_zero());
-        let deadlines = deadlines.map(|run| run.ends.remaining(now));
+            self.runs.values().filter(|run| run.phase == Phase::Running || !run.expiry.remaining(now).is_zero());
+        let deadlines = deadlines.map(|run| run.expiry.remaining(now));
         let scan = self
             .runs
             .values()
             .any(|run| run.cgroups.tracking.is_none())
             .then(|| SCAN_INTERVAL.saturating_sub(now.since(self.tracker.last_scan)));
-        Next::In(phases.map(|(after, _why)| after).chain(deadlines).chain(scan).chain(told).chain(successes).min())
+        NextStep::Wait(
+            phases
+                .map(|(delay, _reason)| delay)
+                .chain(deadlines)
+                .chain(scan)
+                .chain(next_resend)
+                .chain(next_success_report)
+                .min(),
+        )
     }
 
     /// Sends the dead agent's lease release. Returns how long to wait, or that the guardian can exit.
-    fn after_death(&mut self, since: Now, now: Now) -> Next {
+    fn handle_agent_death(&mut self, since: Now, now: Now) -> NextStep {
         if !self.notifications.has_release() {
-            return Next::Exit;
+            return NextStep::Exit;
         }
         if !self.agent_process.is_dead() {
             // The connection is closed, but the agent may be alive. Then the guardian must not send messages for it.
-            let left = DEATH_WAIT.saturating_sub(now.since(since));
-            return if left.is_zero() { Next::Exit } else { Next::In(Some(left)) };
+            let remaining = DEATH_WAIT.saturating_sub(now.since(since));
+            return if remaining.is_zero() { NextStep::Exit } else { NextStep::Wait(Some(remaining)) };
         }
-        self.notifications.send_release(now).map_or(Next::Exit, |after| Next::In(Some(after)))
+        self.notifications.send_release(now).map_or(NextStep::Exit, |delay| NextStep::Wait(Some(delay)))
     }
 }
 
@@ -444,12 +462,12 @@ enum Reaped {
     NoChildren,
 }
 
-enum Next {
+enum NextStep {
     Exit,
-    In(Option<Duration>),
+    Wait(Option<Duration>),
 }
 
-fn exit(status: WaitStatus) -> Exit {
+fn exit_from_status(status: WaitStatus) -> Exit {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => Exit::Code(code),
         (None, Some(signal)) => Exit::Signal(signal),

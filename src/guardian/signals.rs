@@ -8,11 +8,14 @@ use super::tree::{self, Proc};
 /// Signals this process, but never one that has reused its PID. Returns whether the process still existed.
 pub(super) fn send(process: &Proc, signal: Signal) -> bool {
     let Some(pid) = Pid::from_raw(process.pid) else { return false };
-    let same = || tree::proc(process.pid).is_some_and(|now| now.start == process.start);
+    let is_same_process =
+        || tree::read_process(process.pid).is_some_and(|current| current.start_time == process.start_time);
     match pidfd_open(pid, PidfdFlags::empty()) {
         // The check comes after opening, so the descriptor belongs to the process that was checked.
-        Ok(fd) => same() && pidfd_send_signal(fd, signal).is_ok(),
-        Err(Errno::NOSYS | Errno::MFILE | Errno::NFILE | Errno::PERM) => same() && kill_process(pid, signal).is_ok(),
+        Ok(fd) => is_same_process() && pidfd_send_signal(fd, signal).is_ok(),
+        Err(Errno::NOSYS | Errno::MFILE | Errno::NFILE | Errno::PERM) => {
+            is_same_process() && kill_process(pid, signal).is_ok()
+        }
         Err(_) => false,
     }
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_core::task::speculative::task_of;
+use quorate_core::task::speculative::base_task_name;
 use quorate_proto::Epoch;
 
 use super::environment::{EPOCH, RUN_ID, TASK};
 use super::launch;
-use super::message::{EncodedSpawn, Expiry, Launch, RunKey};
+use super::message::{EncodedSpawn, Expiry, LaunchOptions, RunKey};
 
 /// A request to start a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Spawn {
     /// Data to write to standard input, which is then closed.
     pub stdin: Vec<u8>,
     /// The user, privileges and limits to set before the program starts.
-    pub launch: Launch,
+    pub launch: LaunchOptions,
     /// The grace period between SIGINT and SIGKILL.
     pub grace: Duration,
     /// Whether another agent may repeat the run. That agent measures the grace period from lease expiry, so the
@@ -53,7 +53,7 @@ impl Spawn {
             env: Vec::new(),
             cwd: cwd.into(),
             stdin: Vec::new(),
-            launch: Launch::default(),
+            launch: LaunchOptions::default(),
             grace: Duration::from_secs(30),
             has_successor: false,
             buffer_size: 64 * 1024,
@@ -62,22 +62,22 @@ impl Spawn {
         }
     }
 
-    pub(super) fn into_encoded(self, epoch: Epoch, ends: Expiry, start_by: Expiry) -> EncodedSpawn {
-        let pair = |(name, value): (OsString, OsString)| (name.into_vec(), value.into_vec());
+    pub(super) fn into_encoded(self, epoch: Epoch, expires_at: Expiry, start_by: Expiry) -> EncodedSpawn {
+        let encode_pair = |(name, value): (OsString, OsString)| (name.into_vec(), value.into_vec());
         EncodedSpawn {
             run: self.run,
             argv: self.argv.into_iter().map(OsStringExt::into_vec).collect(),
-            env: self.env.into_iter().map(pair).collect(),
+            env: self.env.into_iter().map(encode_pair).collect(),
             cwd: self.cwd.into_os_string().into_vec(),
             stdin: self.stdin,
             launch: self.launch,
             grace: self.grace,
             has_successor: self.has_successor,
-            keep: self.buffer_size,
+            output_buffer_size: self.buffer_size,
             lossless: self.lossless,
             second_interrupt: self.second_interrupt,
             epoch,
-            ends,
+            expiry: expires_at,
             start_by,
         }
     }
@@ -86,19 +86,19 @@ impl Spawn {
 impl EncodedSpawn {
     /// Builds the command, with its own process group and the variables that identify the run. Does not set the
     /// streams. `cgroups` are the limit cgroups to enter first. For `report`, see `launch`.
-    pub(super) fn command(&self, cgroups: &[PathBuf], report: RawFd) -> Command {
+    pub(super) fn command(&self, cgroups: &[PathBuf], error_fd: RawFd) -> Command {
         use std::os::unix::process::CommandExt;
         let directory = Path::new(OsStr::from_bytes(&self.cwd));
         // Use the running binary, even if it was replaced on disk.
         let mut command = Command::new("/proc/self/exe");
         command
             .arg0("quorate")
-            .args(launch::launcher_args(&self.launch, directory, cgroups, report))
+            .args(launch::launcher_args(&self.launch, directory, cgroups, error_fd))
             .args(self.argv.iter().map(|arg| OsStr::from_bytes(arg)))
             .env_clear()
             .envs(self.env.iter().map(|(name, value)| (launch::prefixed_name(name), OsStr::from_bytes(value))))
             .env(RUN_ID, self.run.id().to_string())
-            .env(TASK, task_of(&self.run.task))
+            .env(TASK, base_task_name(&self.run.task))
             .env(EPOCH, self.epoch.to_string())
             .process_group(0);
         command
@@ -115,8 +115,8 @@ mod tests {
     fn a_privileged_launcher_gets_no_variable_of_the_run_under_its_own_name() {
         let mut spawn = Spawn::new(RunKey::new("edge", uuid::Uuid::nil()), ["true"], "/");
         spawn.env = ["LD_PRELOAD", "PATH", "QUORATE_EPOCH"].map(|name| (name.into(), "x".into())).to_vec();
-        let ends = Expiry { boot: Duration::ZERO, mono: Duration::ZERO };
-        let command = spawn.into_encoded(Epoch(1), ends, ends).command(&[], 7);
+        let expires_at = Expiry { boot: Duration::ZERO, mono: Duration::ZERO };
+        let command = spawn.into_encoded(Epoch(1), expires_at, expires_at).command(&[], 7);
         let names: BTreeSet<&str> = command.get_envs().filter_map(|(name, _)| name.to_str()).collect();
         let expected = ["RUN:LD_PRELOAD", "RUN:PATH", "RUN:QUORATE_EPOCH", EPOCH, RUN_ID, TASK];
         assert_eq!(names, BTreeSet::from(expected));

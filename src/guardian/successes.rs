@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use quorate_cluster::Success;
+use quorate_cluster::RunSuccess;
 use tokio::sync::mpsc;
 use tracing::warn;
 
@@ -22,13 +22,13 @@ const RETENTION: Duration = Duration::from_hours(7 * 24);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the path of the marker file that records a run's success for the next agent.
-pub fn marker_path(data_dir: &Path, Success { run, ticket }: Success) -> PathBuf {
+pub fn marker_path(data_dir: &Path, RunSuccess { run, ticket }: RunSuccess) -> PathBuf {
     data_dir.join(format!("{PREFIX}{run}.{}", ticket.map(|ticket| ticket.to_string()).unwrap_or_default()))
 }
 
-fn parse(name: &str) -> Option<Success> {
+fn parse(name: &str) -> Option<RunSuccess> {
     let (run, ticket) = name.strip_prefix(PREFIX)?.split_once('.')?;
-    Some(Success { run: run.parse().ok()?, ticket: ticket.parse().ok() })
+    Some(RunSuccess { run: run.parse().ok()?, ticket: ticket.parse().ok() })
 }
 
 /// Creates a marker and syncs it so that it survives a machine crash. Blocks.
@@ -39,20 +39,20 @@ pub(super) fn create_marker(file: &Path) -> io::Result<()> {
 
 /// Streams the successes left by previous guardians, followed by those of guardians that are still running. Call this
 /// before starting this agent's guardian. Blocks.
-pub fn follow(data_dir: &Path) -> mpsc::UnboundedReceiver<Success> {
+pub fn follow(data_dir: &Path) -> mpsc::UnboundedReceiver<RunSuccess> {
     let (sender, successes) = mpsc::unbounded_channel();
-    let (mut living, data_dir) = (leftovers::living_guardians(data_dir), data_dir.to_owned());
+    let (mut live_guardians, data_dir) = (leftovers::live_guardians(data_dir), data_dir.to_owned());
     let forward = move || {
         if let Err(error) = read(&data_dir, |success| sender.send(success).unwrap_or_default()) {
             warn!(%error, "failed to read the previous agent's successful runs: they may be repeated");
         }
     };
     forward();
-    if !living.is_empty() {
+    if !live_guardians.is_empty() {
         thread::spawn(move || {
-            while !living.is_empty() {
+            while !live_guardians.is_empty() {
                 thread::sleep(POLL_INTERVAL);
-                if living.extract_if(.., |guardian| leftovers::live_process(*guardian).is_none()).count() > 0 {
+                if live_guardians.extract_if(.., |guardian| leftovers::live_process(*guardian).is_none()).count() > 0 {
                     forward();
                 }
             }
@@ -61,11 +61,11 @@ pub fn follow(data_dir: &Path) -> mpsc::UnboundedReceiver<Success> {
     successes
 }
 
-fn read(data_dir: &Path, mut take: impl FnMut(Success)) -> io::Result<()> {
+fn read(data_dir: &Path, mut on_success: impl FnMut(RunSuccess)) -> io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let entry = entry?;
         let Some(success) = entry.file_name().to_str().and_then(parse) else { continue };
-        take(success);
+        on_success(success);
         if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > RETENTION) {
             fs::remove_file(entry.path())?;
         }
@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn each_start_reads_a_success_until_one_finds_it_old() {
         let dir = tempfile::tempdir().unwrap();
-        let [old, new] = [(1, None), (2, Some(7))].map(|(run, ticket)| Success { run: RunId::from_u128(run), ticket });
+        let [old, new] =
+            [(1, None), (2, Some(7))].map(|(run, ticket)| RunSuccess { run: RunId::from_u128(run), ticket });
         for success in [old, new] {
             create_marker(&marker_path(dir.path(), success)).unwrap();
         }

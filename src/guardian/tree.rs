@@ -25,7 +25,7 @@ pub(super) struct Proc {
     pub(super) group: i32,
     pub(super) session: i32,
     /// Start time in clock ticks since boot. Together with the PID, this identifies a process uniquely.
-    pub(super) start: u64,
+    pub(super) start_time: u64,
     /// Whether the process has exited, is unreaped, and has no running threads.
     pub(super) zombie: bool,
 }
@@ -34,12 +34,12 @@ pub(super) struct Proc {
 pub(super) type Table = BTreeMap<i32, Proc>;
 
 /// Reads all of `/proc`.
-pub(super) fn table() -> io::Result<Table> {
+pub(super) fn read_table() -> io::Result<Table> {
     let mut table = Table::new();
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        if let Some(process) = proc(pid) {
+        if let Some(process) = read_process(pid) {
             table.insert(pid, process);
         }
     }
@@ -47,16 +47,16 @@ pub(super) fn table() -> io::Result<Table> {
 }
 
 /// Reads one process, or returns `None` if it does not exist.
-pub(super) fn proc(pid: i32) -> Option<Proc> {
+pub(super) fn read_process(pid: i32) -> Option<Proc> {
     parse_stat(&fs::read(format!("/proc/{pid}/stat")).ok()?)
 }
 
 fn parse_stat(stat: &[u8]) -> Option<Proc> {
     // The name is in parentheses and may itself contain parentheses and spaces, so find the last `)`.
-    let close = stat.iter().rposition(|byte| *byte == b')')?;
+    let name_end = stat.iter().rposition(|byte| *byte == b')')?;
     let pid = std::str::from_utf8(stat.split(|byte| *byte == b' ').next()?).ok()?.parse().ok()?;
-    let rest = std::str::from_utf8(stat.get(close + 1..)?).ok()?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+    let after_name = std::str::from_utf8(stat.get(name_end + 1..)?).ok()?;
+    let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<i32>().ok();
     let threads = number(17)?;
     Some(Proc {
@@ -64,7 +64,7 @@ fn parse_stat(stat: &[u8]) -> Option<Proc> {
         parent: number(1)?,
         group: number(2)?,
         session: number(3)?,
-        start: fields.get(19)?.parse().ok()?,
+        start_time: fields.get(19)?.parse().ok()?,
         // An exited main thread shows as a zombie while other threads are still running.
         zombie: matches!(fields.first()?, &"Z" | &"X" | &"x") && threads <= 1,
     })
@@ -103,7 +103,7 @@ pub(super) type Members = BTreeMap<RunKey, Vec<Proc>>;
 #[derive(Debug)]
 pub(super) struct Tree {
     root: i32,
-    families: BTreeMap<RunKey, RunProcesses>,
+    runs: BTreeMap<RunKey, RunProcesses>,
     /// Whether an unattributed descendant is treated as part of every run.
     claim_unknown: bool,
 }
@@ -112,20 +112,20 @@ impl Tree {
     /// Tracks the descendants of `root`. With `claim_unknown`, all of them belong to runs (the guardian has no other
     /// children).
     pub(super) fn new(root: i32, claim_unknown: bool) -> Self {
-        Self { root, families: BTreeMap::new(), claim_unknown }
+        Self { root, runs: BTreeMap::new(), claim_unknown }
     }
 
     /// Starts tracking a run with its main process, which is a process group leader.
-    pub(super) fn begin(&mut self, run: &RunKey, main: Proc) {
-        let mut family = RunProcesses::default();
-        family.members.insert(main.pid, main.start);
-        family.groups.insert(main.pid);
-        self.families.insert(run.clone(), family);
+    pub(super) fn track(&mut self, run: &RunKey, main: Proc) {
+        let mut processes = RunProcesses::default();
+        processes.members.insert(main.pid, main.start_time);
+        processes.groups.insert(main.pid);
+        self.runs.insert(run.clone(), processes);
     }
 
     /// Stops tracking a run.
-    pub(super) fn end(&mut self, run: &RunKey) {
-        self.families.remove(run);
+    pub(super) fn untrack(&mut self, run: &RunKey) {
+        self.runs.remove(run);
     }
 
     /// Attributes each process in `table` to a run. `claimed` lists the processes attributed by cgroup, regardless of
@@ -133,73 +133,77 @@ impl Tree {
     pub(super) fn observe(
         &mut self,
         table: &Table,
-        claimed: &BTreeMap<i32, RunKey>,
+        cgroup_owners: &BTreeMap<i32, RunKey>,
         mut identify: impl FnMut(i32) -> Option<RunKey>,
     ) -> Members {
         let mut children: BTreeMap<i32, Vec<&Proc>> = BTreeMap::new();
         for process in table.values() {
             children.entry(process.parent).or_default().push(process);
         }
-        let own = table.get(&self.root).copied();
-        let mut seen: BTreeMap<i32, Owner> = BTreeMap::new();
+        let root_process = table.get(&self.root).copied();
+        let mut owners: BTreeMap<i32, Owner> = BTreeMap::new();
         let mut stack: Vec<(&Proc, Option<Owner>)> = Vec::new();
         stack.extend(children.get(&self.root).into_iter().flatten().map(|child| (*child, None)));
-        stack.extend(claimed.keys().filter_map(|pid| table.get(pid)).map(|process| (process, None)));
+        stack.extend(cgroup_owners.keys().filter_map(|pid| table.get(pid)).map(|process| (process, None)));
         while let Some((process, parent_owner)) = stack.pop() {
-            if process.pid == self.root || seen.contains_key(&process.pid) {
+            if process.pid == self.root || owners.contains_key(&process.pid) {
                 continue;
             }
-            let certain = claimed.get(&process.pid).cloned().or_else(|| self.known_owner(process, own));
-            let owner = match (certain, parent_owner) {
+            let known_run =
+                cgroup_owners.get(&process.pid).cloned().or_else(|| self.known_owner(process, root_process));
+            let owner = match (known_run, parent_owner) {
                 (Some(run), _) | (None, Some(Owner::Run(run))) => Owner::Run(run),
-                (None, _) => identify(process.pid)
-                    .filter(|run| self.families.contains_key(run))
-                    .map_or(Owner::Unknown, Owner::Run),
+                (None, _) => {
+                    identify(process.pid).filter(|run| self.runs.contains_key(run)).map_or(Owner::Unknown, Owner::Run)
+                }
             };
-            let below = children.get(&process.pid).into_iter().flatten();
-            stack.extend(below.map(|child| (*child, Some(owner.clone()))));
-            seen.insert(process.pid, owner);
+            let child_processes = children.get(&process.pid).into_iter().flatten();
+            stack.extend(child_processes.map(|child| (*child, Some(owner.clone()))));
+            owners.insert(process.pid, owner);
         }
-        self.remember(table, &seen)
+        self.record_owners(table, &owners)
     }
 
     /// Returns the run that an earlier `/proc` scan associated with this process, its group or its session.
-    fn known_owner(&self, process: &Proc, own: Option<Proc>) -> Option<RunKey> {
-        let foreign = |number: i32, ours: fn(Proc) -> i32| own.is_none_or(|own| ours(own) != number);
-        let seen = |family: &RunProcesses| family.members.get(&process.pid) == Some(&process.start);
-        let group = |family: &RunProcesses| {
-            foreign(process.group, |own| own.group) && family.groups.contains(&process.group)
-                || foreign(process.session, |own| own.session) && family.sessions.contains(&process.session)
+    fn known_owner(&self, process: &Proc, root_process: Option<Proc>) -> Option<RunKey> {
+        let differs_from_root =
+            |id: i32, get_id: fn(Proc) -> i32| root_process.is_none_or(|root_process| get_id(root_process) != id);
+        let has_process = |processes: &RunProcesses| processes.members.get(&process.pid) == Some(&process.start_time);
+        let shares_group = |processes: &RunProcesses| {
+            differs_from_root(process.group, |root_process| root_process.group)
+                && processes.groups.contains(&process.group)
+                || differs_from_root(process.session, |root_process| root_process.session)
+                    && processes.sessions.contains(&process.session)
         };
-        let find = |test: &dyn Fn(&RunProcesses) -> bool| {
-            self.families.iter().find(|(_, family)| test(family)).map(|(run, _)| run.clone())
+        let find = |predicate: &dyn Fn(&RunProcesses) -> bool| {
+            self.runs.iter().find(|(_, processes)| predicate(processes)).map(|(run, _)| run.clone())
         };
-        find(&seen).or_else(|| find(&group))
+        find(&has_process).or_else(|| find(&shares_group))
     }
 
     /// Saves each process's run for the next `/proc` scan, and returns the live processes of each run.
-    fn remember(&mut self, table: &Table, seen: &BTreeMap<i32, Owner>) -> Members {
-        let own_session = table.get(&self.root).map(|own| own.session);
-        let mut members: Members = self.families.keys().map(|run| (run.clone(), Vec::new())).collect_map();
+    fn record_owners(&mut self, table: &Table, owners: &BTreeMap<i32, Owner>) -> Members {
+        let root_session = table.get(&self.root).map(|root_process| root_process.session);
+        let mut members: Members = self.runs.keys().map(|run| (run.clone(), Vec::new())).collect_map();
         // Only remember processes that still exist, so that a reused PID is not mistaken for an earlier process.
-        self.families.values_mut().for_each(|family| *family = RunProcesses::default());
-        for (pid, owner) in seen {
+        self.runs.values_mut().for_each(|processes| *processes = RunProcesses::default());
+        for (pid, owner) in owners {
             let Some(process) = table.get(pid).copied() else { continue };
             match owner {
                 Owner::Run(run) => {
-                    let Some(family) = self.families.get_mut(run) else { continue };
-                    family.members.insert(*pid, process.start);
-                    family.groups.insert(process.group);
-                    if Some(process.session) != own_session {
-                        family.sessions.insert(process.session);
+                    let Some(processes) = self.runs.get_mut(run) else { continue };
+                    processes.members.insert(*pid, process.start_time);
+                    processes.groups.insert(process.group);
+                    if Some(process.session) != root_session {
+                        processes.sessions.insert(process.session);
                     }
                     if !process.zombie {
                         members.entry(run.clone()).or_default().push(process);
                     }
                 }
                 Owner::Unknown if self.claim_unknown && !process.zombie => {
-                    for of_run in members.values_mut() {
-                        of_run.push(process);
+                    for run_members in members.values_mut() {
+                        run_members.push(process);
                     }
                 }
                 Owner::Unknown => {}
@@ -218,7 +222,7 @@ mod tests {
     const ROOT: i32 = 10;
 
     fn process(pid: i32, parent: i32, group: i32, session: i32) -> Proc {
-        Proc { pid, parent, group, session, start: u64::from(pid.unsigned_abs()), zombie: false }
+        Proc { pid, parent, group, session, start_time: u64::from(pid.unsigned_abs()), zombie: false }
     }
 
     fn table_of(processes: &[Proc]) -> Table {
@@ -233,8 +237,8 @@ mod tests {
     /// Two runs: 100 and 200.
     fn two() -> Tree {
         let mut tree = Tree::new(ROOT, true);
-        tree.begin(&run(1), process(100, ROOT, 100, ROOT));
-        tree.begin(&run(2), process(200, ROOT, 200, ROOT));
+        tree.track(&run(1), process(100, ROOT, 100, ROOT));
+        tree.track(&run(2), process(200, ROOT, 200, ROOT));
         tree
     }
 
@@ -247,8 +251,8 @@ mod tests {
     #[test]
     fn descendants_belong_to_the_run_of_their_parent_and_other_processes_to_none() {
         let main = [process(100, ROOT, 100, ROOT), process(200, ROOT, 200, ROOT)];
-        let below = [process(101, 100, 100, ROOT), process(102, 101, 102, 102), process(300, 1, 300, 300)];
-        assert_eq!(scan(&mut two(), &[main.as_slice(), &below].concat()), (vec![100, 101, 102], vec![200]));
+        let child_processes = [process(101, 100, 100, ROOT), process(102, 101, 102, 102), process(300, 1, 300, 300)];
+        assert_eq!(scan(&mut two(), &[main.as_slice(), &child_processes].concat()), (vec![100, 101, 102], vec![200]));
     }
 
     #[test]
@@ -280,7 +284,7 @@ mod tests {
         let mut tree = two();
         scan(&mut tree, &[process(100, ROOT, 100, ROOT), process(102, 100, 102, 102), process(200, ROOT, 200, ROOT)]);
         scan(&mut tree, &[process(200, ROOT, 200, ROOT)]);
-        let reused = Proc { start: 9_999, ..process(102, 200, 102, 102) };
+        let reused = Proc { start_time: 9_999, ..process(102, 200, 102, 102) };
         assert_eq!(scan(&mut tree, &[process(200, ROOT, 200, ROOT), reused]), (vec![], vec![102, 200]));
     }
 
@@ -296,10 +300,10 @@ mod tests {
     #[test]
     fn a_name_with_parentheses_and_spaces_does_not_confuse_the_fields() {
         let stat = b"42 (a) b (c) S 7 42 41 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 777 1000 10";
-        let expected = Proc { pid: 42, parent: 7, group: 42, session: 41, start: 777, zombie: false };
+        let expected = Proc { pid: 42, parent: 7, group: 42, session: 41, start_time: 777, zombie: false };
         assert_eq!(parse_stat(stat), Some(expected));
         assert_eq!(parse_stat(b"42 (a) S 7"), None);
-        let own = proc(i32::try_from(std::process::id()).unwrap()).unwrap();
-        assert!(own.parent > 0 && own.start > 0 && !own.zombie, "{own:?}");
+        let root_process = read_process(i32::try_from(std::process::id()).unwrap()).unwrap();
+        assert!(root_process.parent > 0 && root_process.start_time > 0 && !root_process.zombie, "{root_process:?}");
     }
 }

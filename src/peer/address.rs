@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_cluster::membership::{Routes, has_family};
+use quorate_cluster::membership::{Routes, supports_family};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Addresses reserved for documentation. No host has them, so they match the default routes.
@@ -22,17 +22,17 @@ const BACKLOG: u32 = 1024;
 #[derive(Debug, Clone, Copy)]
 pub struct Listener {
     /// The bind address.
-    pub bound: SocketAddr,
+    pub bind_addr: SocketAddr,
     /// The configured advertise address.
     pub advertise: Option<SocketAddr>,
     /// Whether the API listens on all addresses.
-    pub api_follows: bool,
+    pub api_on_all_addresses: bool,
 }
 
 impl Listener {
     /// Returns the address to advertise at startup. Falls back to loopback until a route appears.
-    pub fn first_address(&self, routes: &Routes) -> SocketAddr {
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, self.bound.port()));
+    pub fn initial_address(&self, routes: &Routes) -> SocketAddr {
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, self.bind_addr.port()));
         self.configured_address().or_else(|| routes.candidates().next()).unwrap_or(loopback)
     }
 
@@ -42,53 +42,55 @@ impl Listener {
     }
 
     fn configured_address(&self) -> Option<SocketAddr> {
-        self.advertise.or((!self.bound.ip().is_unspecified()).then_some(self.bound))
+        self.advertise.or((!self.bind_addr.ip().is_unspecified()).then_some(self.bind_addr))
     }
 
     fn routes_on(&self, machine: &impl Machine, seeds: &[SocketAddr], members: &[SocketAddr]) -> Routes {
-        let bound = self.bound;
+        let bind_addr = self.bind_addr;
         let is_own = |seed: &SocketAddr| {
-            let on_all = bound.ip().is_unspecified() && seed.port() == bound.port() && has_family(bound, *seed);
-            *seed == bound || on_all && machine.has(seed.ip())
+            let matches_wildcard =
+                bind_addr.ip().is_unspecified() && seed.port() == bind_addr.port() && supports_family(bind_addr, *seed);
+            *seed == bind_addr || matches_wildcard && machine.has_address(seed.ip())
         };
-        let (own, remote): (Vec<SocketAddr>, Vec<SocketAddr>) = seeds.iter().copied().partition(is_own);
+        let (own_seeds, remote_seeds): (Vec<SocketAddr>, Vec<SocketAddr>) = seeds.iter().copied().partition(is_own);
         let mut routes = Routes {
-            own_seeds: own.iter().copied().collect_set(),
-            api_follows: self.api_follows,
-            ..Routes::fixed(bound)
+            own_seeds: own_seeds.iter().copied().collect_set(),
+            api_follows_gossip: self.api_on_all_addresses,
+            ..Routes::fixed(bind_addr)
         };
         if self.configured_address().is_some() {
             return routes;
         }
         let sources = |targets: &[SocketAddr]| -> Vec<SocketAddr> {
-            let targets = targets.iter().filter(|target| has_family(bound, **target) && !target.ip().is_loopback());
-            let sources = targets.filter_map(|target| machine.source_towards(*target));
-            sources.map(|ip| SocketAddr::new(ip, bound.port())).collect()
+            let targets =
+                targets.iter().filter(|target| supports_family(bind_addr, **target) && !target.ip().is_loopback());
+            let sources = targets.filter_map(|target| machine.source_for(*target));
+            sources.map(|ip| SocketAddr::new(ip, bind_addr.port())).collect()
         };
         // Peers use this agent's address from `join`, but its hostname may resolve to addresses in several networks.
-        let to_remote = sources(&remote);
-        let on_their_way = own.iter().filter(|addr| to_remote.contains(addr));
-        routes.by_seeds = routable_addresses(on_their_way.chain(&own).chain(&to_remote), &[]);
-        routes.others =
-            routable_addresses(sources(&members[..members.len().min(MEMBERS_MAX)]).iter(), &routes.by_seeds);
+        let source_addrs = sources(&remote_seeds);
+        let preferred_addrs = own_seeds.iter().filter(|addr| source_addrs.contains(addr));
+        routes.seed_facing = routable_addresses(preferred_addrs.chain(&own_seeds).chain(&source_addrs), &[]);
+        routes.fallbacks =
+            routable_addresses(sources(&members[..members.len().min(MEMBERS_MAX)]).iter(), &routes.seed_facing);
         if routes.candidates().next().is_none() {
-            routes.others = routable_addresses(sources(&[DEFAULT_ROUTE_V4, DEFAULT_ROUTE_V6]).iter(), &[]);
+            routes.fallbacks = routable_addresses(sources(&[DEFAULT_ROUTE_V4, DEFAULT_ROUTE_V6]).iter(), &[]);
         }
         routes
     }
 }
 
 /// Returns the addresses that other machines can use, without duplicates or the `known` ones.
-fn routable_addresses<'a>(addrs: impl Iterator<Item = &'a SocketAddr>, known: &[SocketAddr]) -> Vec<SocketAddr> {
-    let mut found = Vec::new();
+fn routable_addresses<'a>(addrs: impl Iterator<Item = &'a SocketAddr>, excluded: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut routable = Vec::new();
     for addr in addrs {
         // Gossip does not carry the interface that such an address needs.
         let is_link_local = matches!(addr.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-        if !addr.ip().is_loopback() && !is_link_local && !known.contains(addr) && !found.contains(addr) {
-            found.push(*addr);
+        if !addr.ip().is_loopback() && !is_link_local && !excluded.contains(addr) && !routable.contains(addr) {
+            routable.push(*addr);
         }
     }
-    found
+    routable
 }
 
 /// Returns the bind address. `0.0.0.0` becomes the dual-stack `[::]` if the cluster uses only IPv6.
@@ -102,12 +104,14 @@ fn bind_address_on(
     advertise: Option<SocketAddr>,
     seeds: &[SocketAddr],
 ) -> SocketAddr {
-    let remote: Vec<SocketAddr> = seeds.iter().copied().filter(|seed| !seed.ip().is_loopback()).collect();
-    let has_route = |target: &SocketAddr| machine.source_towards(*target).is_some();
+    let remote_seeds: Vec<SocketAddr> = seeds.iter().copied().filter(|seed| !seed.ip().is_loopback()).collect();
+    let has_route = |target: &SocketAddr| machine.source_for(*target).is_some();
     let needs_v6 = || match advertise {
         Some(advertise) => advertise.is_ipv6(),
-        None if remote.is_empty() => !has_route(&DEFAULT_ROUTE_V4) && has_route(&DEFAULT_ROUTE_V6),
-        None => remote.iter().any(has_route) && !remote.iter().any(|seed| seed.is_ipv4() && has_route(seed)),
+        None if remote_seeds.is_empty() => !has_route(&DEFAULT_ROUTE_V4) && has_route(&DEFAULT_ROUTE_V6),
+        None => {
+            remote_seeds.iter().any(has_route) && !remote_seeds.iter().any(|seed| seed.is_ipv4() && has_route(seed))
+        }
     };
     if bind.ip() == Ipv4Addr::UNSPECIFIED && needs_v6() { (Ipv6Addr::UNSPECIFIED, bind.port()).into() } else { bind }
 }
@@ -135,30 +139,31 @@ pub fn listen_hint(error: &io::Error) -> &'static str {
 /// The addresses and routes of a machine.
 trait Machine {
     /// Returns the source address for packets to `target`.
-    fn source_towards(&self, target: SocketAddr) -> Option<IpAddr>;
+    fn source_for(&self, target: SocketAddr) -> Option<IpAddr>;
     /// Whether `ip` is a local address.
-    fn has(&self, ip: IpAddr) -> bool;
+    fn has_address(&self, ip: IpAddr) -> bool;
 }
 
 struct Kernel;
 
 impl Machine for Kernel {
-    fn source_towards(&self, target: SocketAddr) -> Option<IpAddr> {
-        let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        source_address(any, target).filter(|ip| !ip.is_unspecified())
+    fn source_for(&self, target: SocketAddr) -> Option<IpAddr> {
+        let wildcard: IpAddr =
+            if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        source_address(wildcard, target).filter(|ip| !ip.is_unspecified())
     }
 
     /// Checks the route as well as binding, because with `ip_nonlocal_bind` (common with keepalived) every address can
     /// be bound.
-    fn has(&self, ip: IpAddr) -> bool {
+    fn has_address(&self, ip: IpAddr) -> bool {
         let target = SocketAddr::new(ip, DEFAULT_ROUTE_V4.port());
-        let source = if ip.is_ipv4() { source_address(ip, target) } else { self.source_towards(target) };
+        let source = if ip.is_ipv4() { source_address(ip, target) } else { self.source_for(target) };
         source == Some(ip)
     }
 }
 
-fn source_address(from: IpAddr, target: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((from, 0)).ok()?;
+fn source_address(local_ip: IpAddr, target: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((local_ip, 0)).ok()?;
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
@@ -172,12 +177,12 @@ mod tests {
     struct Fake(&'static [&'static str], &'static [(&'static str, &'static str)]);
 
     impl Machine for Fake {
-        fn source_towards(&self, target: SocketAddr) -> Option<IpAddr> {
+        fn source_for(&self, target: SocketAddr) -> Option<IpAddr> {
             let route = self.1.iter().find(|(prefix, _)| target.to_string().starts_with(prefix));
             route.map(|(_, source)| source.parse().unwrap())
         }
 
-        fn has(&self, ip: IpAddr) -> bool {
+        fn has_address(&self, ip: IpAddr) -> bool {
             self.0.contains(&ip.to_string().as_str())
         }
     }
@@ -194,7 +199,7 @@ mod tests {
     }
 
     fn listener(bind: &str) -> Listener {
-        Listener { bound: addrs(&[bind])[0], advertise: None, api_follows: false }
+        Listener { bind_addr: addrs(&[bind])[0], advertise: None, api_on_all_addresses: false }
     }
 
     #[track_caller]
@@ -215,25 +220,28 @@ mod tests {
     fn only_addresses_on_which_the_agent_listens_are_possible() {
         check("0.0.0.0", &["fd00::1", "fd00::2", "10.1.0.2"], &["10.1.0.1"]);
         check("::", &["fd00::2", "10.1.0.2"], &["fd00::1", "10.1.0.1"]);
-        let bound = listener("10.1.0.101");
-        let routes = bound.routes_on(&HOST, &addrs(&["10.1.0.1", "10.1.0.2"]), &[]);
-        assert_eq!((bound.first_address(&routes), routes), (bound.bound, Routes::fixed(bound.bound)));
+        let bind_addr = listener("10.1.0.101");
+        let routes = bind_addr.routes_on(&HOST, &addrs(&["10.1.0.1", "10.1.0.2"]), &[]);
+        assert_eq!(
+            (bind_addr.initial_address(&routes), routes),
+            (bind_addr.bind_addr, Routes::fixed(bind_addr.bind_addr))
+        );
     }
 
     #[test]
     fn without_any_route_an_agent_begins_on_the_loopback_and_learns_from_members() {
-        let (isolated, any) = (Fake(&["10.1.0.1"], &[("10.1.", "10.1.0.1")]), listener("0.0.0.0"));
-        assert!(any.first_address(&any.routes_on(&isolated, &[], &[])).ip().is_loopback());
-        assert_eq!(any.routes_on(&isolated, &[], &addrs(&["10.1.0.2"])).others, addrs(&["10.1.0.1"]));
+        let (isolated, wildcard) = (Fake(&["10.1.0.1"], &[("10.1.", "10.1.0.1")]), listener("0.0.0.0"));
+        assert!(wildcard.initial_address(&wildcard.routes_on(&isolated, &[], &[])).ip().is_loopback());
+        assert_eq!(wildcard.routes_on(&isolated, &[], &addrs(&["10.1.0.2"])).fallbacks, addrs(&["10.1.0.1"]));
     }
 
     #[test]
     fn ipv6_is_added_only_where_ipv4_cannot_work() {
-        let any = addrs(&["0.0.0.0"])[0];
-        let adds = |machine: &Fake, seeds: &[&str]| bind_address_on(machine, any, None, &addrs(seeds)).is_ipv6();
+        let wildcard = addrs(&["0.0.0.0"])[0];
+        let adds = |machine: &Fake, seeds: &[&str]| bind_address_on(machine, wildcard, None, &addrs(seeds)).is_ipv6();
         assert!(adds(&HOST, &["fd00::2"]) && adds(&ONLY_V6, &[]) && adds(&ONLY_V6, &["fd00::2", "10.1.0.2"]));
         assert!(!adds(&HOST, &["fd00::2", "10.1.0.2"]) && !adds(&HOST, &[]));
-        assert!(bind_address_on(&HOST, any, Some(addrs(&["fd00::1"])[0]), &[]).is_ipv6());
+        assert!(bind_address_on(&HOST, wildcard, Some(addrs(&["fd00::1"])[0]), &[]).is_ipv6());
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl std::fmt::Debug for ApiRequest {
 
 /// A request that another agent forwarded to this agent, the leader. The `api` module handles it.
 #[derive(Debug)]
-pub struct Forwarded {
+pub struct ForwardedRequest {
     /// The request as the other agent received it.
     pub request: ApiRequest,
     /// Receives the response.
@@ -87,7 +87,7 @@ pub enum ForwardError {
     },
     /// The leader did not respond; whether the request took effect is unknown.
     #[error("the leader {leader} did not respond {}", within(*waited))]
-    NoAnswer {
+    NoResponse {
         /// The leader.
         leader: MemberId,
         /// The time waited.
@@ -98,7 +98,7 @@ pub enum ForwardError {
         "the leader {leader} was lost before it responded: it is unknown whether the request took effect; \
          check the status, then retry"
     )]
-    Lost {
+    LeaderLost {
         /// The lost leader.
         leader: MemberId,
     },
@@ -107,7 +107,7 @@ pub enum ForwardError {
         "the leader {leader} runs a version without access control: upgrade that agent, \
          or let it step down"
     )]
-    TooOld {
+    LeaderTooOld {
         /// The leader.
         leader: MemberId,
     },

@@ -24,7 +24,7 @@ use quorate_proto::message::Entry;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::traffic_keys::TrafficKeys;
+use super::gossip_keys::GossipKeys;
 
 /// The source of the keys.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +37,7 @@ pub enum Source {
     /// Keys derived from the gossip keyring.
     Cluster {
         /// Whether values are encrypted. If not, the keys only decrypt.
-        seals: bool,
+        encrypts: bool,
     },
 }
 
@@ -47,40 +47,40 @@ impl Source {
         match self {
             Self::Off => false,
             Self::File(keys) => keys.encrypts(),
-            Self::Cluster { seals } => *seals,
+            Self::Cluster { encrypts } => *encrypts,
         }
     }
 }
 
 /// A stored value that cannot be read. The value is not lost, and callers must not treat it as missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unreadable {
+pub struct UnreadableValue {
     /// The register key.
     pub key: String,
     /// The error.
-    pub why: OpenError,
+    pub error: OpenError,
 }
 
-impl Unreadable {
+impl UnreadableValue {
     /// Returns the cause and how to fix it.
     pub fn reason(&self) -> String {
-        let help = match self.why {
+        let help = match self.error {
             OpenError::NoKey(_) => {
                 "; it is not lost: add the key to this agent's at_rest configuration and restart the agent"
             }
-            OpenError::Broken => "",
+            OpenError::Corrupt => "",
         };
-        format!("{}{help}", self.why)
+        format!("{}{help}", self.error)
     }
 }
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for UnreadableValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the stored value {:?} cannot be read: {}", self.key, self.reason())
     }
 }
 
-impl std::error::Error for Unreadable {}
+impl std::error::Error for UnreadableValue {}
 
 /// Encrypted entries, ready to be written. The entries are in flight until this value is dropped.
 #[derive(Debug)]
@@ -106,11 +106,11 @@ pub struct AtRest {
 #[derive(Debug)]
 struct Shared {
     source: Source,
-    cluster: TrafficKeys,
+    gossip_keys: GossipKeys,
     current: Mutex<CurrentKeys>,
     views: OnceLock<watch::Receiver<Arc<View>>>,
     /// Held by the task that re-encrypts old values with the latest key.
-    reseal_lock: tokio::sync::Mutex<()>,
+    reencryption_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -125,18 +125,18 @@ struct CurrentKeys {
 impl AtRest {
     /// Loads the storage encryption keys. `cluster` is the gossip keyring, and `stored` is the replicated keyring as
     /// persisted on this agent.
-    pub fn new(source: Source, cluster: TrafficKeys, stored: Option<&[u8]>) -> Self {
+    pub fn new(source: Source, gossip_keys: GossipKeys, stored_keyring: Option<&[u8]>) -> Self {
         let current =
             Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, previous: Vec::new() });
-        let (views, reseal_lock) = (OnceLock::new(), tokio::sync::Mutex::default());
-        let all = Self { shared: Arc::new(Shared { source, cluster, current, views, reseal_lock }) };
-        all.update_keyring(stored.and_then(|value| ClusterKeyring::decode(value).ok()), true);
-        all
+        let (views, reencryption_lock) = (OnceLock::new(), tokio::sync::Mutex::default());
+        let at_rest = Self { shared: Arc::new(Shared { source, gossip_keys, current, views, reencryption_lock }) };
+        at_rest.update_keyring(stored_keyring.and_then(|value| ClusterKeyring::decode(value).ok()), true);
+        at_rest
     }
 
     /// Creates an instance with encryption disabled.
     pub fn off() -> Self {
-        Self::new(Source::Off, TrafficKeys::new(None, None), None)
+        Self::new(Source::Off, GossipKeys::new(None, None), None)
     }
 
     /// Restricts encryption to when the cluster version in `views` allows it.
@@ -145,18 +145,18 @@ impl AtRest {
     }
 
     /// Whether values should be encrypted, but the cluster version does not allow it yet.
-    fn awaits_cluster_version(&self) -> bool {
+    fn is_blocked_by_version(&self) -> bool {
         self.shared.source.encrypts()
             && self.shared.views.get().is_some_and(|views| !version_allows_encryption(&views.borrow()))
     }
 
     /// Waits until the cluster version allows encryption, or the leadership term of `epoch` has finished.
     pub(crate) async fn wait_for_version(&self, epoch: Epoch) {
-        let Some(mut views) = self.shared.views.get().filter(|_| self.awaits_cluster_version()).cloned() else {
+        let Some(mut views) = self.shared.views.get().filter(|_| self.is_blocked_by_version()).cloned() else {
             return;
         };
-        let is_over = |view: &View| view.epoch > epoch && view.leader.as_ref() != Some(&view.observer);
-        drop(views.wait_for(|view| version_allows_encryption(view) || is_over(view)).await);
+        let has_term_ended = |view: &View| view.epoch > epoch && view.leader.as_ref() != Some(&view.observer);
+        drop(views.wait_for(|view| version_allows_encryption(view) || has_term_ended(view)).await);
     }
 
     /// Whether values are neither encrypted nor decrypted.
@@ -167,20 +167,20 @@ impl AtRest {
     /// Derives the storage keys from the cluster's replicated keyring (`None` if there is none yet). The flag means
     /// that a majority currently has this keyring. Otherwise it may be stale, and is ignored if this agent has a newer
     /// one.
-    pub fn update_keyring(&self, register: Option<ClusterKeyring>, is_authoritative: bool) {
-        let revision = register.as_ref().map_or(0, |agreed| agreed.revision);
-        let derived: Vec<[u8; 32]> =
-            self.shared.cluster.known_keys(register).iter().map(|key| derive_storage_key(key.bytes())).collect();
+    pub fn update_keyring(&self, keyring: Option<ClusterKeyring>, is_authoritative: bool) {
+        let revision = keyring.as_ref().map_or(0, |replicated| replicated.revision);
+        let derived_keys: Vec<[u8; 32]> =
+            self.shared.gossip_keys.known_keys(keyring).iter().map(|key| derive_storage_key(key.bytes())).collect();
         let keys = match &self.shared.source {
             Source::Off => Keys::new(&[], false),
-            Source::File(keys) => keys.clone().with_decryption_keys(&derived),
-            Source::Cluster { seals } => Keys::new(&derived, *seals),
+            Source::File(keys) => keys.clone().with_decryption_keys(&derived_keys),
+            Source::Cluster { encrypts } => Keys::new(&derived_keys, *encrypts),
         };
         let mut current = self.current();
         if revision < current.revision && !is_authoritative {
             return;
         }
-        if revision > 0 && current.revision == 0 && matches!(self.shared.source, Source::Cluster { seals: true }) {
+        if revision > 0 && current.revision == 0 && matches!(self.shared.source, Source::Cluster { encrypts: true }) {
             warn!(
                 "the gossip keyring was changed at runtime, so it is stored in the data directory, and \
                  anyone with access to that directory can decrypt the stored data; use `key_file` to store \
@@ -188,16 +188,16 @@ impl AtRest {
             );
         }
         current.revision = revision;
-        let before = std::mem::replace(&mut current.keys, Arc::new(keys));
-        current.previous.push(Arc::downgrade(&before));
-        drop(before);
-        current.previous.retain(|past| past.strong_count() > 0);
+        let previous_keys = std::mem::replace(&mut current.keys, Arc::new(keys));
+        current.previous.push(Arc::downgrade(&previous_keys));
+        drop(previous_keys);
+        current.previous.retain(|weak| weak.strong_count() > 0);
     }
 
     /// Encrypts the values that require it. Hold [`EncryptedEntries::in_flight`] until the write finishes.
     pub fn encrypt(&self, mut entries: Vec<Entry>) -> EncryptedEntries {
         let keys = self.keys();
-        let is_allowed = !self.awaits_cluster_version();
+        let is_allowed = !self.is_blocked_by_version();
         for Entry { key, value } in entries.iter_mut().filter(|entry| is_allowed && is_encrypted(&entry.key)) {
             *value = value.take().map(|value| keys.encrypt(key, value));
         }
@@ -205,41 +205,42 @@ impl AtRest {
     }
 
     /// Decrypts the value stored under `key`.
-    pub fn decrypt(&self, key: &str, stored: Vec<u8>) -> Result<Vec<u8>, Unreadable> {
+    pub fn decrypt(&self, key: &str, stored: Vec<u8>) -> Result<Vec<u8>, UnreadableValue> {
         if !is_encrypted(key) {
             return Ok(stored);
         }
-        self.keys().decrypt(key, stored).map_err(|why| Unreadable { key: key.to_owned(), why })
+        self.keys().decrypt(key, stored).map_err(|error| UnreadableValue { key: key.to_owned(), error })
     }
 
     /// Checks that a key is available for a value with this header.
-    pub fn check(&self, key: &str, start: &[u8]) -> Result<(), Unreadable> {
+    pub fn check(&self, key: &str, header: &[u8]) -> Result<(), UnreadableValue> {
         if !is_encrypted(key) {
             return Ok(());
         }
-        self.keys().check(start).map_err(|why| Unreadable { key: key.to_owned(), why })
+        self.keys().check(header).map_err(|error| UnreadableValue { key: key.to_owned(), error })
     }
 
     /// Whether this agent has the key with this ID, in its display form.
     pub fn has_key(&self, id: &str) -> bool {
-        self.keys().ids().any(|own| own.to_string() == id)
+        self.keys().ids().any(|key_id| key_id.to_string() == id)
     }
 
     /// Whether a value with this header must be re-encrypted.
-    pub fn is_stale(&self, key: &str, start: &[u8]) -> bool {
-        is_encrypted(key) && !self.is_off() && !self.awaits_cluster_version() && !self.keys().is_current(start)
+    pub fn is_stale(&self, key: &str, header: &[u8]) -> bool {
+        is_encrypted(key) && !self.is_off() && !self.is_blocked_by_version() && !self.keys().is_current(header)
     }
 
     /// Whether this key encrypts new values, or is used by in-flight writes.
     pub fn is_in_flight(&self, id: KeyId) -> bool {
         let current = self.current();
-        let past = current.previous.iter().filter_map(Weak::upgrade).any(|keys| keys.primary_id() == Some(id));
-        past || current.keys.primary_id() == Some(id)
+        let is_used_by_writes =
+            current.previous.iter().filter_map(Weak::upgrade).any(|keys| keys.primary_id() == Some(id));
+        is_used_by_writes || current.keys.primary_id() == Some(id)
     }
 
     /// Acquires the re-encryption lock.
-    pub(crate) async fn reseal_lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.shared.reseal_lock.lock().await
+    pub(crate) async fn lock_reencryption(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.reencryption_lock.lock().await
     }
 
     fn keys(&self) -> Arc<Keys> {
@@ -290,8 +291,8 @@ mod tests {
     /// Creates an `AtRest` with these configured keys.
     fn of_cluster(bytes: &[u8], stored: Option<&ClusterKeyring>) -> AtRest {
         let stored = stored.map(ClusterKeyring::encode);
-        let cluster = TrafficKeys::new(Some(ring(bytes)), stored.as_deref());
-        AtRest::new(Source::Cluster { seals: true }, cluster, stored.as_deref())
+        let gossip_keys = GossipKeys::new(Some(ring(bytes)), stored.as_deref());
+        AtRest::new(Source::Cluster { encrypts: true }, gossip_keys, stored.as_deref())
     }
 
     fn sealed(at_rest: &AtRest, key: &str) -> Vec<u8> {
@@ -317,14 +318,14 @@ mod tests {
     #[test]
     fn nothing_is_sealed_or_unsealed_before_the_cluster_version_allows_it() {
         let at_rest = of_cluster(&[1], None);
-        let before = sealed(&at_rest, "task/a");
+        let previous_keys = sealed(&at_rest, "task/a");
         let (view, views) = watch::channel(Arc::new(quorate_cluster::samples::view(1, &[])));
         at_rest.track_cluster_version(views);
         view.send_modify(|view| Arc::make_mut(view).version.stored = 1);
         assert_eq!(sealed(&at_rest, "task/a"), VALUE);
-        assert!(!at_rest.is_stale("task/a", VALUE) && !at_rest.is_stale("task/a", &before));
+        assert!(!at_rest.is_stale("task/a", VALUE) && !at_rest.is_stale("task/a", &previous_keys));
         view.send_modify(|view| Arc::make_mut(view).version.stored = 5);
-        assert!(at_rest.is_stale("task/a", VALUE) && sealed(&at_rest, "task/a") == before);
+        assert!(at_rest.is_stale("task/a", VALUE) && sealed(&at_rest, "task/a") == previous_keys);
     }
 
     #[test]
@@ -348,7 +349,7 @@ mod tests {
         );
         let other = of_cluster(&[3], None);
         let unreadable = other.decrypt("task/a", old.clone()).unwrap_err();
-        assert_eq!(unreadable, Unreadable { key: "task/a".to_owned(), why: OpenError::NoKey(id(1)) });
+        assert_eq!(unreadable, UnreadableValue { key: "task/a".to_owned(), error: OpenError::NoKey(id(1)) });
         assert!(unreadable.to_string().contains("it is not lost"), "{unreadable}");
         assert_eq!(other.check("task/a", &old[..HEADER_SIZE]), Err(unreadable));
         assert_eq!(other.check("run/a", &old), Ok(()));
@@ -371,14 +372,14 @@ mod tests {
 
     #[test]
     fn a_file_goes_before_the_keys_of_the_cluster_and_opens_what_they_sealed() {
-        let before = sealed(&of_cluster(&[1], None), "task/a");
-        let cluster = TrafficKeys::new(Some(ring(&[1])), None);
-        let file = AtRest::new(Source::File(Keys::new(&[[9; 32]], true)), cluster, None);
-        assert_eq!(file.decrypt("task/a", before.clone()), Ok(VALUE.to_vec()));
-        assert!(file.is_stale("task/a", &before));
+        let previous_keys = sealed(&of_cluster(&[1], None), "task/a");
+        let gossip_keys = GossipKeys::new(Some(ring(&[1])), None);
+        let file = AtRest::new(Source::File(Keys::new(&[[9; 32]], true)), gossip_keys, None);
+        assert_eq!(file.decrypt("task/a", previous_keys.clone()), Ok(VALUE.to_vec()));
+        assert!(file.is_stale("task/a", &previous_keys));
         assert_eq!(KeyId::from_envelope(&sealed(&file, "task/a")), Some(KeyId::from_key(&[9; 32])));
         let off = AtRest::off();
-        assert!(!off.is_stale("task/a", &before) && off.decrypt("task/a", before).is_err());
+        assert!(!off.is_stale("task/a", &previous_keys) && off.decrypt("task/a", previous_keys).is_err());
         assert_eq!(sealed(&off, "task/a"), VALUE);
     }
 }

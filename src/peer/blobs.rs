@@ -33,8 +33,8 @@ pub struct Blobs {
 #[derive(Debug)]
 enum Job {
     Put(QueuePosition, Vec<Entry>),
-    Keep(StagedBlob),
-    Drop { hash: BlobHash, seen: u64 },
+    Install(StagedBlob),
+    Remove { hash: BlobHash, last_sequence: u64 },
 }
 
 impl Blobs {
@@ -43,14 +43,14 @@ impl Blobs {
         drop(self.jobs.send(Job::Put(position, entries)));
     }
 
-    /// Queues a downloaded blob to be moved to its final file name. The thread replies with `Command::Blob`.
+    /// Queues a downloaded blob to be moved to its final file name. The thread replies with `Command::BlobStored`.
     pub fn install(&self, staged: StagedBlob) {
-        drop(self.jobs.send(Job::Keep(staged)));
+        drop(self.jobs.send(Job::Install(staged)));
     }
 
     /// Removes a blob, unless it was stored again after sequence number `seen`.
-    pub fn remove(&self, hash: BlobHash, seen: u64) {
-        drop(self.jobs.send(Job::Drop { hash, seen }));
+    pub fn remove(&self, hash: BlobHash, last_sequence: u64) {
+        drop(self.jobs.send(Job::Remove { hash, last_sequence }));
     }
 }
 
@@ -60,9 +60,9 @@ pub(crate) fn needs_disk(entries: &[Entry]) -> Result<bool, String> {
     if let Some((key, size)) = sizes().find(|(_, size)| *size > VALUE_MAX) {
         return Err(format!("{key} would have {size} bytes, but the maximum value size is {VALUE_MAX}"));
     }
-    let inline: usize = sizes().map(|(key, size)| key.len() + if size > INLINE_MAX { 0 } else { size }).sum();
-    if inline > BATCH_MAX {
-        return Err(format!("{inline} bytes in one write of {} keys, the limit is {BATCH_MAX}", entries.len()));
+    let inline_bytes: usize = sizes().map(|(key, size)| key.len() + if size > INLINE_MAX { 0 } else { size }).sum();
+    if inline_bytes > BATCH_MAX {
+        return Err(format!("{inline_bytes} bytes in one write of {} keys, the limit is {BATCH_MAX}", entries.len()));
     }
     Ok(sizes().any(|(_, size)| size > INLINE_MAX))
 }
@@ -72,13 +72,13 @@ pub fn start(
     files: quorate_store::Blobs,
     disk: persist::Store,
     commands: tokio::sync::mpsc::Sender<Command>,
-    failed: tokio::sync::mpsc::UnboundedSender<String>,
+    fatal_errors: tokio::sync::mpsc::UnboundedSender<String>,
 ) -> std::io::Result<Blobs> {
     let (sender, jobs) = mpsc::channel();
-    let mut work = BlobWorker { files: files.clone(), disk, installs: 0, recent: BTreeMap::new() };
+    let mut worker = BlobWorker { files: files.clone(), disk, install_sequence: 0, recent_installs: BTreeMap::new() };
     let run = move || {
         while let Ok(job) = jobs.recv() {
-            match work.handle_job(job) {
+            match worker.handle_job(job) {
                 Ok(Some(command)) => {
                     if commands.blocking_send(command).is_err() {
                         return;
@@ -86,7 +86,7 @@ pub fn start(
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    drop(failed.send(format!("failed to write to the data directory: {error}")));
+                    drop(fatal_errors.send(format!("failed to write to the data directory: {error}")));
                     return;
                 }
             }
@@ -99,29 +99,29 @@ pub fn start(
 struct BlobWorker {
     files: quorate_store::Blobs,
     disk: persist::Store,
-    installs: u64,
+    install_sequence: u64,
     /// New blobs that the gossip thread may not know about yet, with their sequence numbers.
-    recent: BTreeMap<BlobHash, u64>,
+    recent_installs: BTreeMap<BlobHash, u64>,
 }
 
 impl BlobWorker {
     fn handle_job(&mut self, job: Job) -> Result<Option<Command>, StoreError> {
         match job {
-            Job::Put(place, entries) => {
+            Job::Put(position, entries) => {
                 let (puts, blobs) = match self.prepare(entries) {
                     Ok((puts, blobs)) => (Ok(puts), blobs),
                     Err(error) if error.is_disk_full() => {
                         self.report_disk_full(&error);
-                        (Err(ProposeError::Refused(error.to_string())), Vec::new())
+                        (Err(ProposeError::Rejected(error.to_string())), Vec::new())
                     }
                     Err(error) => return Err(error),
                 };
-                Ok(Some(Command::Prepared { position: place, puts, blobs, install: self.installs }))
+                Ok(Some(Command::Prepared { position, puts, blobs, sequence: self.install_sequence }))
             }
-            Job::Keep(staged) => match self.files.persist(staged) {
+            Job::Install(staged) => match self.files.persist(staged) {
                 Ok(hash) => {
                     self.record_installed(&[hash]);
-                    Ok(Some(Command::Blob { hash, install: self.installs }))
+                    Ok(Some(Command::BlobStored { hash, sequence: self.install_sequence }))
                 }
                 Err(error) if error.is_disk_full() => {
                     self.report_disk_full(&error);
@@ -129,9 +129,9 @@ impl BlobWorker {
                 }
                 Err(error) => Err(error),
             },
-            Job::Drop { hash, seen } => {
-                self.recent.retain(|_, install| *install > seen);
-                if !self.recent.contains_key(&hash) {
+            Job::Remove { hash, last_sequence } => {
+                self.recent_installs.retain(|_, sequence| *sequence > last_sequence);
+                if !self.recent_installs.contains_key(&hash) {
                     self.files.remove(hash)?;
                 }
                 Ok(None)
@@ -157,14 +157,15 @@ impl BlobWorker {
     }
 
     fn record_installed(&mut self, blobs: &[BlobHash]) {
-        self.installs += 1;
-        self.recent.extend(blobs.iter().map(|hash| (*hash, self.installs)));
+        self.install_sequence += 1;
+        self.recent_installs.extend(blobs.iter().map(|hash| (*hash, self.install_sequence)));
     }
 
     /// Reports a full disk to the store thread, which monitors free space.
     fn report_disk_full(&self, error: &StoreError) {
-        let needed = if let StoreError::Full { needed, .. } = error { *needed / 2 } else { 0 };
-        self.disk.wait_for_space(usize::try_from(needed).unwrap_or(usize::MAX));
+        let needed_bytes =
+            if let StoreError::Full { needed: needed_bytes, .. } = error { *needed_bytes / 2 } else { 0 };
+        self.disk.wait_for_space(usize::try_from(needed_bytes).unwrap_or(usize::MAX));
     }
 }
 

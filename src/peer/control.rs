@@ -31,14 +31,14 @@ use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-pub use self::contact::Contact;
+pub use self::contact::ConnectionInfo;
 pub use self::contents::Transfer;
-use self::frames::{AnonymousRequest, CALLERS_PATH, CALLERS_TIMEOUT, Frame, next, write};
+use self::frames::{AnonymousRequest, CALLERS_PATH, CALLERS_TIMEOUT, Frame, next_frame, write_frame};
 use self::inbound::{Inbound, lock, perform_handshake};
-use super::api_request::{ApiRequest, ApiResponse, Forwarded};
+use super::api_request::{ApiRequest, ApiResponse, ForwardedRequest};
 use super::gossip::command::Command;
+use super::gossip_keys::GossipKeys;
 use super::keepalive::{set_keepalive, set_peer_timeout};
-use super::traffic_keys::TrafficKeys;
 use super::unknown_senders::UnknownSenders;
 
 /// The request path for delegated runs. These requests have their own queue and bypass the API.
@@ -57,13 +57,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Maximum number of concurrent authenticated connections.
 const AUTHENTICATED_MAX: usize = 256;
 /// Maximum number of blobs that are sent concurrently. Further transfers wait.
-const SENDING_MAX: usize = 8;
+const BLOB_TRANSFERS_MAX: usize = 8;
 /// Maximum number of queued messages per peer. Further messages are dropped, and the cluster protocol retransmits them.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 /// A message that does not fit a datagram.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     /// The peer's gossip address.
     pub to: SocketAddr,
     /// The encoded control message.
@@ -72,13 +72,13 @@ pub struct Outgoing {
 
 /// The peer's version does not support forwarding the caller's identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TooOld;
+pub struct PeerTooOld;
 
 type PendingResponses = Arc<Mutex<BTreeMap<u64, oneshot::Sender<ApiResponse>>>>;
 
 /// The purpose of an outgoing connection. A peer has one connection for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Traffic {
+enum TrafficKind {
     /// Cluster protocol messages, which are retransmitted if lost. The connection closes after [`STALL_TIMEOUT`].
     Messages,
     /// Requests. The connection outlasts a partition, because the outcome of a lost request is unknown.
@@ -109,8 +109,8 @@ pub struct Control {
 }
 
 struct Shared {
-    name: String,
-    keys: TrafficKeys,
+    cluster_name: String,
+    keys: GossipKeys,
     inbound: InboundLimits,
     metrics: Arc<Metrics>,
     advertise_addr: watch::Receiver<SocketAddr>,
@@ -130,36 +130,36 @@ struct InboundLimits {
 
 /// The connections that this agent opens.
 struct Outbound {
-    links: Mutex<BTreeMap<(SocketAddr, Traffic), Link>>,
+    links: Mutex<BTreeMap<(SocketAddr, TrafficKind), Link>>,
     /// The key that last worked for each peer.
     sender_keys: std::sync::Mutex<SenderKeys>,
     unknown_senders: std::sync::Mutex<UnknownSenders>,
-    next_request: std::sync::atomic::AtomicU64,
+    next_request_id: std::sync::atomic::AtomicU64,
 }
 
 /// The queues for received messages and requests.
 struct Handlers {
     commands: mpsc::Sender<Command>,
-    forwarded: mpsc::Sender<Forwarded>,
-    runs: mpsc::Sender<Forwarded>,
+    api_requests: mpsc::Sender<ForwardedRequest>,
+    run_requests: mpsc::Sender<ForwardedRequest>,
 }
 
 /// The channels and shared state that control connections need.
 #[derive(Debug)]
 pub struct Dependencies {
     /// The name of the cluster.
-    pub name: String,
+    pub cluster_name: String,
     /// The keys for the connections.
-    pub keys: TrafficKeys,
+    pub keys: GossipKeys,
     /// The advertised gossip address.
     pub advertise_addr: watch::Receiver<SocketAddr>,
     /// Channel to the gossip thread.
     pub commands: mpsc::Sender<Command>,
     /// Channel to the task that handles requests from other agents.
-    pub forwarded: mpsc::Sender<Forwarded>,
+    pub api_requests: mpsc::Sender<ForwardedRequest>,
     /// Channel to the task that handles messages between the leader and executors. This separate queue keeps them from
     /// waiting behind client requests.
-    pub runs: mpsc::Sender<Forwarded>,
+    pub run_requests: mpsc::Sender<ForwardedRequest>,
     /// Large values.
     pub blobs: quorate_store::Blobs,
     /// Addresses of members and seeds.
@@ -178,43 +178,43 @@ impl Control {
     /// Creates the connection manager, with no open connections.
     pub fn new(deps: Dependencies) -> Self {
         let Dependencies {
-            name,
+            cluster_name,
             keys,
-            advertise_addr: own,
+            advertise_addr,
             commands,
-            forwarded,
-            runs,
+            api_requests,
+            run_requests,
             blobs,
-            member_ips: known,
+            member_ips,
             metrics,
         } = deps;
         let shared = Shared {
-            name,
+            cluster_name,
             keys,
             inbound: InboundLimits {
-                member_ips: known,
+                member_ips,
                 unauthenticated: std::sync::Mutex::default(),
                 authenticated: Semaphore::new(AUTHENTICATED_MAX),
             },
             metrics,
-            advertise_addr: own,
+            advertise_addr,
             outbound: Outbound {
                 links: Mutex::new(BTreeMap::new()),
                 sender_keys: std::sync::Mutex::default(),
                 unknown_senders: std::sync::Mutex::default(),
-                next_request: std::sync::atomic::AtomicU64::new(1),
+                next_request_id: std::sync::atomic::AtomicU64::new(1),
             },
-            handlers: Handlers { commands, forwarded, runs },
+            handlers: Handlers { commands, api_requests, run_requests },
             blobs,
-            transfer_permits: Semaphore::new(SENDING_MAX),
+            transfer_permits: Semaphore::new(BLOB_TRANSFERS_MAX),
         };
         Self { shared: Arc::new(shared) }
     }
 
     /// Sends the gossip thread's oversized messages over TCP until the channel closes.
-    pub async fn send_outgoing(self, mut outgoing: mpsc::Receiver<Outgoing>) {
-        while let Some(Outgoing { to, message }) = outgoing.recv().await {
-            let link = self.link(to, Traffic::Messages).await;
+    pub async fn send_outgoing(self, mut outgoing: mpsc::Receiver<OutgoingMessage>) {
+        while let Some(OutgoingMessage { to, message }) = outgoing.recv().await {
+            let link = self.link(to, TrafficKind::Messages).await;
             // A full queue means that the peer is slow. The message is dropped, and the cluster protocol retransmits
             // it.
             drop(link.frames.try_send(Frame::Message(message)));
@@ -222,10 +222,16 @@ impl Control {
     }
 
     /// Sends a request to a peer. Returns `None` if no response arrives in time, in which case the outcome is unknown.
-    pub async fn request(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> Option<ApiResponse> {
-        let link = self.link(to, Traffic::Requests).await;
+    pub async fn request(
+        &self,
+        to: SocketAddr,
+        request: ApiRequest,
+        response_timeout: Duration,
+    ) -> Option<ApiResponse> {
+        let link = self.link(to, TrafficKind::Requests).await;
         lock(&link.silent_since).get_or_insert(clock::now().mono);
-        self.exchange(&link, |number| Frame::Request(number, AnonymousRequest::new(request)), limit).await
+        self.exchange(&link, |request_id| Frame::Request(request_id, AnonymousRequest::new(request)), response_timeout)
+            .await
     }
 
     /// Forwards a client's request and identity to a peer. Fails if the identity is required but the peer is too old to
@@ -237,63 +243,68 @@ impl Control {
         request: ApiRequest,
         requires_identity: bool,
         abandoned: impl Future<Output = ()>,
-    ) -> Result<Option<ApiResponse>, TooOld> {
-        let link = self.link(to, Traffic::Requests).await;
-        let known = link.supports_caller_identity.get_or_try_init(async || {
+    ) -> Result<Option<ApiResponse>, PeerTooOld> {
+        let link = self.link(to, TrafficKind::Requests).await;
+        let supports_identity = link.supports_caller_identity.get_or_try_init(async || {
             let (method, target) = ("GET".to_owned(), CALLERS_PATH.to_owned());
             let probe = AnonymousRequest { method, target, body: Vec::new(), request_id: String::new() };
-            let response = self.exchange(&link, |number| Frame::Request(number, probe), CALLERS_TIMEOUT).await;
+            let response = self.exchange(&link, |request_id| Frame::Request(request_id, probe), CALLERS_TIMEOUT).await;
             response.map(|response| response.status == 200).ok_or(())
         });
-        let frame: Box<dyn FnOnce(u64) -> Frame + Send> = match known.await {
-            Ok(true) => Box::new(move |number| Frame::Forward(number, request)),
-            Ok(false) if requires_identity => return Err(TooOld),
-            Ok(false) => Box::new(move |number| Frame::Request(number, AnonymousRequest::new(request))),
+        let make_frame: Box<dyn FnOnce(u64) -> Frame + Send> = match supports_identity.await {
+            Ok(true) => Box::new(move |request_id| Frame::Forward(request_id, request)),
+            Ok(false) if requires_identity => return Err(PeerTooOld),
+            Ok(false) => Box::new(move |request_id| Frame::Request(request_id, AnonymousRequest::new(request))),
             Err(()) => return Ok(None),
         };
-        let sent = OnceLock::new();
+        let sent_id = OnceLock::new();
         tokio::select! {
             biased;
-            response = self.exchange(&link, |number| frame(*sent.get_or_init(|| number)), Duration::MAX) => return Ok(response),
+            response = self.exchange(&link, |request_id| make_frame(*sent_id.get_or_init(|| request_id)), Duration::MAX) => return Ok(response),
             () = abandoned => {}
         }
-        if let Some(number) = sent.get() {
-            link.pending.lock().await.remove(number);
-            drop(link.frames.send(Frame::Abandon(*number)).await);
+        if let Some(request_id) = sent_id.get() {
+            link.pending.lock().await.remove(request_id);
+            drop(link.frames.send(Frame::Abandon(*request_id)).await);
         }
         Ok(None)
     }
 
-    async fn exchange(&self, link: &Link, frame: impl FnOnce(u64) -> Frame, limit: Duration) -> Option<ApiResponse> {
-        let number = self.shared.outbound.next_request.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    async fn exchange(
+        &self,
+        link: &Link,
+        make_frame: impl FnOnce(u64) -> Frame,
+        response_timeout: Duration,
+    ) -> Option<ApiResponse> {
+        let request_id = self.shared.outbound.next_request_id.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
-        link.pending.lock().await.insert(number, reply);
-        let sent = link.frames.send(frame(number)).await;
-        let response = match sent {
-            Ok(()) => timeout(limit, response).await.ok().and_then(Result::ok),
+        link.pending.lock().await.insert(request_id, reply);
+        let send_result = link.frames.send(make_frame(request_id)).await;
+        let response = match send_result {
+            Ok(()) => timeout(response_timeout, response).await.ok().and_then(Result::ok),
             Err(_) => None,
         };
         lock(&link.silent_since).take_if(|_| response.is_some());
-        link.pending.lock().await.remove(&number);
+        link.pending.lock().await.remove(&request_id);
         response
     }
 
     /// Requests that the leader remove a member from the voters. There is no response: watch the cluster view for the
     /// result.
     pub async fn request_removal(&self, leader: SocketAddr, id: MemberId) {
-        let link = self.link(leader, Traffic::Requests).await;
-        drop(link.frames.try_send(Frame::Remove(id)));
+        let link = self.link(leader, TrafficKind::Requests).await;
+        drop(link.frames.try_send(Frame::RemoveVoter(id)));
     }
 
     /// Returns a usable connection to a peer, opening one in the background if necessary.
-    async fn link(&self, to: SocketAddr, traffic: Traffic) -> Link {
+    async fn link(&self, to: SocketAddr, traffic: TrafficKind) -> Link {
         let mut links = self.shared.outbound.links.lock().await;
         if let Some(link) = links.get(&(to, traffic)).filter(|link| link.is_usable()) {
             return link.clone();
         }
         // Member addresses can change, so prune closed links.
         links.retain(|_, link| !link.frames.is_closed());
-        let (frames, queue) = mpsc::channel(QUEUE);
+        let (frames, queue) = mpsc::channel(QUEUE_CAPACITY);
         let link = Link {
             frames,
             pending: PendingResponses::default(),
@@ -301,13 +312,13 @@ impl Control {
             silent_since: Arc::default(),
         };
         links.insert((to, traffic), link.clone());
-        let (this, waiting) = (self.clone(), link.pending.clone());
+        let (this, pending) = (self.clone(), link.pending.clone());
         runtime::spawn(async move {
-            if let Err(error) = this.dial(to, traffic, queue, &waiting).await {
+            if let Err(error) = this.dial(to, traffic, queue, &pending).await {
                 debug!(%to, %error, "control connection ended");
             }
             // Fail the pending requests.
-            waiting.lock().await.clear();
+            pending.lock().await.clear();
         });
         link
     }
@@ -316,53 +327,53 @@ impl Control {
     async fn dial(
         &self,
         to: SocketAddr,
-        traffic: Traffic,
+        traffic: TrafficKind,
         mut queue: mpsc::Receiver<Frame>,
-        waiting: &PendingResponses,
+        pending: &PendingResponses,
     ) -> std::io::Result<()> {
-        let mut rings = self.shared.keys.watch();
+        let mut keyring_updates = self.shared.keys.watch();
         let (mut stream, mut channel, fingerprint) = self.connect(to).await?;
-        if traffic == Traffic::Messages {
+        if traffic == TrafficKind::Messages {
             set_peer_timeout(&stream, STALL_TIMEOUT);
         }
-        let mut own = self.shared.advertise_addr.clone();
-        let hello = Frame::Hello(*own.borrow_and_update());
-        write(&mut stream, &mut channel, &hello).await?;
+        let mut advertise_addr = self.shared.advertise_addr.clone();
+        let hello = Frame::Hello(*advertise_addr.borrow_and_update());
+        write_frame(&mut stream, &mut channel, &hello).await?;
         let mut buffer = vec![0; 16 * 1024];
-        let mut is_used = true;
+        let mut is_queue_open = true;
         // A canceled caller leaves its entry behind.
-        let is_awaited = async || waiting.lock().await.values().any(|reply| !reply.is_closed());
+        let has_pending_requests = async || pending.lock().await.values().any(|reply| !reply.is_closed());
         loop {
             // Nothing more is sent on this connection, so close it after the last response.
-            if !is_used && !is_awaited().await {
+            if !is_queue_open && !has_pending_requests().await {
                 return Ok(());
             }
             tokio::select! {
-                frame = queue.recv(), if is_used => match frame {
-                    Some(frame) => write(&mut stream, &mut channel, &frame).await?,
-                    None => is_used = false,
+                frame = queue.recv(), if is_queue_open => match frame {
+                    Some(frame) => write_frame(&mut stream, &mut channel, &frame).await?,
+                    None => is_queue_open = false,
                 },
-                Ok(()) = own.changed() => {
-                    let hello = Frame::Hello(*own.borrow_and_update());
-                    write(&mut stream, &mut channel, &hello).await?;
+                Ok(()) = advertise_addr.changed() => {
+                    let hello = Frame::Hello(*advertise_addr.borrow_and_update());
+                    write_frame(&mut stream, &mut channel, &hello).await?;
                 }
-                Ok(()) = rings.changed() => {
-                    Self::require_key_in_ring(fingerprint, &mut rings)?;
+                Ok(()) = keyring_updates.changed() => {
+                    Self::require_key_in_ring(fingerprint, &mut keyring_updates)?;
                     // The next frame uses the newest key.
-                    self.retire(to, traffic, fingerprint).await;
+                    self.retire_if_stale_key(to, traffic, fingerprint).await;
                 }
-                read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
-                    if read.is_err() && is_awaited().await {
+                read_result = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
+                    if read_result.is_err() && has_pending_requests().await {
                         continue;
                     }
-                    let size = read??;
+                    let size = read_result??;
                     if size == 0 {
                         return Ok(());
                     }
                     channel.feed(&buffer[..size]);
-                    while let Some(frame) = next(&mut channel)? {
-                        if let Frame::Answer(number, response) = frame
-                            && let Some(reply) = waiting.lock().await.remove(&number)
+                    while let Some(frame) = next_frame(&mut channel)? {
+                        if let Frame::Response(request_id, response) = frame
+                            && let Some(reply) = pending.lock().await.remove(&request_id)
                         {
                             drop(reply.send(response));
                         }
@@ -377,12 +388,12 @@ impl Control {
         let ring = self.shared.keys.ring();
         let keys = ring.as_ref().map(|ring| lock(&self.shared.outbound.sender_keys).keys_to_try(to, ring));
         let keys: Vec<_> = keys.map_or_else(|| vec![None], |keys| keys.into_iter().map(Some).collect());
-        let mut refused = None;
+        let mut last_error = None;
         for fingerprint in keys {
             let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
             set_keepalive(&stream);
             let key = fingerprint.and_then(|fingerprint| ring.as_ref()?.key(fingerprint));
-            let handshake = Handshake::initiator(&self.shared.name, key).map_err(std::io::Error::other)?;
+            let handshake = Handshake::initiator(&self.shared.cluster_name, key).map_err(std::io::Error::other)?;
             match timeout(CONNECT_TIMEOUT, perform_handshake(&mut stream, handshake)).await? {
                 Ok((channel, _)) => {
                     if let Some(fingerprint) = fingerprint {
@@ -391,7 +402,7 @@ impl Control {
                     return Ok((stream, channel, fingerprint));
                 }
                 // A peer without this key closes the connection.
-                Err(error) if hung_up(&error) => refused = Some(error),
+                Err(error) if is_disconnect(&error) => last_error = Some(error),
                 Err(error) => return Err(error),
             }
         }
@@ -403,28 +414,33 @@ impl Control {
                  either agent was offline, put the current key in that agent's encrypt_file and restart it"
             );
         }
-        Err(refused.unwrap_or_else(|| std::io::ErrorKind::NotFound.into()))
+        Err(last_error.unwrap_or_else(|| std::io::ErrorKind::NotFound.into()))
     }
 
     /// Returns an error if a connection's key is no longer in the keyring.
     fn require_key_in_ring(
         fingerprint: Option<Fingerprint>,
-        rings: &mut watch::Receiver<Option<Ring>>,
+        keyring_updates: &mut watch::Receiver<Option<Ring>>,
     ) -> std::io::Result<()> {
-        let ring = rings.borrow_and_update();
-        let gone = fingerprint.is_some_and(|fingerprint| !ring.as_ref().is_some_and(|ring| ring.contains(fingerprint)));
-        if gone { Err(std::io::Error::other("the connection's key was removed from the keyring")) } else { Ok(()) }
+        let ring = keyring_updates.borrow_and_update();
+        let is_removed =
+            fingerprint.is_some_and(|fingerprint| !ring.as_ref().is_some_and(|ring| ring.contains(fingerprint)));
+        if is_removed {
+            Err(std::io::Error::other("the connection's key was removed from the keyring"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Stops reusing a connection that does not use the primary key, so that the next frame opens a new one.
-    async fn retire(&self, to: SocketAddr, traffic: Traffic, fingerprint: Option<Fingerprint>) {
+    async fn retire_if_stale_key(&self, to: SocketAddr, traffic: TrafficKind, fingerprint: Option<Fingerprint>) {
         if fingerprint != self.shared.keys.ring().map(|ring| ring.primary()) {
             self.shared.outbound.links.lock().await.remove(&(to, traffic));
         }
     }
 }
 
-fn hung_up(error: &std::io::Error) -> bool {
+fn is_disconnect(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
 }

@@ -28,7 +28,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request to download a blob from a peer.
 #[derive(Debug, Clone, Copy)]
-pub struct Fetch {
+pub struct FetchRequest {
     /// The hash of the contents.
     pub hash: BlobHash,
     /// The size in bytes.
@@ -40,7 +40,7 @@ pub struct Fetch {
 /// The reason that a blob transfer failed.
 enum TransferError {
     /// The peer does not have the contents.
-    Gone,
+    NotFound,
     /// A disk error.
     Store(StoreError),
     Network(std::io::Error),
@@ -48,36 +48,36 @@ enum TransferError {
 
 /// Fetches the requested blobs until the channel closes.
 pub async fn run(
-    mut requests: mpsc::UnboundedReceiver<Fetch>,
+    mut requests: mpsc::UnboundedReceiver<FetchRequest>,
     control: Control,
     blobs: Blobs,
     disk: persist::Store,
     commands: mpsc::Sender<Command>,
 ) {
-    let mut queue: VecDeque<Fetch> = VecDeque::new();
-    let mut running: BTreeSet<BlobHash> = BTreeSet::new();
+    let mut queue: VecDeque<FetchRequest> = VecDeque::new();
+    let mut in_flight: BTreeSet<BlobHash> = BTreeSet::new();
     let mut transfers = JoinSet::new();
     loop {
         tokio::select! {
             fetch = requests.recv() => {
                 let Some(fetch) = fetch else { return };
-                if running.contains(&fetch.hash) {
+                if in_flight.contains(&fetch.hash) {
                     continue;
                 }
                 // A retry may specify another peer, so the latest request replaces the queued one.
                 queue.retain(|queued| queued.hash != fetch.hash);
                 queue.push_back(fetch);
             }
-            Some(ended) = transfers.join_next() => {
-                let Ok((fetch, result)) = ended else { continue };
-                let Fetch { hash, from, .. } = fetch;
-                running.remove(&hash);
-                let gone = match result {
+            Some(join_result) = transfers.join_next() => {
+                let Ok((fetch, result)) = join_result else { continue };
+                let FetchRequest { hash, from, .. } = fetch;
+                in_flight.remove(&hash);
+                let is_missing = match result {
                     Ok(staged) => {
                         blobs.install(staged);
                         continue;
                     }
-                    Err(TransferError::Gone) => true,
+                    Err(TransferError::NotFound) => true,
                     Err(TransferError::Store(error)) => {
                         debug!(%hash, %from, %error, "failed to store blob");
                         if error.is_disk_full() {
@@ -90,12 +90,12 @@ pub async fn run(
                         false
                     }
                 };
-                drop(commands.send(Command::BlobFailed { hash, from, gone }).await);
+                drop(commands.send(Command::BlobFailed { hash, from, is_missing }).await);
             }
         }
-        while running.len() < TRANSFERS_MAX {
+        while in_flight.len() < TRANSFERS_MAX {
             let Some(fetch) = queue.pop_front() else { break };
-            running.insert(fetch.hash);
+            in_flight.insert(fetch.hash);
             let (control, blobs) = (control.clone(), blobs.clone());
             transfers.spawn(async move { (fetch, transfer(fetch, &control, &blobs).await) });
         }
@@ -103,34 +103,34 @@ pub async fn run(
 }
 
 async fn transfer(
-    Fetch { hash, len, from }: Fetch,
+    FetchRequest { hash, len, from }: FetchRequest,
     control: &Control,
     blobs: &Blobs,
 ) -> Result<StagedBlob, TransferError> {
     let mut transfer = control.fetch(from, hash, len).await.map_err(TransferError::Network)?;
-    let (chunks, mut written) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
+    let (chunks, mut chunk_rx) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
     let files = blobs.files.clone();
     let writer = runtime::spawn_blocking(move || {
         let mut incoming = files.begin(hash, len)?;
-        while let Some(chunk) = written.blocking_recv() {
+        while let Some(chunk) = chunk_rx.blocking_recv() {
             incoming.write(&chunk)?;
         }
         incoming.finish()
     });
-    let received = receive(&mut transfer, len, &chunks).await;
+    let receive_result = receive(&mut transfer, len, &chunks).await;
     drop(chunks);
-    let stored = writer.await.map_err(|e| TransferError::Network(std::io::Error::other(e)))?;
-    received?;
-    stored.map_err(TransferError::Store)
+    let store_result = writer.await.map_err(|e| TransferError::Network(std::io::Error::other(e)))?;
+    receive_result?;
+    store_result.map_err(TransferError::Store)
 }
 
 async fn receive(transfer: &mut Transfer, len: u32, chunks: &mpsc::Sender<Vec<u8>>) -> Result<(), TransferError> {
-    let mut left = usize::try_from(len).unwrap_or(usize::MAX);
-    while left > 0 {
-        let chunk = tokio::time::timeout(READ_TIMEOUT, transfer.next()).await;
+    let mut remaining = usize::try_from(len).unwrap_or(usize::MAX);
+    while remaining > 0 {
+        let chunk = tokio::time::timeout(READ_TIMEOUT, transfer.next_chunk()).await;
         let chunk = chunk.map_err(|e| TransferError::Network(e.into()))?.map_err(TransferError::Network)?;
-        let Some(chunk) = chunk else { return Err(TransferError::Gone) };
-        left = left.saturating_sub(chunk.len());
+        let Some(chunk) = chunk else { return Err(TransferError::NotFound) };
+        remaining = remaining.saturating_sub(chunk.len());
         if chunks.send(chunk).await.is_err() {
             return Ok(()); // The writer failed and reports the error.
         }

@@ -9,20 +9,20 @@ use quorate_cluster::{Feature, View};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::api_request::{ApiRequest, ApiResponse, ForwardError};
-use super::control::{Control, TooOld};
+use super::control::{Control, PeerTooOld};
 
 /// Maximum number of queued requests.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// How long the previous leader has to respond to pending requests, which it still does after a leadership transfer.
 const PREVIOUS_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request for the leader.
 #[derive(Debug)]
-pub struct Forward {
+pub struct ForwardRequest {
     /// The request as this agent received it.
     pub request: ApiRequest,
     /// Whether access control is enabled, so that the leader needs the caller's identity.
-    pub needs_caller: bool,
+    pub requires_identity: bool,
     /// The reason to report if there is no leader. May be empty.
     pub reason: String,
     /// Receives the response.
@@ -30,8 +30,8 @@ pub struct Forward {
 }
 
 /// Starts the forwarding task, which exits when the last sender is dropped.
-pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sender<Forward> {
-    let (sender, mut requests) = mpsc::channel(QUEUE);
+pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sender<ForwardRequest> {
+    let (sender, mut requests) = mpsc::channel(QUEUE_CAPACITY);
     runtime::spawn(async move {
         while let Some(forward) = requests.recv().await {
             runtime::spawn(send(forward, control.clone(), views.clone()));
@@ -42,17 +42,17 @@ pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sende
 
 /// Forwards one request. A change can run Terraform, so this waits for the response until the leader or the connection
 /// is lost.
-async fn send(forward: Forward, control: Control, mut views: watch::Receiver<Arc<View>>) {
-    let (Forward { request, needs_caller, reason, mut reply }, view) = (forward, views.borrow().clone());
+async fn send(forward: ForwardRequest, control: Control, mut views: watch::Receiver<Arc<View>>) {
+    let (ForwardRequest { request, requires_identity, reason, mut reply }, view) = (forward, views.borrow().clone());
     let Some(leader) = view.members.iter().find(|m| m.leader && m.id != view.observer).cloned() else {
-        let why = if reason.is_empty() { "leadership is changing".to_owned() } else { reason };
-        return drop(reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_secs(1) })));
+        let message = if reason.is_empty() { "leadership is changing".to_owned() } else { reason };
+        return drop(reply.send(Err(ForwardError::NoLeader { why: message, retry_after: Duration::from_secs(1) })));
     };
     let started_at = clock::now().mono;
-    let lost = async {
-        let leads = |view: &Arc<View>| view.members.iter().any(|m| m.leader && m.id == leader.id);
+    let leader_lost = async {
+        let is_still_leader = |view: &Arc<View>| view.members.iter().any(|m| m.leader && m.id == leader.id);
         // When this agent stops, its connection to the leader closes.
-        drop(views.wait_for(|view| !leads(view)).await);
+        drop(views.wait_for(|view| !is_still_leader(view)).await);
         tokio::time::sleep(PREVIOUS_LEADER_TIMEOUT).await;
     };
     let abandoned = async {
@@ -63,14 +63,14 @@ async fn send(forward: Forward, control: Control, mut views: watch::Receiver<Arc
         }
     };
     let response = tokio::select! {
-        response = control.forward(leader.gossip_addr, request, needs_caller, abandoned) => response,
-        () = lost => return drop(reply.send(Err(ForwardError::Lost { leader: leader.id }))),
+        response = control.forward(leader.gossip_addr, request, requires_identity, abandoned) => response,
+        () = leader_lost => return drop(reply.send(Err(ForwardError::LeaderLost { leader: leader.id }))),
     };
     let response = match response {
-        Err(TooOld) => Err(ForwardError::TooOld { leader: leader.id }),
+        Err(PeerTooOld) => Err(ForwardError::LeaderTooOld { leader: leader.id }),
         Ok(response) => {
             let waited = clock::now().mono.saturating_sub(started_at);
-            response.ok_or(ForwardError::NoAnswer { leader: leader.id, waited })
+            response.ok_or(ForwardError::NoResponse { leader: leader.id, waited })
         }
     };
     drop(reply.send(response));

@@ -6,7 +6,7 @@
 
 pub mod addresses;
 pub mod command;
-pub mod death_notice;
+pub mod death_notification;
 pub mod encryption;
 mod ingress;
 mod poller;
@@ -22,28 +22,28 @@ use std::time::Duration;
 
 use addresses::Addresses;
 use command::{Command, ProposeError};
-use death_notice::{Datagrams, DeathNotifications};
+use death_notification::{Datagrams, DeathNotifications};
 use encryption::Encryption;
 use poller::Poller;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
-use quorate_cluster::leadership::{PastLeaders, Released};
+use quorate_cluster::leadership::{PastLeaders, ReleasedEpochs};
 use quorate_cluster::membership::Stats;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::{Cluster, Event, Lease, Output, Success, View};
+use quorate_cluster::{Cluster, Event, Lease, Output, RunSuccess, View};
 use quorate_core::rules::Rules;
-use quorate_proto::seal::PLAIN_MAX;
+use quorate_proto::seal::PLAINTEXT_MAX;
 use quorate_report::metrics::{Direction, Metrics};
 use registers::PendingOperations;
-pub use ring::KeyRegister;
+pub use ring::KeyringRegister;
 use thread::FreezeDetector;
 pub use thread::{bind, start};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
 use super::blobs::Blobs;
-use super::control::Outgoing;
-use super::fetch::Fetch;
+use super::control::OutgoingMessage;
+use super::fetch::FetchRequest;
 use super::persist::Store;
 use super::tiebreaker::WitnessRequest;
 
@@ -51,7 +51,7 @@ use super::tiebreaker::WitnessRequest;
 /// them.
 const COMMANDS_PER_WAKE: usize = 256;
 /// Maximum sleep duration. The thread compares the clocks after each wake-up.
-const IDLE_WAKE: Duration = Duration::from_secs(1);
+const IDLE_WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Notifications from the gossip thread to the agent.
 #[derive(Debug)]
@@ -63,14 +63,14 @@ pub enum PeerEvent {
         /// The keyring register.
         keyring: Option<Vec<u8>>,
         /// The released epochs, whose runs have exited, by agent.
-        released: Released,
+        released: ReleasedEpochs,
         /// When this agent first learned of each later leadership term.
-        leaderships: PastLeaders,
+        past_leaders: PastLeaders,
     },
     /// Any other event.
     Event(Event),
-    /// The messages that the guardian may send when one of the runs in [`Command::Unstored`] succeeds.
-    OnSuccess(Vec<(Success, Datagrams)>),
+    /// The messages that the guardian may send when one of the runs in [`Command::UnpersistedRuns`] succeeds.
+    SuccessMessages(Vec<(RunSuccess, Datagrams)>),
     /// The leave message was sent and the thread exited.
     Left,
 }
@@ -106,7 +106,7 @@ pub struct Storage {
     /// Blob storage.
     pub large_values: LargeValues,
     /// Reports changes to the gossip keyring.
-    pub key_register: KeyRegister,
+    pub key_register: KeyringRegister,
 }
 
 /// The gossip thread's transports to other agents.
@@ -118,7 +118,7 @@ pub struct Network {
     /// The addresses of members and seeds.
     pub addresses: Addresses,
     /// Channel to the control connections.
-    pub control: mpsc::Sender<Outgoing>,
+    pub control: mpsc::Sender<OutgoingMessage>,
 }
 
 /// The files of large values, and the task that fetches them from other members.
@@ -126,29 +126,31 @@ pub struct LargeValues {
     /// Handle to the blob thread.
     pub blobs: Blobs,
     /// Channel to the task that fetches blobs.
-    pub fetch: mpsc::UnboundedSender<Fetch>,
+    pub fetch: mpsc::UnboundedSender<FetchRequest>,
     /// The latest sequence number received from `blobs`.
-    pub installs: u64,
+    pub install_sequence: u64,
 }
 
 impl Core {
     /// Runs until the leave message is sent, `Command::Halt` arrives, or the command channel closes.
     fn run(mut self, poller: &Poller) {
         let mut buffer = vec![0_u8; 65_536];
-        let mut waiting = PendingOperations::new(Rules::default());
-        let mut drift = FreezeDetector::new();
-        self.process_outputs(&mut waiting);
+        let mut pending = PendingOperations::new(Rules::default());
+        let mut freeze_detector = FreezeDetector::new();
+        self.process_outputs(&mut pending);
         let mut context = Context::from_waker(&poller.waker);
         // The queue wakes this thread only after it was found empty.
         let mut has_commands = true;
-        let mut is_preferred = false;
+        let mut is_priority_raised = false;
         loop {
-            if !is_preferred && self.has_leases() {
+            if !is_priority_raised && self.has_leases() {
                 thread::raise_priority();
-                is_preferred = true;
+                is_priority_raised = true;
             }
-            let deadline = self.cluster.poll_timeout().map(|(at, _)| at);
-            let sleep = deadline.map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono)).min(IDLE_WAKE);
+            let deadline = self.cluster.poll_timeout().map(|(due_at, _)| due_at);
+            let sleep = deadline
+                .map_or(IDLE_WAKE_INTERVAL, |due_at| due_at.saturating_sub(clock::now().mono))
+                .min(IDLE_WAKE_INTERVAL);
             if poller.wait(if has_commands { Duration::ZERO } else { sleep }) {
                 self.receive(&mut buffer);
             }
@@ -157,19 +159,21 @@ impl Core {
                 has_commands = next.is_ready();
                 match next {
                     Poll::Ready(Some(Command::Halt) | None) => return,
-                    Poll::Ready(Some(command)) => self.command(command, &mut waiting),
+                    Poll::Ready(Some(command)) => self.handle_command(command, &mut pending),
                     Poll::Pending => break,
                 }
             }
             let now = clock::now();
-            if drift.jumped() {
+            if freeze_detector.has_clock_jumped() {
                 self.cluster.handle_clock_jump(now);
             }
-            if let Some(at) = self.cluster.poll_timeout().map(|(at, _)| at).filter(|at| *at <= now.mono) {
-                self.metrics.timer_lateness(now.mono.saturating_sub(at));
+            if let Some(due_at) =
+                self.cluster.poll_timeout().map(|(due_at, _)| due_at).filter(|due_at| *due_at <= now.mono)
+            {
+                self.metrics.record_timer_lateness(now.mono.saturating_sub(due_at));
                 self.cluster.handle_timeout(now);
             }
-            self.process_pending(&mut waiting);
+            self.process_pending(&mut pending);
             if self.cluster.has_left() {
                 drop(self.notifications.send(PeerEvent::Left));
                 return;
@@ -180,20 +184,21 @@ impl Core {
     /// Whether this agent grants leases or executes runs under them.
     fn has_leases(&self) -> bool {
         let view = self.cluster.view();
-        let votes = view.mode == LeadershipMode::Alive || view.voter_set.iter().any(|voter| voter.id == view.observer);
-        votes || self.death_notifications.is_executor
+        let is_voter =
+            view.mode == LeadershipMode::Alive || view.voter_set.iter().any(|voter| voter.id == view.observer);
+        is_voter || self.death_notifications.is_executor
     }
 
-    fn command(&mut self, command: Command, waiting: &mut PendingOperations) {
+    fn handle_command(&mut self, command: Command, pending: &mut PendingOperations) {
         let now = clock::now();
         match command {
             Command::Seeds(seeds) => {
                 self.network.addresses.seeds = seeds.values().flatten().copied().collect_set();
-                self.network.addresses.publish_known(self.cluster.view());
+                self.network.addresses.publish(self.cluster.view());
                 self.cluster.handle_seeds(seeds, now);
             }
             Command::Routes(routes) => self.cluster.handle_routes(routes, now),
-            Command::Ring(ring) => self.set_ring(ring),
+            Command::SetKeyring(ring) => self.set_ring(ring),
             Command::Frame { from, bytes } => {
                 if let Err(error) = self.cluster.handle_control(from, &bytes, now) {
                     self.metrics.record_dropped_packets("malformed", 1);
@@ -204,39 +209,41 @@ impl Core {
                 self.storage.key_register.record_durable(ticket);
                 self.cluster.handle_persisted(ticket, now);
             }
-            Command::Generation(generation) => self.cluster.handle_generation(generation, now),
-            Command::Propose(epoch, entries, reply) => self.write(epoch, entries, BTreeMap::new(), reply, waiting),
+            Command::GenerationPersisted(generation) => self.cluster.handle_generation(generation, now),
+            Command::Propose(epoch, entries, reply) => self.write(epoch, entries, BTreeMap::new(), reply, pending),
             Command::Replace(epoch, entries, reply) => {
                 let expected_versions =
                     entries.iter().map(|(version, entry)| (entry.key.clone(), *version)).collect_map();
                 let entries = entries.into_iter().map(|(_, entry)| entry).collect();
-                self.write(epoch, entries, expected_versions, reply, waiting);
+                self.write(epoch, entries, expected_versions, reply, pending);
             }
-            Command::Prepared { position: place, puts, blobs, install } => {
-                self.storage.large_values.installs = install;
+            Command::Prepared { position, puts, blobs, sequence } => {
+                self.storage.large_values.install_sequence = sequence;
                 for hash in blobs {
                     self.cluster.handle_blob(hash, now);
                 }
-                waiting.handle_prepared(place, puts);
+                pending.handle_prepared(position, puts);
             }
-            Command::Blob { hash, install } => {
-                self.storage.large_values.installs = install;
+            Command::BlobStored { hash, sequence } => {
+                self.storage.large_values.install_sequence = sequence;
                 self.cluster.handle_blob(hash, now);
             }
-            Command::BlobFailed { hash, from, gone } => self.cluster.handle_blob_failed(hash, from, gone, now),
-            Command::Tiebreaker { id, answer } => self.cluster.handle_tiebreaker(id, answer, now),
-            Command::DiskFull(why) => self.cluster.handle_disk_full(&why, now),
+            Command::BlobFailed { hash, from, is_missing } => {
+                self.cluster.handle_blob_failed(hash, from, is_missing, now)
+            }
+            Command::WitnessResponse { id, response } => self.cluster.handle_tiebreaker(id, response, now),
+            Command::DiskFull(reason) => self.cluster.handle_disk_full(&reason, now),
             Command::DiskOk => self.cluster.handle_disk_ok(now),
-            Command::Damaged(text) => drop(self.notifications.send(PeerEvent::Event(Event::Fatal { text }))),
-            Command::Read { prefix, max_bytes: most, freshness, reply } => {
-                waiting.read(prefix, freshness, (most, reply));
+            Command::DataCorrupted(text) => drop(self.notifications.send(PeerEvent::Event(Event::Fatal { text }))),
+            Command::Read { prefix, max_bytes, freshness, reply } => {
+                pending.read(prefix, freshness, (max_bytes, reply));
             }
             Command::Cluster(command) => command.apply(&mut self.cluster, now),
-            Command::Unstored(runs) => {
+            Command::UnpersistedRuns(runs) => {
                 self.death_notifications.unpersisted_runs = runs;
                 self.refresh_success_messages();
             }
-            Command::NothingRuns => self.cluster.report_runs_ended(now),
+            Command::AllRunsEnded => self.cluster.report_runs_ended(now),
             Command::RemoveVoter(id, reply) => {
                 drop(reply.send(self.cluster.replace_voter(&id, now).map_err(str::to_owned)));
             }
@@ -246,65 +253,67 @@ impl Core {
     }
 
     /// Performs the I/O that the cluster state machine requested, in order, and forwards its events to the agent.
-    fn process_outputs(&mut self, waiting: &mut PendingOperations) {
+    fn process_outputs(&mut self, pending: &mut PendingOperations) {
         while let Some(output) = self.cluster.poll_output() {
             match output {
-                Output::Transmit { to, plain } => self.transmit(to, &plain),
+                Output::Transmit { to, plaintext } => self.transmit(to, &plaintext),
                 Output::Persist { ticket, changes } => {
                     self.storage.key_register.record_submitted(ticket);
                     self.storage.store.persist(ticket, changes);
                 }
                 // The receiver exists as long as this thread.
                 Output::Fetch { hash, len, from } => {
-                    self.storage.large_values.fetch.send(Fetch { hash, len, from }).ok();
+                    self.storage.large_values.fetch.send(FetchRequest { hash, len, from }).ok();
                 }
                 Output::DropBlob { hash } => {
-                    self.storage.large_values.blobs.remove(hash, self.storage.large_values.installs);
+                    self.storage.large_values.blobs.remove(hash, self.storage.large_values.install_sequence);
                 }
                 Output::QueryWitness { id, request } => {
                     drop(self.witness_requests.send(WitnessRequest { id, request }));
                 }
-                Output::Event(Event::Committed(id)) => waiting.handle_outcome(id, Ok(())),
-                Output::Event(Event::Unknown(id)) => waiting.handle_outcome(id, Err(ProposeError::Unknown)),
+                Output::Event(Event::Committed(id)) => pending.handle_outcome(id, Ok(())),
+                Output::Event(Event::OutcomeUnknown(id)) => {
+                    pending.handle_outcome(id, Err(ProposeError::OutcomeUnknown))
+                }
                 Output::Event(Event::LeaseGained(lease)) => {
                     // The coordinator must start with the view of this leadership term.
-                    self.publish();
+                    self.publish_view();
                     let keyring = self.cluster.registers().get(quorate_core::keyring::REGISTER);
                     let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
-                    let released = self.cluster.released().clone();
-                    let leaderships = self.cluster.past_leaders().clone();
+                    let released = self.cluster.released_epochs().clone();
+                    let past_leaders = self.cluster.past_leaders().clone();
                     self.renew_death_notifications();
-                    drop(self.notifications.send(PeerEvent::BecameLeader { lease, keyring, released, leaderships }));
+                    drop(self.notifications.send(PeerEvent::BecameLeader { lease, keyring, released, past_leaders }));
                 }
                 Output::Event(Event::ImplausibleNumber { number, text: None, .. }) => {
-                    self.metrics.implausible_message(number);
+                    self.metrics.record_implausible_message(number);
                 }
                 Output::Event(event) => {
                     if let Event::ImplausibleNumber { number, .. } = &event {
-                        self.metrics.implausible_message(number);
+                        self.metrics.record_implausible_message(number);
                     }
                     drop(self.notifications.send(PeerEvent::Event(event)));
                 }
             }
         }
-        let deleted = self.cluster.deleted_keys();
-        self.metrics.set_keys(self.cluster.registers().len().saturating_sub(deleted), deleted);
+        let tombstone_count = self.cluster.tombstone_count();
+        self.metrics.set_keys(self.cluster.registers().len().saturating_sub(tombstone_count), tombstone_count);
         if let Some(generation) = self.cluster.take_pending_generation() {
             self.storage.store.persist_generation(generation);
         }
         self.storage.key_register.publish_if_durable(self.cluster.registers().get(quorate_core::keyring::REGISTER));
-        self.publish();
+        self.publish_view();
     }
 
     /// Adds the growth of the gossip counters since the last call to the metrics.
-    fn count_gossip(&mut self) {
+    fn export_gossip_stats(&mut self) {
         let stats = self.cluster.gossip_stats();
         for _ in self.exported_stats.renewals..stats.renewals {
             self.metrics.record_identity_renewal();
         }
         for (kind, count) in &stats.errors {
             for _ in self.exported_stats.errors.get(kind).copied().unwrap_or(0)..*count {
-                self.metrics.foca_error(kind);
+                self.metrics.record_gossip_error(kind);
             }
         }
         if stats.renewals != self.exported_stats.renewals || stats.errors != self.exported_stats.errors {
@@ -312,14 +321,14 @@ impl Core {
         }
     }
 
-    fn publish(&mut self) {
+    fn publish_view(&mut self) {
         let changed = self.view.borrow().index != self.cluster.view().index;
         if changed {
             self.view.send_replace(Arc::new(self.cluster.view().clone()));
-            self.network.addresses.publish_known(self.cluster.view());
+            self.network.addresses.publish(self.cluster.view());
             self.renew_death_notifications();
         }
-        self.count_gossip();
+        self.export_gossip_stats();
         self.metrics.set_health_score(self.cluster.health_score());
     }
 
@@ -332,17 +341,17 @@ impl Core {
 
     fn refresh_success_messages(&mut self) {
         let successes = self.death_notifications.success_messages(&self.cluster, &mut self.network.encryption);
-        drop(self.notifications.send(PeerEvent::OnSuccess(successes)));
+        drop(self.notifications.send(PeerEvent::SuccessMessages(successes)));
     }
 
-    fn transmit(&mut self, to: SocketAddr, plain: &[u8]) {
-        if plain.len() > PLAIN_MAX {
-            if self.network.control.try_send(Outgoing { to, message: plain[1..].to_vec() }).is_err() {
+    fn transmit(&mut self, to: SocketAddr, plaintext: &[u8]) {
+        if plaintext.len() > PLAINTEXT_MAX {
+            if self.network.control.try_send(OutgoingMessage { to, message: plaintext[1..].to_vec() }).is_err() {
                 self.metrics.record_dropped_packets("control_queue_full", 1);
             }
             return;
         }
-        let Ok(datagram) = self.network.encryption.encrypt(to, plain) else {
+        let Ok(datagram) = self.network.encryption.encrypt(to, plaintext) else {
             self.metrics.record_dropped_packets("seal", 1);
             return;
         };

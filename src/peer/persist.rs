@@ -37,7 +37,7 @@ pub struct Store(mpsc::Sender<Job>);
 enum Job {
     /// One or more transactions with their tickets.
     Persist(Vec<Ticket>, Vec<Vec<Change>>),
-    Adopt(Generation),
+    RaiseGeneration(Generation),
     AddressBook(Vec<(MemberId, SocketAddr)>),
     /// Another component failed to write this many bytes because the disk is full.
     CheckSpace(usize),
@@ -56,9 +56,9 @@ impl Store {
         self.send(Job::Persist(vec![ticket], vec![changes]));
     }
 
-    /// Queues a write of this agent's new gossip generation number. The thread replies with `Command::Generation`.
+    /// Queues a write of this agent's new gossip generation number. The thread replies with `Command::GenerationPersisted`.
     pub fn persist_generation(&self, generation: Generation) {
-        self.send(Job::Adopt(generation));
+        self.send(Job::RaiseGeneration(generation));
     }
 
     /// Stores the addresses of the other agents, as a hint for the next start.
@@ -81,37 +81,37 @@ impl Store {
 pub fn start(
     mut store: quorate_store::Store,
     commands: tokio::sync::mpsc::Sender<Command>,
-    failed: tokio::sync::mpsc::UnboundedSender<String>,
+    fatal_errors: tokio::sync::mpsc::UnboundedSender<String>,
     metrics: Arc<Metrics>,
 ) -> std::io::Result<Store> {
     let (sender, jobs) = mpsc::channel();
-    let work = move || {
-        let mut later = None;
+    let thread_main = move || {
+        let mut deferred_job = None;
         while let Some(job) =
-            next_job(&jobs, &mut later, || store.check_free_space(0).is_err_and(|it| it.is_disk_full()))
+            next_job(&jobs, &mut deferred_job, || store.check_free_space(0).is_err_and(|it| it.is_disk_full()))
         {
             let started_at = clock::now().mono;
             if job.joins_cluster() {
                 store.record_join(clock::utc().timestamp_millis());
             }
-            let mut full = false;
-            let done = loop {
-                let done = match &job {
+            let mut is_disk_full = false;
+            let result = loop {
+                let result = match &job {
                     Job::Persist(tickets, transactions) => store
-                        .commit_together(transactions)
+                        .commit_batch(transactions)
                         .map(|()| tickets.iter().copied().map(Command::Persisted).collect::<Vec<_>>()),
-                    Job::Adopt(generation) => {
-                        store.raise_generation(*generation).map(|()| vec![Command::Generation(*generation)])
+                    Job::RaiseGeneration(generation) => {
+                        store.raise_generation(*generation).map(|()| vec![Command::GenerationPersisted(*generation)])
                     }
                     Job::AddressBook(peers) => store.put_address_book(peers).map(|()| Vec::new()),
                     Job::CheckSpace(bytes) => store.check_free_space(*bytes).map(|()| Vec::new()),
                 };
-                match done {
+                match result {
                     Err(error) if error.is_disk_full() => {
-                        if !full && commands.blocking_send(Command::DiskFull(error.to_string())).is_err() {
+                        if !is_disk_full && commands.blocking_send(Command::DiskFull(error.to_string())).is_err() {
                             return;
                         }
-                        full = true;
+                        is_disk_full = true;
                         // Wait for more space than needed, so that the disk does not fill up again immediately.
                         while store.check_free_space(HYSTERESIS).is_err() {
                             std::thread::sleep(FULL_CHECK_PERIOD);
@@ -121,15 +121,15 @@ pub fn start(
                         }
                         std::thread::sleep(FULL_CHECK_PERIOD);
                     }
-                    done => break done,
+                    result => break result,
                 }
             };
-            if full && done.is_ok() && commands.blocking_send(Command::DiskOk).is_err() {
+            if is_disk_full && result.is_ok() && commands.blocking_send(Command::DiskOk).is_err() {
                 return;
             }
-            match done {
+            match result {
                 Ok(responses) => {
-                    metrics.store_commit(clock::now().mono.saturating_sub(started_at));
+                    metrics.record_store_commit(clock::now().mono.saturating_sub(started_at));
                     for command in responses {
                         if commands.blocking_send(command).is_err() {
                             return;
@@ -138,19 +138,19 @@ pub fn start(
                 }
                 Err(error) => {
                     error!(%error, "a write to disk failed: stopping, because this agent must not vote without persisting its vote");
-                    drop(failed.send(format!("failed to write to the data directory: {error}")));
+                    drop(fatal_errors.send(format!("failed to write to the data directory: {error}")));
                     return;
                 }
             }
         }
     };
-    std::thread::Builder::new().name("store".to_owned()).stack_size(1 << 20).spawn(work)?;
+    std::thread::Builder::new().name("store".to_owned()).stack_size(1 << 20).spawn(thread_main)?;
     Ok(Store(sender))
 }
 
 /// Returns the next job, merging consecutive queued transactions. `later` holds the job that follows the batch.
-fn next_job(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl Fn() -> bool) -> Option<Job> {
-    let mut job = match later.take() {
+fn next_job(jobs: &mpsc::Receiver<Job>, deferred_job: &mut Option<Job>, is_full: impl Fn() -> bool) -> Option<Job> {
+    let mut job = match deferred_job.take() {
         Some(job) => job,
         None => loop {
             match jobs.recv_timeout(IDLE_CHECK_PERIOD) {
@@ -169,7 +169,7 @@ fn next_job(jobs: &mpsc::Receiver<Job>, later: &mut Option<Job>, is_full: impl F
                     transactions.extend(changes);
                 }
                 Ok(other) => {
-                    *later = Some(other);
+                    *deferred_job = Some(other);
                     break;
                 }
                 Err(_) => break,
@@ -202,8 +202,8 @@ mod tests {
         store.save_address_book(Vec::new());
         store.persist(Ticket(4), Vec::new());
         drop(store);
-        let (mut later, mut seen) = (None, Vec::new());
-        while let Some(job) = next_job(&jobs, &mut later, || false) {
+        let (mut deferred_job, mut seen) = (None, Vec::new());
+        while let Some(job) = next_job(&jobs, &mut deferred_job, || false) {
             seen.push(match job {
                 Job::Persist(tickets, transactions) => {
                     assert_eq!(tickets.len(), transactions.len());

@@ -24,7 +24,7 @@ use quorate_proto::{Epoch, WriteVersion};
 pub use reseal::reencrypt_until_done;
 use tokio::sync::{mpsc, oneshot};
 
-use super::at_rest::{AtRest, HEADER_SIZE, Unreadable};
+use super::at_rest::{AtRest, HEADER_SIZE, UnreadableValue};
 use super::gossip::command::{Command, ProposeError, RegisterSnapshot};
 
 /// Maximum number of attempts to read a register whose contents are being replaced concurrently.
@@ -72,7 +72,7 @@ impl Replica {
             return Err(ProposeError::NotLeader);
         }
         // This is a separate task, so that a caller that stops waiting does not cancel the write.
-        runtime::spawn(outcome).await.unwrap_or(Err(ProposeError::Unknown))
+        runtime::spawn(outcome).await.unwrap_or(Err(ProposeError::OutcomeUnknown))
     }
 
     /// Like `propose`, for a caller that sends the command to the gossip thread itself to control the order. The caller
@@ -85,7 +85,7 @@ impl Replica {
         let (reply, response) = oneshot::channel();
         let encrypted = self.at_rest.encrypt(entries);
         let outcome = async move {
-            let outcome = response.await.unwrap_or(Err(ProposeError::Unknown));
+            let outcome = response.await.unwrap_or(Err(ProposeError::OutcomeUnknown));
             drop(encrypted.in_flight);
             outcome
         };
@@ -94,41 +94,45 @@ impl Replica {
 
     /// Returns the replicated entries with this key prefix, decrypted and sorted by key. A follower omits entries whose
     /// blobs it does not have.
-    pub async fn list(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Unreadable> {
-        let begins = prefix.to_owned();
-        self.read_decrypted(prefix, move |key| key.starts_with(&begins)).await
+    pub async fn list(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, UnreadableValue> {
+        let key_prefix = prefix.to_owned();
+        self.read_decrypted(prefix, move |key| key.starts_with(&key_prefix)).await
     }
 
     /// Reads all replicated entries of these kinds concurrently.
-    pub async fn values(&self, kinds: &[Register]) -> Result<Values, Unreadable> {
+    pub async fn values(&self, kinds: &[Register]) -> Result<Values, UnreadableValue> {
         Ok(try_join_all(kinds.iter().map(|kind| self.list(kind.name))).await?.into_iter().flatten().collect_map())
     }
 
     /// Reads one task's replicated entries of these kinds.
-    pub async fn task_values(&self, kinds: &[Register], task: &str) -> Result<Values, Unreadable> {
+    pub async fn task_values(&self, kinds: &[Register], task: &str) -> Result<Values, UnreadableValue> {
         let keys: Vec<String> = kinds.iter().map(|kind| kind.key(task)).collect();
         let values = try_join_all(keys.iter().map(|key| self.get(key))).await?;
         Ok(keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))).collect_map())
     }
 
     /// Returns the decrypted value stored under `key`, if any.
-    pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, Unreadable> {
-        let wanted = key.to_owned();
-        Ok(self.read_decrypted(key, move |found| found == wanted).await?.pop().map(|(_, contents)| contents))
+    pub async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, UnreadableValue> {
+        let target_key = key.to_owned();
+        Ok(self
+            .read_decrypted(key, move |candidate| candidate == target_key)
+            .await?
+            .pop()
+            .map(|(_, contents)| contents))
     }
 
     /// Checks that this agent has the encryption key for the value stored under `key`, if any. The value is not
     /// decrypted.
-    pub async fn check(&self, key: &str) -> Result<(), Unreadable> {
-        let wanted = key.to_owned();
-        let found = self.load(key, HEADER_SIZE, move |found| found == wanted, read_header).await;
-        found.iter().try_for_each(|(key, _, start)| self.at_rest.check(key, start))
+    pub async fn check(&self, key: &str) -> Result<(), UnreadableValue> {
+        let target_key = key.to_owned();
+        let found = self.load(key, HEADER_SIZE, move |found| found == target_key, read_header).await;
+        found.iter().try_for_each(|(key, _, header)| self.at_rest.check(key, header))
     }
 
     /// Returns the keys with this prefix and their versions, sorted by key.
     pub async fn list_versions(&self, prefix: &str) -> Vec<KeyVersion> {
         let Some(RegisterSnapshot { registers, .. }) = self.read(prefix, 0).await else { return Vec::new() };
-        registers.into_iter().map(|(key, stamp, ..)| KeyVersion { key, version: stamp }).collect()
+        registers.into_iter().map(|(key, version, ..)| KeyVersion { key, version }).collect()
     }
 
     /// Returns a snapshot of all replicated entries without decrypting them, or `None` if the agent is shutting down.
@@ -142,10 +146,10 @@ impl Replica {
     }
 
     /// Reads the replicated entries with this key prefix, truncating inline values to the specified number of bytes.
-    async fn read(&self, prefix: &str, most: usize) -> Option<RegisterSnapshot> {
+    async fn read(&self, prefix: &str, max_bytes: usize) -> Option<RegisterSnapshot> {
         let (reply, response) = oneshot::channel();
         self.commands
-            .send(Command::Read { prefix: prefix.to_owned(), max_bytes: most, freshness: self.freshness, reply })
+            .send(Command::Read { prefix: prefix.to_owned(), max_bytes, freshness: self.freshness, reply })
             .await
             .ok()?;
         response.await.ok()
@@ -154,14 +158,14 @@ impl Replica {
     async fn read_decrypted(
         &self,
         prefix: &str,
-        wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<(String, Vec<u8>)>, Unreadable> {
+        key_filter: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(String, Vec<u8>)>, UnreadableValue> {
         let at_rest = self.at_rest.clone();
-        let open = move |key: &str, value: Value, files: &quorate_store::Blobs| {
-            read_value(key, value, files).map(|stored| at_rest.decrypt(key, stored))
+        let decrypt = move |key: &str, value: Value, files: &quorate_store::Blobs| {
+            read_value(key, value, files).map(|stored_value| at_rest.decrypt(key, stored_value))
         };
-        let loaded = self.load(prefix, usize::MAX, wanted, open).await;
-        loaded.into_iter().map(|(key, _, opened)| Ok((key, opened?))).collect()
+        let loaded = self.load(prefix, usize::MAX, key_filter, decrypt).await;
+        loaded.into_iter().map(|(key, _, plaintext)| Ok((key, plaintext?))).collect()
     }
 
     /// Applies `take` to each value that `wanted` selects. Blobs and multiple values are processed on a blocking
@@ -170,40 +174,40 @@ impl Replica {
         &self,
         prefix: &str,
         max_bytes: usize,
-        wanted: impl Fn(&str) -> bool,
-        take: impl Fn(&str, Value, &quorate_store::Blobs) -> io::Result<T> + Clone + Send + 'static,
+        key_filter: impl Fn(&str) -> bool,
+        read_entry: impl Fn(&str, Value, &quorate_store::Blobs) -> io::Result<T> + Clone + Send + 'static,
     ) -> Vec<(String, WriteVersion, T)> {
-        let mut why = String::new();
+        let mut last_error = String::new();
         for _ in 0..READ_ATTEMPTS {
             let Some(RegisterSnapshot { mut registers, files }) = self.read(prefix, max_bytes).await else {
                 return Vec::new();
             };
-            registers.retain(|(key, _, _, is_local)| *is_local && wanted(key));
+            registers.retain(|(key, _, _, is_local)| *is_local && key_filter(key));
             let is_small = matches!(registers[..], [] | [(_, _, Value::Inline(_), _)]);
-            let take = take.clone();
-            let all = move || {
-                let taken = registers.into_iter().map(|(key, version, value, _)| {
-                    let taken = take(&key, value, &files)?;
-                    Ok((key, version, taken))
+            let read_entry = read_entry.clone();
+            let read_all = move || {
+                let entries = registers.into_iter().map(|(key, version, value, _)| {
+                    let contents = read_entry(&key, value, &files)?;
+                    Ok((key, version, contents))
                 });
-                taken.collect::<io::Result<Vec<_>>>()
+                entries.collect::<io::Result<Vec<_>>>()
             };
-            let loaded = if is_small { Ok(all()) } else { runtime::spawn_blocking(all).await };
+            let loaded = if is_small { Ok(read_all()) } else { runtime::spawn_blocking(read_all).await };
             match loaded {
                 Ok(Ok(loaded)) => return loaded,
-                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => why = error.to_string(),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => last_error = error.to_string(),
                 Ok(Err(error)) => {
-                    why = error.to_string();
+                    last_error = error.to_string();
                     break;
                 }
                 Err(error) => {
-                    why = error.to_string();
+                    last_error = error.to_string();
                     break;
                 }
             }
         }
         // If a leader treated this unreadable value as missing, other agents would believe it (R6).
-        drop(self.commands.send(Command::Damaged(format!("failed to read a large value: {why}"))).await);
+        drop(self.commands.send(Command::DataCorrupted(format!("failed to read a large value: {last_error}"))).await);
         std::future::pending().await
     }
 }
@@ -232,12 +236,12 @@ mod tests {
 
     use super::*;
     use crate::at_rest::Source;
-    use crate::traffic_keys::TrafficKeys;
+    use crate::gossip_keys::GossipKeys;
 
     fn replica(keys: &[[u8; 32]]) -> (Replica, mpsc::Receiver<Command>) {
         let (commands, core) = mpsc::channel(8);
         let source = Source::File(Keys::new(keys, true));
-        (Replica::new(commands, AtRest::new(source, TrafficKeys::new(None, None), None)), core)
+        (Replica::new(commands, AtRest::new(source, GossipKeys::new(None, None), None)), core)
     }
 
     #[tokio::test]

@@ -47,10 +47,10 @@ pub async fn run(
     while let Some(WitnessRequest { id, request }) = next.take() {
         tokio::select! {
             biased;
-            newer = requests.recv() => next = newer,
-            answer = send(&mut client, &settings, request) => {
-                debug!(id, ?answer, "Consul witness request finished");
-                drop(commands.send(Command::Tiebreaker { id, answer }).await);
+            newer_request = requests.recv() => next = newer_request,
+            response = send(&mut client, &settings, request) => {
+                debug!(id, answer = ?response, "Consul witness request finished");
+                drop(commands.send(Command::WitnessResponse { id, response }).await);
                 next = requests.recv().await;
             }
         }
@@ -76,15 +76,15 @@ async fn try_send(
     let path = &settings.path;
     Ok(match request {
         Request::Read => match client.read_key(path, REQUEST_TIMEOUT).await? {
-            None => WitnessResponse::Read { index: 0, found: WitnessContents::Nothing },
+            None => WitnessResponse::Read { index: 0, contents: WitnessContents::Missing },
             Some(entry) => {
-                let found =
+                let contents =
                     WitnessJson::decode(&entry.value).map_or_else(WitnessContents::Unreadable, WitnessContents::Record);
-                WitnessResponse::Read { index: entry.index, found }
+                WitnessResponse::Read { index: entry.index, contents }
             }
         },
         Request::Swap { index, record } => WitnessResponse::Swapped(
-            client.swap_key(path, index, WitnessJson::encode(&record).into_bytes(), REQUEST_TIMEOUT).await?,
+            client.cas_key(path, index, WitnessJson::encode(&record).into_bytes(), REQUEST_TIMEOUT).await?,
         ),
     })
 }
@@ -109,31 +109,31 @@ struct Member {
 impl WitnessJson {
     fn encode(record: &Record) -> String {
         let member = |voter: &Voter| Member { id: voter.id.to_string(), instance: hex(voter.instance.0) };
-        let text = Self {
+        let json = Self {
             members: record.members.iter().map(member).collect(),
             cluster: hex(record.cluster.0),
             generation: record.generation.to_string(),
             epoch: record.epoch.0,
             writer: format!("{}.{}", hex(record.writer.0.0), record.writer.1),
         };
-        serde_json::to_string_pretty(&text).unwrap_or_default()
+        serde_json::to_string_pretty(&json).unwrap_or_default()
     }
 
     fn decode(bytes: &[u8]) -> Result<Record, String> {
-        let text: Self = serde_json::from_slice(bytes).map_err(|why| why.to_string())?;
+        let json: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let voter = |member: Member| {
-            let id = MemberId::new(member.id).map_err(|why| why.to_string())?;
+            let id = MemberId::new(member.id).map_err(|error| error.to_string())?;
             Ok(Voter { id, instance: Instance(unhex(&member.instance)?) })
         };
-        let (epoch, seq) = text.generation.split_once('.').ok_or("`generation` is not a valid version")?;
-        let number = |text: &str| text.parse::<u64>().map_err(|why| why.to_string());
-        let (boot, request) = text.writer.split_once('.').ok_or("`writer` does not identify a process")?;
+        let (epoch, seq) = json.generation.split_once('.').ok_or("`generation` is not a valid version")?;
+        let parse_number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
+        let (boot, request) = json.writer.split_once('.').ok_or("`writer` does not identify a process")?;
         Ok(Record {
-            cluster: ClusterId(unhex(&text.cluster)?),
-            generation: WriteVersion { epoch: Epoch(number(epoch)?), seq: Seq(number(seq)?) },
-            members: text.members.into_iter().map(voter).collect::<Result<_, String>>()?,
-            epoch: Epoch(text.epoch),
-            writer: (BootNonce(unhex(boot)?), number(request)?),
+            cluster: ClusterId(unhex(&json.cluster)?),
+            generation: WriteVersion { epoch: Epoch(parse_number(epoch)?), seq: Seq(parse_number(seq)?) },
+            members: json.members.into_iter().map(voter).collect::<Result<_, String>>()?,
+            epoch: Epoch(json.epoch),
+            writer: (BootNonce(unhex(boot)?), parse_number(request)?),
         })
     }
 }

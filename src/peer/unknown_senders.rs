@@ -22,12 +22,12 @@ impl UnknownSenders {
     /// Records a rejected datagram. If it should be logged, returns the number of rejected datagrams since the last log
     /// line.
     pub(crate) fn record(&mut self, from: IpAddr, now: Duration) -> Option<u64> {
-        let is_old = |at: &Duration| now.saturating_sub(*at) >= INTERVAL;
-        let should_log = if let Some(at) = self.logged_at.get(&from) {
-            is_old(at)
+        let is_expired = |logged_at: &Duration| now.saturating_sub(*logged_at) >= INTERVAL;
+        let should_log = if let Some(logged_at) = self.logged_at.get(&from) {
+            is_expired(logged_at)
         } else {
             if self.logged_at.len() >= LOGGED_MAX {
-                self.logged_at.retain(|_, at| !is_old(at));
+                self.logged_at.retain(|_, logged_at| !is_expired(logged_at));
             }
             self.logged_at.len() < LOGGED_MAX
         };
@@ -48,19 +48,19 @@ mod tests {
     fn an_address_is_named_once_an_interval() {
         let mut unknown_senders = UnknownSenders::default();
         let addr: IpAddr = [10, 0, 0, 1].into();
-        let at = Duration::from_secs;
-        assert_eq!(unknown_senders.record(addr, at(100)), Some(0));
-        assert_eq!(unknown_senders.record(addr, at(101)), None);
-        assert_eq!(unknown_senders.record(addr, at(159)), None);
-        assert_eq!(unknown_senders.record(addr, at(160)), Some(2));
+        let logged_at = Duration::from_secs;
+        assert_eq!(unknown_senders.record(addr, logged_at(100)), Some(0));
+        assert_eq!(unknown_senders.record(addr, logged_at(101)), None);
+        assert_eq!(unknown_senders.record(addr, logged_at(159)), None);
+        assert_eq!(unknown_senders.record(addr, logged_at(160)), Some(2));
     }
 
     #[test]
     fn a_flood_from_everywhere_names_few() {
         let mut unknown_senders = UnknownSenders::default();
-        let named = |unknown_senders: &mut UnknownSenders, at: u64| {
+        let named = |unknown_senders: &mut UnknownSenders, logged_at: u64| {
             let all = (0..200_u8)
-                .filter(|n| unknown_senders.record([10, 0, 0, *n].into(), Duration::from_secs(at)).is_some());
+                .filter(|n| unknown_senders.record([10, 0, 0, *n].into(), Duration::from_secs(logged_at)).is_some());
             all.count()
         };
         assert_eq!(named(&mut unknown_senders, 100), LOGGED_MAX);

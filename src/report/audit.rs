@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 pub use self::file::LogFile;
-pub use self::line::{Line, Outcome, Stage};
+pub use self::line::{AuditLine, Outcome, Stage};
 use self::refusals::{LogDecision, RejectionLimiter};
 
 /// Capacity of the queue to the sinks. Only a flood of rejected requests fills it.
@@ -74,13 +74,13 @@ pub trait Sink: Send {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// At least one sink wrote the line.
-    Yes,
+    Written,
     /// This sink failed. Others may have written the line.
     SinkFailed(&'static str),
     /// No sink wrote the line.
     Lost,
     /// A rejected request was only counted, because its address exceeded the rate limit.
-    Counted,
+    Suppressed,
 }
 
 /// The error returned when no sink wrote a line.
@@ -95,11 +95,11 @@ enum Job {
 
 /// Sends jobs to the sinks. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Trail {
+pub struct AuditTrail {
     jobs: SyncSender<Job>,
     required: bool,
     listener: WriteListener,
-    refusals: Arc<Mutex<RejectionLimiter>>,
+    rejections: Arc<Mutex<RejectionLimiter>>,
 }
 
 /// A callback that receives the outcome of each write.
@@ -112,20 +112,20 @@ impl std::fmt::Debug for WriteListener {
     }
 }
 
-impl Trail {
+impl AuditTrail {
     /// Starts the writer thread. `on_written` receives the outcome of each write; it must not block.
     pub fn start(
         sinks: Vec<Box<dyn Sink>>,
         required: bool,
         on_written: impl Fn(WriteOutcome) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let (jobs, received) = std::sync::mpsc::sync_channel(QUEUE_MAX);
+        let (jobs, job_rx) = std::sync::mpsc::sync_channel(QUEUE_MAX);
         let on_written = WriteListener(Arc::new(on_written));
-        let heard = on_written.clone();
+        let listener = on_written.clone();
         std::thread::Builder::new()
             .name("audit".to_owned())
-            .spawn(move || thread::run(sinks, &received, |written| (heard.0)(written)))?;
-        Ok(Self { jobs, required, listener: on_written, refusals: Arc::default() })
+            .spawn(move || thread::run(sinks, &job_rx, |outcome| (listener.0)(outcome)))?;
+        Ok(Self { jobs, required, listener: on_written, rejections: Arc::default() })
     }
 
     /// Whether a change must be logged before it is made.
@@ -136,12 +136,12 @@ impl Trail {
     /// Counts a client's rejected request. If it should be logged, returns the number of earlier rejections that were
     /// suppressed. `now` is monotonic time.
     pub fn record_rejection(&self, client: Option<IpAddr>, now: Duration) -> Option<u64> {
-        let verdict = self.refusals.lock().unwrap_or_else(PoisonError::into_inner).record(client, now);
-        match verdict {
-            LogDecision::Line(unwritten) => Some(unwritten),
-            LogDecision::Counted { first } => {
-                (self.listener.0)(WriteOutcome::Counted);
-                if first {
+        let decision = self.rejections.lock().unwrap_or_else(PoisonError::into_inner).record(client, now);
+        match decision {
+            LogDecision::Log(suppressed_count) => Some(suppressed_count),
+            LogDecision::Suppress { is_first } => {
+                (self.listener.0)(WriteOutcome::Suppressed);
+                if is_first {
                     let client = client.map_or_else(|| "local clients".to_owned(), |client| client.to_string());
                     tracing::warn!(
                         client,
@@ -155,7 +155,7 @@ impl Trail {
     }
 
     /// Writes a line and waits for the result. Fails if no sink accepts it.
-    pub async fn write(&self, line: &Line) -> Result<(), WriteError> {
+    pub async fn write(&self, line: &AuditLine) -> Result<(), WriteError> {
         let outcome = self.enqueue(line)?;
         match tokio::time::timeout(WRITE_TIMEOUT, outcome).await {
             Ok(Ok(outcome)) => outcome,
@@ -165,13 +165,13 @@ impl Trail {
     }
 
     /// Queues a line and does not wait. Its result is only counted.
-    pub fn write_in_background(&self, line: &Line) {
+    pub fn write_in_background(&self, line: &AuditLine) {
         drop(self.enqueue(line));
     }
 
-    fn enqueue(&self, line: &Line) -> Result<oneshot::Receiver<Result<(), WriteError>>, WriteError> {
+    fn enqueue(&self, line: &AuditLine) -> Result<oneshot::Receiver<Result<(), WriteError>>, WriteError> {
         let (reply, outcome) = oneshot::channel();
-        self.jobs.try_send(Job::Write(line.text(), reply)).map_err(|error| {
+        self.jobs.try_send(Job::Write(line.to_json(), reply)).map_err(|error| {
             (self.listener.0)(WriteOutcome::Lost);
             WriteError(match error {
                 TrySendError::Full(_) => format!("the queue is full ({QUEUE_MAX} lines)"),
@@ -225,18 +225,18 @@ mod tests {
     async fn a_line_is_written_when_one_of_the_sinks_has_it() {
         let (good, bad) = (Memory::default(), Memory::default());
         bad.broken.store(true, Ordering::Relaxed);
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let on_written = Arc::clone(&heard);
+        let listener = Arc::new(Mutex::new(Vec::new()));
+        let on_written = Arc::clone(&listener);
         let sinks: Vec<Box<dyn Sink>> = vec![Box::new(bad.clone()), Box::new(good.clone())];
-        let trail = Trail::start(sinks, true, move |written| on_written.lock().unwrap().push(written)).unwrap();
-        let line = Line::sample();
+        let trail = AuditTrail::start(sinks, true, move |outcome| on_written.lock().unwrap().push(outcome)).unwrap();
+        let line = AuditLine::sample();
         trail.write(&line).await.unwrap();
-        assert_eq!(*heard.lock().unwrap(), [WriteOutcome::SinkFailed("memory"), WriteOutcome::Yes]);
-        assert_eq!(*good.lines.lock().unwrap(), [line.text()]);
+        assert_eq!(*listener.lock().unwrap(), [WriteOutcome::SinkFailed("memory"), WriteOutcome::Written]);
+        assert_eq!(*good.lines.lock().unwrap(), [line.to_json()]);
         good.broken.store(true, Ordering::Relaxed);
         let lost = trail.write(&line).await.unwrap_err();
         assert!(lost.to_string().contains("broken"), "{lost}");
-        assert_eq!(heard.lock().unwrap().last(), Some(&WriteOutcome::Lost));
+        assert_eq!(listener.lock().unwrap().last(), Some(&WriteOutcome::Lost));
         trail.reopen();
         trail.write(&line).await.unwrap();
         assert_eq!(good.lines.lock().unwrap().len(), 2);

@@ -54,8 +54,10 @@ fn latest_attempt(error: &str) -> &str {
     const SEPARATOR: &str = "': retry attempt #";
     // A long error is stored without its beginning.
     let attempts = error.strip_prefix("retry attempt #").or_else(|| Some(error.split_once(SEPARATOR)?.1));
-    let Some((_, rest)) = attempts.and_then(|text| text.split_once(" failed '")) else { return error };
-    rest.split_once(SEPARATOR).map_or(rest.strip_suffix('\'').unwrap_or(rest), |(latest, _)| latest)
+    let Some((_, attempt_text)) = attempts.and_then(|text| text.split_once(" failed '")) else { return error };
+    attempt_text
+        .split_once(SEPARATOR)
+        .map_or(attempt_text.strip_suffix('\'').unwrap_or(attempt_text), |(latest, _)| latest)
 }
 
 fn strip_colors(text: &str) -> String {
@@ -99,9 +101,13 @@ fn unwrap_lines(text: &str) -> String {
     let mut previous = "";
     for line in text.lines() {
         let width = previous.chars().count();
-        let word = line.chars().take_while(|c| !c.is_whitespace()).count();
+        let word_width = line.chars().take_while(|c| !c.is_whitespace()).count();
         let is_wrappable = !previous.starts_with(char::is_whitespace) && (1..=WRAP_COLUMN).contains(&width);
-        unwrapped.push(if is_wrappable && word > 0 && width + 1 + word >= WRAP_COLUMN { ' ' } else { '\n' });
+        unwrapped.push(if is_wrappable && word_width > 0 && width + 1 + word_width >= WRAP_COLUMN {
+            ' '
+        } else {
+            '\n'
+        });
         unwrapped.push_str(line);
         previous = line;
     }
@@ -153,7 +159,7 @@ fn shorten(text: &str) -> String {
     if length <= LENGTH_MAX {
         return line;
     }
-    let head = LENGTH_MAX * 2 / 3;
-    let tail = LENGTH_MAX - head - 1;
-    line.chars().take(head).chain(['…']).chain(line.chars().skip(length - tail)).collect()
+    let head_len = LENGTH_MAX * 2 / 3;
+    let tail_len = LENGTH_MAX - head_len - 1;
+    line.chars().take(head_len).chain(['…']).chain(line.chars().skip(length - tail_len)).collect()
 }

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
     /// Why this process is not ready (bootstrapping, disk full, stopping), or `None` if it is.
-    pub not_ready: Option<String>,
+    pub not_ready_reason: Option<String>,
     /// The conditions for processing a change now.
     pub checks: Vec<Check>,
     /// The results of the task dependency checks.
-    pub findings: Findings,
+    pub dependency_checks: DependencyChecks,
 }
 
 /// A condition that must hold for a change to be processed.
@@ -89,7 +89,7 @@ impl Dependency {
 
 /// The result of the last check of a dependency.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Finding {
+pub enum CheckResult {
     /// The first check is in progress.
     Pending,
     /// The dependency is usable.
@@ -100,19 +100,19 @@ pub enum Finding {
 
 /// The results of the task dependency checks. They do not affect readiness: the agent still votes and serves requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct DependencyChecks {
     /// The dependencies that the tasks need.
-    pub all: BTreeMap<Dependency, Finding>,
+    pub by_dependency: BTreeMap<Dependency, CheckResult>,
     /// The blocked tasks according to each dependency's latest check.
     pub blocked_by: BTreeMap<Dependency, Arc<BlockedTasks>>,
     /// A description of the unmet local requirements, by task.
     pub unmet_requirements: Arc<BTreeMap<TaskName, String>>,
     /// The tasks that module preparation found to be blocked.
-    pub preparation: Arc<BlockedTasks>,
+    pub blocked_by_preparation: Arc<BlockedTasks>,
     /// Whether the tasks are loaded, so that `all` is complete.
     pub tasks_loaded: bool,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
-    pub delegates: bool,
+    pub delegates_runs: bool,
     /// The standby status, or `None` if this agent does not prepare tasks in advance.
     pub standby: Option<Arc<StandbyReport>>,
 }
@@ -129,33 +129,37 @@ pub struct StandbyReport {
     pub failed: BTreeMap<String, String>,
 }
 
-impl Findings {
+impl DependencyChecks {
     /// Returns the completed checks, each with its failure reason, if any.
     pub fn results(&self) -> impl Iterator<Item = (Dependency, Option<&str>)> {
-        self.all.iter().filter_map(|(dependency, finding)| match finding {
-            Finding::Pending => None,
-            Finding::Passed => Some((*dependency, None)),
-            Finding::Failed(why) => Some((*dependency, Some(why.as_str()))),
+        self.by_dependency.iter().filter_map(|(dependency, result)| match result {
+            CheckResult::Pending => None,
+            CheckResult::Passed => Some((*dependency, None)),
+            CheckResult::Failed(reason) => Some((*dependency, Some(reason.as_str()))),
         })
     }
 
     /// Returns all tasks whose requirements this agent does not meet.
     pub fn blocked_tasks(&self) -> BlockedTasks {
-        let mut all = BlockedTasks::clone(&self.preparation);
+        let mut tasks = BlockedTasks::clone(&self.blocked_by_preparation);
         for blocked in self.blocked_by.values() {
-            all.add(blocked);
+            tasks.add(blocked);
         }
-        all
+        tasks
     }
 
     /// Returns whether this agent is eligible to be the leader.
     pub fn eligibility(&self) -> Eligibility {
-        let of_leader = || self.all.iter().filter(|(of, _)| !self.delegates || Dependency::SOURCES.contains(of));
-        if of_leader().any(|(_, finding)| matches!(finding, Finding::Failed(_))) {
+        let leader_checks = || {
+            self.by_dependency
+                .iter()
+                .filter(|(dependency, _)| !self.delegates_runs || Dependency::SOURCES.contains(dependency))
+        };
+        if leader_checks().any(|(_, result)| matches!(result, CheckResult::Failed(_))) {
             Eligibility::Unable
-        } else if !self.tasks_loaded || of_leader().any(|(_, finding)| *finding == Finding::Pending) {
+        } else if !self.tasks_loaded || leader_checks().any(|(_, result)| *result == CheckResult::Pending) {
             Eligibility::Unknown
-        } else if of_leader().any(|(of, _)| *of != Dependency::WorkingDir) {
+        } else if leader_checks().any(|(dependency, _)| *dependency != Dependency::WorkingDir) {
             Eligibility::Able
         } else {
             Eligibility::Unneeded

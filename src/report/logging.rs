@@ -48,7 +48,7 @@ pub enum LogLevel {
 impl LogLevel {
     /// Libraries log only warnings and errors, except with the level `trace`.
     fn filter(self) -> Targets {
-        let (own, libraries) = match self {
+        let (quorate_level, library_level) = match self {
             Self::Trace => (LevelFilter::TRACE, LevelFilter::TRACE),
             Self::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
             Self::Info => (LevelFilter::INFO, LevelFilter::WARN),
@@ -56,7 +56,7 @@ impl LogLevel {
             Self::Error => (LevelFilter::ERROR, LevelFilter::WARN),
         };
         // A target matches by prefix, so this covers all of our crates.
-        Targets::new().with_target("quorate", own).with_default(libraries)
+        Targets::new().with_target("quorate", quorate_level).with_default(library_level)
     }
 
     /// Returns the name of the level in `tracing`.
@@ -86,24 +86,24 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let mut guards = vec![guard];
     let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
     let base = fmt::layer().with_writer(writer).with_timer(timer);
-    let own = match settings.format {
+    let stderr_layer = match settings.format {
         LogFormat::Json => base.json().flatten_event(true).map_event_format(target::PublicTargets).boxed(),
         LogFormat::Text => {
-            let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
-            base.fmt_fields(OneLine).with_target(false).with_ansi(colour).boxed()
+            let use_color = std::io::IsTerminal::is_terminal(&std::io::stderr());
+            base.fmt_fields(OneLine).with_target(false).with_ansi(use_color).boxed()
         }
     };
-    let mut silent = None;
-    let copy = settings.syslog.as_ref().map(|syslog| {
+    let mut connect_error = None;
+    let syslog_layer = settings.syslog.as_ref().map(|syslog| {
         let mut socket = Socket::new(syslog.path.clone());
-        silent = socket.connect().err();
+        connect_error = socket.connect().err();
         let (writer, guard) = non_blocking_writer("syslog", socket);
         guards.push(guard);
         fmt::layer().fmt_fields(OneLine).event_format(Message::new(syslog)).with_writer(writer)
     });
     // This fails only in tests that start two agents in one process. Both then use the first one's log.
-    drop(registry().with(settings.level.filter()).with(own).with(copy).try_init());
-    if let Some(error) = silent {
+    drop(registry().with(settings.level.filter()).with(stderr_layer).with(syslog_layer).try_init());
+    if let Some(error) = connect_error {
         tracing::warn!(%error, "syslog is unreachable: logs are not sent to it until it recovers");
     }
     guards
@@ -117,7 +117,7 @@ impl<'writer> FormatFields<'writer> for OneLine {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&plain_text::line(&text))
+        writer.write_str(&plain_text::escape_line(&text))
     }
 }
 

@@ -30,7 +30,7 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::tolerance::Tolerance;
 
 pub use self::classic::CONTENT_TYPE as CLASSIC_CONTENT_TYPE;
-pub use self::groups::CONNECTIONS_REFUSED;
+pub use self::groups::CONNECTION_REJECTION_REASONS;
 use self::groups::{
     AuditMetrics, DeliveryMetrics, HttpMetrics, LeadershipMetrics, MembershipMetrics, RunMetrics, StoreMetrics,
     TrafficMetrics,
@@ -39,8 +39,8 @@ use self::labels::{
     ByDirection, ByEndpointAndStatus, ByKind, ByNotifyAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
     ByTaskAndOutcome, LabelValue,
 };
-pub use self::labels::{Direction, Outcome, Spans};
-use self::scrape::Scrape;
+pub use self::labels::{Direction, Outcome, SpanOutcome};
+use self::scrape::ScrapeCollector;
 pub use self::scrape::Sources;
 use self::text::MetricsText;
 
@@ -51,7 +51,7 @@ pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; cha
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
-    scrape: Arc<Scrape>,
+    scrape: Arc<ScrapeCollector>,
     runs: RunMetrics,
     membership: MembershipMetrics,
     leadership: LeadershipMetrics,
@@ -71,27 +71,27 @@ impl Default for Metrics {
 impl Metrics {
     /// Creates the metrics with all values at zero.
     pub fn new() -> Self {
-        let (mut registry, scrape) = (Registry::default(), Arc::<Scrape>::default());
+        let (mut registry, scrape) = (Registry::default(), Arc::<ScrapeCollector>::default());
         registry.register_collector(Box::new(process::Process::default()));
-        let prefixed = registry.sub_registry_with_prefix("quorate");
-        prefixed.register_collector(Box::new(scrape.clone()));
+        let sub_registry = registry.sub_registry_with_prefix("quorate");
+        sub_registry.register_collector(Box::new(scrape.clone()));
         Self {
-            membership: MembershipMetrics::register(prefixed),
-            leadership: LeadershipMetrics::register(prefixed),
-            traffic: TrafficMetrics::register(prefixed),
-            store: StoreMetrics::register(prefixed),
-            runs: RunMetrics::register(prefixed),
-            delivery: DeliveryMetrics::register(prefixed),
-            http: HttpMetrics::register(prefixed),
-            audit: AuditMetrics::register(prefixed),
+            membership: MembershipMetrics::register(sub_registry),
+            leadership: LeadershipMetrics::register(sub_registry),
+            traffic: TrafficMetrics::register(sub_registry),
+            store: StoreMetrics::register(sub_registry),
+            runs: RunMetrics::register(sub_registry),
+            delivery: DeliveryMetrics::register(sub_registry),
+            http: HttpMetrics::register(sub_registry),
+            audit: AuditMetrics::register(sub_registry),
             scrape,
             registry,
         }
     }
 
     /// Sets the sources that are read at scrape time. Later calls are ignored.
-    pub fn read_from(&self, sources: Sources) {
-        self.scrape.read_from(sources);
+    pub fn set_sources(&self, sources: Sources) {
+        self.scrape.set_sources(sources);
     }
 
     /// Removes the series of deleted tasks. Only a leader knows which tasks exist.
@@ -120,7 +120,7 @@ impl Metrics {
 
     /// Keeps one series for each replication fault. A lasting fault is never missing from a scrape.
     fn observe_faults(&self, view: &View) {
-        let Ok(mut shown) = self.leadership.exported_faults.lock() else { return };
+        let Ok(mut exported_paths) = self.leadership.exported_faults.lock() else { return };
         let paths = view.replication_faults.iter().map(|fault| ByPath {
             member: fault.member.to_string(),
             address: view.member(&fault.member).map(|it| it.gossip_addr.to_string()).unwrap_or_default(),
@@ -128,13 +128,13 @@ impl Metrics {
             protocol: LabelValue(fault.cause.as_str()),
         });
         let paths: Vec<ByPath> = paths.collect();
-        for cleared in shown.iter().filter(|path| !paths.contains(path)) {
-            self.leadership.replication_faults.remove(cleared);
+        for cleared_path in exported_paths.iter().filter(|path| !paths.contains(path)) {
+            self.leadership.replication_faults.remove(cleared_path);
         }
         for path in &paths {
             self.leadership.replication_faults.get_or_create(path).set(1);
         }
-        *shown = paths;
+        *exported_paths = paths;
     }
 
     /// Counts a successful or failed notification delivery for a `notify` block.
@@ -144,15 +144,15 @@ impl Metrics {
     }
 
     /// Counts spans by outcome.
-    pub fn trace_spans(&self, what: Spans, count: u64) {
-        self.delivery.trace_spans.get_or_create(&ByOutcome { outcome: what.label() }).inc_by(count);
+    pub fn record_spans(&self, outcome: SpanOutcome, count: u64) {
+        self.delivery.trace_spans.get_or_create(&ByOutcome { outcome: outcome.label() }).inc_by(count);
     }
 
     /// Sets the end of this agent's lease on `CLOCK_BOOTTIME` ([`quorate_cluster::Now::boot`]), or `None` if it has
     /// none.
-    pub fn set_lease_end(&self, end: Option<Duration>) {
-        if let Ok(mut slot) = self.leadership.lease_end.lock() {
-            *slot = end;
+    pub fn set_lease_expiry(&self, expires_at: Option<Duration>) {
+        if let Ok(mut guard) = self.leadership.lease_expiry.lock() {
+            *guard = expires_at;
         }
     }
 
@@ -189,20 +189,20 @@ impl Metrics {
     }
 
     /// Sets the address of the gossip socket, for which the kernel counts dropped datagrams.
-    pub fn set_gossip(&self, bound: SocketAddr) {
-        if let Ok(mut slot) = self.traffic.gossip.lock() {
-            *slot = Some(bound);
+    pub fn set_gossip_addr(&self, bind_addr: SocketAddr) {
+        if let Ok(mut guard) = self.traffic.gossip_addr.lock() {
+            *guard = Some(bind_addr);
         }
     }
 
-    /// Counts a rejected control connection; `reason` is one of [`CONNECTIONS_REFUSED`].
-    pub fn connection_refused(&self, reason: &'static str) {
+    /// Counts a rejected control connection; `reason` is one of [`CONNECTION_REJECTION_REASONS`].
+    pub fn record_rejected_connection(&self, reason: &'static str) {
         self.traffic.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
     }
 
     /// Counts an encrypted message that contains an implausibly large number. `number` is a fixed label for the field.
-    pub fn implausible_message(&self, number: &'static str) {
-        self.traffic.implausible_messages.get_or_create(&ByReason { reason: LabelValue(number) }).inc();
+    pub fn record_implausible_message(&self, field: &'static str) {
+        self.traffic.implausible_messages.get_or_create(&ByReason { reason: LabelValue(field) }).inc();
     }
 
     /// Sets the number of live keys and tombstones.
@@ -216,17 +216,17 @@ impl Metrics {
     }
 
     /// Counts an error of the gossip library; `kind` is a short fixed word.
-    pub fn foca_error(&self, kind: &'static str) {
+    pub fn record_gossip_error(&self, kind: &'static str) {
         self.membership.foca_errors.get_or_create(&ByKind { kind: LabelValue(kind) }).inc();
     }
 
     /// Reports how late a timer fired. The metric keeps the maximum.
-    pub fn timer_lateness(&self, late: Duration) {
+    pub fn record_timer_lateness(&self, lateness: Duration) {
         // Positive floats order like their bits, so this is a maximum without a lock.
         self.membership
             .timer_lateness
             .inner()
-            .fetch_max(late.as_secs_f64().to_bits(), std::sync::atomic::Ordering::Relaxed);
+            .fetch_max(lateness.as_secs_f64().to_bits(), std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Sets the local health score, a self-measured indicator of slowness.
@@ -241,32 +241,32 @@ impl Metrics {
     }
 
     /// Counts a finished run of this task.
-    pub fn run_finished(&self, task: &str, outcome: Outcome, took: Duration) {
+    pub fn run_finished(&self, task: &str, outcome: Outcome, duration: Duration) {
         self.runs.add_task(task);
         let label = ByTaskAndOutcome { task: task.to_owned(), outcome: outcome.label() };
         self.runs.finished.get_or_create(&label).inc();
-        self.runs.seconds.get_or_create(&ByTask { task: task.to_owned() }).observe(took.as_secs_f64());
+        self.runs.seconds.get_or_create(&ByTask { task: task.to_owned() }).observe(duration.as_secs_f64());
     }
 
     /// Records the time from a change to the end of the successful run that applied it.
-    pub fn change_applied(&self, took: Duration) {
-        self.runs.time_to_sync.observe(took.as_secs_f64());
+    pub fn change_applied(&self, duration: Duration) {
+        self.runs.time_to_sync.observe(duration.as_secs_f64());
     }
 
     /// Reports how long a durable write took.
-    pub fn store_commit(&self, took: Duration) {
-        self.store.commit_seconds.observe(took.as_secs_f64());
+    pub fn record_store_commit(&self, duration: Duration) {
+        self.store.commit_seconds.observe(duration.as_secs_f64());
     }
 
     fn refresh_lease(&self) {
-        self.leadership.lease_left.set(MetricsText::lease_left(self).unwrap_or_default().as_secs_f64());
+        self.leadership.lease_remaining.set(MetricsText::lease_remaining(self).unwrap_or_default().as_secs_f64());
     }
 }
 
 impl MetricsText for Metrics {
     fn text(&self) -> String {
         self.refresh_lease();
-        self.traffic.refresh_queue();
+        self.traffic.refresh_queue_drops();
         self.prune_deleted_tasks();
         let mut text = String::new();
         match encode(&mut text, &self.registry) {
@@ -277,20 +277,20 @@ impl MetricsText for Metrics {
     }
 
     fn classic_text(&self) -> String {
-        classic::text(&self.text())
+        classic::from_openmetrics(&self.text())
     }
 
     fn api_certificate_expiry(&self) -> Option<i64> {
-        self.scrape.api_certificate()
+        self.scrape.certificate_expiry()
     }
 
-    fn api_certificate(&self, ends: i64) {
-        self.scrape.set_api_certificate(ends);
+    fn set_api_certificate_expiry(&self, expires_at: i64) {
+        self.scrape.set_certificate_expiry(expires_at);
     }
 
-    fn lease_left(&self) -> Option<Duration> {
-        let end = self.leadership.lease_end.lock().ok().and_then(|slot| *slot)?;
-        Some(end.saturating_sub(clock::now().boot))
+    fn lease_remaining(&self) -> Option<Duration> {
+        let expires_at = self.leadership.lease_expiry.lock().ok().and_then(|guard| *guard)?;
+        Some(expires_at.saturating_sub(clock::now().boot))
     }
 
     fn health_score(&self) -> u8 {
@@ -313,20 +313,20 @@ impl MetricsText for Metrics {
         self.audit.lost.inc();
     }
 
-    fn audit_counted(&self) {
-        self.audit.counted.inc();
+    fn audit_suppressed(&self) {
+        self.audit.suppressed.inc();
     }
 
-    fn http_connections(&self, more: i64) {
-        self.http.connections.inc_by(more);
+    fn add_http_connections(&self, delta: i64) {
+        self.http.connections.inc_by(delta);
     }
 
     fn http_connection_refused(&self, reason: &'static str) {
-        self.http.refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
+        self.http.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
     }
 
     fn http_connection_ended(&self, reason: &'static str) {
-        self.http.ended.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
+        self.http.connections_ended.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
     }
 }
 

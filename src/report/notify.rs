@@ -1,6 +1,6 @@
 //! Delivers event notifications by webhook or command.
 //!
-//! Only [`Sender::deliver`] does I/O. `agent/notices.rs` decides what to send, and handles retries and deduplication.
+//! Only [`Sender::deliver`] does I/O. `agent/notifications.rs` decides what to send, and handles retries and deduplication.
 
 mod body;
 mod command;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate_base::secret::SecretString;
 
 pub use self::body::{Notification, Subject};
-pub use self::webhook::SIGNATURE;
+pub use self::webhook::SIGNATURE_HEADER;
 pub use self::webhook::WebhookSetupError;
 
 /// The kinds of events.
@@ -30,7 +30,7 @@ pub enum Kind {
     /// A task has a hold or a warning.
     Hold,
     /// An out-of-sync task needs attention or has exceeded `warn_behind`.
-    Behind,
+    OutOfSync,
     /// A task that was reported out of sync is in sync again.
     InSync,
     /// The leader changed.
@@ -49,7 +49,7 @@ impl Kind {
         Self::Hold,
         Self::Leader,
         Self::Member,
-        Self::Behind,
+        Self::OutOfSync,
         Self::InSync,
     ];
 
@@ -61,7 +61,7 @@ impl Kind {
             Self::Approval => "approval",
             Self::Drift => "drift",
             Self::Hold => "hold",
-            Self::Behind => "behind",
+            Self::OutOfSync => "behind",
             Self::InSync => "in-sync",
             Self::Leader => "leader",
             Self::Member => "member",
@@ -75,7 +75,7 @@ pub struct Settings {
     /// The block's label.
     pub name: String,
     /// The events to send.
-    pub on: BTreeSet<Kind>,
+    pub events: BTreeSet<Kind>,
     /// The delivery method.
     pub transport: Transport,
     /// Timeout of one delivery.
@@ -114,15 +114,15 @@ pub enum Format {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeliveryError {
     /// A human-readable reason that omits the URL.
-    pub why: String,
+    pub reason: String,
     /// The receiver will never accept this notification.
-    pub is_final: bool,
+    pub is_permanent: bool,
 }
 
 impl From<String> for DeliveryError {
     /// Creates a retryable error.
-    fn from(why: String) -> Self {
-        Self { why, is_final: false }
+    fn from(reason: String) -> Self {
+        Self { reason, is_permanent: false }
     }
 }
 

@@ -127,11 +127,11 @@ impl Socket {
         if self.connection.is_none() {
             self.connect()?;
         }
-        let sent = self.connection.as_mut().map_or(Ok(()), |connection| connection.send(message));
-        if sent.is_err() {
+        let result = self.connection.as_mut().map_or(Ok(()), |connection| connection.send(message));
+        if result.is_err() {
             self.connection = None;
         }
-        sent
+        result
     }
 }
 

@@ -8,7 +8,7 @@ pub use quorate_core::coordinator::ExecutorView;
 use quorate_core::definition::{SourceId, TaskSpec};
 use quorate_core::records::Pause;
 use quorate_core::records::plans::PlanView;
-use quorate_core::roster::{self, DefinitionDiff};
+use quorate_core::registry::{self, DefinitionDiff};
 use quorate_core::task::report::{RunProgress, TaskReport};
 use quorate_core::task::{RunId, TaskList, TaskName};
 use quorate_proto::MemberId;
@@ -37,7 +37,7 @@ pub struct TasksSnapshot {
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// The revision of each task that has one.
-    pub revisions: roster::TasksByName,
+    pub revisions: registry::TasksByName,
     /// Members that execute runs, sorted by ID; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

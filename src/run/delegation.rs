@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use quorate_base::runtime;
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_peer::api_request::Forwarded;
+use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::codec;
 use tokio::sync::mpsc;
 
@@ -28,39 +28,39 @@ use crate::revisions::LocalModuleReader;
 /// Starts serving run requests from other members. If only the leader executes runs, only requests about files and
 /// reports about runs that no leader tracks anymore are served.
 pub fn start(
-    is_shared: bool,
+    delegates_runs: bool,
     executor: &Arc<Executor>,
-    copies: Arc<LocalModuleReader>,
-    mut queue: mpsc::Receiver<Forwarded>,
+    module_reader: Arc<LocalModuleReader>,
+    mut queue: mpsc::Receiver<ForwardedRequest>,
 ) {
     let executor = executor.clone();
     let processes = &executor.runner.processes;
     runtime::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));
-    if is_shared {
+    if delegates_runs {
         runtime::spawn(executor.clone().run());
     }
     runtime::spawn(async move {
-        while let Some(Forwarded { request, reply }) = queue.recv().await {
-            let (executor, copies) = (executor.clone(), copies.clone());
+        while let Some(ForwardedRequest { request, reply }) = queue.recv().await {
+            let (executor, module_reader) = (executor.clone(), module_reader.clone());
             // A response may have to wait for a quorum.
             runtime::spawn(async move {
-                let answer = match codec::decode_frame::<Call>(&request.body) {
-                    Ok(call @ (Call::OwnCopy { .. } | Call::LastUsed { .. })) => {
+                let response = match codec::decode_frame::<Call>(&request.body) {
+                    Ok(call @ (Call::LocalCopy { .. } | Call::LastRunFiles { .. })) => {
                         let view = executor.leases.transport.views.borrow().clone();
-                        let answer = runtime::spawn_blocking(move || copies.respond(&call, &view)).await;
-                        answer.unwrap_or_else(|error| Reply::Refused(error.to_string()))
+                        let response = runtime::spawn_blocking(move || module_reader.respond(&call, &view)).await;
+                        response.unwrap_or_else(|error| Reply::Rejected(error.to_string()))
                     }
-                    Ok(call @ (Call::Files { .. } | Call::Detached { .. })) => {
+                    Ok(call @ (Call::ReportFiles { .. } | Call::Detached { .. })) => {
                         executor.leases.transport.call_local(call).await
                     }
-                    _ if !is_shared => {
-                        Reply::Refused("only the leader executes runs (executors = \"leader\")".to_owned())
+                    _ if !delegates_runs => {
+                        Reply::Rejected("only the leader executes runs (executors = \"leader\")".to_owned())
                     }
                     Ok(call @ (Call::Assign { .. } | Call::Cancel { .. })) => executor.handle(call).await,
                     Ok(call) => executor.leases.transport.call_local(call).await,
-                    Err(error) => Reply::Refused(error.to_string()),
+                    Err(error) => Reply::Rejected(error.to_string()),
                 };
-                drop(reply.send(transport::response(&answer)));
+                drop(reply.send(transport::encode_reply(&response)));
             });
         }
     });

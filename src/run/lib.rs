@@ -11,15 +11,15 @@ pub mod traces;
 use futures_util::future::BoxFuture;
 use quorate_source::consul::settings::Credentials;
 use quorate_source::vault::{self, Lease};
-use quorate_terraform::template::{DynamicError, RenderedTemplates, RunTemplates};
+use quorate_terraform::template::{RenderError, RenderedTemplates, RunTemplates};
 
 /// Resolves a run's secrets from files, the environment and Vault. Implemented by a crate with access to all three.
 pub trait Secrets: std::fmt::Debug + Send + Sync {
     /// Renders the templates in a run's strings.
-    fn fill<'a>(&'a self, texts: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, DynamicError>>;
+    fn render<'a>(&'a self, templates: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, RenderError>>;
 
     /// Returns the agent's current Consul credentials, if Vault rotates them.
-    fn leased_for_consul(&self) -> Option<Credentials>;
+    fn consul_credentials(&self) -> Option<Credentials>;
 
     /// Returns the Vault client.
     fn vault(&self) -> Result<vault::Client, NoVaultClient>;
@@ -40,9 +40,9 @@ pub enum NoVaultClient {
 #[derive(Debug)]
 pub struct RunValues {
     /// The rendered strings.
-    pub filled: RenderedTemplates<RunTemplates>,
+    pub rendered: RenderedTemplates<RunTemplates>,
     /// The rendered strings with placeholders for dynamic secrets, for comparing runs. `None` without dynamic secrets.
-    pub stable: Option<RunTemplates>,
+    pub with_placeholders: Option<RunTemplates>,
     /// The leases of the dynamic secrets, which are revoked on drop.
     pub leases: RunLeases,
 }
@@ -51,7 +51,7 @@ pub struct RunValues {
 #[derive(Debug, Default)]
 pub struct RunLeases {
     /// Leases of secrets in module or environment variables, which the run may pass on to an application.
-    pub of_variables: Vec<Lease>,
+    pub variable_leases: Vec<Lease>,
     /// Leases of secrets that are only used to authenticate providers and the backend.
-    pub of_logins: Vec<Lease>,
+    pub auth_leases: Vec<Lease>,
 }

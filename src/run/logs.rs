@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use chrono::SecondsFormat;
 use quorate_base::clock;
-use quorate_core::task::{LogBounds as Bounds, RunId, TaskName};
+use quorate_core::task::{LogLimits as Bounds, RunId, TaskName};
 use quorate_proto::Epoch;
 use tokio::sync::{Notify, mpsc};
 use tracing::warn;
 
-pub use self::reader::{LogReader, LogState, NoLog, Run};
+pub use self::reader::{LogError, LogReader, LogState, Run};
 use self::table::LogTable;
 use self::text::CompressedLog;
 pub use self::text::LogChunk;
@@ -37,7 +37,7 @@ const LOG_PREFIX: &str = "log/";
 /// Minimum interval between writes of an active run's log: the first if it grew by a quarter, otherwise the second.
 const WRITE_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 /// Maximum number of logs queued for writing. Each can be as large as `max_size`.
-const WAITING_MAX: usize = 64;
+const QUEUED_JOBS_MAX: usize = 64;
 
 /// Returns the store key of a task's log index.
 fn index_key(task: &str) -> String {
@@ -70,21 +70,21 @@ struct State {
     /// write prepends the stored output of earlier attempts.
     is_missing_start: bool,
     /// Number of pending writer jobs for this log.
-    pending: usize,
+    pending_jobs: usize,
     /// Whether the text ends with a complete line.
     ends_with_newline: bool,
     /// The last partial write during the run.
-    last_write: Option<GrowingLog>,
+    last_write: Option<PartialWrite>,
 }
 
 /// The last write of a log whose run is still in progress.
 #[derive(Debug, Clone, Copy)]
-struct GrowingLog {
+struct PartialWrite {
     epoch: Epoch,
     /// The length of the text in bytes.
     len: u64,
     /// The time of the write, by `Now::mono`.
-    at: Duration,
+    written_at: Duration,
 }
 
 impl LiveLog {
@@ -95,7 +95,7 @@ impl LiveLog {
             is_superseded: false,
             is_tracked_as_leader: false,
             is_missing_start: false,
-            pending: 0,
+            pending_jobs: 0,
             ends_with_newline: true,
             last_write: None,
         };
@@ -126,18 +126,18 @@ impl LiveLog {
     }
 
     /// Returns a chunk starting at offset `from`, and whether it is the last.
-    pub(crate) fn read(&self, from: u64, max: usize) -> Option<(LogChunk, bool)> {
+    pub(crate) fn read(&self, offset: u64, max_bytes: usize) -> Option<(LogChunk, bool)> {
         let state = self.state();
-        let chunk = state.text.read(from, max)?;
-        let over = state.is_complete && chunk.next >= state.text.len();
-        Some((chunk, over))
+        let chunk = state.text.read(offset, max_bytes)?;
+        let is_last = state.is_complete && chunk.next_offset >= state.text.len();
+        Some((chunk, is_last))
     }
 }
 
 /// Formats an agent message as a log line.
-fn format_message(message: &str, at_line: bool) -> String {
-    let at = clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true);
-    format!("{}==> {at} {message}\n", if at_line { "" } else { "\n" })
+fn format_message(message: &str, at_line_start: bool) -> String {
+    let timestamp = clock::utc().to_rfc3339_opts(SecondsFormat::Millis, true);
+    format!("{}==> {timestamp} {message}\n", if at_line_start { "" } else { "\n" })
 }
 
 /// A job for the log writer.
@@ -146,25 +146,25 @@ enum Job {
     /// Store the current log of a run.
     Store {
         epoch: Epoch,
-        live: Arc<LiveLog>,
+        live_log: Arc<LiveLog>,
         /// The current Unix time in seconds.
-        at: i64,
+        timestamp: i64,
         /// Whether a run process exited. Otherwise, the log has only grown.
-        is_over: bool,
+        has_exited: bool,
     },
     /// Close the log of a previous leader's run with this message.
     CloseInterrupted {
         epoch: Epoch,
         task: TaskName,
         run: RunId,
-        said: String,
+        message: String,
         /// When the exit was detected, as Unix time in seconds.
-        at: i64,
+        timestamp: i64,
     },
     /// Complete the logs of these finished runs, in case the previous leader failed before storing them in full.
     Complete { epoch: Epoch, runs: Vec<(TaskName, RunId)> },
     /// Delete this run's stored log.
-    Drop { epoch: Epoch, task: TaskName, run: RunId },
+    Delete { epoch: Epoch, task: TaskName, run: RunId },
     /// Delete all logs of a deleted task.
     DeleteAll { epoch: Epoch, task: TaskName },
 }
@@ -172,19 +172,19 @@ enum Job {
 /// This agent's in-memory run logs and the writer's queue. Shared between threads.
 #[derive(Debug)]
 pub struct Logs {
-    bounds: Bounds,
+    limits: Bounds,
     /// The latest log of each task, and the logs queued for writing.
     table: Mutex<LogTable>,
     jobs: Option<mpsc::UnboundedSender<Job>>,
-    waiting: AtomicUsize,
+    queued_jobs: AtomicUsize,
     /// Wakes the writer when a log is opened.
     log_opened: Notify,
 }
 
 impl Logs {
     /// Creates an empty set of logs. Nothing is persisted without the writer queue `jobs`.
-    fn new(bounds: Bounds, jobs: Option<mpsc::UnboundedSender<Job>>) -> Self {
-        Self { bounds, table: Mutex::default(), jobs, waiting: AtomicUsize::new(0), log_opened: Notify::new() }
+    fn new(limits: Bounds, jobs: Option<mpsc::UnboundedSender<Job>>) -> Self {
+        Self { limits, table: Mutex::default(), jobs, queued_jobs: AtomicUsize::new(0), log_opened: Notify::new() }
     }
 
     fn live_logs(&self) -> MutexGuard<'_, LogTable> {
@@ -195,22 +195,22 @@ impl Logs {
     /// writing and that of the previous run, whose result may not be reported yet.
     pub(crate) fn begin(&self, task: &TaskName, run: RunId) -> Arc<LiveLog> {
         let mut table = self.live_logs();
-        table.retain_of_task(task, |live| {
-            let mut state = live.state();
-            let is_kept = live.run == run || state.pending > 0;
-            is_kept || !state.is_complete && !std::mem::replace(&mut state.is_superseded, true)
+        table.retain_for_task(task, |live_log| {
+            let mut state = live_log.state();
+            let is_needed = live_log.run == run || state.pending_jobs > 0;
+            is_needed || !state.is_complete && !std::mem::replace(&mut state.is_superseded, true)
         });
-        let fresh = || Arc::new(LiveLog::new(task.clone(), run, self.bounds.max_size));
-        let live = table.get(run).cloned().unwrap_or_else(fresh);
-        table.insert(&live);
+        let new_log = || Arc::new(LiveLog::new(task.clone(), run, self.limits.max_size));
+        let live_log = table.get(run).cloned().unwrap_or_else(new_log);
+        table.insert(&live_log);
         self.log_opened.notify_one();
-        live
+        live_log
     }
 
     /// Opens the leader's copy of a log that an executor uploads.
     pub fn begin_as_leader(&self, task: &TaskName, run: RunId, is_adopted: bool) {
-        let live = self.begin(task, run);
-        let mut state = live.state();
+        let live_log = self.begin(task, run);
+        let mut state = live_log.state();
         state.is_tracked_as_leader = true;
         state.is_missing_start |= is_adopted && self.jobs.is_some();
     }
@@ -218,14 +218,14 @@ impl Logs {
     /// Releases an executor's log. The log is retained if this agent has become the run's leader.
     pub(crate) fn release(&self, run: RunId) {
         let mut table = self.live_logs();
-        if table.get(run).is_some_and(|live| !live.state().is_tracked_as_leader) {
+        if table.get(run).is_some_and(|live_log| !live_log.state().is_tracked_as_leader) {
             table.remove(run);
         }
     }
 
     /// Whether any log may still grow.
     fn has_open(&self) -> bool {
-        self.live_logs().open().next().is_some()
+        self.live_logs().open_logs().next().is_some()
     }
 
     /// Returns a run's in-memory log.
@@ -234,80 +234,85 @@ impl Logs {
     }
 
     /// Queues a log write after a run process exited and was reported. `over` is whether it was the last process.
-    pub fn queue_write(&self, run: RunId, epoch: Epoch, over: bool) {
-        let Some(live) = self.live_logs().set_complete(run, over) else { return };
+    pub fn queue_write(&self, run: RunId, epoch: Epoch, is_complete: bool) {
+        let Some(live_log) = self.live_logs().set_complete(run, is_complete) else { return };
         let Some(jobs) = &self.jobs else { return };
-        if self.waiting.fetch_add(1, Ordering::AcqRel) >= WAITING_MAX {
-            self.waiting.fetch_sub(1, Ordering::AcqRel);
-            warn!(task = live.task.as_str(), %run, "run log not stored: {WAITING_MAX} other logs are queued for writing");
+        if self.queued_jobs.fetch_add(1, Ordering::AcqRel) >= QUEUED_JOBS_MAX {
+            self.queued_jobs.fetch_sub(1, Ordering::AcqRel);
+            warn!(task = live_log.task.as_str(), %run, "run log not stored: {QUEUED_JOBS_MAX} other logs are queued for writing");
             return;
         }
-        let at = clock::utc().timestamp();
-        live.state().pending += 1;
+        let timestamp = clock::utc().timestamp();
+        live_log.state().pending_jobs += 1;
         // The writer only stops on agent shutdown.
-        drop(jobs.send(Job::Store { epoch, live, at, is_over: true }));
+        drop(jobs.send(Job::Store { epoch, live_log, timestamp, has_exited: true }));
     }
 
     /// Completes a finished run's log, which is still open if the run finished between attempts.
     pub fn complete(&self, run: RunId, epoch: Epoch) {
-        if self.get(run).is_some_and(|live| !live.state().is_complete) {
+        if self.get(run).is_some_and(|live_log| !live_log.state().is_complete) {
             self.queue_write(run, epoch, true);
         }
     }
 
     /// Whether no in-memory log has a pending write.
-    pub fn are_written(&self) -> bool {
-        self.live_logs().values().all(|live| live.state().pending == 0)
+    pub fn is_flushed(&self) -> bool {
+        self.live_logs().values().all(|live_log| live_log.state().pending_jobs == 0)
     }
 
     /// Records a finished writer job. If a majority stored the log (`kept`) and it is complete, removes it from memory.
-    fn record_write(&self, live: &LiveLog, kept: bool) {
+    fn record_write(&self, live_log: &LiveLog, is_stored: bool) {
         let mut table = self.live_logs();
-        let mut state = live.state();
-        state.pending = state.pending.saturating_sub(1);
-        let is_removable = kept && state.is_complete && state.pending == 0;
+        let mut state = live_log.state();
+        state.pending_jobs = state.pending_jobs.saturating_sub(1);
+        let is_removable = is_stored && state.is_complete && state.pending_jobs == 0;
         drop(state);
         if is_removable {
-            table.remove(live.run);
+            table.remove(live_log.run);
         }
     }
 
     /// Returns the open logs that have grown and are due for a write, and marks them as pending.
     fn take_due_logs(&self, epoch: Epoch, now: Duration) -> Vec<Arc<LiveLog>> {
-        let is_due = |live: &Arc<LiveLog>| {
-            let mut state = live.state();
-            let (len, before) = (state.text.len(), state.last_write.filter(|grown| grown.epoch == epoch));
-            let is_due = state.pending == 0
-                && before.map_or(len > 0, |before| {
-                    let pause = if len / 5 * 4 >= before.len { WRITE_INTERVALS.0 } else { WRITE_INTERVALS.1 };
-                    len > before.len && now.saturating_sub(before.at) >= pause
+        let is_due = |live_log: &Arc<LiveLog>| {
+            let mut state = live_log.state();
+            let (len, last_write) = (state.text.len(), state.last_write.filter(|write| write.epoch == epoch));
+            let is_due = state.pending_jobs == 0
+                && last_write.map_or(len > 0, |last_write| {
+                    let interval = if len / 5 * 4 >= last_write.len { WRITE_INTERVALS.0 } else { WRITE_INTERVALS.1 };
+                    len > last_write.len && now.saturating_sub(last_write.written_at) >= interval
                 });
             if is_due {
-                state.last_write = Some(GrowingLog { epoch, len, at: now });
-                state.pending += 1;
+                state.last_write = Some(PartialWrite { epoch, len, written_at: now });
+                state.pending_jobs += 1;
             }
             is_due
         };
-        self.live_logs().open().filter(|live| is_due(live)).cloned().collect()
+        self.live_logs().open_logs().filter(|live_log| is_due(live_log)).cloned().collect()
     }
 
     /// Closes the log of a previous leader's run by appending a final message to the stored part.
     pub fn close_interrupted(&self, epoch: Epoch, task: &TaskName, run: RunId, message: &str) {
-        let at = clock::utc().timestamp();
-        self.enqueue(Job::CloseInterrupted { epoch, task: task.clone(), run, said: message.to_owned(), at });
+        let timestamp = clock::utc().timestamp();
+        self.enqueue(Job::CloseInterrupted { epoch, task: task.clone(), run, message: message.to_owned(), timestamp });
     }
 
     /// Completes the logs of the `ended` runs at the start of a leadership term. `is_here` returns whether a run is
     /// still active locally.
-    pub fn fail_over(&self, epoch: Epoch, ended: Vec<(TaskName, RunId)>, is_here: impl Fn(RunId) -> bool) {
+    pub fn handle_failover(
+        &self,
+        epoch: Epoch,
+        finished_runs: Vec<(TaskName, RunId)>,
+        is_active_locally: impl Fn(RunId) -> bool,
+    ) {
         // Nothing would close the log of a run that was between two attempts.
-        self.live_logs().retain_open(is_here);
-        self.enqueue(Job::Complete { epoch, runs: ended });
+        self.live_logs().retain_open(is_active_locally);
+        self.enqueue(Job::Complete { epoch, runs: finished_runs });
     }
 
     fn enqueue(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
-            self.waiting.fetch_add(1, Ordering::AcqRel);
+            self.queued_jobs.fetch_add(1, Ordering::AcqRel);
             // The writer only stops on agent shutdown.
             drop(jobs.send(job));
         }
@@ -315,8 +320,8 @@ impl Logs {
 
     /// Stops tracking a run as its leader. This agent still executes the run, so the log stays open.
     pub fn release_as_leader(&self, run: RunId) {
-        if let Some(live) = self.get(run) {
-            live.state().is_tracked_as_leader = false;
+        if let Some(live_log) = self.get(run) {
+            live_log.state().is_tracked_as_leader = false;
         }
     }
 
@@ -324,23 +329,23 @@ impl Logs {
     /// receive more of it.
     pub fn close(&self, run: RunId) {
         let mut table = self.live_logs();
-        if table.set_complete(run, true).is_some_and(|live| live.state().is_tracked_as_leader) {
+        if table.set_complete(run, true).is_some_and(|live_log| live_log.state().is_tracked_as_leader) {
             table.remove(run);
         }
     }
 
     /// Removes a log that is not needed.
     pub fn discard(&self, run: RunId) {
-        let Some(live) = self.live_logs().remove(run) else { return };
-        let grown = live.state().last_write;
-        if let Some(GrowingLog { epoch, .. }) = grown {
-            self.enqueue(Job::Drop { epoch, task: live.task.clone(), run });
+        let Some(live_log) = self.live_logs().remove(run) else { return };
+        let last_write = live_log.state().last_write;
+        if let Some(PartialWrite { epoch, .. }) = last_write {
+            self.enqueue(Job::Delete { epoch, task: live_log.task.clone(), run });
         }
     }
 
     /// Removes the logs of a deleted task.
     pub fn delete_task_logs(&self, epoch: Epoch, task: &TaskName) {
-        self.live_logs().retain_of_task(task, |live| !live.state().is_complete);
+        self.live_logs().retain_for_task(task, |live_log| !live_log.state().is_complete);
         self.enqueue(Job::DeleteAll { epoch, task: task.clone() });
     }
 }
@@ -355,11 +360,11 @@ mod tests {
 
     #[test]
     fn a_line_of_the_agent_stands_on_a_line_of_its_own() {
-        let live = LiveLog::new("web".into(), run(1), 1 << 20);
-        live.push_message("first");
-        live.push("no end");
-        live.push_message("second");
-        let (chunk, over) = live.read(0, 1 << 20).unwrap();
+        let live_log = LiveLog::new("web".into(), run(1), 1 << 20);
+        live_log.push_message("first");
+        live_log.push("no end");
+        live_log.push_message("second");
+        let (chunk, over) = live_log.read(0, 1 << 20).unwrap();
         let lines: Vec<&str> = chunk.text.lines().collect();
         assert!(lines[0].ends_with("Z first") && lines[1] == "no end" && lines[2].ends_with("Z second"), "{lines:?}");
         assert!(lines[0].starts_with("==> 20") && !over);
@@ -379,11 +384,11 @@ mod tests {
         );
         logs.begin(&"web".into(), run(3));
         assert!(logs.get(run(2)).is_some() && logs.get(run(3)).is_some());
-        let Ok(Job::Store { epoch: Epoch(1), live, .. }) = queue.try_recv() else { panic!("it is to be written") };
-        assert!(live.run == run(1) && logs.get(run(1)).is_some(), "until it is written it is here");
-        assert!(!logs.are_written(), "a leadership transfer waits for it");
-        logs.record_write(&live, true);
-        assert!(logs.are_written());
+        let Ok(Job::Store { epoch: Epoch(1), live_log, .. }) = queue.try_recv() else { panic!("it is to be written") };
+        assert!(live_log.run == run(1) && logs.get(run(1)).is_some(), "until it is written it is here");
+        assert!(!logs.is_flushed(), "a leadership transfer waits for it");
+        logs.record_write(&live_log, true);
+        assert!(logs.is_flushed());
         assert!(logs.get(run(1)).is_none());
         // A log that could not be written stays until the next run.
         logs.queue_write(run(3), Epoch(1), true);
@@ -405,7 +410,7 @@ mod tests {
         }
         logs.close(run(1));
         logs.close(run(2));
-        logs.fail_over(Epoch(2), Vec::new(), |it| it == run(4));
+        logs.handle_failover(Epoch(2), Vec::new(), |it| it == run(4));
         assert_eq!([1, 2, 3, 4].map(|number| logs.get(run(number)).is_some()), [false, true, false, true]);
     }
 
@@ -424,32 +429,32 @@ mod tests {
     fn a_log_that_grows_is_written_now_and_then() {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
-        let at = |seconds: u64| {
+        let timestamp = |seconds: u64| {
             let due = logs.take_due_logs(Epoch(1), Duration::from_secs(seconds));
-            for live in &due {
-                logs.record_write(live, true);
+            for live_log in &due {
+                logs.record_write(live_log, true);
             }
             due.len()
         };
-        let live = logs.begin(&"web".into(), run(1));
-        assert_eq!(at(0), 0, "there is nothing");
-        live.push(&"a".repeat(1000));
-        assert_eq!((at(1), at(9)), (1, 0));
-        live.push("b");
-        assert_eq!((at(10), at(30), at(31)), (0, 0, 1), "a little more has time");
-        live.push(&"c".repeat(1000));
-        assert_eq!((at(32), at(33)), (0, 1));
+        let live_log = logs.begin(&"web".into(), run(1));
+        assert_eq!(timestamp(0), 0, "there is nothing");
+        live_log.push(&"a".repeat(1000));
+        assert_eq!((timestamp(1), timestamp(9)), (1, 0));
+        live_log.push("b");
+        assert_eq!((timestamp(10), timestamp(30), timestamp(31)), (0, 0, 1), "a little more has time");
+        live_log.push(&"c".repeat(1000));
+        assert_eq!((timestamp(32), timestamp(33)), (0, 1));
         assert_eq!(
             logs.take_due_logs(Epoch(2), Duration::from_secs(34)).len(),
             1,
             "under another epoch all is written"
         );
         logs.close(run(1));
-        live.push("d");
-        assert_eq!(at(99), 0, "the end is written by itself");
+        live_log.push("d");
+        assert_eq!(timestamp(99), 0, "the end is written by itself");
         // A log that is not needed at the end is removed again.
         logs.discard(run(1));
-        assert!(matches!(queue.try_recv(), Ok(Job::Drop { epoch: Epoch(2), .. })));
+        assert!(matches!(queue.try_recv(), Ok(Job::Delete { epoch: Epoch(2), .. })));
     }
 
     #[test]
@@ -460,6 +465,6 @@ mod tests {
             logs.begin(&format!("t{n}").into(), run(n));
             logs.queue_write(run(n), Epoch(1), true);
         }
-        assert_eq!(queue.len(), WAITING_MAX);
+        assert_eq!(queue.len(), QUEUED_JOBS_MAX);
     }
 }

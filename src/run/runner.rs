@@ -16,6 +16,7 @@
 
 mod acceptance;
 mod attempt;
+mod attempt_error;
 mod authority;
 mod command;
 mod data_sources;
@@ -51,7 +52,6 @@ mod state_move;
 mod state_record;
 mod state_search;
 mod steps;
-mod stopped;
 mod terraform_tools;
 mod unsaved_state;
 mod working_dir;
@@ -61,11 +61,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_core::coordinator::{OneOffResult, success_of};
+use quorate_core::coordinator::{OneOffResult, success_report_for};
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::delegation::calls::RunEnd;
 use quorate_core::rules::Rules;
-use quorate_core::task::{Outcome, RunId, Start};
+use quorate_core::task::{Outcome, RunId, StartAttempt};
 use quorate_guardian::RunKey;
 use quorate_proto::MemberId;
 use quorate_report::metrics::{Metrics, Outcome as Counted};
@@ -74,7 +74,7 @@ use tracing::{debug, info};
 
 pub use self::acceptance::AcceptError;
 use self::attempt::Attempt;
-pub use self::authority::Authority;
+pub use self::authority::RunAuthority;
 pub use self::inventory::lister;
 pub use self::processes::Processes;
 pub use self::progress::ProgressTable;
@@ -95,7 +95,7 @@ pub struct Runner {
     /// Starts and terminates the processes of runs.
     pub processes: Processes,
     /// The leases that allow runs on this agent.
-    pub authority: Authority,
+    pub authority: RunAuthority,
     /// The environment that runs inherit.
     pub environment: Environment,
     /// The Terraform binary and its settings.
@@ -114,10 +114,10 @@ pub struct Runner {
 
 impl Runner {
     /// Executes an attempt. The leader stores the result.
-    pub async fn execute(&self, start: &Start) -> RunOutcome {
+    pub async fn execute(&self, start: &StartAttempt) -> RunOutcome {
         let attempt = Attempt::new(self, start);
-        self.processes.exits.update(|exits| exits.begin(&start.slot, start.run, start.attempt, start.epoch));
-        if let Some(success) = success_of(start, Rules::default()) {
+        self.processes.exits.update(|exits| exits.begin(&start.run_name, start.run, start.attempt, start.epoch));
+        if let Some(success) = success_report_for(start, Rules::default()) {
             self.processes.prepare_success(success).await;
         }
         attempt.run().await
@@ -127,15 +127,15 @@ impl Runner {
     pub fn close(&self, is_open: impl Fn(RunId) -> bool) {
         self.traces.close(&is_open);
         // `is_open` takes locks, so it is not called while this one is held.
-        let unstored = self.processes.pending_successes.borrow().clone();
-        unstored.iter().filter(|it| !is_open(it.run)).for_each(|it| self.processes.withdraw_success(it.run));
+        let pending_successes = self.processes.pending_successes.borrow().clone();
+        pending_successes.iter().filter(|it| !is_open(it.run)).for_each(|it| self.processes.withdraw_success(it.run));
     }
 
     /// Cancels a run: sends SIGINT to its current process, then SIGKILL after the run's grace period or `grace`. No
     /// further step starts.
-    pub fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
-        self.processes.interruptions.for_run(run).cancel(by, grace);
-        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), by, grace);
+    pub fn cancel(&self, task: &str, run: RunId, cancelled_by: &str, grace: Option<Duration>) {
+        self.processes.interruptions.for_run(run).cancel(cancelled_by, grace);
+        self.processes.guardian.stop(&RunKey::new(task, run.uuid()), cancelled_by, grace);
     }
 
     /// Returns all of a run's strings that may contain templates.
@@ -148,18 +148,18 @@ impl Runner {
         prepare::write_disabled_tasks(tasks, &self.terraform, &self.environment, &self.state).await;
     }
 
-    /// Delivers unsaved Terraform states left on disk. See [`unsaved_state::deliver_left_behind`].
+    /// Delivers unsaved Terraform states left on disk. See [`unsaved_state::deliver_orphaned`].
     pub async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
         if self.state.is_cluster_stored && self.terraform.settings.backend.is_none() {
-            unsaved_state::deliver_left_behind(tasks, working_dir, &self.state.service, &self.me).await;
+            unsaved_state::deliver_orphaned(tasks, working_dir, &self.state.service, &self.me).await;
         }
     }
 
     /// Records a finished run in metrics, traces and logs, after its journal write has succeeded or failed.
-    pub fn report_end(&self, task: &str, run: RunId, begun: Option<Duration>, outcome: &Outcome) {
-        let Some(begun) = begun else { return };
-        let took = clock::now().mono.saturating_sub(begun);
-        let counted = match outcome {
+    pub fn report_end(&self, task: &str, run: RunId, started_at: Option<Duration>, outcome: &Outcome) {
+        let Some(started_at) = started_at else { return };
+        let duration = clock::now().mono.saturating_sub(started_at);
+        let metric_outcome = match outcome {
             Outcome::Success | Outcome::Unchanged | Outcome::Drifted(_) => Counted::Success,
             Outcome::Planned(_) => Counted::Planned,
             Outcome::Failure(_) => Counted::Failure,
@@ -167,9 +167,9 @@ impl Runner {
             Outcome::Cancelled(_) => Counted::Cancelled,
             Outcome::TimedOut(_) => Counted::TimedOut,
         };
-        self.metrics.run_finished(task, counted, took);
+        self.metrics.run_finished(task, metric_outcome, duration);
         self.traces.record_outcome(run, outcome);
-        let seconds = format!("{:.3}", took.as_secs_f64());
+        let seconds = format!("{:.3}", duration.as_secs_f64());
         if *outcome == Outcome::Success {
             info!(task, %run, seconds, "task completed");
         } else {

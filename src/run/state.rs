@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::version::TooOld;
+use quorate_cluster::version::VersionTooOld;
 use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
 use quorate_core::hold::HoldChange;
@@ -27,12 +27,12 @@ use quorate_core::records::RUN;
 use quorate_core::state::holds::{HoldCause, HoldChanges};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
-    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Denied, Fence, INDEX_PREFIX, Leadership, StateAccess,
-    StateCall, StateCredentials, StateDecision, StateIndex, StateRequest, StateResponse, StateService as _,
-    StateSummary, Token, UNSPLIT_MAX, decide, index_key, required_content_key, slot_key, summary,
+    ALIVE_MODE_ERROR, CONTENT_MAX, CONTENT_PREFIX, Credential, Fence, INDEX_PREFIX, Leadership, StateAccess,
+    StateAuthError, StateCall, StateCredentials, StateDecision, StateIndex, StateRequest, StateResponse,
+    StateService as _, StateSummary, Token, UNSPLIT_MAX, content_key, decide, index_key, required_content_key, summary,
 };
 use quorate_core::task::{RunId, TaskName};
-use quorate_peer::at_rest::Unreadable;
+use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::gossip::command::ProposeError;
 use quorate_peer::replica::Replica;
 use quorate_proto::codec::CodecError;
@@ -40,13 +40,13 @@ use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
-use self::parts::{Staging, StoredParts};
+use self::parts::{PartStore, Staging};
 
 /// Number of lock stripes. Tasks map to a stripe by name hash, so requests for arbitrary names use no extra memory.
 const LOCK_STRIPES: usize = 64;
 
 /// A list of register keys and values, sorted by key.
-pub type ListResult = Result<Vec<(String, Vec<u8>)>, Unreadable>;
+pub type ListResult = Result<Vec<(String, Vec<u8>)>, UnreadableValue>;
 
 /// The coordinator's response to a hold change, with the reason if the task is now on hold.
 pub type HoldChangeResult = Result<Option<String>, ChangeError>;
@@ -60,25 +60,29 @@ pub type ReplaceState = Box<dyn Fn(TaskName) -> BoxFuture<'static, Result<(), Ch
 /// The operations that Terraform state storage needs on the replicated key-value entries (registers).
 pub trait Registers: std::fmt::Debug + Send + Sync {
     /// Reads one register from the local replica.
-    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, Unreadable>>;
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>>;
     /// Lists the registers with this prefix, sorted by key.
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, ListResult>;
     /// Checks that the encryption key for a register is available, without decrypting the value.
-    fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), Unreadable>>;
+    fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>>;
     /// Writes one batch durably to a majority, only under this epoch.
     fn propose(&self, epoch: Epoch, entries: Vec<Entry>) -> BoxFuture<'_, Result<(), ProposeError>>;
     /// Returns this agent's leadership term, if its lease is live and it has recovered the replicated data.
     fn leadership(&self) -> Option<Leadership>;
     /// Checks that the cluster version supports multipart values.
-    fn allows_parts(&self) -> Result<(), TooOld> {
-        Err(TooOld { feature: Feature::Parts, version: quorate_cluster::version::OLDEST, agents: Vec::new() })
+    fn require_multipart(&self) -> Result<(), VersionTooOld> {
+        Err(VersionTooOld {
+            feature: Feature::CompressedParts,
+            version: quorate_cluster::version::OLDEST,
+            agents: Vec::new(),
+        })
     }
     /// Changes a task's holds on a majority. Without a coordinator, there are no holds.
     fn change_holds(&self, _task: &str, _changes: Vec<HoldChange>) -> BoxFuture<'_, HoldChangeResult> {
         Box::pin(async { Ok(None) })
     }
     /// Marks a task's pending plan, if any, as outdated by a state change. Without a coordinator, there are no plans.
-    fn outdate_plan(&self, _task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
+    fn invalidate_plan(&self, _task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
         Box::pin(async { Ok(()) })
     }
 }
@@ -90,9 +94,9 @@ pub struct LocalRegisters<F> {
     /// See [`Registers::leadership`].
     pub leadership: F,
     /// See [`Registers::change_holds`].
-    pub holds: ChangeHolds,
-    /// See [`Registers::outdate_plan`].
-    pub plans: ReplaceState,
+    pub on_hold_change: ChangeHolds,
+    /// See [`Registers::invalidate_plan`].
+    pub on_state_replaced: ReplaceState,
     /// The cluster view, which provides the cluster version.
     pub views: watch::Receiver<Arc<View>>,
 }
@@ -104,7 +108,7 @@ impl<F> std::fmt::Debug for LocalRegisters<F> {
 }
 
 impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F> {
-    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, Unreadable>> {
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>> {
         Box::pin(self.replica.get(key))
     }
 
@@ -112,7 +116,7 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
         Box::pin(self.replica.list(prefix))
     }
 
-    fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), Unreadable>> {
+    fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>> {
         Box::pin(self.replica.check(key))
     }
 
@@ -124,16 +128,16 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
         (self.leadership)()
     }
 
-    fn allows_parts(&self) -> Result<(), TooOld> {
-        self.views.borrow().version.require(Feature::Parts)
+    fn require_multipart(&self) -> Result<(), VersionTooOld> {
+        self.views.borrow().version.require(Feature::CompressedParts)
     }
 
     fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> BoxFuture<'_, HoldChangeResult> {
-        (self.holds)(task.into(), changes)
+        (self.on_hold_change)(task.into(), changes)
     }
 
-    fn outdate_plan(&self, task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
-        (self.plans)(task.into())
+    fn invalidate_plan(&self, task: &str) -> BoxFuture<'_, Result<(), ChangeError>> {
+        (self.on_state_replaced)(task.into())
     }
 }
 
@@ -155,16 +159,16 @@ impl<R: Registers> StateHandler<R> {
 
     /// Checks that the encryption key for a task's current state is available, without decrypting it. The error is
     /// human-readable. Always succeeds on a follower.
-    pub(crate) async fn can_be_read(&self, task: &str) -> Result<(), String> {
+    pub(crate) async fn check_readable(&self, task: &str) -> Result<(), String> {
         if self.mode == LeadershipMode::Alive || self.registers.leadership().is_none() {
             return Ok(());
         }
-        let unreadable = |why: Unreadable| cannot_read(task, &why);
+        let to_message = |reason: UnreadableValue| read_error_message(task, &reason);
         let _guard = self.task_lock(task).lock().await;
-        let index = self.registers.get(&index_key(task)).await.map_err(unreadable)?;
-        let document = StateIndex::decode(index.as_deref()).map_err(|error| cannot_decode(task, &error))?;
-        match document.version(None) {
-            Some(version) => self.registers.check(&slot_key(task, version.number)).await.map_err(unreadable),
+        let index = self.registers.get(&index_key(task)).await.map_err(to_message)?;
+        let state_index = StateIndex::decode(index.as_deref()).map_err(|error| decode_error_message(task, &error))?;
+        match state_index.version(None) {
+            Some(version) => self.registers.check(&content_key(task, version.number)).await.map_err(to_message),
             None => Ok(()),
         }
     }
@@ -177,18 +181,20 @@ impl<R: Registers> StateHandler<R> {
     pub async fn handle(&self, call: StateCall) -> StateResponse {
         let is_alive_mode = self.mode == LeadershipMode::Alive;
         // Tasks with an external backend can have holds too.
-        let only_holds = match &call.request {
+        let hold_changes = match &call.request {
             StateRequest::Hold(hold) => Some(vec![HoldChange::Place(hold.clone())]),
-            StateRequest::Dismiss if is_alive_mode => Some(vec![HoldChange::Dismiss]),
-            StateRequest::Settle if is_alive_mode => Some(Vec::new()),
-            _ if is_alive_mode => return StateResponse::Unavailable(ALIVE_MODE.to_owned()),
+            StateRequest::DismissUnsaved if is_alive_mode => Some(vec![HoldChange::Dismiss]),
+            StateRequest::RunExited if is_alive_mode => Some(Vec::new()),
+            _ if is_alive_mode => return StateResponse::Unavailable(ALIVE_MODE_ERROR.to_owned()),
             _ => None,
         };
-        if let Some(changes) = only_holds {
+        if let Some(changes) = hold_changes {
             return match self.change_holds(&call.task, changes).await {
-                Ok(Some(held)) if call.request == StateRequest::Settle => StateResponse::Conflict(held),
+                Ok(Some(hold_reason)) if call.request == StateRequest::RunExited => {
+                    StateResponse::Conflict(hold_reason)
+                }
                 Ok(_) => StateResponse::Done,
-                Err(refusal) => refusal,
+                Err(rejection) => rejection,
             };
         }
         let Some(leadership) = self.registers.leadership() else { return not_leader_response() };
@@ -199,78 +205,78 @@ impl<R: Registers> StateHandler<R> {
             StateRequest::Show if call.task.is_empty() => {
                 StateResponse::Invalid("\"\" is not a valid task name".to_owned())
             }
-            _ => match self.decide(call, &leadership).await {
+            _ => match self.execute(call, &leadership).await {
                 Ok((response, false)) => response,
                 // The write is durable under that epoch, the request was rejected, or its outcome is unknown.
                 Ok((response, true)) | Err(response) => return response,
             },
         };
         // The read was current only if this agent is still the leader.
-        if self.registers.leadership().is_some_and(|now| now.epoch == leadership.epoch) {
+        if self.registers.leadership().is_some_and(|current| current.epoch == leadership.epoch) {
             response
         } else {
             not_leader_response()
         }
     }
 
-    fn parts(&self, leadership: &Leadership) -> StoredParts<'_, R> {
-        StoredParts { registers: &self.registers, staging: &self.staging, epoch: leadership.epoch }
+    fn parts(&self, leadership: &Leadership) -> PartStore<'_, R> {
+        PartStore { registers: &self.registers, staging: &self.staging, epoch: leadership.epoch }
     }
 
     /// Decides and executes a request. Returns the response, and whether it required a write.
-    async fn decide(
+    async fn execute(
         &self,
         mut call: StateCall,
         leadership: &Leadership,
     ) -> Result<(StateResponse, bool), StateResponse> {
         let _guard = self.task_lock(&call.task).lock().await;
-        let (task, cause, stored) = (call.task.clone(), HoldCause::from_call(&call), self.parts(leadership));
-        let staged = call.request.content().and_then(Manifest::decode);
-        let _pinned = match staged {
-            Some(manifest) => Some(stored.pin(manifest.parts).await?),
+        let (task, cause, part_store) = (call.task.clone(), HoldCause::from_call(&call), self.parts(leadership));
+        let staged_manifest = call.request.content().and_then(Manifest::decode);
+        let _gc_guard = match staged_manifest {
+            Some(manifest) => Some(part_store.pin(manifest.parts).await?),
             None => None,
         };
-        if let Some(manifest) = staged {
-            call.request = call.request.with_content(parts::download(&stored, manifest).await?);
+        if let Some(manifest) = staged_manifest {
+            call.request = call.request.with_content(parts::download(&part_store, manifest).await?);
         }
-        let before = decode_index(&task, self.read(&task, &index_key(&task)).await?.as_deref())?;
-        let StateDecision { response: mut answer, mut writes } =
-            self.decision(call, before.clone(), leadership).await?;
+        let old_index = decode_index(&task, self.read(&task, &index_key(&task)).await?.as_deref())?;
+        let StateDecision { mut response, mut writes } =
+            self.compute_decision(call, old_index.clone(), leadership).await?;
         let mut holds = HoldChanges::default();
-        if answer == StateResponse::Done {
+        if response == StateResponse::Done {
             let index = writes.iter().find(|entry| entry.key == index_key(&task));
-            let after =
-                index.map_or_else(|| Ok(before.clone()), |entry| decode_index(&task, entry.value.as_deref()))?;
-            let limit = if self.registers.allows_parts().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
-            holds = cause.changes(&task, &before, &after, limit as u64);
+            let new_index =
+                index.map_or_else(|| Ok(old_index.clone()), |entry| decode_index(&task, entry.value.as_deref()))?;
+            let limit = if self.registers.require_multipart().is_ok() { CONTENT_MAX } else { UNSPLIT_MAX };
+            holds = cause.changes(&task, &old_index, &new_index, limit as u64);
             // Do this before the write, so that a leader failure in between only costs an extra plan.
-            if cause.replaces_state(&before, &after) {
-                self.registers.outdate_plan(&task).await.map_err(change_error_response)?;
+            if cause.replaces_state(&old_index, &new_index) {
+                self.registers.invalidate_plan(&task).await.map_err(change_error_response)?;
             }
         }
-        if !holds.placed.is_empty() || cause == HoldCause::Settle && answer == StateResponse::Done {
-            let held = self.change_holds(&task, holds.placed).await?;
-            answer = held.filter(|_| cause == HoldCause::Settle).map_or(answer, StateResponse::Conflict);
+        if !holds.placed.is_empty() || cause == HoldCause::RunExited && response == StateResponse::Done {
+            let hold_reason = self.change_holds(&task, holds.placed).await?;
+            response = hold_reason.filter(|_| cause == HoldCause::RunExited).map_or(response, StateResponse::Conflict);
         }
-        stored.prepare_writes(&mut writes, |key| key.starts_with(CONTENT_PREFIX), staged).await?;
-        let written = !writes.is_empty();
-        if written {
+        part_store.prepare_writes(&mut writes, |key| key.starts_with(CONTENT_PREFIX), staged_manifest).await?;
+        let has_writes = !writes.is_empty();
+        if has_writes {
             self.registers.propose(leadership.epoch, writes).await.map_err(write_error_response)?;
         }
         if !holds.released.is_empty() {
             self.change_holds(&task, holds.released).await?;
         }
-        Ok((answer, written))
+        Ok((response, has_writes))
     }
 
     /// Reads the stored state and the latest run's fencing token, then computes the response and writes for a request.
-    async fn decision(
+    async fn compute_decision(
         &self,
         call: StateCall,
-        document: StateIndex,
+        state_index: StateIndex,
         leadership: &Leadership,
     ) -> Result<StateDecision, StateResponse> {
-        let mut content = match required_content_key(&call, &document) {
+        let mut content = match required_content_key(&call, &state_index) {
             Some(key) => self.read(&call.task, &key).await?,
             None => None,
         };
@@ -280,16 +286,16 @@ impl<R: Registers> StateHandler<R> {
         {
             content = Some(parts::download(&self.parts(leadership), manifest).await?);
         }
-        let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| fence(&value));
+        let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| decode_fence(&value));
         let is_large =
             [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();
-        let work = move || decide(call, document, content, fence, &leadership, now_ms());
+        let work = move || decide(call, state_index, content, fence, &leadership, now_ms());
         if is_large { runtime::spawn_blocking(work).await.map_err(parts::shutdown_response) } else { Ok(work()) }
     }
 
     async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {
-        self.registers.get(key).await.map_err(|why| StateResponse::Broken(cannot_read(task, &why)))
+        self.registers.get(key).await.map_err(|reason| StateResponse::Broken(read_error_message(task, &reason)))
     }
 
     async fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> Result<Option<String>, StateResponse> {
@@ -300,49 +306,52 @@ impl<R: Registers> StateHandler<R> {
         let mut summaries: Vec<StateSummary> = Vec::new();
         let indexes = match self.registers.list(INDEX_PREFIX).await {
             Ok(indexes) => indexes,
-            Err(why) => return StateResponse::Broken(why.to_string()),
+            Err(reason) => return StateResponse::Broken(reason.to_string()),
         };
         for (key, value) in indexes {
             let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
             match decode_index(task, Some(&value)) {
-                Ok(document) => summaries.push(summary(task, &document)),
-                Err(broken) => return broken,
+                Ok(state_index) => summaries.push(summary(task, &state_index)),
+                Err(response) => return response,
             }
         }
         StateResponse::Listed(summaries)
     }
 }
 
-fn cannot_read(task: &str, why: &Unreadable) -> String {
-    format!("the state of task {task:?} cannot be read: {}", why.reason())
+fn read_error_message(task: &str, reason: &UnreadableValue) -> String {
+    format!("the state of task {task:?} cannot be read: {}", reason.reason())
 }
 
-fn cannot_decode(task: &str, error: &CodecError) -> String {
+fn decode_error_message(task: &str, error: &CodecError) -> String {
     format!("cannot read the stored state of task {task:?}: {error}")
 }
 
 fn decode_index(task: &str, index: Option<&[u8]>) -> Result<StateIndex, StateResponse> {
-    StateIndex::decode(index).map_err(|error| StateResponse::Broken(cannot_decode(task, &error)))
+    StateIndex::decode(index).map_err(|error| StateResponse::Broken(decode_error_message(task, &error)))
 }
 
 /// Decodes the latest run's fencing token from its journal entry.
-pub fn fence(value: &[u8]) -> Option<Fence> {
-    let entered = RUN.decode(value)?;
-    Some(Fence { token: Token { epoch: entered.epoch, run: entered.run }, finished: entered.finished })
+pub fn decode_fence(value: &[u8]) -> Option<Fence> {
+    let journal_entry = RUN.decode(value)?;
+    Some(Fence {
+        token: Token { epoch: journal_entry.epoch, run: journal_entry.run },
+        finished: journal_entry.finished,
+    })
 }
 
 fn write_error_response(error: ProposeError) -> StateResponse {
     match error {
         ProposeError::NotLeader => not_leader_response(),
-        ProposeError::Unknown => StateResponse::Unknown(error.to_string()),
-        ProposeError::Refused(why) => StateResponse::Invalid(why),
+        ProposeError::OutcomeUnknown => StateResponse::Unknown(error.to_string()),
+        ProposeError::Rejected(reason) => StateResponse::Invalid(reason),
     }
 }
 
 fn change_error_response(error: ChangeError) -> StateResponse {
     match error {
         ChangeError::NotLeader => not_leader_response(),
-        ChangeError::Lost => StateResponse::Unknown(error.to_string()),
+        ChangeError::LeadershipLost => StateResponse::Unknown(error.to_string()),
         error => StateResponse::Broken(error.to_string()),
     }
 }
@@ -375,7 +384,7 @@ impl RunCredentials {
     }
 
     /// Returns a copy of the credentials, for [`Self::restore`].
-    pub fn all(&self) -> StateCredentials {
+    pub fn snapshot(&self) -> StateCredentials {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -385,17 +394,17 @@ impl RunCredentials {
     }
 
     /// Issues credentials for a run. See [`StateCredentials::issue`].
-    pub fn open(&self, access: StateAccess, secret: [u8; 16]) -> Credential {
+    pub fn issue(&self, access: StateAccess, secret: [u8; 16]) -> Credential {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).issue(access, secret)
     }
 
     /// Revokes a finished run's credentials.
-    pub fn close(&self, run: RunId) {
+    pub fn revoke(&self, run: RunId) {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).revoke(run);
     }
 
     /// Identifies the run by its credentials.
-    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, Denied> {
+    pub fn authenticate(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, StateAuthError> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).check(username, password, task)
     }
 }
@@ -425,23 +434,23 @@ mod tests {
 
     impl Slow {
         fn new(looks: usize) -> Self {
-            let entered = JournalEntry::new(Epoch(6), RunId::from_bytes([1; 16]), agent("a1"), 0);
-            let entry = RUN.put("fw", &entered);
+            let journal_entry = JournalEntry::new(Epoch(6), RunId::from_bytes([1; 16]), agent("a1"), 0);
+            let entry = RUN.put("fw", &journal_entry);
             let registers = Mutex::new(BTreeMap::from([(entry.key, entry.value.unwrap())]));
             Self { registers, looks: Mutex::new(looks), ..Self::default() }
         }
 
-        fn readable(&self, key: &str) -> Result<(), Unreadable> {
-            let why = OpenError::NoKey(KeyId::from_key(&[7; 32]));
+        fn readable(&self, key: &str) -> Result<(), UnreadableValue> {
+            let reason = OpenError::NoKey(KeyId::from_key(&[7; 32]));
             match self.unreadable.filter(|prefix| key.starts_with(prefix)) {
-                Some(_) => Err(Unreadable { key: key.to_owned(), why }),
+                Some(_) => Err(UnreadableValue { key: key.to_owned(), error: reason }),
                 None => Ok(()),
             }
         }
     }
 
     impl Registers for Slow {
-        fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, Unreadable>> {
+        fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>> {
             Box::pin(async { self.readable(key).map(|()| self.registers.lock().unwrap().get(key).cloned()) })
         }
 
@@ -449,7 +458,7 @@ mod tests {
             Box::pin(async { self.readable(prefix).map(|()| Vec::new()) })
         }
 
-        fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), Unreadable>> {
+        fn check<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>> {
             Box::pin(async { self.readable(key) })
         }
 
@@ -459,8 +468,8 @@ mod tests {
                 if let Some(error) = self.outcome.clone() {
                     return Err(error);
                 }
-                let written = entries.into_iter().filter_map(|entry| Some((entry.key, entry.value?)));
-                self.registers.lock().unwrap().extend(written);
+                let has_writes = entries.into_iter().filter_map(|entry| Some((entry.key, entry.value?)));
+                self.registers.lock().unwrap().extend(has_writes);
                 Ok(())
             })
         }
@@ -472,8 +481,8 @@ mod tests {
                 leader: agent("a9"),
                 epoch: Epoch(9),
                 cluster: ClusterId([7; 16]),
-                lists_orphans: true,
-                restored: Epoch(0),
+                supports_orphans: true,
+                restore_epoch: Epoch(0),
             })
         }
     }
@@ -512,7 +521,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_is_acknowledged_only_when_durable() {
-        for (error, lost) in [(ProposeError::NotLeader, false), (ProposeError::Unknown, true)] {
+        for (error, lost) in [(ProposeError::NotLeader, false), (ProposeError::OutcomeUnknown, true)] {
             let handler = StateHandler::new(Slow { outcome: Some(error), ..Slow::new(9) }, LeadershipMode::Quorum);
             let response = handler.handle(call(1, lock("l"))).await;
             assert_eq!(matches!(response, StateResponse::Unknown(_)), lost, "{response:?}");
@@ -526,24 +535,24 @@ mod tests {
         for prefix in ["state/", "run/"] {
             let slow = Slow { unreadable: Some(prefix), ..Slow::new(9) };
             let handler = StateHandler::new(slow, LeadershipMode::Quorum);
-            let StateResponse::Broken(why) = handler.handle(call(1, lock("l"))).await else {
+            let StateResponse::Broken(reason) = handler.handle(call(1, lock("l"))).await else {
                 panic!("it was taken for absent")
             };
-            assert!(why.contains("is encrypted with key") && why.contains("not lost"), "{why}");
+            assert!(reason.contains("is encrypted with key") && reason.contains("not lost"), "{reason}");
             assert_eq!(handler.registers.registers.lock().unwrap().len(), 1, "and nothing was written");
         }
         let handler = StateHandler::new(Slow { unreadable: Some("state/"), ..Slow::new(9) }, LeadershipMode::Quorum);
         let list = StateCall { task: TaskName::default(), caller: StateCaller::Operator, request: StateRequest::List };
         assert!(matches!(handler.handle(list).await, StateResponse::Broken(_)));
-        assert!(handler.can_be_read("fw").await.is_err());
+        assert!(handler.check_readable("fw").await.is_err());
 
         // The content's encryption key is missing. This is detected by reading only the start of the value.
         let handler =
             StateHandler::new(Slow { unreadable: Some("state-content/"), ..Slow::new(30) }, LeadershipMode::Quorum);
-        assert_eq!(handler.can_be_read("fw").await, Ok(()), "there is none");
+        assert_eq!(handler.check_readable("fw").await, Ok(()), "there is none");
         assert_eq!(handler.handle(call(1, lock("l"))).await, StateResponse::Done);
         let put = StateRequest::Put { lock_id: Some("l".to_owned()), content };
         assert_eq!(handler.handle(call(1, put)).await, StateResponse::Done);
-        assert!(handler.can_be_read("fw").await.unwrap_err().contains("the state of task \"fw\" cannot be read"));
+        assert!(handler.check_readable("fw").await.unwrap_err().contains("the state of task \"fw\" cannot be read"));
     }
 }

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_core::task::{Outcome, RunId, Start, TaskName, Trigger};
+use quorate_core::task::{Outcome, RunId, StartAttempt, TaskName, Trigger};
 use quorate_proto::{Epoch, MemberId};
 use quorate_report::metrics::Metrics;
 use quorate_report::telemetry::{self, Exporter, Field, SpanContext, SpanId, SpanRecord, TraceId, traceparent};
@@ -43,7 +43,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct State {
-    open: BTreeMap<RunId, OpenTrace>,
+    open_traces: BTreeMap<RunId, OpenTrace>,
     /// For each task, the previous leader's interrupted run that the next run links to.
     interrupted_runs: BTreeMap<TaskName, RunId>,
     /// The failover that started this agent's leadership term.
@@ -54,11 +54,11 @@ struct State {
 #[derive(Debug, Clone)]
 struct OpenTrace {
     context: RunContext,
-    begin: Duration,
+    start_time: Duration,
     attempt: u32,
     links: Vec<SpanContext>,
     /// Number of spans so far, used to make span IDs unique.
-    spans: u64,
+    span_count: u64,
     /// The outcome of the latest attempt.
     outcome: Option<(Duration, Outcome)>,
 }
@@ -87,19 +87,19 @@ impl ClockPair {
         Self { mono: clock::now().mono, unix: unix.into() }
     }
 
-    fn unix(self, at: Duration) -> u64 {
-        let nanos = |of: Duration| i128::try_from(of.as_nanos()).unwrap_or_default();
-        u64::try_from(self.unix + nanos(at) - nanos(self.mono)).unwrap_or_default()
+    fn to_unix_nanos(self, mono_time: Duration) -> u64 {
+        let nanos = |duration: Duration| i128::try_from(duration.as_nanos()).unwrap_or_default();
+        u64::try_from(self.unix + nanos(mono_time) - nanos(self.mono)).unwrap_or_default()
     }
 }
 
-fn trace_of(run: RunId) -> TraceId {
+fn trace_id(run: RunId) -> TraceId {
     TraceId(run.into_bytes())
 }
 
 /// Returns the root span of a run's trace, which is the same under every leader.
-fn root_of(run: RunId) -> SpanContext {
-    let trace = trace_of(run);
+fn root_span(run: RunId) -> SpanContext {
+    let trace = trace_id(run);
     SpanContext { trace, span: SpanId::derive(trace, "run", 0) }
 }
 
@@ -122,83 +122,102 @@ impl Traces {
         Ok(Self(Some(Arc::new(Inner { me: me.clone(), queue, state: Mutex::default() }))))
     }
 
-    fn with<T>(&self, look: impl FnOnce(&Inner, &mut State) -> Option<T>) -> Option<T> {
+    fn with_state<T>(&self, action: impl FnOnce(&Inner, &mut State) -> Option<T>) -> Option<T> {
         let inner = self.0.as_deref()?;
-        look(inner, &mut inner.state.lock().unwrap_or_else(PoisonError::into_inner))
+        action(inner, &mut inner.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Opens a run's trace, or continues it for another attempt. The trace starts at the run's start time `begun`, or
     /// at the trigger if that was earlier.
-    pub(crate) fn open(&self, start: &Start, begun: Duration) {
-        self.with(|inner, state| {
-            if let Some(open) = state.open.get_mut(&start.run) {
-                (open.attempt, open.outcome) = (start.attempt, None);
+    pub(crate) fn open(&self, start: &StartAttempt, run_started_at: Duration) {
+        self.with_state(|inner, state| {
+            if let Some(open_trace) = state.open_traces.get_mut(&start.run) {
+                (open_trace.attempt, open_trace.outcome) = (start.attempt, None);
                 return Some(());
             }
-            let asked = start.trigger_times;
-            let begin = asked.map_or(begun, |asked| asked.first.min(begun));
+            let trigger_times = start.trigger_times;
+            let start_time =
+                trigger_times.map_or(run_started_at, |trigger_times| trigger_times.first_fired_at.min(run_started_at));
             let mut links: Vec<SpanContext> =
-                state.interrupted_runs.remove(&start.task).map(root_of).into_iter().collect();
-            if start.trigger == Trigger::TakeOver {
-                let of_epoch = state.failover.filter(|(epoch, _)| *epoch == start.epoch);
-                links.extend(of_epoch.map(|(_, traced)| traced));
+                state.interrupted_runs.remove(&start.task).map(root_span).into_iter().collect();
+            if start.trigger == Trigger::Failover {
+                let failover = state.failover.filter(|(epoch, _)| *epoch == start.epoch);
+                links.extend(failover.map(|(_, failover_span)| failover_span));
             }
-            let about = RunContext {
+            let context = RunContext {
                 run: start.run,
                 task: start.task.clone(),
                 epoch: start.epoch,
                 trigger: start.trigger,
                 clocks: ClockPair::now(),
             };
-            let mut open = OpenTrace { context: about, begin, attempt: start.attempt, links, spans: 0, outcome: None };
-            let root = root_of(start.run).span;
-            let trigger = open.next_id("trigger");
-            inner.queue.push(open.record(inner, "trigger", trigger, Some(root), (begin, begun), None));
-            if let Some(buffered_until) =
-                asked.map(|asked| asked.buffered).filter(|buffered_until| *buffered_until > begin)
+            let mut open_trace =
+                OpenTrace { context, start_time, attempt: start.attempt, links, span_count: 0, outcome: None };
+            let root = root_span(start.run).span;
+            let trigger = open_trace.next_id("trigger");
+            inner.queue.push(open_trace.record(
+                inner,
+                "trigger",
+                trigger,
+                Some(root),
+                (start_time, run_started_at),
+                None,
+            ));
+            if let Some(buffered_until) = trigger_times
+                .map(|trigger_times| trigger_times.buffer_expired_at)
+                .filter(|buffered_until| *buffered_until > start_time)
             {
-                let buffer = open.next_id("buffer");
-                let upto = buffered_until.min(begun);
-                inner.queue.push(open.record(inner, "buffer", buffer, Some(trigger), (begin, upto), None));
+                let buffer = open_trace.next_id("buffer");
+                let buffer_end = buffered_until.min(run_started_at);
+                inner.queue.push(open_trace.record(
+                    inner,
+                    "buffer",
+                    buffer,
+                    Some(trigger),
+                    (start_time, buffer_end),
+                    None,
+                ));
             }
-            while state.open.len() >= OPEN_MAX {
-                state.open.pop_first();
+            while state.open_traces.len() >= OPEN_MAX {
+                state.open_traces.pop_first();
             }
-            state.open.insert(start.run, open);
+            state.open_traces.insert(start.run, open_trace);
             Some(())
         });
     }
 
     /// Starts a span for one phase of a run.
     pub fn span(&self, run: RunId, name: &'static str) -> Span {
-        let begun = self.with(|_, state| {
-            let open = state.open.get_mut(&run)?;
-            let id = open.next_id(name);
+        let active = self.with_state(|_, state| {
+            let open_trace = state.open_traces.get_mut(&run)?;
+            let id = open_trace.next_id(name);
             // This copy keeps the values from the beginning of the span.
-            Some((id, OpenTrace { links: Vec::new(), outcome: None, ..open.clone() }, clock::now().mono))
+            Some((id, OpenTrace { links: Vec::new(), outcome: None, ..open_trace.clone() }, clock::now().mono))
         });
-        Span { traces: self.clone(), name, begun }
+        Span { traces: self.clone(), name, active }
     }
 
     /// Records an attempt's outcome. Another attempt may follow.
     pub(crate) fn record_outcome(&self, run: RunId, outcome: &Outcome) {
-        self.with(|_, state| {
-            state.open.get_mut(&run)?.outcome = Some((clock::now().mono, outcome.clone()));
+        self.with_state(|_, state| {
+            state.open_traces.get_mut(&run)?.outcome = Some((clock::now().mono, outcome.clone()));
             Some(())
         });
     }
 
     /// Closes the traces of runs that have no further attempts.
     pub(crate) fn close(&self, is_active: impl Fn(RunId) -> bool) {
-        self.with(|inner, state| {
-            for (run, open) in state.open.extract_if(.., |run, open| open.outcome.is_some() && !is_active(*run)) {
-                let Some((end, outcome)) = &open.outcome else { continue };
-                let (result, why) = result(outcome);
-                let id = root_of(run).span;
-                let mut record = open.record(inner, "run", id, None, (open.begin, *end), why);
-                record.name = format!("run {}", open.context.task);
+        self.with_state(|inner, state| {
+            for (run, open_trace) in
+                state.open_traces.extract_if(.., |run, open_trace| open_trace.outcome.is_some() && !is_active(*run))
+            {
+                let Some((end, outcome)) = &open_trace.outcome else { continue };
+                let (result, reason) = result_label(outcome);
+                let id = root_span(run).span;
+                let mut record = open_trace.record(inner, "run", id, None, (open_trace.start_time, *end), reason);
+                record.name = format!("run {}", open_trace.context.task);
                 record.fields.push(("quorate.result", Field::Text(result.to_owned())));
-                record.links.clone_from(&open.links);
+                record.links.clone_from(&open_trace.links);
                 inner.queue.push(record);
             }
             Some(())
@@ -207,15 +226,15 @@ impl Traces {
 
     /// Adds an `interrupted` span to the trace of a previous leader's run.
     pub fn record_interrupted(&self, task: &TaskName, run: RunId, agent: &MemberId, epoch: Epoch) {
-        self.with(|inner, state| {
+        self.with_state(|inner, state| {
             state.interrupted_runs.insert(task.clone(), run);
-            let (trace, scale) = (trace_of(run), ClockPair::now());
-            let now = scale.unix(scale.mono);
+            let (trace, clocks) = (trace_id(run), ClockPair::now());
+            let now = clocks.to_unix_nanos(clocks.mono);
             inner.queue.push(SpanRecord {
                 id: SpanContext { trace, span: SpanId::derive(trace, "interrupted", epoch.0) },
-                parent: Some(root_of(run).span),
+                parent: Some(root_span(run).span),
                 name: "interrupted".to_owned(),
-                begin: now,
+                start: now,
                 end: now,
                 fields: vec![
                     ("quorate.task", Field::Text(task.to_string())),
@@ -233,22 +252,22 @@ impl Traces {
     }
 
     /// Exports a failover trace, from `begin`, when this agent became the leader, until now, when it starts its tasks.
-    pub fn record_failover(&self, cluster: &str, epoch: Epoch, begin: Duration, tasks: usize, unfinished: usize) {
-        self.with(|inner, state| {
+    pub fn record_failover(&self, cluster: &str, epoch: Epoch, start_time: Duration, tasks: usize, unfinished: usize) {
+        self.with_state(|inner, state| {
             let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 take-over trace");
             hasher.update(cluster.as_bytes()).update(inner.me.as_str().as_bytes()).update(&epoch.0.to_le_bytes());
             let mut trace = [0; 16];
             trace.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
             let trace = TraceId(trace);
             let id = SpanContext { trace, span: SpanId::derive(trace, "take-over", epoch.0) };
-            let count = |of: usize| Field::Number(of.try_into().unwrap_or(u64::MAX));
-            let scale = ClockPair::now();
+            let count = |value: usize| Field::Number(value.try_into().unwrap_or(u64::MAX));
+            let clocks = ClockPair::now();
             inner.queue.push(SpanRecord {
                 id,
                 parent: None,
                 name: "take-over".to_owned(),
-                begin: scale.unix(begin),
-                end: scale.unix(scale.mono),
+                start: clocks.to_unix_nanos(start_time),
+                end: clocks.to_unix_nanos(clocks.mono),
                 fields: vec![
                     ("quorate.epoch", Field::Number(epoch.0)),
                     ("quorate.agent", Field::Text(inner.me.to_string())),
@@ -273,9 +292,9 @@ impl Traces {
 
 impl OpenTrace {
     fn next_id(&mut self, name: &str) -> SpanId {
-        self.spans += 1;
+        self.span_count += 1;
         // Another agent, or this one after a restart, may continue the same trace. The epoch keeps the IDs unique.
-        SpanId::derive(trace_of(self.context.run), name, (self.context.epoch.0 << 20) + self.spans)
+        SpanId::derive(trace_id(self.context.run), name, (self.context.epoch.0 << 20) + self.span_count)
     }
 
     fn record(
@@ -284,16 +303,16 @@ impl OpenTrace {
         name: &str,
         span: SpanId,
         parent: Option<SpanId>,
-        (begin, end): (Duration, Duration),
+        (start_time, end): (Duration, Duration),
         error: Option<&str>,
     ) -> SpanRecord {
-        let RunContext { run, task, epoch, trigger, clocks: scale } = &self.context;
+        let RunContext { run, task, epoch, trigger, clocks } = &self.context;
         SpanRecord {
-            id: SpanContext { trace: trace_of(*run), span },
+            id: SpanContext { trace: trace_id(*run), span },
             parent,
             name: name.to_owned(),
-            begin: scale.unix(begin),
-            end: scale.unix(end),
+            start: clocks.to_unix_nanos(start_time),
+            end: clocks.to_unix_nanos(end),
             fields: vec![
                 ("quorate.task", Field::Text(task.to_string())),
                 ("quorate.run_id", Field::Text(run.to_string())),
@@ -303,13 +322,13 @@ impl OpenTrace {
                 ("quorate.attempt", Field::Number(self.attempt.into())),
             ],
             links: Vec::new(),
-            error: error.map(|why| why[..why.floor_char_boundary(ERROR_MAX)].to_owned()),
+            error: error.map(|reason| reason[..reason.floor_char_boundary(ERROR_MAX)].to_owned()),
         }
     }
 }
 
 /// Returns a run's result label, and the reason if it was not successful.
-fn result(outcome: &Outcome) -> (&'static str, Option<&str>) {
+fn result_label(outcome: &Outcome) -> (&'static str, Option<&str>) {
     match outcome {
         Outcome::Success => ("success", None),
         Outcome::Unchanged => ("unchanged", None),
@@ -317,9 +336,9 @@ fn result(outcome: &Outcome) -> (&'static str, Option<&str>) {
         Outcome::Drifted(_) => ("drift", None),
         // The error ends with program output, which may contain secrets. It is available in the event and the log.
         Outcome::Failure(_) => ("failure", Some("the run failed; see its event and log for details")),
-        Outcome::Interrupted(why) => ("interrupted", Some(why)),
-        Outcome::Cancelled(by) => ("cancelled", Some(by)),
-        Outcome::TimedOut(why) => ("timed-out", Some(why)),
+        Outcome::Interrupted(reason) => ("interrupted", Some(reason)),
+        Outcome::Cancelled(cancelled_by) => ("cancelled", Some(cancelled_by)),
+        Outcome::TimedOut(reason) => ("timed-out", Some(reason)),
     }
 }
 
@@ -329,23 +348,23 @@ fn result(outcome: &Outcome) -> (&'static str, Option<&str>) {
 pub struct Span {
     traces: Traces,
     name: &'static str,
-    begun: Option<(SpanId, OpenTrace, Duration)>,
+    active: Option<(SpanId, OpenTrace, Duration)>,
 }
 
 impl Span {
     /// Returns the `TRACEPARENT` value for a program, or `None` if tracing is disabled.
     pub(crate) fn traceparent(&self) -> Option<String> {
-        let (span, open, _) = self.begun.as_ref()?;
-        Some(traceparent(SpanContext { trace: trace_of(open.context.run), span: *span }))
+        let (span, open_trace, _) = self.active.as_ref()?;
+        Some(traceparent(SpanContext { trace: trace_id(open_trace.context.run), span: *span }))
     }
 
     /// Adds a child span from this span's start until `end` (by `Now::mono`), such as the plan phase of an apply.
     pub(crate) fn add_child(&self, name: &'static str, end: Duration) {
-        let (Some(inner), Some((id, open, begin))) = (&self.traces.0, &self.begun) else { return };
+        let (Some(inner), Some((id, open_trace, start_time))) = (&self.traces.0, &self.active) else { return };
         // A span has at most one such child with each name.
         let number = u64::from_le_bytes(id.0);
-        let part = SpanId::derive(trace_of(open.context.run), name, number);
-        inner.queue.push(open.record(inner, name, part, Some(*id), (*begin, end), None));
+        let child_id = SpanId::derive(trace_id(open_trace.context.run), name, number);
+        inner.queue.push(open_trace.record(inner, name, child_id, Some(*id), (*start_time, end), None));
     }
 
     /// Ends the span. `error` is the failure reason, if any, and must not contain secrets.
@@ -355,9 +374,9 @@ impl Span {
 
     /// Ends the span of a process with this exit code.
     pub(crate) fn end_with(self, error: Option<&str>, exit_code: Option<i32>) {
-        let (Some(inner), Some((id, open, begin))) = (&self.traces.0, self.begun) else { return };
-        let parent = root_of(open.context.run).span;
-        let mut record = open.record(inner, self.name, id, Some(parent), (begin, clock::now().mono), error);
+        let (Some(inner), Some((id, open_trace, start_time))) = (&self.traces.0, self.active) else { return };
+        let parent = root_span(open_trace.context.run).span;
+        let mut record = open_trace.record(inner, self.name, id, Some(parent), (start_time, clock::now().mono), error);
         if let Some(code) = exit_code.and_then(|code| u64::try_from(code).ok()) {
             record.fields.push(("process.exit.code", Field::Number(code)));
         }

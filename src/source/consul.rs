@@ -1,17 +1,17 @@
 //! Reads services and keys from Consul with blocking queries.
 
 mod acl;
-mod answer;
 pub mod client;
 pub mod error;
 mod node_dump;
+mod permissions;
 mod plan;
 mod probe;
 mod query_schedule;
 pub mod register;
 pub mod registration;
 mod request;
-mod rights;
+mod response;
 pub mod settings;
 mod socket_budget;
 mod source;

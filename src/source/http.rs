@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_base::http_client::Route;
 use quorate_base::runtime;
-pub(super) use quorate_base::tls::causes;
+pub(super) use quorate_base::tls::format_causes;
 use quorate_base::tls::{self, CaSource, FileError, Probe, TlsProblem};
 use reqwest::Url;
 
@@ -56,23 +56,23 @@ impl Http {
 
     /// Returns the error suffix that identifies the proxy, or an empty string if there is no proxy.
     pub(super) fn proxy_suffix(&self) -> String {
-        self.route.via()
+        self.route.proxy_hint()
     }
 
     /// Returns the TLS problem behind an error. If the error is inconclusive and probing is allowed, repeats the
     /// handshake to find out.
     pub(super) async fn diagnose_tls(&self, error: &reqwest::Error, may_probe: bool) -> Option<TlsProblem> {
-        let known = tls::tls_problem(error, self.has_client_certificate);
-        let hung_up = !error.is_connect() && !error.is_timeout() && !error.is_redirect();
-        let is_unclear = known.map_or(hung_up, |known| known == TlsProblem::HandshakeFailure);
-        let Some(probe) = self.probe.clone().filter(|_| is_unclear && may_probe && self.proxy_suffix().is_empty())
+        let problem = tls::tls_problem(error, self.has_client_certificate);
+        let is_connection_closed = !error.is_connect() && !error.is_timeout() && !error.is_redirect();
+        let is_inconclusive = problem.map_or(is_connection_closed, |problem| problem == TlsProblem::HandshakeFailure);
+        let Some(probe) = self.probe.clone().filter(|_| is_inconclusive && may_probe && self.proxy_suffix().is_empty())
         else {
-            return known;
+            return problem;
         };
         let uses_tls = self.uses_tls;
         let run_probe =
-            move || if uses_tls { probe.reason() } else { probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls) };
-        runtime::spawn_blocking(run_probe).await.ok().flatten().or(known)
+            move || if uses_tls { probe.diagnose() } else { probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls) };
+        runtime::spawn_blocking(run_probe).await.ok().flatten().or(problem)
     }
 
     /// Whether the client sends no certificate.
@@ -86,20 +86,22 @@ pub(super) async fn client(
     tls: &Tls,
     transport: &Transport,
     server: &mut ServerAddress,
-    port: u16,
+    default_port: u16,
 ) -> Result<Http, HttpError> {
-    let idle = match (transport.max_idle_conns, transport.max_idle_conns_per_host) {
+    let max_idle = match (transport.max_idle_conns, transport.max_idle_conns_per_host) {
         _ if transport.disable_keep_alives => 0,
         (0, per_host) => per_host,
-        (all, per_host) => all.min(per_host),
+        (total, per_host) => total.min(per_host),
     };
-    let trust = client_tls(tls);
+    let tls_client = client_tls(tls);
     let route = route(tls, server)?;
-    let expected = route.expected_address();
-    let config = runtime::spawn_blocking(move || trust.config_with(&tls::Inline::default(), expected)).await;
+    let expected_address = route.expected_address();
+    let config =
+        runtime::spawn_blocking(move || tls_client.config_with(&tls::Inline::default(), expected_address)).await;
     let config = config.map_err(|error| HttpError::Settings(error.to_string()))??;
     let base = std::mem::replace(&mut server.base, route.base().clone());
-    let (host, port) = (base.host_str().unwrap_or_default().to_owned(), base.port_or_known_default().unwrap_or(port));
+    let (host, port) =
+        (base.host_str().unwrap_or_default().to_owned(), base.port_or_known_default().unwrap_or(default_port));
     let name = tls.server_name.as_deref().filter(|name| !name.is_empty());
     let (uses_tls, has_client_certificate) = (base.scheme() == "https", tls.cert.is_some());
     let probe = match server.socket {
@@ -112,11 +114,11 @@ pub(super) async fn client(
         .connect_timeout(transport.dial_timeout)
         .tcp_keepalive(transport.dial_keep_alive)
         .pool_idle_timeout(transport.idle_conn_timeout)
-        .pool_max_idle_per_host(idle);
+        .pool_max_idle_per_host(max_idle);
     if let Some(socket) = &server.socket {
         builder = builder.unix_socket(socket.as_path());
     }
-    let client = builder.build().map_err(|error| HttpError::Settings(causes(&error)))?;
+    let client = builder.build().map_err(|error| HttpError::Settings(format_causes(&error)))?;
     Ok(Http { client, has_client_certificate, uses_tls, probe, route })
 }
 
@@ -135,7 +137,7 @@ pub(super) fn client_tls(tls: &Tls) -> tls::Client {
     let file = tls.ca_cert.clone().map(CaSource::File);
     tls::Client {
         verify: tls.verify,
-        authorities: file.or_else(|| tls.ca_path.clone().map(CaSource::Directory)),
+        ca_source: file.or_else(|| tls.ca_path.clone().map(CaSource::Directory)),
         identity: tls.cert.clone().zip(tls.key.clone()),
     }
 }

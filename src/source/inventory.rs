@@ -25,8 +25,8 @@ use futures_util::future::BoxFuture;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Fault, InventoryQuery, Query, SourceId};
-use quorate_core::task::Seen;
+use quorate_core::definition::{InventoryQuery, Query, QueryFault, SourceId};
+use quorate_core::task::SeenNames;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -36,7 +36,7 @@ pub use self::lister::{
     BYTES_MAX, Failure, Host, InstanceList, LastKnownHealth, Lister, PollEnvironment, PollResult, ProgramOutput,
     SkippedEntry, Watch,
 };
-use self::polls::{ChangedResults, Polls, Schedule};
+use self::polls::{ChangedResults, PollState, Schedule};
 pub use self::selection::{Selection, ServiceIndex};
 use self::settings::Kind;
 pub use self::settings::Settings;
@@ -57,9 +57,9 @@ pub fn lister(settings: &Settings, host: Arc<dyn Host>) -> Arc<dyn Lister> {
 }
 
 /// Returns the candidate that is most similar to `name`.
-pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_lowercase();
-    known.min_by_key(|other| strsim::osa_distance(&name, &other.to_lowercase()))
+    candidates.min_by_key(|other| strsim::osa_distance(&name, &other.to_lowercase()))
 }
 
 /// An inventory's latest poll results.
@@ -79,18 +79,18 @@ pub struct Listing {
 pub struct Inventory {
     name: String,
     /// A weak reference for watches, which must not keep the inventory alive.
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
     state: Mutex<State>,
     /// Held during a poll.
-    polling: tokio::sync::Mutex<()>,
+    poll_lock: tokio::sync::Mutex<()>,
     /// Notified when the next poll's due time may have changed.
-    changed: Notify,
+    schedule_changed: Notify,
     updates: mpsc::UnboundedSender<Update>,
     started_at: Instant,
 }
 
 struct State {
-    polls: Polls,
+    polls: PollState,
     lister: Arc<dyn Lister>,
     received_at: Option<DateTime<Utc>>,
     /// The watch of the last poll runs until this is dropped.
@@ -114,16 +114,16 @@ impl Inventory {
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             name: settings.name.clone(),
-            this: Weak::clone(this),
+            weak_self: Weak::clone(this),
             state: Mutex::new(State {
-                polls: Polls::new(Schedule::from_settings(settings)),
+                polls: PollState::new(Schedule::from_settings(settings)),
                 lister,
                 received_at: None,
                 watch: None,
                 inherited_health: None,
             }),
-            polling: tokio::sync::Mutex::default(),
-            changed: Notify::new(),
+            poll_lock: tokio::sync::Mutex::default(),
+            schedule_changed: Notify::new(),
             updates,
             started_at: Instant::now(),
         })
@@ -133,17 +133,17 @@ impl Inventory {
     pub(super) fn configure(&self, settings: &Settings, lister: Arc<dyn Lister>) {
         let mut state = self.state();
         state.polls.configure(Schedule::from_settings(settings), self.now());
-        lister.inherit(state.lister.verdicts());
+        lister.inherit_health(state.lister.last_known_health());
         state.lister = lister;
         state.watch = None;
-        self.changed.notify_one();
+        self.schedule_changed.notify_one();
     }
 
     /// Runs the polling loop forever.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             let wait = self.state().polls.poll_timeout().map_or(Duration::MAX, |due| due.saturating_sub(self.now()));
-            if tokio::time::timeout(wait, self.changed.notified()).await.is_err() {
+            if tokio::time::timeout(wait, self.schedule_changed.notified()).await.is_err() {
                 self.poll_if(|polls, now| polls.poll_timeout().is_some_and(|due| due <= now)).await;
             }
         }
@@ -159,7 +159,7 @@ impl Inventory {
 
     /// Waits until tasks have been sent results that are no older than this call. A service that lost its last instance
     /// requires a second poll.
-    async fn confirm(self: &Arc<Self>) -> Result<(), Fault> {
+    async fn confirm(self: &Arc<Self>) -> Result<(), QueryFault> {
         let requested_at = self.now();
         loop {
             if let Some(failure) = Arc::clone(self).refresh().await.fault {
@@ -171,17 +171,17 @@ impl Inventory {
     }
 
     /// Returns the latest list. An inventory that no task uses is polled on demand, at most once per interval.
-    pub async fn show(self: Arc<Self>) -> Listing {
+    pub async fn current_listing(self: Arc<Self>) -> Listing {
         let is_outdated = self.state().polls.is_outdated(self.now());
         if is_outdated { self.refresh().await } else { self.listing() }
     }
 
     /// Returns the latest list without polling.
     pub fn listing(&self) -> Listing {
-        let State { polls, received_at: answered, .. } = &*self.state();
+        let State { polls, received_at, .. } = &*self.state();
         Listing {
-            list: polls.result(),
-            received_at: *answered,
+            list: polls.last_list(),
+            received_at: *received_at,
             fault: polls.failure().cloned(),
             warnings: polls.warnings(),
         }
@@ -191,45 +191,45 @@ impl Inventory {
     /// so that an inventory that hangs does not delay the checks of the others.
     async fn poll_for_probe(&self) {
         if !self.state().polls.has_polled_since(Duration::ZERO) {
-            return self.poll_if(Polls::is_probe_due).await;
+            return self.poll_if(PollState::is_probe_due).await;
         }
-        let Some(this) = self.this.upgrade().filter(|_| self.polling.try_lock().is_ok()) else { return };
-        let poll = runtime::spawn(async move { this.poll_if(Polls::is_probe_due).await });
+        let Some(this) = self.weak_self.upgrade().filter(|_| self.poll_lock.try_lock().is_ok()) else { return };
+        let poll = runtime::spawn(async move { this.poll_if(PollState::is_probe_due).await });
         drop(tokio::time::timeout(PROBE_WAIT, poll).await);
     }
 
-    async fn poll_if(&self, is_needed: impl Fn(&Polls, Duration) -> bool) {
-        let _polling = self.polling.lock().await;
-        let started = self.now();
-        if !is_needed(&self.state().polls, started) {
+    async fn poll_if(&self, is_needed: impl Fn(&PollState, Duration) -> bool) {
+        let _poll_guard = self.poll_lock.lock().await;
+        let started_at = self.now();
+        if !is_needed(&self.state().polls, started_at) {
             return;
         }
         let lister = Arc::clone(&self.state().lister);
         let last_watch = self.state().watch.take();
-        let refusal = self.state().polls.throttled_failure(started);
-        let result = match refusal {
+        let throttled_failure = self.state().polls.throttled_failure(started_at);
+        let result = match throttled_failure {
             Some(failure) => Err(failure),
             None => lister.list(last_watch).await,
         };
         let mut state = self.state();
         match result {
-            Ok(PollResult { list: answer, watch }) => {
+            Ok(PollResult { list, watch }) => {
                 state.received_at = Some(clock::utc());
-                if state.polls.is_used() {
-                    self.publish_pods(&answer);
+                if state.polls.is_watched() {
+                    self.publish_pods(&list);
                 }
-                self.publish(state.polls.handle_success(answer, started, self.now()));
-                if state.polls.is_used() {
+                self.publish(state.polls.handle_success(list, started_at, self.now()));
+                if state.polls.is_watched() {
                     state.watch = watch.map(|watch| self.start_watch(watch));
                 }
             }
             Err(failure) => {
                 // The agent already logs errors of watched queries. A follower's health report omits the source's
                 // output.
-                if !state.polls.is_used() && state.polls.failure().is_none() {
+                if !state.polls.is_watched() && state.polls.failure().is_none() {
                     tracing::warn!(inventory = self.name, "poll failed: {failure}");
                 }
-                state.polls.handle_failure(failure, started, self.now());
+                state.polls.handle_failure(failure, started_at, self.now());
                 self.publish(ChangedResults::new());
             }
         }
@@ -239,7 +239,7 @@ impl Inventory {
     fn start_watch(&self, mut watch: Watch) -> DropGuard {
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
-        let this = Weak::clone(&self.this);
+        let this = Weak::clone(&self.weak_self);
         runtime::spawn(async move {
             while let Some(Some(result)) = stop.run_until_cancelled(watch.next()).await {
                 let Some(this) = this.upgrade() else { return };
@@ -255,7 +255,7 @@ impl Inventory {
                         this.publish(state.polls.handle_change(list, this.now()));
                     }
                     Err(failure) => {
-                        state.polls.handle_broken_watch(failure, this.now());
+                        state.polls.handle_watch_failure(failure, this.now());
                         this.publish(ChangedResults::new());
                         return;
                     }
@@ -274,12 +274,12 @@ impl Inventory {
 
     /// Sends changed results and a health update. The caller holds the state lock, which keeps them in order.
     fn publish(&self, changed: ChangedResults) {
-        let answered = Instant::now();
+        let received_at = Instant::now();
         let updates =
-            changed.into_iter().map(|(query, data)| Update::Data { query: Query::Inventory(query), data, answered });
+            changed.into_iter().map(|(query, data)| Update::Data { query: Query::Inventory(query), data, received_at });
         // This fails only during agent shutdown.
         updates.chain([Update::Health]).for_each(|update| drop(self.updates.send(update)));
-        self.changed.notify_one();
+        self.schedule_changed.notify_one();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -295,32 +295,35 @@ impl Source for Inventory {
     fn watch(&self, queries: &BTreeSet<Query>, _: &Arc<dyn Resources>) {
         let mut state = self.state();
         state.polls.set_queries(&queries.iter().filter_map(as_inventory_query).collect_set(), self.now());
-        if !state.polls.is_used() {
+        if !state.polls.is_watched() {
             state.watch = None;
-        } else if let Some(verdicts) = state.inherited_health.take() {
-            state.lister.inherit(verdicts);
+        } else if let Some(health) = state.inherited_health.take() {
+            state.lister.inherit_health(health);
         }
-        self.changed.notify_one();
+        self.schedule_changed.notify_one();
     }
 
-    fn expect(&self, query: &Query, seen: Seen) {
+    fn set_baseline(&self, query: &Query, baseline: SeenNames) {
         if let Some(query) = as_inventory_query(query) {
             let mut state = self.state();
-            state.polls.set_baseline(query, seen.services);
-            if !state.polls.is_used() {
-                state.inherited_health.get_or_insert_default().extend(seen.passing.into_iter().map(|id| (id, true)));
+            state.polls.set_baseline(query, baseline.services);
+            if !state.polls.is_watched() {
+                state
+                    .inherited_health
+                    .get_or_insert_default()
+                    .extend(baseline.passing.into_iter().map(|id| (id, true)));
             }
         }
     }
 
-    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration) {
+    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: Duration) {
         runtime::spawn(async move {
             if self.confirm().await.is_ok() {
                 let is_invalid = |query: &Query| {
                     as_inventory_query(query).is_some_and(|query| self.state().polls.is_invalid(&query))
                 };
                 for query in queries.into_iter().filter(|query| !is_invalid(query)) {
-                    drop(self.updates.send(Update::Fresh { query, asked }));
+                    drop(self.updates.send(Update::Refreshed { query, requested_at }));
                 }
             }
         });
@@ -332,22 +335,22 @@ impl Source for Inventory {
         Health {
             address: state.lister.address(),
             faults: faults.collect_map(),
-            waiting: state.polls.waiting(),
+            waiting: state.polls.waiting_count(),
             warnings: state.polls.warnings(),
-            quote: state.polls.failure().map(|failure| failure.quote.clone()).unwrap_or_default(),
+            excerpt: state.polls.failure().map(|failure| failure.excerpt.clone()).unwrap_or_default(),
         }
     }
 
     fn probe<'a>(
         &'a self,
         _: &'a BTreeSet<Query>,
-        _: BoxFuture<'a, BTreeMap<Query, Seen>>,
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+        _: BoxFuture<'a, BTreeMap<Query, SeenNames>>,
+    ) -> BoxFuture<'a, Result<(), QueryFault>> {
         Box::pin(async {
             self.poll_for_probe().await;
             let state = self.state();
             let fault = state.polls.ineligibility(self.now());
-            fault.map_or(Ok(()), |fault| Err(Fault::new(format_args!("inventory {:?}: {fault}", self.name))))
+            fault.map_or(Ok(()), |fault| Err(QueryFault::new(format_args!("inventory {:?}: {fault}", self.name))))
         })
     }
 }

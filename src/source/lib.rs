@@ -18,15 +18,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_core::definition::{Data, Fault, PodEndpoints, Query, SourceId};
-use quorate_core::task::Seen;
+use quorate_core::definition::{Data, PodEndpoints, Query, QueryFault, SourceId};
+use quorate_core::task::SeenNames;
 
 pub use self::registry::Registry;
 
 /// How long a source withholds an empty result before querying again: normally, and if it failed within
 /// `UNSTABLE_WINDOW`.
-const SETTLE: Duration = Duration::from_millis(500);
-const SETTLE_UNSTABLE: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_millis(500);
+const UNSTABLE_SETTLE_DELAY: Duration = Duration::from_secs(5);
 const UNSTABLE_WINDOW: Duration = Duration::from_secs(30);
 
 /// Serves queries, and sends an [`Update`] for each change. A failure is never reported as an empty result.
@@ -35,17 +35,22 @@ pub trait Source: Send + Sync {
     fn watch(&self, queries: &BTreeSet<Query>, resources: &Arc<dyn Resources>);
 
     /// Like [`Self::watch`] with `all_queries`, when the only change is that it now includes `added_queries`.
-    fn watch_also(&self, added: &BTreeSet<Query>, all: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
-        debug_assert!(added.is_subset(all));
-        self.watch(all, resources);
+    fn add_watches(
+        &self,
+        added_queries: &BTreeSet<Query>,
+        all_queries: &BTreeSet<Query>,
+        resources: &Arc<dyn Resources>,
+    ) {
+        debug_assert!(added_queries.is_subset(all_queries));
+        self.watch(all_queries, resources);
     }
 
     /// Sets the query's baseline for detecting lost entries: the service, node and key names that its next result is
     /// compared with, instead of any earlier result.
-    fn expect(&self, query: &Query, seen: Seen);
+    fn set_baseline(&self, query: &Query, baseline: SeenNames);
 
-    /// Reads these watched queries again, and sends [`Update::Fresh`] for each after its data. A failure sends nothing.
-    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration);
+    /// Reads these watched queries again, and sends [`Update::Refreshed`] for each after its data. A failure sends nothing.
+    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: Duration);
 
     /// The state of the watches.
     fn health(&self) -> Health;
@@ -55,17 +60,17 @@ pub trait Source: Send + Sync {
     fn probe<'a>(
         &'a self,
         queries: &'a BTreeSet<Query>,
-        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
-    ) -> BoxFuture<'a, Result<(), Fault>>;
+        baselines: BoxFuture<'a, BTreeMap<Query, SeenNames>>,
+    ) -> BoxFuture<'a, Result<(), QueryFault>>;
 
     /// Like [`Self::probe`], but also reports which queries fail. Most sources fail as a whole.
     fn probe_each<'a>(
         &'a self,
         queries: &'a BTreeSet<Query>,
-        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
+        baselines: BoxFuture<'a, BTreeMap<Query, SeenNames>>,
     ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
-            self.probe(queries, seen).await.map_err(|fault| ProbeFailure { fault, queries: queries.clone() })
+            self.probe(queries, baselines).await.map_err(|fault| ProbeFailure { fault, queries: queries.clone() })
         })
     }
 }
@@ -74,7 +79,7 @@ pub trait Source: Send + Sync {
 #[derive(Debug)]
 pub struct ProbeFailure {
     /// The error of the first failing query.
-    pub fault: Fault,
+    pub fault: QueryFault,
     /// All failing queries.
     pub queries: BTreeSet<Query>,
 }
@@ -95,16 +100,16 @@ pub enum Update {
         /// The result.
         data: Arc<Data>,
         /// When the result arrived.
-        answered: tokio::time::Instant,
+        received_at: tokio::time::Instant,
     },
     /// The pods behind an inventory's instances.
     Pods(SourceId, PodEndpoints),
     /// The results sent so far are no older than a call to [`Source::refresh_queries`].
-    Fresh {
+    Refreshed {
         /// The refreshed query.
         query: Query,
         /// The time that was passed to the refresh call.
-        asked: Duration,
+        requested_at: Duration,
     },
     /// The source's [`Health`] may have changed.
     Health,
@@ -116,11 +121,11 @@ pub struct Health {
     /// Where the source is, without credentials: an address or a program.
     pub address: String,
     /// The queries that currently fail. Their last results remain valid.
-    pub faults: BTreeMap<Query, Fault>,
+    pub faults: BTreeMap<Query, QueryFault>,
     /// The number of queries that have no result yet.
     pub waiting: usize,
     /// Warnings for the operator, which do not block tasks.
     pub warnings: Vec<String>,
     /// The source's own error output. Separate from the faults, because it may contain secrets.
-    pub quote: String,
+    pub excerpt: String,
 }

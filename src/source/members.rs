@@ -10,7 +10,7 @@ use quorate_proto::hex;
 
 /// All members that are present, this agent included.
 pub fn members(view: &View) -> Vec<MemberInput> {
-    view.members.iter().filter(|member| is_present(member.state)).map(input).collect()
+    view.members.iter().filter(|member| is_present(member.state)).map(member_input).collect()
 }
 
 fn is_present(state: MemberState) -> bool {
@@ -20,7 +20,7 @@ fn is_present(state: MemberState) -> bool {
     }
 }
 
-fn input(member: &MemberView) -> MemberInput {
+fn member_input(member: &MemberView) -> MemberInput {
     let (major, minor, patch) = member.software;
     MemberInput {
         id: member.id.to_string(),

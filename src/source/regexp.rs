@@ -15,7 +15,8 @@ pub struct RegexpError(String);
 
 /// Compiles an expression. If it is not valid Go syntax, tries the Rust library's syntax. The error is one line.
 pub fn compile(text: &str) -> Result<Regex, RegexpError> {
-    let translated = Translator { rest: text, flags: Flags::default() }.translate().and_then(|it| Regex::new(&it).ok());
+    let translated =
+        Translator { remaining: text, flags: Flags::default() }.translate().and_then(|it| Regex::new(&it).ok());
     translated.map_or_else(|| Regex::new(text), Ok).map_err(|error| {
         RegexpError(error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
     })
@@ -36,30 +37,30 @@ struct Flags {
 
 /// Translates Go syntax. Each method returns `None` on a syntax error.
 struct Translator<'a> {
-    rest: &'a str,
+    remaining: &'a str,
     flags: Flags,
 }
 
 impl<'a> Translator<'a> {
     fn translate(mut self) -> Option<String> {
-        let (mut out, mut outer) = (String::new(), Vec::new());
-        while !self.rest.is_empty() {
+        let (mut out, mut flag_stack) = (String::new(), Vec::new());
+        while !self.remaining.is_empty() {
             if let Some(repetition) = self.repetition() {
                 out += &repetition;
             } else if self.eat("(") {
-                let before = self.flags;
+                let outer_flags = self.flags;
                 if self.group()? {
-                    outer.push(before);
+                    flag_stack.push(outer_flags);
                     out += "(?:";
                 }
             } else if self.eat(")") {
-                self.flags = outer.pop()?;
+                self.flags = flag_stack.pop()?;
                 out += ")";
             } else if self.eat("|") {
                 out += "|";
             } else if self.eat(r"\Q") {
                 let quoted;
-                (quoted, self.rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
+                (quoted, self.remaining) = self.remaining.split_once(r"\E").unwrap_or((self.remaining, ""));
                 out.extend(quoted.chars().map(|c| self.apply_case_flag(&code_point_escape(c))));
             } else {
                 let item = self.item()?;
@@ -75,49 +76,50 @@ impl<'a> Translator<'a> {
 
     /// Reads `*`, `+`, `?` or counts in braces. Any other brace is a literal.
     fn repetition(&mut self) -> Option<String> {
-        let length = match self.rest.strip_prefix('{') {
-            None => self.rest.starts_with(['*', '+', '?']).then_some(1)?,
-            Some(inside) => {
-                let (counts, remainder) = inside.split_at(inside.find(|c: char| !c.is_ascii_digit() && c != ',')?);
+        let length = match self.remaining.strip_prefix('{') {
+            None => self.remaining.starts_with(['*', '+', '?']).then_some(1)?,
+            Some(after_brace) => {
+                let (counts, remainder) =
+                    after_brace.split_at(after_brace.find(|c: char| !c.is_ascii_digit() && c != ',')?);
                 let is_count = |text: &str| text.parse::<u64>().is_ok_and(|count| count.to_string() == text);
-                let (least, most) = counts.split_once(',').unwrap_or((counts, ""));
-                let are_counts = is_count(least) && (most.is_empty() || is_count(most));
+                let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
+                let are_counts = is_count(min) && (max.is_empty() || is_count(max));
                 (are_counts && remainder.starts_with('}')).then_some(counts.len() + 2)?
             }
         };
-        let sign = self.take(length);
-        Some(if self.eat("?") == self.flags.is_lazy { sign.to_owned() } else { format!("{sign}?") })
+        let quantifier = self.take(length);
+        Some(if self.eat("?") == self.flags.is_lazy { quantifier.to_owned() } else { format!("{quantifier}?") })
     }
 
     /// Reads the name or flags after `(`. Returns `false` for standalone flags, which do not open a group.
     fn group(&mut self) -> Option<bool> {
         if self.eat("?P<") || self.eat("?<") {
             let name;
-            (name, self.rest) = self.rest.split_once('>')?;
+            (name, self.remaining) = self.remaining.split_once('>')?;
             return (!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')).then_some(true);
         }
         if !self.eat("?") {
             return Some(true);
         }
-        let (mut sets, mut last) = (true, '?');
+        let (mut enable, mut previous) = (true, '?');
         loop {
             let c = self.next()?;
             match c {
-                'i' => self.flags.ignores_case = sets,
-                'm' => self.flags.multiline = sets,
-                's' => self.flags.dot_matches_newline = sets,
-                'U' => self.flags.is_lazy = sets,
-                '-' if sets => sets = false,
-                ':' | ')' if last != '-' => return Some(c == ':'),
+                'i' => self.flags.ignores_case = enable,
+                'm' => self.flags.multiline = enable,
+                's' => self.flags.dot_matches_newline = enable,
+                'U' => self.flags.is_lazy = enable,
+                '-' if enable => enable = false,
+                ':' | ')' if previous != '-' => return Some(c == ':'),
                 _ => return None,
             }
-            last = c;
+            previous = c;
         }
     }
 
     fn item(&mut self) -> Option<String> {
         let Flags { multiline, dot_matches_newline, .. } = self.flags;
-        for (sign, meaning) in [
+        for (token, translation) in [
             (".", if dot_matches_newline { "(?s:.)" } else { "." }),
             ("^", if multiline { "(?m:^)" } else { "^" }),
             ("$", if multiline { "(?m:$)" } else { "$" }),
@@ -126,8 +128,8 @@ impl<'a> Translator<'a> {
             (r"\b", r"(?-u:\b)"),
             (r"\B", r"(?-u:\B)"),
         ] {
-            if self.eat(sign) {
-                return Some(meaning.to_owned());
+            if self.eat(token) {
+                return Some(translation.to_owned());
             }
         }
         if self.eat("[") {
@@ -147,7 +149,7 @@ impl<'a> Translator<'a> {
                 continue;
             }
             items += &code_point_escape(self.character()?);
-            if !self.rest.starts_with("-]") && self.eat("-") {
+            if !self.remaining.starts_with("-]") && self.eat("-") {
                 write!(items, "-{}", code_point_escape(self.character()?)).ok()?;
             }
         }
@@ -156,29 +158,30 @@ impl<'a> Translator<'a> {
 
     /// Reads `[:alpha:]` or `[:^alpha:]`.
     fn posix_class(&mut self) -> Option<String> {
-        let name = self.rest.strip_prefix("[:")?;
+        let name = self.remaining.strip_prefix("[:")?;
         let remainder = name.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '^').strip_prefix(":]")?;
-        Some(self.take(self.rest.len() - remainder.len()).to_owned())
+        Some(self.take(self.remaining.len() - remainder.len()).to_owned())
     }
 
     /// Reads `\d`, `\s`, `\w`, `\pL`, `\p{Greek}`, or one of their negations.
     fn named_class(&mut self) -> Option<String> {
-        let mut chars = self.rest.strip_prefix('\\')?.chars();
+        let mut chars = self.remaining.strip_prefix('\\')?.chars();
         let letter = chars.next()?;
         let mut is_negated = letter.is_ascii_uppercase();
-        let (items, rest) = match letter {
+        let (items, remaining) = match letter {
             'd' | 'D' => ("0-9".to_owned(), chars.as_str()),
             's' | 'S' => (r"\t\n\f\r\x20".to_owned(), chars.as_str()),
             'w' | 'W' => ("0-9A-Za-z_".to_owned(), chars.as_str()),
             'p' | 'P' => {
                 let name = chars.as_str();
-                let (name, rest) = name.strip_prefix('{').map_or(name.split_at_checked(1), |it| it.split_once('}'))?;
+                let (name, remaining) =
+                    name.strip_prefix('{').map_or(name.split_at_checked(1), |it| it.split_once('}'))?;
                 is_negated ^= name.starts_with('^');
-                (format!(r"\p{{{}}}", name.strip_prefix('^').unwrap_or(name)), rest)
+                (format!(r"\p{{{}}}", name.strip_prefix('^').unwrap_or(name)), remaining)
             }
             _ => return None,
         };
-        self.rest = rest;
+        self.remaining = remaining;
         Some(format!("[{}{items}]", if is_negated { "^" } else { "" }))
     }
 
@@ -187,15 +190,15 @@ impl<'a> Translator<'a> {
         if !self.eat("\\") {
             return self.next();
         }
-        let octal = self.rest.bytes().take(3).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
-        let (digits, radix) = if octal > 1 || self.rest.starts_with('0') {
-            (self.take(octal), 8)
+        let octal_len = self.remaining.bytes().take(3).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
+        let (digits, radix) = if octal_len > 1 || self.remaining.starts_with('0') {
+            (self.take(octal_len), 8)
         } else if self.eat("x{") {
             let digits;
-            (digits, self.rest) = self.rest.split_once('}')?;
+            (digits, self.remaining) = self.remaining.split_once('}')?;
             (digits, 16)
         } else if self.eat("x") {
-            (self.take(self.rest.get(..2)?.len()), 16)
+            (self.take(self.remaining.get(..2)?.len()), 16)
         } else {
             let c = self.next()?;
             let control = "afnrtv".find(c).map(|i| char::from(b"\x07\x0c\n\r\t\x0b"[i]));
@@ -205,17 +208,17 @@ impl<'a> Translator<'a> {
     }
 
     fn next(&mut self) -> Option<char> {
-        self.rest.chars().next().inspect(|c| self.rest = &self.rest[c.len_utf8()..])
+        self.remaining.chars().next().inspect(|c| self.remaining = &self.remaining[c.len_utf8()..])
     }
 
     fn take(&mut self, bytes: usize) -> &'a str {
-        let taken;
-        (taken, self.rest) = self.rest.split_at(bytes);
-        taken
+        let prefix;
+        (prefix, self.remaining) = self.remaining.split_at(bytes);
+        prefix
     }
 
-    fn eat(&mut self, sign: &str) -> bool {
-        self.rest.strip_prefix(sign).map(|rest| self.rest = rest).is_some()
+    fn eat(&mut self, token: &str) -> bool {
+        self.remaining.strip_prefix(token).map(|remaining| self.remaining = remaining).is_some()
     }
 }
 

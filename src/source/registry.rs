@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::runtime;
-use quorate_core::definition::{Fault, SourceId};
+use quorate_core::definition::{QueryFault, SourceId};
 use tokio::sync::mpsc;
 
 use super::consul::{self, Consul, ConsulError};
@@ -46,28 +46,28 @@ impl Registry {
     /// Replaces the set of inventories. Unchanged inventories keep running.
     pub fn set_inventories(
         &self,
-        all: &[inventory::Settings],
-        lister: impl Fn(&inventory::Settings) -> Arc<dyn Lister>,
+        all_settings: &[inventory::Settings],
+        new_lister: impl Fn(&inventory::Settings) -> Arc<dyn Lister>,
         updates: &mpsc::UnboundedSender<Update>,
     ) {
-        let mut known = self.inventories();
-        known.retain(|name, _| all.iter().any(|settings| settings.name == *name));
-        for settings in all {
-            let polled = known.entry(settings.name.clone()).or_insert_with(|| {
-                let inventory = Inventory::new(settings, lister(settings), updates.clone());
+        let mut inventories = self.inventories();
+        inventories.retain(|name, _| all_settings.iter().any(|settings| settings.name == *name));
+        for settings in all_settings {
+            let entry = inventories.entry(settings.name.clone()).or_insert_with(|| {
+                let inventory = Inventory::new(settings, new_lister(settings), updates.clone());
                 let task = runtime::spawn(Arc::clone(&inventory).run()).abort_handle();
                 PolledInventory { settings: settings.clone(), inventory, task }
             });
-            if polled.settings != *settings {
-                polled.inventory.configure(settings, lister(settings));
-                polled.settings = settings.clone();
+            if entry.settings != *settings {
+                entry.inventory.configure(settings, new_lister(settings));
+                entry.settings = settings.clone();
             }
         }
     }
 
     /// The inventory with this name.
     pub fn inventory(&self, name: &str) -> Option<Arc<Inventory>> {
-        self.inventories().get(name).map(|polled| Arc::clone(&polled.inventory))
+        self.inventories().get(name).map(|entry| Arc::clone(&entry.inventory))
     }
 
     /// The names of all inventories.
@@ -76,15 +76,15 @@ impl Registry {
     }
 
     /// Returns a source. Fails if a task refers to a source that this agent is not configured for.
-    pub fn get(&self, id: &SourceId) -> Result<Arc<dyn Source>, Fault> {
+    pub fn get(&self, id: &SourceId) -> Result<Arc<dyn Source>, QueryFault> {
         let invalid =
-            |error| Fault::new(format_args!("{error}; correct the agent's CONSUL_* variables and restart it"));
-        let found = match id {
+            |error| QueryFault::new(format_args!("{error}; correct the agent's CONSUL_* variables and restart it"));
+        let source = match id {
             SourceId::Consul => self.consul.clone().transpose().map_err(invalid)?.map(|it| it as Arc<dyn Source>),
             SourceId::Inventory(name) => self.inventory(name).map(|it| it as Arc<dyn Source>),
         };
-        found.ok_or_else(|| {
-            Fault::new(format_args!("tasks need {id}, and this agent has no `{}` block for it", id.kind()))
+        source.ok_or_else(|| {
+            QueryFault::new(format_args!("tasks need {id}, and this agent has no `{}` block for it", id.kind()))
         })
     }
 

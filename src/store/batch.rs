@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::error::Cause;
+use super::error::DbError;
 use super::format::FORMAT_PRUNED;
 use super::record::Record;
 
@@ -14,23 +14,23 @@ pub(super) struct Batch(BTreeMap<String, Option<Vec<u8>>>);
 
 impl Batch {
     /// Encodes records in the order in which they take effect.
-    pub(super) fn from_records(records: impl IntoIterator<Item = Record>) -> Result<Self, Cause> {
+    pub(super) fn from_records(records: impl IntoIterator<Item = Record>) -> Result<Self, DbError> {
         let mut batch = Self::default();
-        let mut removes = false;
+        let mut has_removals = false;
         for record in records {
-            removes |= record.removes();
+            has_removals |= record.is_removal();
             batch.add(&record)?;
         }
-        if removes {
+        if has_removals {
             batch.add(&Record::Format(FORMAT_PRUNED))?;
         }
         Ok(batch)
     }
 
     /// Adds a record, which replaces an earlier one with the same key.
-    pub(super) fn add(&mut self, record: &Record) -> Result<(), Cause> {
+    pub(super) fn add(&mut self, record: &Record) -> Result<(), DbError> {
         let key = record.key();
-        let value = if record.removes() { None } else { Some(record.encode(&key)?) };
+        let value = if record.is_removal() { None } else { Some(record.encode(&key)?) };
         self.0.insert(key, value);
         Ok(())
     }

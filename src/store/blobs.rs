@@ -27,18 +27,18 @@ use super::free_space;
 /// The directory inside the data directory.
 pub(super) const DIRECTORY: &str = "blobs";
 /// The file name suffix of an incomplete blob.
-const PART: &str = ".part";
+const PARTIAL_SUFFIX: &str = ".part";
 
 /// A handle to the blob directory. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Blobs {
     directory: Arc<PathBuf>,
-    next: Arc<AtomicU64>,
+    next_temp_id: Arc<AtomicU64>,
 }
 
-/// A blob that is being written. The file is removed if this is dropped before [`Incoming::finish`].
+/// A blob that is being written. The file is removed if this is dropped before [`BlobWriter::finish`].
 #[derive(Debug)]
-pub struct Incoming {
+pub struct BlobWriter {
     path: PathBuf,
     file: Option<File>,
     hash: BlobHash,
@@ -56,17 +56,20 @@ pub struct StagedBlob {
 impl Blobs {
     /// Opens or creates the directory. Retains the intact blobs listed in `referenced` (hash and length), removes all
     /// other blobs, and returns the retained hashes.
-    pub(super) fn open(data_dir: &Path, named: &BTreeSet<(BlobHash, u32)>) -> io::Result<(Self, BTreeSet<BlobHash>)> {
+    pub(super) fn open(
+        data_dir: &Path,
+        referenced: &BTreeSet<(BlobHash, u32)>,
+    ) -> io::Result<(Self, BTreeSet<BlobHash>)> {
         let directory = data_dir.join(DIRECTORY);
         if !directory.is_dir() {
             DirBuilder::new().mode(0o700).create(&directory)?;
             File::open(data_dir)?.sync_all()?;
         }
-        let blobs = Self { directory: Arc::new(directory), next: Arc::default() };
-        let mut present = BTreeSet::new();
-        for (hash, len) in named {
+        let blobs = Self { directory: Arc::new(directory), next_temp_id: Arc::default() };
+        let mut intact_hashes = BTreeSet::new();
+        for (hash, len) in referenced {
             match blobs.read(*hash, *len) {
-                Ok(_) => drop(present.insert(*hash)),
+                Ok(_) => drop(intact_hashes.insert(*hash)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
                 Err(error) => return Err(error),
@@ -77,17 +80,17 @@ impl Blobs {
             let name = entry.file_name();
             let Some(name) = name.to_str() else { continue };
             let stem = name.split('.').next().unwrap_or_default();
-            let ours = stem.len() == 64 && stem.bytes().all(|b| b.is_ascii_hexdigit());
-            if ours && !present.iter().any(|hash| hash.to_string() == name) {
+            let is_blob_file = stem.len() == 64 && stem.bytes().all(|b| b.is_ascii_hexdigit());
+            if is_blob_file && !intact_hashes.iter().any(|hash| hash.to_string() == name) {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok((blobs, present))
+        Ok((blobs, intact_hashes))
     }
 
     /// Returns a handle for reading, without verifying or cleaning up the directory.
-    pub(super) fn at(data_dir: &Path) -> Self {
-        Self { directory: Arc::new(data_dir.join(DIRECTORY)), next: Arc::default() }
+    pub(super) fn open_unchecked(data_dir: &Path) -> Self {
+        Self { directory: Arc::new(data_dir.join(DIRECTORY)), next_temp_id: Arc::default() }
     }
 
     pub(super) fn data_dir(&self) -> &Path {
@@ -99,24 +102,24 @@ impl Blobs {
     }
 
     /// Starts writing a blob with this hash and length. Fails if there is not enough disk space.
-    pub fn begin(&self, hash: BlobHash, len: u32) -> Result<Incoming, StoreError> {
-        let left = usize::try_from(len).unwrap_or(usize::MAX);
-        if left > VALUE_MAX {
+    pub fn begin(&self, hash: BlobHash, len: u32) -> Result<BlobWriter, StoreError> {
+        let size = usize::try_from(len).unwrap_or(usize::MAX);
+        if size > VALUE_MAX {
             return Err(StoreError::Other(format!("a value of {len} bytes is above the limit of {VALUE_MAX}")));
         }
-        free_space::check(&self.directory, left)?;
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.directory.join(format!("{hash}.{number}{PART}"));
+        free_space::check(&self.directory, size)?;
+        let temp_id = self.next_temp_id.fetch_add(1, Ordering::Relaxed);
+        let path = self.directory.join(format!("{hash}.{temp_id}{PARTIAL_SUFFIX}"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = Some(file.map_err(|source| StoreError::at(&path, source))?);
-        Ok(Incoming { path, file, hash, remaining: left, hasher: blake3::Hasher::new() })
+        let file = Some(file.map_err(|source| StoreError::for_file(&path, source))?);
+        Ok(BlobWriter { path, file, hash, remaining: size, hasher: blake3::Hasher::new() })
     }
 
     /// Renames a complete blob to its final name, after which it survives a crash.
     pub fn persist(&self, mut staged: StagedBlob) -> Result<BlobHash, StoreError> {
         let Some(path) = staged.path.take() else { return Err(StoreError::Stopped) };
-        let named = fs::rename(&path, self.path(staged.hash)).and_then(|()| File::open(&*self.directory)?.sync_all());
-        named.map_err(|source| StoreError::at(&path, source))?;
+        let result = fs::rename(&path, self.path(staged.hash)).and_then(|()| File::open(&*self.directory)?.sync_all());
+        result.map_err(|source| StoreError::for_file(&path, source))?;
         Ok(staged.hash)
     }
 
@@ -127,16 +130,16 @@ impl Blobs {
             return Ok(hash);
         }
         let len = u32::try_from(contents.len()).unwrap_or(u32::MAX);
-        let mut incoming = self.begin(hash, len)?;
-        incoming.write(contents)?;
-        self.persist(incoming.finish()?)
+        let mut writer = self.begin(hash, len)?;
+        writer.write(contents)?;
+        self.persist(writer.finish()?)
     }
 
     /// Reads a blob and verifies its hash. Fails with `InvalidData` if the blob is corrupt.
     pub fn read(&self, hash: BlobHash, len: u32) -> io::Result<Vec<u8>> {
-        let (mut file, length) = self.file(hash)?;
-        if length != u64::from(len) {
-            return Err(damaged(&self.path(hash), &format!("found {length} bytes, expected {len}")));
+        let (mut file, actual_len) = self.open_file(hash)?;
+        if actual_len != u64::from(len) {
+            return Err(damaged(&self.path(hash), &format!("found {actual_len} bytes, expected {len}")));
         }
         let mut contents = Vec::with_capacity(usize::try_from(len).unwrap_or_default());
         file.read_to_end(&mut contents)?;
@@ -147,15 +150,15 @@ impl Blobs {
     }
 
     /// Returns up to `max_bytes` leading bytes of a blob, without verifying the hash.
-    pub fn read_prefix(&self, hash: BlobHash, most: usize) -> io::Result<Vec<u8>> {
-        let (file, _) = self.file(hash)?;
-        let mut start = Vec::with_capacity(most);
-        file.take(u64::try_from(most).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
-        Ok(start)
+    pub fn read_prefix(&self, hash: BlobHash, max_bytes: usize) -> io::Result<Vec<u8>> {
+        let (file, _) = self.open_file(hash)?;
+        let mut prefix = Vec::with_capacity(max_bytes);
+        file.take(u64::try_from(max_bytes).unwrap_or(u64::MAX)).read_to_end(&mut prefix)?;
+        Ok(prefix)
     }
 
     /// Opens a blob for sending, and returns the file and its length. The receiver verifies the hash.
-    pub fn file(&self, hash: BlobHash) -> io::Result<(File, u64)> {
+    pub fn open_file(&self, hash: BlobHash) -> io::Result<(File, u64)> {
         let file = File::open(self.path(hash))?;
         let length = file.metadata()?.len();
         Ok((file, length))
@@ -164,20 +167,22 @@ impl Blobs {
     /// Removes a blob. If a crash undoes the removal, the blob is removed at the next startup.
     pub fn remove(&self, hash: BlobHash) -> Result<(), StoreError> {
         match fs::remove_file(self.path(hash)) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(StoreError::at(&self.path(hash), source)),
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(StoreError::for_file(&self.path(hash), source))
+            }
             _ => Ok(()),
         }
     }
 }
 
-impl Incoming {
+impl BlobWriter {
     /// Appends a chunk. Fails if the total exceeds the announced length.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.remaining =
             self.remaining.checked_sub(bytes.len()).ok_or_else(|| self.mismatch_error("more bytes than announced"))?;
         self.hasher.update(bytes);
         let Some(file) = &mut self.file else { return Err(StoreError::Stopped) };
-        file.write_all(bytes).map_err(|source| StoreError::at(&self.path, source))
+        file.write_all(bytes).map_err(|source| StoreError::for_file(&self.path, source))
     }
 
     /// Verifies the length and hash, and syncs the file to disk.
@@ -190,12 +195,12 @@ impl Incoming {
         }
         let Some(file) = self.file.take() else { return Err(StoreError::Stopped) };
         let staged = StagedBlob { path: Some(self.path.clone()), hash: self.hash };
-        file.sync_all().map_err(|source| StoreError::at(&self.path, source))?;
+        file.sync_all().map_err(|source| StoreError::for_file(&self.path, source))?;
         Ok(staged)
     }
 
-    fn mismatch_error(&self, what: &str) -> StoreError {
-        StoreError::Other(format!("received wrong contents for {}: {what}", self.hash))
+    fn mismatch_error(&self, detail: &str) -> StoreError {
+        StoreError::Other(format!("received wrong contents for {}: {detail}", self.hash))
     }
 }
 
@@ -206,7 +211,7 @@ impl StagedBlob {
     }
 }
 
-impl Drop for Incoming {
+impl Drop for BlobWriter {
     fn drop(&mut self) {
         if self.file.is_some() {
             fs::remove_file(&self.path).ok();
@@ -222,8 +227,8 @@ impl Drop for StagedBlob {
     }
 }
 
-fn damaged(path: &Path, what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {what}", path.display()))
+fn damaged(path: &Path, detail: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {detail}", path.display()))
 }
 
 #[cfg(test)]

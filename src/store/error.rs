@@ -19,16 +19,16 @@ pub enum OpenError {
         pid: Option<u32>,
     },
     /// The file is not a Quorate store. Not retryable.
-    #[error("{} is not a Quorate store: {what}; move it aside, or use a different data_dir", path.display())]
-    Foreign {
+    #[error("{} is not a Quorate store: {detail}; move it aside, or use a different data_dir", path.display())]
+    Unrecognized {
         /// The file.
         path: PathBuf,
         /// A description of the problem.
-        what: String,
+        detail: String,
     },
     /// The file is truncated or corrupt. The agent must not vote based on the remaining data.
     #[error(
-        "{} is damaged: {what}; move the whole data_dir aside and restart with an empty one (the agent then \
+        "{} is damaged: {detail}; move the whole data_dir aside and restart with an empty one (the agent then \
          joins as a new member)",
         path.display()
     )]
@@ -36,31 +36,31 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
         /// A description of the damage.
-        what: String,
+        detail: String,
     },
     /// The file was written by a newer version of Quorate.
     #[error(
-        "{} has format {found}, but this version supports up to {FORMAT_PRUNED}; reinstall the newer version",
+        "{} has format {version}, but this version supports up to {FORMAT_PRUNED}; reinstall the newer version",
         path.display()
     )]
-    Newer {
+    NewerFormat {
         /// The file.
         path: PathBuf,
         /// The file's format version.
-        found: u32,
+        version: u32,
     },
     /// The file belongs to another agent.
     #[error(
-        "{} belongs to agent \"{stored}\", not \"{given}\"; set id = \"{stored}\", or use a different data_dir",
+        "{} belongs to agent \"{stored_id}\", not \"{configured_id}\"; set id = \"{stored_id}\", or use a different data_dir",
         path.display()
     )]
-    OtherId {
+    IdMismatch {
         /// The file.
         path: PathBuf,
         /// The agent ID stored in the file.
-        stored: MemberId,
+        stored_id: MemberId,
         /// The configured agent ID.
-        given: MemberId,
+        configured_id: MemberId,
     },
     /// An operating system error, which does not imply that the contents are damaged.
     #[error("cannot use {}: {source}", path.display())]
@@ -130,7 +130,7 @@ pub enum StoreError {
 const MIB: u64 = 1024 * 1024;
 
 impl StoreError {
-    pub(super) fn at(path: &Path, source: io::Error) -> Self {
+    pub(super) fn for_file(path: &Path, source: io::Error) -> Self {
         Self::File { path: path.to_owned(), source }
     }
 
@@ -154,63 +154,63 @@ fn owner(pid: Option<u32>) -> String {
 
 /// An internal error that has no path attached yet.
 #[derive(Debug)]
-pub(super) enum Cause {
+pub(super) enum DbError {
     Io(io::Error),
-    Foreign(String),
+    Unrecognized(String),
     Damaged(String),
-    Newer(u32),
+    NewerFormat(u32),
 }
 
-impl Cause {
-    pub(super) fn unrecognized_format(what: &str) -> Self {
-        Self::Foreign(what.to_owned())
+impl DbError {
+    pub(super) fn unrecognized_format(detail: &str) -> Self {
+        Self::Unrecognized(detail.to_owned())
     }
 
-    pub(super) fn damaged(what: &str) -> Self {
-        Self::Damaged(what.to_owned())
+    pub(super) fn damaged(detail: &str) -> Self {
+        Self::Damaged(detail.to_owned())
     }
 
-    pub(super) fn at(self, path: &Path) -> OpenError {
+    pub(super) fn with_path(self, path: &Path) -> OpenError {
         let path = path.to_owned();
         match self {
             Self::Io(source) => OpenError::Io { path, source },
-            Self::Foreign(what) => OpenError::Foreign { path, what },
-            Self::Damaged(what) => OpenError::Damaged { path, what },
-            Self::Newer(found) => OpenError::Newer { path, found },
+            Self::Unrecognized(detail) => OpenError::Unrecognized { path, detail },
+            Self::Damaged(detail) => OpenError::Damaged { path, detail },
+            Self::NewerFormat(version) => OpenError::NewerFormat { path, version },
         }
     }
 }
 
-impl From<Cause> for StoreError {
-    fn from(cause: Cause) -> Self {
-        match cause {
-            Cause::Io(source) => Self::Io(source),
-            Cause::Foreign(what) | Cause::Damaged(what) => Self::Other(what),
-            Cause::Newer(found) => Self::Other(format!("format {found}")),
+impl From<DbError> for StoreError {
+    fn from(error: DbError) -> Self {
+        match error {
+            DbError::Io(source) => Self::Io(source),
+            DbError::Unrecognized(detail) | DbError::Damaged(detail) => Self::Other(detail),
+            DbError::NewerFormat(version) => Self::Other(format!("format {version}")),
         }
     }
 }
 
-impl From<io::Error> for Cause {
+impl From<io::Error> for DbError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl From<redb::Error> for Cause {
+impl From<redb::Error> for DbError {
     fn from(error: redb::Error) -> Self {
         match error {
             // The overlay reads past the end of a truncated file.
             redb::Error::Io(e) if e.kind() == io::ErrorKind::UnexpectedEof => Self::damaged("it is truncated"),
             redb::Error::Io(e) => Self::Io(e),
-            redb::Error::Corrupted(what) => Self::Damaged(what),
+            redb::Error::Corrupted(detail) => Self::Damaged(detail),
             redb::Error::PreviousIo => Self::Io(io::Error::other("an earlier disk operation failed")),
             busy @ (redb::Error::DatabaseAlreadyOpen | redb::Error::LockProtocolMismatch) => {
                 Self::Io(io::Error::new(io::ErrorKind::ResourceBusy, busy))
             }
-            redb::Error::UpgradeRequired(version) => {
-                Self::Foreign(format!("it was written by another version of the storage engine (format {version})"))
-            }
+            redb::Error::UpgradeRequired(version) => Self::Unrecognized(format!(
+                "it was written by another version of the storage engine (format {version})"
+            )),
             other => Self::Damaged(other.to_string()),
         }
     }
@@ -219,7 +219,7 @@ impl From<redb::Error> for Cause {
 /// Lets `?` convert each of redb's errors.
 macro_rules! from_redb {
     ($($name:ident),*) => {$(
-        impl From<redb::$name> for Cause {
+        impl From<redb::$name> for DbError {
             fn from(error: redb::$name) -> Self {
                 redb::Error::from(error).into()
             }

@@ -21,6 +21,6 @@ pub(super) fn check(path: &Path, bytes: usize) -> Result<(), StoreError> {
     match available_bytes(path) {
         Ok(free) if free < needed => Err(StoreError::Full { path: path.to_owned(), free, needed }),
         Ok(_) => Ok(()),
-        Err(source) => Err(StoreError::at(path, source)),
+        Err(source) => Err(StoreError::for_file(path, source)),
     }
 }

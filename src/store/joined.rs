@@ -17,8 +17,10 @@ pub(super) const FILE: &str = "quorate.joined";
 
 /// Stores the time at which the directory joined.
 pub(super) fn record(file: &Path, unix_ms: i64) {
-    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
-    if let Err(error) = opened.and_then(|mut opened| writeln!(opened, "{unix_ms}").and_then(|()| opened.sync_all())) {
+    let open_result = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
+    if let Err(error) =
+        open_result.and_then(|mut handle| writeln!(handle, "{unix_ms}").and_then(|()| handle.sync_all()))
+    {
         warn!(
             %error,
             file = %file.display(),
@@ -29,8 +31,8 @@ pub(super) fn record(file: &Path, unix_ms: i64) {
 
 /// Returns how long ago the directory joined. Setting the clock far back does not make the directory look new.
 pub(super) fn age(file: &Path, unix_ms: u64) -> Option<Duration> {
-    let joined: u64 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
-    Some(Duration::from_millis(unix_ms.abs_diff(joined)))
+    let joined_at_ms: u64 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
+    Some(Duration::from_millis(unix_ms.abs_diff(joined_at_ms)))
 }
 
 #[cfg(test)]

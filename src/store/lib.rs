@@ -41,9 +41,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use batch::Batch;
-pub use blobs::{Blobs, Incoming, StagedBlob};
+pub use blobs::{BlobWriter, Blobs, StagedBlob};
 use commit_count::CommitCount;
-use error::Cause;
+use error::DbError;
 pub use error::{OpenError, StoreError};
 use format::{FORMAT, FORMAT_OLDEST, FORMAT_PRUNED};
 pub use free_space::RESERVE;
@@ -62,29 +62,29 @@ use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, Stora
 /// The name of the database file inside the data directory.
 pub const FILE: &str = "quorate.redb";
 /// The temporary name under which a new database file is created.
-const FILE_NEW: &str = "quorate.redb.new";
+const TEMP_FILE: &str = "quorate.redb.new";
 /// Every record, by key; the value ends with a checksum.
 const RECORDS: TableDefinition<&str, &[u8]> = TableDefinition::new("quorate records");
 /// Memory for redb's cache, in bytes. The state is small and read once.
-const CACHE: usize = 1024 * 1024;
+const CACHE_BYTES: usize = 1024 * 1024;
 /// A file below this size is not worth compacting.
-const COMPACT_ABOVE: u64 = 8 * 1024 * 1024;
+const COMPACTION_THRESHOLD: u64 = 8 * 1024 * 1024;
 /// The maximum number of peers to persist, which is more than enough to find a live one.
 pub const PEERS_MAX: usize = 256;
 
 /// The data read from disk at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opened {
+pub struct StartupState {
     /// The cluster protocol's durable state.
     pub durable: Durable,
     /// The generation of this process, already durable: `max(stored + 1, unix ms)`.
     pub generation: Generation,
     /// Whether the store was just created.
-    pub fresh: bool,
+    pub is_new: bool,
     /// Members known before the restart, to be tried as seeds.
     pub peers: Vec<(MemberId, SocketAddr)>,
     /// The number of referenced blobs that are damaged or missing, and must be fetched from other agents.
-    pub damaged: usize,
+    pub damaged_blobs: usize,
 }
 
 /// An open store. Only one can exist per data directory, across all processes.
@@ -111,53 +111,55 @@ impl Store {
         id: &MemberId,
         instance_if_new: Instance,
         unix_ms: u64,
-    ) -> Result<(Self, Opened), OpenError> {
-        Self::open_on(data_dir, id, instance_if_new, unix_ms, |file| file)
+    ) -> Result<(Self, StartupState), OpenError> {
+        Self::open_with_backend(data_dir, id, instance_if_new, unix_ms, |file| file)
     }
 
     /// Opens the store with its file backend wrapped by `wrap`, which lets tests simulate a failing disk.
-    fn open_on<B: StorageBackend>(
+    fn open_with_backend<B: StorageBackend>(
         data_dir: &Path,
         id: &MemberId,
         instance_if_new: Instance,
         unix_ms: u64,
         wrap: impl Fn(FileBackend) -> B,
-    ) -> Result<(Self, Opened), OpenError> {
+    ) -> Result<(Self, StartupState), OpenError> {
         check_directory(data_dir)
             .and_then(|()| create_directory(data_dir))
             .map_err(|source| OpenError::Io { path: data_dir.to_owned(), source })?;
         let lock = Lock::acquire(data_dir)?;
         let path = data_dir.join(FILE);
-        let at = |cause: Cause| cause.at(&path);
+        let open_error = |error: DbError| error.with_path(&path);
 
-        let fresh = !path.try_exists().map_err(|e| at(e.into()))?;
-        if fresh {
-            create(data_dir, &path, id, instance_if_new).map_err(at)?;
+        let is_new = !path.try_exists().map_err(|e| open_error(e.into()))?;
+        if is_new {
+            create(data_dir, &path, id, instance_if_new).map_err(open_error)?;
         }
-        let stored = read_for_agent(&path, id)?;
-        let commit_count = CommitCount::open(data_dir).map_err(|e| at(e.into()))?;
-        if commit_count.commits() > stored.commits {
-            let what = format!("it has {} commits instead of {}", stored.commits, commit_count.commits());
-            return Err(OpenError::Damaged { path, what });
+        let contents = read_for_agent(&path, id)?;
+        let commit_count = CommitCount::open(data_dir).map_err(|e| open_error(e.into()))?;
+        if commit_count.commits() > contents.commits {
+            let detail = format!("it has {} commits instead of {}", contents.commits, commit_count.commits());
+            return Err(OpenError::Damaged { path, detail });
         }
 
-        let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|e| at(e.into()))?;
-        file.set_permissions(Permissions::from_mode(0o600)).map_err(|e| at(e.into()))?;
+        let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|e| open_error(e.into()))?;
+        file.set_permissions(Permissions::from_mode(0o600)).map_err(|e| open_error(e.into()))?;
         let mut db = FileBackend::new(file)
             .and_then(|backend| builder().create_with_backend(wrap(backend)))
-            .map_err(|e| at(e.into()))?;
-        compact(&mut db, &path).map_err(at)?;
-        let Contents { mut durable, generation, peers, commits, format } = read(&db).map_err(at)?;
-        let referenced = durable.registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect_set();
-        let blobs = Blobs::open(data_dir, &referenced);
-        let (blobs, present) =
+            .map_err(|e| open_error(e.into()))?;
+        compact(&mut db, &path).map_err(open_error)?;
+        let Contents { mut durable, generation, peers, commits, format } = read(&db).map_err(open_error)?;
+        let referenced_blobs = durable.registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect_set();
+        let blobs = Blobs::open(data_dir, &referenced_blobs);
+        let (blobs, intact_blobs) =
             blobs.map_err(|source| OpenError::Io { path: data_dir.join(blobs::DIRECTORY), source })?;
-        let damaged = referenced.len() - present.len();
-        durable.blobs = present;
+        let damaged_blobs = referenced_blobs.len() - intact_blobs.len();
+        durable.blobs = intact_blobs;
 
-        let next =
-            generation.0.checked_add(1).ok_or_else(|| at(Cause::damaged("the generation counter overflowed")))?;
-        let generation = Generation(next.max(unix_ms));
+        let next_generation = generation
+            .0
+            .checked_add(1)
+            .ok_or_else(|| open_error(DbError::damaged("the generation counter overflowed")))?;
+        let generation = Generation(next_generation.max(unix_ms));
         let mut records = if format >= FORMAT { Vec::new() } else { migration_records(&durable) };
         records.push(Record::Generation(generation));
         let mut store = Self {
@@ -171,11 +173,11 @@ impl Store {
             failed: false,
             _lock: lock,
         };
-        let batch = Batch::from_records(records).map_err(at)?;
+        let batch = Batch::from_records(records).map_err(open_error)?;
         store.put(batch, 1).map_err(|e| OpenError::Write { path, source: e })?;
         durable.commits = store.commits;
-        durable.joined_ago = joined::age(&data_dir.join(joined::FILE), unix_ms);
-        Ok((store, Opened { durable, generation, fresh, peers, damaged }))
+        durable.time_since_join = joined::age(&data_dir.join(joined::FILE), unix_ms);
+        Ok((store, StartupState { durable, generation, is_new, peers, damaged_blobs }))
     }
 
     /// Checks whether [`Self::open`] would accept this directory, without creating or changing anything.
@@ -196,17 +198,19 @@ impl Store {
         if !path.try_exists().map_err(|source| OpenError::Io { path: path.clone(), source })? {
             return Ok(None);
         }
-        read_verified(&path).map(|stored| Some(stored.durable.id)).map_err(|cause| cause.at(&path))
+        read_verified(&path).map(|contents| Some(contents.durable.id)).map_err(|error| error.with_path(&path))
     }
 
     /// Returns a stopped agent's data and blobs, or `None` if the directory has no data. Read-only.
-    pub fn read_stopped(data_dir: &Path) -> Result<Option<(Durable, Blobs)>, OpenError> {
+    pub fn read_offline(data_dir: &Path) -> Result<Option<(Durable, Blobs)>, OpenError> {
         let _lock = Lock::probe(data_dir)?;
         let path = data_dir.join(FILE);
         if !path.try_exists().map_err(|source| OpenError::Io { path: path.clone(), source })? {
             return Ok(None);
         }
-        read_verified(&path).map(|stored| Some((stored.durable, Blobs::at(data_dir)))).map_err(|cause| cause.at(&path))
+        read_verified(&path)
+            .map(|contents| Some((contents.durable, Blobs::open_unchecked(data_dir))))
+            .map_err(|error| error.with_path(&path))
     }
 
     /// Returns the storage for large values.
@@ -227,7 +231,7 @@ impl Store {
 
     /// Like [`Self::commit`], but commits several pending transactions in order, with one write and one fsync. Each
     /// counts as one commit.
-    pub fn commit_together(&mut self, transactions: &[Vec<Change>]) -> Result<(), StoreError> {
+    pub fn commit_batch(&mut self, transactions: &[Vec<Change>]) -> Result<(), StoreError> {
         let records = transactions.iter().flatten().cloned().map(Record::from);
         self.put_if_space(Batch::from_records(records)?, transactions.len() as u64)
     }
@@ -279,12 +283,12 @@ impl Store {
         if self.failed {
             return Err(StoreError::Stopped);
         }
-        let written = self.reopen(transactions).and_then(|()| {
-            let db = self.db.as_ref().ok_or_else(|| Cause::damaged("it is not open"))?;
+        let result = self.reopen(transactions).and_then(|()| {
+            let db = self.db.as_ref().ok_or_else(|| DbError::damaged("it is not open"))?;
             batch.add(&Record::Commits(self.commits + transactions))?;
             write(db, batch)
         });
-        match written.map_err(StoreError::from) {
+        match result.map_err(StoreError::from) {
             Ok(()) => {
                 self.commits += transactions;
                 self.commit_count.record(self.commits);
@@ -300,19 +304,19 @@ impl Store {
     }
 
     /// Reopens the file after a disk-full error. The failed changes may or may not be in it, so they are rewritten.
-    fn reopen(&mut self, failed: u64) -> Result<(), Cause> {
+    fn reopen(&mut self, failed_transactions: u64) -> Result<(), DbError> {
         if self.db.is_some() {
             return Ok(());
         }
         // The page cache may hold data that never reached the disk, so the next read must not use it.
         rustix::fs::fadvise(File::open(&self.path)?, 0, None, rustix::fs::Advice::DontNeed).map_err(io::Error::from)?;
-        let stored = read_verified(&self.path)?.commits;
-        if stored != self.commits && stored != self.commits + failed {
-            return Err(Cause::Damaged(format!("it has {stored} commits instead of {}", self.commits)));
+        let stored_commits = read_verified(&self.path)?.commits;
+        if stored_commits != self.commits && stored_commits != self.commits + failed_transactions {
+            return Err(DbError::Damaged(format!("it has {stored_commits} commits instead of {}", self.commits)));
         }
         let file = OpenOptions::new().read(true).write(true).open(&self.path)?;
         self.db = Some(builder().create_with_backend(FileBackend::new(file)?)?);
-        self.commits = stored;
+        self.commits = stored_commits;
         Ok(())
     }
 }
@@ -328,55 +332,55 @@ struct Contents {
 
 /// Returns the records that migrate an older file: those whose encoding changed, and the format version.
 fn migration_records(durable: &Durable) -> Vec<Record> {
-    let register = |(key, (stamp, value)): (&String, &(quorate_proto::WriteVersion, Option<Value>))| {
-        Record::State(Change::Register { key: key.clone(), stamp: *stamp, value: value.clone() })
+    let register = |(key, (version, value)): (&String, &(quorate_proto::WriteVersion, Option<Value>))| {
+        Record::State(Change::Register { key: key.clone(), version: *version, value: value.clone() })
     };
     durable.registers.iter().map(register).chain([Record::Format(FORMAT)]).collect()
 }
 
 /// Reclaims disk space when most of a large file is unused.
-fn compact(db: &mut Database, path: &Path) -> Result<(), Cause> {
+fn compact(db: &mut Database, path: &Path) -> Result<(), DbError> {
     let size = fs::metadata(path)?.len();
-    if size < COMPACT_ABOVE {
+    if size < COMPACTION_THRESHOLD {
         return Ok(());
     }
     let transaction = db.begin_write()?;
     let stats = transaction.stats()?;
     transaction.abort()?;
-    let used = stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
-    if used < size / 4 {
-        db.compact().map_err(|e| Cause::from(redb::Error::from(e)))?;
+    let used_bytes = stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
+    if used_bytes < size / 4 {
+        db.compact().map_err(|e| DbError::from(redb::Error::from(e)))?;
     }
     Ok(())
 }
 
 /// Reads and verifies everything, and checks that it belongs to this agent.
 fn read_for_agent(path: &Path, id: &MemberId) -> Result<Contents, OpenError> {
-    let seen = read_verified(path).map_err(|cause| cause.at(path))?;
-    if seen.durable.id == *id {
-        return Ok(seen);
+    let contents = read_verified(path).map_err(|error| error.with_path(path))?;
+    if contents.durable.id == *id {
+        return Ok(contents);
     }
-    Err(OpenError::OtherId { path: path.to_owned(), stored: seen.durable.id, given: id.clone() })
+    Err(OpenError::IdMismatch { path: path.to_owned(), stored_id: contents.durable.id, configured_id: id.clone() })
 }
 
 /// Checks whether files could be created in a directory, which need not exist yet. Creates nothing.
 pub fn check_directory(path: &Path) -> io::Result<()> {
-    let mut nearest = path;
-    while let Err(error) = nearest.metadata() {
-        let above = nearest.parent().filter(|above| !above.as_os_str().is_empty());
-        match above {
-            Some(above) if error.kind() == io::ErrorKind::NotFound => nearest = above,
+    let mut ancestor = path;
+    while let Err(error) = ancestor.metadata() {
+        let parent = ancestor.parent().filter(|parent| !parent.as_os_str().is_empty());
+        match parent {
+            Some(parent) if error.kind() == io::ErrorKind::NotFound => ancestor = parent,
             _ => return Err(error),
         }
     }
-    if !nearest.is_dir() {
-        if nearest == path {
+    if !ancestor.is_dir() {
+        if ancestor == path {
             return Err(rustix::io::Errno::NOTDIR.into());
         }
-        return Err(io::Error::new(io::ErrorKind::NotADirectory, format!("{} is not a directory", nearest.display())));
+        return Err(io::Error::new(io::ErrorKind::NotADirectory, format!("{} is not a directory", ancestor.display())));
     }
-    let access = rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK);
-    access.map_err(|error| io::Error::new(io::Error::from(error).kind(), format!("{}: {error}", nearest.display())))
+    let access = rustix::fs::access(ancestor, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK);
+    access.map_err(|error| io::Error::new(io::Error::from(error).kind(), format!("{}: {error}", ancestor.display())))
 }
 
 /// Creates the directory with owner-only access. An existing directory keeps its mode, as it may be a mount point.
@@ -391,16 +395,16 @@ fn create_directory(path: &Path) -> io::Result<()> {
 
 /// Creates the database under a temporary name and renames it once it is durable, so a crash leaves either no database
 /// or a complete one.
-fn create(data_dir: &Path, path: &Path, id: &MemberId, instance: Instance) -> Result<(), Cause> {
-    let new: PathBuf = data_dir.join(FILE_NEW);
+fn create(data_dir: &Path, path: &Path, id: &MemberId, instance: Instance) -> Result<(), DbError> {
+    let temp_path: PathBuf = data_dir.join(TEMP_FILE);
     // An existing commit count or join time belongs to a database that was deleted.
-    for leftover in [&new, &data_dir.join(commit_count::FILE), &data_dir.join(joined::FILE)] {
+    for leftover in [&temp_path, &data_dir.join(commit_count::FILE), &data_dir.join(joined::FILE)] {
         match fs::remove_file(leftover) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e.into()),
             _ => {}
         }
     }
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&new)?;
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temp_path)?;
     let db = builder().create_with_backend(FileBackend::new(file)?)?;
     let owner = Record::Owner { id: id.clone(), instance };
     write(
@@ -408,14 +412,14 @@ fn create(data_dir: &Path, path: &Path, id: &MemberId, instance: Instance) -> Re
         Batch::from_records([Record::Format(FORMAT), owner, Record::Generation(Generation(0)), Record::Commits(0)])?,
     )?;
     db.close()?;
-    File::open(&new)?.sync_all()?;
-    fs::rename(&new, path)?;
+    File::open(&temp_path)?.sync_all()?;
+    fs::rename(&temp_path, path)?;
     File::open(data_dir)?.sync_all()?;
     Ok(())
 }
 
 /// Reads and verifies everything without changing a byte of the file.
-fn read_verified(path: &Path) -> Result<Contents, Cause> {
+fn read_verified(path: &Path) -> Result<Contents, DbError> {
     let overlay = Overlay::new(File::open(path)?)?;
     overlay.check_magic()?;
     read(&builder().set_check_integrity_on_open(true).create_with_backend(overlay)?)
@@ -423,24 +427,24 @@ fn read_verified(path: &Path) -> Result<Contents, Cause> {
 
 fn builder() -> Builder {
     let mut builder = Builder::new();
-    builder.set_cache_size(CACHE);
+    builder.set_cache_size(CACHE_BYTES);
     builder
 }
 
-fn read(db: &Database) -> Result<Contents, Cause> {
+fn read(db: &Database) -> Result<Contents, DbError> {
     let transaction = db.begin_read()?;
     let table = match transaction.open_table(RECORDS) {
         Err(redb::TableError::TableDoesNotExist(_) | redb::TableError::TableTypeMismatch { .. }) => {
-            return Err(Cause::unrecognized_format("it has no Quorate table"));
+            return Err(DbError::unrecognized_format("it has no Quorate table"));
         }
         other => other?,
     };
     // The version is checked first, because the records of a newer version may not be readable.
     let key = Record::FORMAT_KEY;
     let format = match table.get(key)?.map(|value| Record::decode(key, value.value(), FORMAT)).transpose()? {
-        Some(Record::Format(found @ FORMAT_OLDEST..=FORMAT_PRUNED)) => found,
-        Some(Record::Format(found)) => return Err(Cause::Newer(found)),
-        _ => return Err(Cause::damaged("it has no format version")),
+        Some(Record::Format(version @ FORMAT_OLDEST..=FORMAT_PRUNED)) => version,
+        Some(Record::Format(version)) => return Err(DbError::NewerFormat(version)),
+        _ => return Err(DbError::damaged("it has no format version")),
     };
     let mut owner = None;
     let mut generation = None;
@@ -458,11 +462,11 @@ fn read(db: &Database) -> Result<Contents, Cause> {
             Record::State(change) => changes.push(change),
         }
     }
-    let (id, instance) = owner.ok_or_else(|| Cause::damaged("it has no agent ID"))?;
-    let generation = generation.ok_or_else(|| Cause::damaged("it has no generation"))?;
+    let (id, instance) = owner.ok_or_else(|| DbError::damaged("it has no agent ID"))?;
+    let generation = generation.ok_or_else(|| DbError::damaged("it has no generation"))?;
     // Early files in the oldest format have no commit count.
     let commits = commits.or((format == FORMAT_OLDEST).then_some(0));
-    let commits = commits.ok_or_else(|| Cause::damaged("it has no commit count"))?;
+    let commits = commits.ok_or_else(|| DbError::damaged("it has no commit count"))?;
     let mut durable = Durable::fresh(id, instance);
     for change in changes {
         change.apply(&mut durable);
@@ -470,7 +474,7 @@ fn read(db: &Database) -> Result<Contents, Cause> {
     Ok(Contents { durable, generation, peers, commits, format })
 }
 
-fn write(db: &Database, batch: Batch) -> Result<(), Cause> {
+fn write(db: &Database, batch: Batch) -> Result<(), DbError> {
     let mut transaction = db.begin_write()?;
     transaction.set_durability(Durability::Immediate)?;
     {

@@ -21,16 +21,16 @@ pub(super) struct Lock {
 impl Lock {
     pub(super) fn acquire(data_dir: &Path) -> Result<Self, OpenError> {
         let path = data_dir.join(FILE);
-        let failed = |source: io::Error| OpenError::Io { path: path.clone(), source };
+        let io_error = |source: io::Error| OpenError::Io { path: path.clone(), source };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut file = options.open(&path).map_err(failed)?;
+        let mut file = options.open(&path).map_err(io_error)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(OpenError::InUse { path: data_dir.to_owned(), pid: pid_in(&file) });
+                return Err(OpenError::InUse { path: data_dir.to_owned(), pid: read_pid(&file) });
             }
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
+            Err(TryLockError::Error(source)) => return Err(io_error(source)),
         }
         // The PID is only a hint for operators. On a full disk the lock works without it, and the store reports the
         // full disk.
@@ -46,21 +46,21 @@ impl Lock {
     /// Returns `None` if there is no lock file.
     pub(super) fn probe(data_dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = data_dir.join(FILE);
-        let failed = |source: io::Error| OpenError::Io { path: path.clone(), source };
+        let io_error = |source: io::Error| OpenError::Io { path: path.clone(), source };
         let file = match File::open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(io_error(error)),
         };
         match file.try_lock_shared() {
             Ok(()) => Ok(Some(Self { _file: file })),
-            Err(TryLockError::WouldBlock) => Err(OpenError::InUse { path: data_dir.to_owned(), pid: pid_in(&file) }),
-            Err(TryLockError::Error(source)) => Err(failed(source)),
+            Err(TryLockError::WouldBlock) => Err(OpenError::InUse { path: data_dir.to_owned(), pid: read_pid(&file) }),
+            Err(TryLockError::Error(source)) => Err(io_error(source)),
         }
     }
 }
 
-fn pid_in(file: &File) -> Option<u32> {
+fn read_pid(file: &File) -> Option<u32> {
     let mut text = String::new();
     file.take(16).read_to_string(&mut text).ok()?;
     text.trim().parse().ok()

@@ -11,9 +11,9 @@ use std::sync::{Mutex, PoisonError};
 
 use redb::StorageBackend;
 
-use super::error::Cause;
+use super::error::DbError;
 
-const PAGE: u64 = 4096;
+const PAGE_SIZE: u64 = 4096;
 const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
 
 #[derive(Debug)]
@@ -28,51 +28,51 @@ pub(super) struct Overlay {
 struct Changes {
     length: u64,
     /// The underlying file is ignored beyond this offset, because the overlay was truncated there.
-    visible: u64,
+    visible_length: u64,
     pages: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Overlay {
     pub(super) fn new(file: File) -> io::Result<Self> {
         let file_length = file.metadata()?.len();
-        let changes = Changes { length: file_length, visible: file_length, pages: BTreeMap::new() };
+        let changes = Changes { length: file_length, visible_length: file_length, pages: BTreeMap::new() };
         Ok(Self { file, file_length, changes: Mutex::new(changes) })
     }
 
     /// Checks the magic number, because redb would treat an empty file as a new database.
-    pub(super) fn check_magic(&self) -> Result<(), Cause> {
-        let mut start = vec![0; MAGIC.len()];
-        match self.file.read_exact_at(&mut start, 0) {
-            Ok(()) if start == MAGIC => Ok(()),
-            Ok(()) => Err(Cause::unrecognized_format("unrecognized file header")),
+    pub(super) fn check_magic(&self) -> Result<(), DbError> {
+        let mut magic = vec![0; MAGIC.len()];
+        match self.file.read_exact_at(&mut magic, 0) {
+            Ok(()) if magic == MAGIC => Ok(()),
+            Ok(()) => Err(DbError::unrecognized_format("unrecognized file header")),
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(Cause::Damaged(format!("it has only {} bytes", self.file_length)))
+                Err(DbError::Damaged(format!("it has only {} bytes", self.file_length)))
             }
             Err(e) => Err(e.into()),
         }
     }
 
     /// Reads one page from disk, padded with zeros.
-    fn read_page(&self, page: u64, visible: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; usize::try_from(PAGE).map_err(io::Error::other)?];
-        let start = page * PAGE;
-        let in_file = visible.saturating_sub(start).min(PAGE);
-        let in_file = usize::try_from(in_file).map_err(io::Error::other)?;
-        self.file.read_exact_at(&mut bytes[..in_file], start)?;
+    fn read_page(&self, page: u64, visible_length: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; usize::try_from(PAGE_SIZE).map_err(io::Error::other)?];
+        let start = page * PAGE_SIZE;
+        let read_length = visible_length.saturating_sub(start).min(PAGE_SIZE);
+        let read_length = usize::try_from(read_length).map_err(io::Error::other)?;
+        self.file.read_exact_at(&mut bytes[..read_length], start)?;
         Ok(bytes)
     }
 }
 
 /// Splits `offset..offset + length` at page boundaries into (page number, offset in page, length).
 fn page_ranges(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, usize)> {
-    let mut done = 0;
+    let mut consumed = 0;
     std::iter::from_fn(move || {
-        let left = length - done;
-        let at = offset + done as u64;
-        let inside = usize::try_from(at % PAGE).ok()?;
-        let size = left.min(usize::try_from(PAGE).ok()? - inside);
-        done += size;
-        (size > 0).then_some((at / PAGE, inside, size))
+        let remaining = length - consumed;
+        let position = offset + consumed as u64;
+        let page_offset = usize::try_from(position % PAGE_SIZE).ok()?;
+        let size = remaining.min(usize::try_from(PAGE_SIZE).ok()? - page_offset);
+        consumed += size;
+        (size > 0).then_some((position / PAGE_SIZE, page_offset, size))
     })
 }
 
@@ -85,14 +85,15 @@ impl StorageBackend for Overlay {
         let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         let end = offset.checked_add(out.len() as u64).filter(|&end| end <= changes.length);
         end.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let mut rest = out;
-        for (page, inside, size) in page_ranges(offset, rest.len()) {
-            let (chunk, more) = rest.split_at_mut(size);
+        let mut remaining = out;
+        for (page, page_offset, size) in page_ranges(offset, remaining.len()) {
+            let (chunk, tail) = remaining.split_at_mut(size);
             match changes.pages.get(&page) {
-                Some(bytes) => chunk.copy_from_slice(&bytes[inside..inside + size]),
-                None => chunk.copy_from_slice(&self.read_page(page, changes.visible)?[inside..inside + size]),
+                Some(bytes) => chunk.copy_from_slice(&bytes[page_offset..page_offset + size]),
+                None => chunk
+                    .copy_from_slice(&self.read_page(page, changes.visible_length)?[page_offset..page_offset + size]),
             }
-            rest = more;
+            remaining = tail;
         }
         Ok(())
     }
@@ -100,10 +101,10 @@ impl StorageBackend for Overlay {
     fn set_len(&self, length: u64) -> Result<(), io::Error> {
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
         if length < changes.length {
-            changes.visible = changes.visible.min(length);
-            changes.pages.retain(|&page, _| page * PAGE < length);
-            if let Some(last) = changes.pages.get_mut(&(length / PAGE)) {
-                last[usize::try_from(length % PAGE).map_err(io::Error::other)?..].fill(0);
+            changes.visible_length = changes.visible_length.min(length);
+            changes.pages.retain(|&page, _| page * PAGE_SIZE < length);
+            if let Some(last_page) = changes.pages.get_mut(&(length / PAGE_SIZE)) {
+                last_page[usize::try_from(length % PAGE_SIZE).map_err(io::Error::other)?..].fill(0);
             }
         }
         changes.length = length;
@@ -116,17 +117,17 @@ impl StorageBackend for Overlay {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut rest = data;
-        for (page, inside, size) in page_ranges(offset, data.len()) {
-            let (chunk, more) = rest.split_at(size);
+        let mut remaining = data;
+        for (page, page_offset, size) in page_ranges(offset, data.len()) {
+            let (chunk, tail) = remaining.split_at(size);
             if !changes.pages.contains_key(&page) {
-                let original = self.read_page(page, changes.visible)?;
+                let original = self.read_page(page, changes.visible_length)?;
                 changes.pages.insert(page, original);
             }
             if let Some(bytes) = changes.pages.get_mut(&page) {
-                bytes[inside..inside + size].copy_from_slice(chunk);
+                bytes[page_offset..page_offset + size].copy_from_slice(chunk);
             }
-            rest = more;
+            remaining = tail;
         }
         changes.length = changes.length.max(offset + data.len() as u64);
         Ok(())

@@ -23,12 +23,12 @@ use quorate_proto::codec::{self, FRAME_LIMIT};
 use quorate_proto::message::{Process, Proposal, Value};
 use quorate_proto::{ClusterId, Epoch, Generation, Instance, MemberId, WriteVersion};
 
-use super::error::Cause;
+use super::error::DbError;
 use super::format::{FORMAT, FORMAT_OLDEST};
 
-const CHECKSUM: usize = 16;
-const CONTEXT: &str = "quorate 2026 v1 stored record";
-const REGISTER: &str = "register/";
+const CHECKSUM_LEN: usize = 16;
+const CHECKSUM_CONTEXT: &str = "quorate 2026 v1 stored record";
+const REGISTER_PREFIX: &str = "register/";
 
 /// One record, decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +51,8 @@ impl Record {
     pub(super) const FORMAT_KEY: &str = "format";
 
     /// Whether this record deletes its key.
-    pub(super) fn removes(&self) -> bool {
-        matches!(self, Self::State(Change::Forget { .. }))
+    pub(super) fn is_removal(&self) -> bool {
+        matches!(self, Self::State(Change::Remove { .. }))
     }
 
     pub(super) fn key(&self) -> String {
@@ -63,17 +63,17 @@ impl Record {
             Self::Commits(_) => "commits".to_owned(),
             Self::Peers(_) => "peers".to_owned(),
             Self::State(Change::Promise(_)) => "promise".to_owned(),
-            Self::State(Change::Founding(_)) => "founding".to_owned(),
+            Self::State(Change::Bootstrap(_)) => "founding".to_owned(),
             Self::State(Change::Cluster(_)) => "cluster".to_owned(),
-            Self::State(Change::Register { key, .. } | Change::Forget { key }) => format!("{REGISTER}{key}"),
+            Self::State(Change::Register { key, .. } | Change::Remove { key }) => format!("{REGISTER_PREFIX}{key}"),
         }
     }
 
     /// Encodes the body and checksum. Rejects a record that could not be read back.
-    pub(super) fn encode(&self, key: &str) -> Result<Vec<u8>, Cause> {
-        let mut value = self.body().map_err(|e| Cause::damaged(&format!("record {key:?}: {e}")))?;
+    pub(super) fn encode(&self, key: &str) -> Result<Vec<u8>, DbError> {
+        let mut value = self.body().map_err(|e| DbError::damaged(&format!("record {key:?}: {e}")))?;
         if value.len() > FRAME_LIMIT {
-            return Err(Cause::damaged(&format!(
+            return Err(DbError::damaged(&format!(
                 "record {key:?} is {} bytes, above the limit of {FRAME_LIMIT}",
                 value.len()
             )));
@@ -84,12 +84,12 @@ impl Record {
     }
 
     /// Decodes a record from a file of this format.
-    pub(super) fn decode(key: &str, value: &[u8], format: u32) -> Result<Self, Cause> {
+    pub(super) fn decode(key: &str, value: &[u8], format: u32) -> Result<Self, DbError> {
         let (body, sum) = value
-            .split_last_chunk::<CHECKSUM>()
-            .ok_or_else(|| Cause::damaged(&format!("record {key:?} is truncated")))?;
+            .split_last_chunk::<CHECKSUM_LEN>()
+            .ok_or_else(|| DbError::damaged(&format!("record {key:?} is truncated")))?;
         if checksum(key, body) != *sum {
-            return Err(Cause::damaged(&format!("record {key:?} does not match its checksum")));
+            return Err(DbError::damaged(&format!("record {key:?} does not match its checksum")));
         }
         Self::parse(key, body, format)
     }
@@ -102,68 +102,68 @@ impl Record {
             Self::Commits(commits) => codec::encode(commits),
             Self::Peers(peers) => codec::encode(peers),
             Self::State(Change::Promise(Promise { epoch, holder, lease })) => codec::encode(&(epoch, holder, lease)),
-            Self::State(Change::Founding(BootstrapRecord { accepted, formed })) => codec::encode(&(accepted, formed)),
+            Self::State(Change::Bootstrap(BootstrapRecord { accepted, formed })) => codec::encode(&(accepted, formed)),
             Self::State(Change::Cluster(cluster)) => codec::encode(cluster),
-            Self::State(Change::Register { stamp, value, .. }) => codec::encode(&(stamp, value)),
+            Self::State(Change::Register { version, value, .. }) => codec::encode(&(version, value)),
             // This record is removed, so it has no body.
-            Self::State(Change::Forget { .. }) => Ok(Vec::new()),
+            Self::State(Change::Remove { .. }) => Ok(Vec::new()),
         }
     }
 
-    fn parse(key: &str, body: &[u8], format: u32) -> Result<Self, Cause> {
+    fn parse(key: &str, body: &[u8], format: u32) -> Result<Self, DbError> {
         Ok(match key {
-            Self::FORMAT_KEY => Self::Format(field(key, body)?),
+            Self::FORMAT_KEY => Self::Format(decode_body(key, body)?),
             "owner" => {
-                let (id, instance) = field(key, body)?;
+                let (id, instance) = decode_body(key, body)?;
                 Self::Owner { id, instance }
             }
-            "generation" => Self::Generation(field(key, body)?),
-            "commits" => Self::Commits(field(key, body)?),
-            "peers" => Self::Peers(field(key, body)?),
+            "generation" => Self::Generation(decode_body(key, body)?),
+            "commits" => Self::Commits(decode_body(key, body)?),
+            "peers" => Self::Peers(decode_body(key, body)?),
             "promise" => {
-                let (epoch, holder, lease): (Epoch, Process, Duration) = field(key, body)?;
+                let (epoch, holder, lease): (Epoch, Process, Duration) = decode_body(key, body)?;
                 Self::State(Change::Promise(Promise { epoch, holder, lease }))
             }
             "founding" => {
-                let (accepted, formed): (Option<Proposal>, Option<Proposal>) = field(key, body)?;
-                Self::State(Change::Founding(BootstrapRecord { accepted, formed }))
+                let (accepted, formed): (Option<Proposal>, Option<Proposal>) = decode_body(key, body)?;
+                Self::State(Change::Bootstrap(BootstrapRecord { accepted, formed }))
             }
-            "cluster" => Self::State(Change::Cluster(field::<ClusterId>(key, body)?)),
+            "cluster" => Self::State(Change::Cluster(decode_body::<ClusterId>(key, body)?)),
             other => {
                 let register = other
-                    .strip_prefix(REGISTER)
-                    .ok_or_else(|| Cause::damaged(&format!("record {key:?} is unknown")))?;
-                let (stamp, value): (WriteVersion, Option<Value>) = if format == FORMAT_OLDEST {
-                    let (stamp, bytes): (WriteVersion, Option<Vec<u8>>) = field(key, body)?;
-                    (stamp, bytes.map(Value::Inline))
+                    .strip_prefix(REGISTER_PREFIX)
+                    .ok_or_else(|| DbError::damaged(&format!("record {key:?} is unknown")))?;
+                let (version, value): (WriteVersion, Option<Value>) = if format == FORMAT_OLDEST {
+                    let (version, bytes): (WriteVersion, Option<Vec<u8>>) = decode_body(key, body)?;
+                    (version, bytes.map(Value::Inline))
                 } else {
-                    field(key, body)?
+                    decode_body(key, body)?
                 };
-                Self::State(Change::Register { key: register.to_owned(), stamp, value })
+                Self::State(Change::Register { key: register.to_owned(), version, value })
             }
         })
     }
 }
 
-fn field<T: codec::Wire>(key: &str, body: &[u8]) -> Result<T, Cause> {
-    codec::decode_frame(body).map_err(|e| Cause::damaged(&format!("record {key:?}: {e}")))
+fn decode_body<T: codec::Wire>(key: &str, body: &[u8]) -> Result<T, DbError> {
+    codec::decode_frame(body).map_err(|e| DbError::damaged(&format!("record {key:?}: {e}")))
 }
 
 /// Computes a record's checksum. The key length is included, so the boundary between key and body is unambiguous.
-pub(super) fn checksum(key: &str, body: &[u8]) -> [u8; CHECKSUM] {
-    let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
+pub(super) fn checksum(key: &str, body: &[u8]) -> [u8; CHECKSUM_LEN] {
+    let mut hasher = blake3::Hasher::new_derive_key(CHECKSUM_CONTEXT);
     hasher.update(&(key.len() as u64).to_le_bytes()).update(key.as_bytes()).update(body);
-    let mut sum = [0; CHECKSUM];
-    sum.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM]);
+    let mut sum = [0; CHECKSUM_LEN];
+    sum.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_LEN]);
     sum
 }
 
 /// Fuzzing entry point. Parses `key, zero byte, value`, once as stored on disk and once without the checksum. Returns
 /// whether either was accepted, and panics only if an accepted record does not round-trip.
 pub fn check_record(bytes: &[u8]) -> bool {
-    let Some(zero) = bytes.iter().position(|&byte| byte == 0) else { return false };
-    let Ok(key) = std::str::from_utf8(&bytes[..zero]) else { return false };
-    let value = &bytes[zero + 1..];
+    let Some(separator) = bytes.iter().position(|&byte| byte == 0) else { return false };
+    let Ok(key) = std::str::from_utf8(&bytes[..separator]) else { return false };
+    let value = &bytes[separator + 1..];
     let on_disk = Record::decode(key, value, FORMAT);
     if let Ok(record) = &on_disk {
         assert_eq!(record.encode(key).ok().as_deref(), Some(value), "record does not round-trip");

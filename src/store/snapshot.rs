@@ -19,9 +19,9 @@ const MAGIC: &[u8; 8] = b"QrSnap\r\n";
 const FORMAT: u32 = 1;
 /// The size of the preamble: magic number, format version and header length.
 const PREAMBLE_LEN: usize = MAGIC.len() + 8;
-const CHECKSUM: usize = blake3::OUT_LEN;
+const CHECKSUM_LEN: usize = blake3::OUT_LEN;
 /// The size of the length fields that precede a key and its value.
-const LENGTHS: usize = 6;
+const LENGTH_PREFIX_LEN: usize = 6;
 /// The maximum header size in bytes, small enough to fit into an ordinary request.
 const HEADER_MAX: usize = 512 << 10;
 
@@ -81,23 +81,25 @@ impl Header {
         let mut warnings = Vec::new();
         if self.source != Source::Leader {
             // A directory also changes when its agent stops.
-            let what = if self.source == Source::DataDir { "has no data from after" } else { "last wrote to disk at" };
-            let last = self.last_write.as_ref().map_or_else(String::new, |at| format!(" and {what} {at}"));
+            let phrase =
+                if self.source == Source::DataDir { "has no data from after" } else { "last wrote to disk at" };
+            let last_write_note =
+                self.last_write.as_ref().map_or_else(String::new, |time| format!(" and {phrase} {time}"));
             warnings.push(format!(
-                "this snapshot contains only the local data of {}, which had seen epoch {}{last}; newer \
+                "this snapshot contains only the local data of {}, which had seen epoch {}{last_write_note}; newer \
                  Terraform state and task changes that the cluster stored without that agent may be missing",
                 self.agent, self.epoch
             ));
         }
-        warnings.extend(self.missing_text());
+        warnings.extend(self.missing_values_warning());
         warnings
     }
 
     /// Returns a message that lists the keys whose values are missing from the snapshot, if any.
-    pub fn missing_text(&self) -> Option<String> {
-        let more = if self.missing.len() > 10 { " and more" } else { "" };
+    pub fn missing_values_warning(&self) -> Option<String> {
+        let suffix = if self.missing.len() > 10 { " and more" } else { "" };
         let names = self.missing.iter().take(10).map(String::as_str).collect::<Vec<_>>().join(", ");
         (!names.is_empty())
-            .then(|| format!("{} did not have these values, so they are missing: {names}{more}", self.agent))
+            .then(|| format!("{} did not have these values, so they are missing: {names}{suffix}", self.agent))
     }
 }

@@ -25,24 +25,24 @@ fn promise(epoch: u64) -> Change {
 }
 
 fn register(key: &str, seq: u64, value: Option<&[u8]>) -> Change {
-    let stamp = WriteVersion { epoch: Epoch(3), seq: Seq(seq) };
-    Change::Register { key: key.to_owned(), stamp, value: value.map(|bytes| Value::Inline(bytes.to_vec())) }
+    let version = WriteVersion { epoch: Epoch(3), seq: Seq(seq) };
+    Change::Register { key: key.to_owned(), version, value: value.map(|bytes| Value::Inline(bytes.to_vec())) }
 }
 
 fn everything() -> Vec<Change> {
-    let founders = vec![Voter { id: id("a"), instance: INSTANCE }];
-    let proposal = Proposal { name: "edge".to_owned(), expect: 1, seeds: [1; 16], founders };
+    let bootstrap_voters = vec![Voter { id: id("a"), instance: INSTANCE }];
+    let proposal = Proposal { name: "edge".to_owned(), expect: 1, seeds_hash: [1; 16], bootstrap_voters };
     vec![
         promise(3),
         register("voters", 1, Some(b"voters")),
         register("run/x", 2, None),
         register("", 3, Some(b"")),
-        Change::Founding(BootstrapRecord { accepted: Some(proposal.clone()), formed: Some(proposal) }),
+        Change::Bootstrap(BootstrapRecord { accepted: Some(proposal.clone()), formed: Some(proposal) }),
         Change::Cluster(ClusterId([4; 16])),
     ]
 }
 
-fn open(path: &Path) -> Result<(Store, Opened), OpenError> {
+fn open(path: &Path) -> Result<(Store, StartupState), OpenError> {
     Store::open(path, &id("a"), INSTANCE, NOW_MS)
 }
 
@@ -55,7 +55,7 @@ fn applied(changes: &[Change]) -> Durable {
 }
 
 /// The state that was read, without the number of transactions.
-fn state(opened: Opened) -> Durable {
+fn state(opened: StartupState) -> Durable {
     Durable { commits: 0, ..opened.durable }
 }
 
@@ -71,7 +71,7 @@ fn a_forgotten_register_is_gone_and_an_older_version_refuses_the_file() {
     let directory = closed(&everything());
     let format = || read(&builder().open(directory.path().join(FILE)).unwrap()).unwrap().format;
     assert_eq!(format(), FORMAT, "as before, while nothing is forgotten");
-    let forget = Change::Forget { key: "run/x".to_owned() };
+    let forget = Change::Remove { key: "run/x".to_owned() };
     open(directory.path()).unwrap().0.commit(&[register("kept", 4, Some(b"1")), forget]).unwrap();
     assert_eq!(format(), FORMAT_PRUNED);
     let (_, opened) = open(directory.path()).unwrap();
@@ -84,20 +84,20 @@ fn a_new_directory_is_fresh_and_for_its_owner_only() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("deep/data");
     let (_, opened) = open(&path).unwrap();
-    assert!(opened.fresh);
+    assert!(opened.is_new);
     assert_eq!(opened.generation, Generation(NOW_MS));
     assert_eq!(state(opened), Durable::fresh(id("a"), INSTANCE));
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&path), 0o700);
     assert_eq!(mode(&path.join(FILE)), 0o600);
-    assert!(!path.join(FILE_NEW).exists());
+    assert!(!path.join(TEMP_FILE).exists());
 }
 
 #[test]
 fn every_change_is_there_after_a_restart() {
     let directory = closed(&everything());
     let (_, opened) = Store::open(directory.path(), &id("a"), Instance([99; 16]), NOW_MS).unwrap();
-    assert!(!opened.fresh);
+    assert!(!opened.is_new);
     assert_eq!(state(opened), applied(&everything()));
 }
 
@@ -227,9 +227,9 @@ fn no_changed_byte_after_a_kill_brings_back_an_older_state() {
 #[test]
 fn a_directory_left_half_made_is_completed() {
     let directory = tempfile::tempdir().unwrap();
-    fs::write(directory.path().join(FILE_NEW), b"half of a").unwrap();
+    fs::write(directory.path().join(TEMP_FILE), b"half of a").unwrap();
     fs::write(directory.path().join(commit_count::FILE), format!("{:020}\n", 77)).unwrap();
-    assert!(open(directory.path()).unwrap().1.fresh);
+    assert!(open(directory.path()).unwrap().1.is_new);
 }
 
 /// Opens `bytes` as a store and returns the error, after checking that the file is unchanged.
@@ -245,7 +245,7 @@ fn refused(bytes: &[u8]) -> OpenError {
 #[test]
 fn foreign_cut_off_and_newer_files_are_refused_and_left_as_they_are() {
     let whole = fs::read(closed(&everything()).path().join(FILE)).unwrap();
-    assert!(matches!(refused(b"#!/bin/sh\necho hello"), OpenError::Foreign { .. }));
+    assert!(matches!(refused(b"#!/bin/sh\necho hello"), OpenError::Unrecognized { .. }));
     assert!(matches!(refused(b""), OpenError::Damaged { .. }));
     assert!(matches!(refused(&whole[..5]), OpenError::Damaged { .. }));
     for length in [9, 100, 4_096, whole.len() / 2, whole.len() - 4_096, whole.len() - 1] {
@@ -259,12 +259,12 @@ fn foreign_cut_off_and_newer_files_are_refused_and_left_as_they_are() {
         transaction.open_table(other).unwrap().insert(1, 2).unwrap();
         transaction.commit().unwrap();
     });
-    assert!(matches!(refused(&foreign), OpenError::Foreign { .. }));
+    assert!(matches!(refused(&foreign), OpenError::Unrecognized { .. }));
 
     let newer =
         made_by_hand(|db| write(db, Batch::from_records([Record::Format(FORMAT_PRUNED + 1)]).unwrap()).unwrap());
     let error = refused(&newer);
-    assert!(matches!(error, OpenError::Newer { found, .. } if found == FORMAT_PRUNED + 1), "{error}");
+    assert!(matches!(error, OpenError::NewerFormat { version, .. } if version == FORMAT_PRUNED + 1), "{error}");
 }
 
 #[test]
@@ -381,14 +381,14 @@ fn large_values_come_back_with_the_registers_that_name_them() {
     let missing = quorate_proto::BlobHash([3; 32]);
     let change = |key: &str, hash| Change::Register {
         key: key.to_owned(),
-        stamp: WriteVersion::default(),
+        version: WriteVersion::default(),
         value: Some(Value::Blob { hash, len }),
     };
     store.commit(&[change("kept", kept), change("missing", missing)]).unwrap();
     drop(store);
     let (store, opened) = open(directory.path()).unwrap();
     assert_eq!(opened.durable.blobs, std::collections::BTreeSet::from([kept]));
-    assert_eq!(opened.damaged, 1);
+    assert_eq!(opened.damaged_blobs, 1);
     assert_eq!(store.blobs().read(kept, len).unwrap(), [1; 5_000]);
     assert!(store.blobs().read(nameless, len).is_err());
 }
@@ -408,10 +408,10 @@ proptest! {
 fn the_last_change_of_a_key_in_a_commit_wins() {
     let directory = TempDir::new().unwrap();
     let open = || Store::open(directory.path(), &id("a"), INSTANCE, NOW_MS).unwrap();
-    let forget = |key: &str| Change::Forget { key: key.to_owned() };
+    let forget = |key: &str| Change::Remove { key: key.to_owned() };
     let first = vec![register("c", 1, Some(b"old")), register("b", 1, Some(b"old")), forget("a")];
     let second = vec![register("a", 2, Some(b"new")), forget("b"), register("c", 2, Some(b"new"))];
-    open().0.commit_together(&[first, second]).unwrap();
+    open().0.commit_batch(&[first, second]).unwrap();
     let registers = open().1.durable.registers;
     let stored: Vec<_> = registers.iter().map(|(key, (stamp, _))| (key.as_str(), stamp.seq.0)).collect();
     assert_eq!(stored, [("a", 2), ("c", 2)]);

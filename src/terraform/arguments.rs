@@ -27,28 +27,28 @@ pub(super) fn backend_text(backend: &Backend) -> String {
 /// The arguments and blocks of a backend.
 pub(super) fn backend_body(backend: &Backend) -> Body {
     let mut body = Body::default();
-    for (name, value) in by_name(&backend.body) {
+    for (name, value) in sorted_by_name(&backend.body) {
         if is_backend_block(&backend.kind, name) {
             for block in blocks(value).unwrap_or_default() {
-                body.block(name, &[], values(block));
+                body.block(name, &[], attributes_body(block));
             }
         } else {
-            body.attribute(name, sorted(value));
+            body.attribute(name, sorted_expr(value));
         }
     }
     body
 }
 
-fn values(arguments: &Map<String, Value>) -> Body {
+fn attributes_body(arguments: &Map<String, Value>) -> Body {
     let mut body = Body::default();
-    for (name, value) in by_name(arguments) {
-        body.attribute(name, sorted(value));
+    for (name, value) in sorted_by_name(arguments) {
+        body.attribute(name, sorted_expr(value));
     }
     body
 }
 
 /// Returns the arguments sorted by name.
-pub(super) fn by_name(arguments: &Map<String, Value>) -> BTreeMap<&str, &Value> {
+pub(super) fn sorted_by_name(arguments: &Map<String, Value>) -> BTreeMap<&str, &Value> {
     arguments.iter().map(|(name, value)| (name.as_str(), value)).collect_map()
 }
 
@@ -62,12 +62,12 @@ pub(super) fn blocks(value: &Value) -> Option<Vec<&Map<String, Value>>> {
 }
 
 /// Converts a value with its keys sorted, so that the output is deterministic.
-pub(super) fn sorted(value: &Value) -> Expr {
+pub(super) fn sorted_expr(value: &Value) -> Expr {
     match value {
-        Value::Array(items) => Expr::List(items.iter().map(sorted).collect()),
+        Value::Array(items) => Expr::List(items.iter().map(sorted_expr).collect()),
         Value::Object(items) => {
             let items: BTreeMap<String, Expr> =
-                items.iter().map(|(key, value)| (key.clone(), sorted(value))).collect_map();
+                items.iter().map(|(key, value)| (key.clone(), sorted_expr(value))).collect_map();
             Expr::Object(items.into_iter().collect())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Expr::from(value),

@@ -104,7 +104,7 @@ impl SelectedBackend {
 
 /// Selects a task's backend. `consul` holds the agent's connection settings, which a configured `backend "consul"`
 /// overrides.
-pub fn choose(
+pub fn select(
     configured: Option<&Backend>,
     consul: Option<&ConsulAccess>,
     default: &DefaultBackend,
@@ -116,7 +116,7 @@ pub fn choose(
         },
         (Some(overrides), _) => SelectedBackend { backend: overrides.clone(), env: BTreeMap::new() },
         (None, DefaultBackend::Consul(access)) => consul_backend(access, &Map::new()),
-        (None, DefaultBackend::Cluster(chosen)) => chosen.clone(),
+        (None, DefaultBackend::Cluster(selected)) => selected.clone(),
         (None, DefaultBackend::Local) => SelectedBackend::default(),
     }
 }
@@ -131,7 +131,7 @@ fn consul_backend(access: &ConsulAccess, overrides: &Map<String, Value>) -> Sele
         set("scheme", "https".into());
         for (name, file) in [("ca_file", &tls.ca_cert), ("cert_file", &tls.cert), ("key_file", &tls.key)] {
             if let Some(file) = file {
-                set(name, text(file).into());
+                set(name, path_string(file).into());
             }
         }
     }
@@ -164,17 +164,18 @@ pub fn state_path(kv_path: &str) -> String {
 
 /// Returns the Consul backend at the legacy path, which the first release built from `kv_path` without a separating
 /// slash. Returns `None` if both paths are equal, or the backend's path is not derived from `kv_path`.
-pub fn at_legacy_path(chosen: &SelectedBackend, access: &ConsulAccess) -> Option<SelectedBackend> {
+pub fn at_legacy_path(selected: &SelectedBackend, access: &ConsulAccess) -> Option<SelectedBackend> {
     let (path, legacy_path) = (state_path(&access.kv_path), format!("{}terraform", access.kv_path));
-    let has_moved = chosen.backend.kind == "consul" && chosen.backend.body.get("path")? == &path && legacy_path != path;
+    let has_moved =
+        selected.backend.kind == "consul" && selected.backend.body.get("path")? == &path && legacy_path != path;
     has_moved.then(|| {
-        let mut chosen = chosen.clone();
-        chosen.backend.body.insert("path".to_owned(), legacy_path.into());
-        chosen
+        let mut selected = selected.clone();
+        selected.backend.body.insert("path".to_owned(), legacy_path.into());
+        selected
     })
 }
 
-fn text(path: &Path) -> String {
+fn path_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
@@ -182,7 +183,7 @@ fn text(path: &Path) -> String {
 fn environment(access: &ConsulAccess) -> BTreeMap<String, String> {
     let auth = access.auth.as_ref().map(|(user, password)| format!("{user}:{}", password.expose()));
     let tls = access.tls.clone().unwrap_or_default();
-    let file = |path: &Option<PathBuf>| path.as_deref().map(text);
+    let file = |path: &Option<PathBuf>| path.as_deref().map(path_string);
     [
         ("CONSUL_HTTP_ADDR", Some(access.address.clone())),
         ("CONSUL_HTTP_TOKEN", Some(access.token.expose().to_owned())),
@@ -207,11 +208,11 @@ mod tests {
 
     #[test]
     fn consul_is_the_default_with_its_credentials_in_the_environment_only() {
-        let chosen = choose(None, Some(&access()), &DefaultBackend::Consul(access()));
-        assert_eq!(chosen.backend.kind, "consul");
+        let selected = select(None, Some(&access()), &DefaultBackend::Consul(access()));
+        assert_eq!(selected.backend.kind, "consul");
         let body = json!({"address": "consul:8501", "path": "cts/terraform", "gzip": true, "scheme": "https",
                           "ca_file": "/ca.pem", "key_file": "/key.pem"});
-        assert_eq!(Value::Object(chosen.backend.body.clone()), body);
+        assert_eq!(Value::Object(selected.backend.body.clone()), body);
         let expected = [
             ("CONSUL_CACERT", "/ca.pem"),
             ("CONSUL_CLIENT_KEY", "/key.pem"),
@@ -219,18 +220,18 @@ mod tests {
             ("CONSUL_HTTP_AUTH", "me:pass"),
             ("CONSUL_HTTP_TOKEN", "secret"),
         ];
-        let env: Vec<_> = chosen.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let env: Vec<_> = selected.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(env, expected);
-        assert!(!format!("{chosen:?} {:?}", access()).contains("secret"));
+        assert!(!format!("{selected:?} {:?}", access()).contains("secret"));
     }
 
     #[test]
     fn a_configured_consul_backend_is_laid_over_the_defaults() {
         let overrides = backend("consul", &json!({"path": "mine", "gzip": false, "lock": false}));
-        let chosen = choose(Some(&overrides), Some(&ConsulAccess { tls: None, ..access() }), &DefaultBackend::Local);
+        let selected = select(Some(&overrides), Some(&ConsulAccess { tls: None, ..access() }), &DefaultBackend::Local);
         let body = json!({"address": "consul:8501", "path": "mine", "gzip": false, "lock": false});
-        assert_eq!(Value::Object(chosen.backend.body), body);
-        assert_eq!(chosen.env["CONSUL_HTTP_TOKEN"], "secret");
+        assert_eq!(Value::Object(selected.backend.body), body);
+        assert_eq!(selected.env["CONSUL_HTTP_TOKEN"], "secret");
     }
 
     #[test]
@@ -249,8 +250,8 @@ mod tests {
         ] {
             assert_eq!(state_path(kv_path), expected, "{kv_path:?}");
             let access = ConsulAccess { kv_path: kv_path.to_owned(), ..access() };
-            let chosen = choose(None, Some(&access), &DefaultBackend::Consul(access.clone()));
-            assert_eq!(chosen.backend.body["path"], expected, "{kv_path:?}");
+            let selected = select(None, Some(&access), &DefaultBackend::Consul(access.clone()));
+            assert_eq!(selected.backend.body["path"], expected, "{kv_path:?}");
         }
     }
 
@@ -264,8 +265,8 @@ mod tests {
             ("team", json!({"path": "mine"}), None),
         ] {
             let access = ConsulAccess { kv_path: kv_path.to_owned(), ..access() };
-            let chosen = choose(Some(&backend("consul", &overrides)), Some(&access), &DefaultBackend::Local);
-            let found = at_legacy_path(&chosen, &access).map(|it| it.backend.body["path"].clone());
+            let selected = select(Some(&backend("consul", &overrides)), Some(&access), &DefaultBackend::Local);
+            let found = at_legacy_path(&selected, &access).map(|it| it.backend.body["path"].clone());
             assert_eq!(found, legacy_path.map(Value::from), "{kv_path:?} {overrides}");
         }
     }
@@ -273,24 +274,24 @@ mod tests {
     #[test]
     fn any_other_configured_backend_is_taken_as_it_is() {
         let overrides = backend("s3", &json!({"bucket": "b"}));
-        let chosen = choose(Some(&overrides), Some(&access()), &DefaultBackend::Consul(access()));
-        assert_eq!((chosen.backend, chosen.env.len()), (overrides, 0));
+        let selected = select(Some(&overrides), Some(&access()), &DefaultBackend::Consul(access()));
+        assert_eq!((selected.backend, selected.env.len()), (overrides, 0));
     }
 
     #[test]
     fn the_clusters_own_comes_as_the_caller_made_it() {
         let cluster =
             SelectedBackend { backend: backend("http", &json!({"address": "http://a"})), env: BTreeMap::new() };
-        let chosen = choose(None, Some(&access()), &DefaultBackend::Cluster(cluster.clone()));
-        assert_eq!(chosen, cluster);
-        assert!(!chosen.has_workspaces() && SelectedBackend::default().has_workspaces());
+        let selected = select(None, Some(&access()), &DefaultBackend::Cluster(cluster.clone()));
+        assert_eq!(selected, cluster);
+        assert!(!selected.has_workspaces() && SelectedBackend::default().has_workspaces());
     }
 
     #[test]
     fn pg_is_refused_where_terraform_is_too_old_for_it() {
-        let chosen = SelectedBackend { backend: backend("pg", &json!({})), env: BTreeMap::new() };
-        assert!(chosen.unsupported_reason(&Version::new(0, 13, 7)).is_some());
-        assert!(chosen.unsupported_reason(&Version::new(0, 14, 0)).is_none());
+        let selected = SelectedBackend { backend: backend("pg", &json!({})), env: BTreeMap::new() };
+        assert!(selected.unsupported_reason(&Version::new(0, 13, 7)).is_some());
+        assert!(selected.unsupported_reason(&Version::new(0, 14, 0)).is_none());
     }
 
     fn backend(kind: &str, body: &Value) -> Backend {

@@ -23,13 +23,13 @@ use super::directory::{Directory, DirectoryError};
 pub const ENV_PREFIX: &str = "TF_HTTP_";
 
 /// The file in the task's directory with a state that Terraform could not store.
-pub const ERRORED: &str = "errored.tfstate";
+pub const ERRORED_STATE_FILE: &str = "errored.tfstate";
 
 /// The file in the task directory that holds the epoch and ID of the last run, if the cluster stores the state.
-const LAST_RUN: &str = ".last-run";
+const LAST_RUN_FILE: &str = ".last-run";
 
-/// The maximum size of an [`ERRORED`] file to collect. A larger file is left in place.
-const ERRORED_MAX: u64 = 1 << 30;
+/// The maximum size of an [`ERRORED_STATE_FILE`] file to collect. A larger file is left in place.
+const ERRORED_STATE_MAX: u64 = 1 << 30;
 
 /// Returns the empty `backend "http" {}` block.
 pub fn backend() -> Backend {
@@ -54,21 +54,21 @@ pub fn env_for_run(
     password: &str,
 ) -> Vec<(String, String)> {
     let url = format!("http://{address}/v1/state/{task}");
-    let set = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let own = [
-        set("TF_HTTP_ADDRESS", &url),
-        set("TF_HTTP_LOCK_ADDRESS", &url),
-        set("TF_HTTP_PASSWORD", password),
-        set("TF_HTTP_RETRY_MAX", "2"),
-        set("TF_HTTP_RETRY_WAIT_MAX", "5"),
-        set("TF_HTTP_UNLOCK_ADDRESS", &url),
-        set("TF_HTTP_USERNAME", username),
+    let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+    let backend_env = [
+        variable("TF_HTTP_ADDRESS", &url),
+        variable("TF_HTTP_LOCK_ADDRESS", &url),
+        variable("TF_HTTP_PASSWORD", password),
+        variable("TF_HTTP_RETRY_MAX", "2"),
+        variable("TF_HTTP_RETRY_WAIT_MAX", "5"),
+        variable("TF_HTTP_UNLOCK_ADDRESS", &url),
+        variable("TF_HTTP_USERNAME", username),
     ];
-    base.into_iter().filter(|(name, _)| !name.starts_with(ENV_PREFIX)).chain(own).collect()
+    base.into_iter().filter(|(name, _)| !name.starts_with(ENV_PREFIX)).chain(backend_env).collect()
 }
 
 /// The suffix of the marker file for a state that was collected but not yet reported.
-const UNREPORTED: &str = ".unreported";
+const UNREPORTED_SUFFIX: &str = ".unreported";
 
 /// The maximum number of states reported at once per task.
 const REPORTED_MAX: usize = 16;
@@ -89,31 +89,31 @@ pub struct ErroredState {
 pub fn record_run(dir: &Path, token: Option<Token>) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
     match token {
-        Some(Token { epoch, run }) => directory.replace(LAST_RUN, format!("{epoch} {run}").as_bytes()).map(drop),
-        None => directory.remove(LAST_RUN).map(drop),
+        Some(Token { epoch, run }) => directory.replace(LAST_RUN_FILE, format!("{epoch} {run}").as_bytes()).map(drop),
+        None => directory.remove(LAST_RUN_FILE).map(drop),
     }
 }
 
 /// Returns the run last recorded by [`record_run`]. Blocks on disk I/O.
 pub fn last_run(dir: &Path) -> Option<Token> {
-    let note = String::from_utf8(Directory::open_existing(dir).ok()?.read(LAST_RUN, 1024).ok()?).ok()?;
-    let (epoch, run) = note.split_once(' ')?;
+    let contents = String::from_utf8(Directory::open_existing(dir).ok()?.read(LAST_RUN_FILE, 1024).ok()?).ok()?;
+    let (epoch, run) = contents.split_once(' ')?;
     Some(Token { epoch: Epoch(epoch.parse().ok()?), run: run.parse().ok()? })
 }
 
 /// Renames `errored.tfstate` to `errored-<run>.tfstate` after a run, and stores `note` next to it until
 /// [`ErroredState::mark_reported`] is called. Returns `Ok(false)` if there is no such file. A file that fails
 /// `is_complete` is not renamed, because Terraform may still be writing it. Blocks on disk I/O.
-pub fn collect_errored(dir: &Path, run: &str, note: &str, complete: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
-    let Some(directory) = existing(dir)? else { return Ok(false) };
+pub fn collect_errored(dir: &Path, run: &str, note: &str, is_complete: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
+    let Some(directory) = open_if_exists(dir)? else { return Ok(false) };
     // Check the open file, because the run's user can replace the file at any time.
-    let content = match directory.read(ERRORED, ERRORED_MAX) {
-        Err(error) if is_absent(&error) => return Ok(false),
-        Err(error) => return Err(io::Error::other(format!("{}: {error}", dir.join(ERRORED).display()))),
+    let content = match directory.read(ERRORED_STATE_FILE, ERRORED_STATE_MAX) {
+        Err(error) if is_not_found(&error) => return Ok(false),
+        Err(error) => return Err(io::Error::other(format!("{}: {error}", dir.join(ERRORED_STATE_FILE).display()))),
         Ok(content) => content,
     };
-    if !complete(&content) {
-        return Err(io::Error::other(format!("{} is not a complete state", dir.join(ERRORED).display())));
+    if !is_complete(&content) {
+        return Err(io::Error::other(format!("{} is not a complete state", dir.join(ERRORED_STATE_FILE).display())));
     }
     // Each attempt of a run can leave its own state file.
     let names = directory.names()?.collect::<io::Result<BTreeSet<_>>>()?;
@@ -124,30 +124,30 @@ pub fn collect_errored(dir: &Path, run: &str, note: &str, complete: impl Fn(&[u8
         }
         name = format!("errored-{run}-{attempt}");
     }
-    directory.replace(&format!("{name}{UNREPORTED}"), note.as_bytes()).map_err(io::Error::other)?;
-    directory.rename(ERRORED, &format!("{name}.tfstate"))?;
+    directory.replace(&format!("{name}{UNREPORTED_SUFFIX}"), note.as_bytes()).map_err(io::Error::other)?;
+    directory.rename(ERRORED_STATE_FILE, &format!("{name}.tfstate"))?;
     Ok(true)
 }
 
 /// Returns the states that were collected but not yet reported. Blocks on disk I/O.
-pub fn unreported(dir: &Path) -> io::Result<Vec<ErroredState>> {
-    let Some(directory) = existing(dir)? else { return Ok(Vec::new()) };
-    let mut found = Vec::new();
+pub fn unreported_states(dir: &Path) -> io::Result<Vec<ErroredState>> {
+    let Some(directory) = open_if_exists(dir)? else { return Ok(Vec::new()) };
+    let mut states = Vec::new();
     for marker in directory.names()?.collect::<io::Result<BTreeSet<_>>>()? {
-        let Some(name) = marker.to_str().and_then(|marker| marker.strip_suffix(UNREPORTED)) else { continue };
+        let Some(name) = marker.to_str().and_then(|marker| marker.strip_suffix(UNREPORTED_SUFFIX)) else { continue };
         let file = format!("{name}.tfstate");
-        match directory.read(&file, ERRORED_MAX) {
-            Ok(content) if found.len() < REPORTED_MAX => {
+        match directory.read(&file, ERRORED_STATE_MAX) {
+            Ok(content) if states.len() < REPORTED_MAX => {
                 let note = String::from_utf8_lossy(&directory.read(&marker, 1024)?).into_owned();
-                found.push(ErroredState { path: dir.join(&file), content, note });
+                states.push(ErroredState { path: dir.join(&file), content, note });
             }
             Ok(_) => break,
             // The state file was deleted.
-            Err(error) if is_absent(&error) => drop(directory.remove(&marker.to_string_lossy())),
+            Err(error) if is_not_found(&error) => drop(directory.remove(&marker.to_string_lossy())),
             Err(error) => return Err(io::Error::other(format!("{}: {error}", dir.join(&file).display()))),
         }
     }
-    Ok(found)
+    Ok(states)
 }
 
 /// Maps each directory in `working_dir` to its task name. Blocks on disk I/O.
@@ -162,19 +162,19 @@ impl ErroredState {
     /// again. Blocks on disk I/O.
     pub fn mark_reported(&self) -> io::Result<()> {
         let (Some(dir), Some(name)) = (self.path.parent(), self.path.file_stem()) else { return Ok(()) };
-        let Some(directory) = existing(dir)? else { return Ok(()) };
-        directory.remove(&format!("{}{UNREPORTED}", name.display())).map(drop).map_err(io::Error::other)
+        let Some(directory) = open_if_exists(dir)? else { return Ok(()) };
+        directory.remove(&format!("{}{UNREPORTED_SUFFIX}", name.display())).map(drop).map_err(io::Error::other)
     }
 }
 
-fn existing(dir: &Path) -> io::Result<Option<Directory>> {
+fn open_if_exists(dir: &Path) -> io::Result<Option<Directory>> {
     match Directory::open_existing(dir) {
-        Err(error) if is_absent(&error) => Ok(None),
-        found => found.map(Some),
+        Err(error) if is_not_found(&error) => Ok(None),
+        result => result.map(Some),
     }
 }
 
-fn is_absent(error: &io::Error) -> bool {
+fn is_not_found(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
 }
 
@@ -202,21 +202,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pick_up = || collect_errored(dir.path(), "07", "note", |_| true).unwrap();
         assert!(!pick_up());
-        fs::write(dir.path().join(ERRORED), "x").unwrap();
+        fs::write(dir.path().join(ERRORED_STATE_FILE), "x").unwrap();
         assert!(pick_up() && !pick_up());
         // The next attempt of the same run.
-        fs::write(dir.path().join(ERRORED), "y").unwrap();
+        fs::write(dir.path().join(ERRORED_STATE_FILE), "y").unwrap();
         assert!(pick_up());
-        let found = unreported(dir.path()).unwrap();
+        let found = unreported_states(dir.path()).unwrap();
         let shown = |it: &ErroredState| (it.path.file_name().unwrap().to_owned(), it.content.clone(), it.note.clone());
         let expected = [("errored-07-2.tfstate", "y"), ("errored-07.tfstate", "x")];
         let expected = expected.map(|(name, content)| (name.into(), content.into(), "note".to_owned()));
         assert_eq!(found.iter().map(shown).collect::<Vec<_>>(), expected);
         found[0].mark_reported().unwrap();
-        assert_eq!(unreported(dir.path()).unwrap(), found[1..]);
+        assert_eq!(unreported_states(dir.path()).unwrap(), found[1..]);
         assert!(found[0].path.exists());
         fs::remove_file(&found[1].path).unwrap();
-        assert_eq!(unreported(dir.path()).unwrap(), []);
+        assert_eq!(unreported_states(dir.path()).unwrap(), []);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no note is left");
     }
 
@@ -238,12 +238,13 @@ mod tests {
         let dir = root.path().join("edge");
         assert!(!collect_errored(&dir, "07", "", |_| true).unwrap(), "no directory");
         fs::create_dir(&dir).unwrap();
-        std::os::unix::fs::symlink(&secret, dir.join(ERRORED)).unwrap();
+        std::os::unix::fs::symlink(&secret, dir.join(ERRORED_STATE_FILE)).unwrap();
         let error = collect_errored(&dir, "07", "", |_| true).unwrap_err().to_string();
-        assert!(error.contains(ERRORED), "{error}");
-        fs::remove_file(dir.join(ERRORED)).unwrap();
+        assert!(error.contains(ERRORED_STATE_FILE), "{error}");
+        fs::remove_file(dir.join(ERRORED_STATE_FILE)).unwrap();
         let mode = rustix::fs::Mode::RUSR;
-        rustix::fs::mknodat(rustix::fs::CWD, dir.join(ERRORED), rustix::fs::FileType::Fifo, mode, 0).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, dir.join(ERRORED_STATE_FILE), rustix::fs::FileType::Fifo, mode, 0)
+            .unwrap();
         assert!(collect_errored(&dir, "07", "", |_| true).unwrap_err().to_string().contains("not a regular file"));
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "nothing has another name");
     }

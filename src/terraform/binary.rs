@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::Settings;
-use super::env::WITHHELD;
-use super::install::{RELEASES, RELEASES_VARIABLE};
+use super::env::WITHHELD_VARIABLES;
+use super::install::{RELEASES_URL, RELEASES_VARIABLE};
 use super::version::{VERSION_MIN, Version};
 
 /// The timeout for `version`. The command takes tens of milliseconds, or seconds on a cold disk under load.
@@ -101,20 +101,20 @@ pub enum BinaryError {
     #[error("{} did not respond to `version` within {VERSION_TIMEOUT:?}", .0.display())]
     TimedOut(PathBuf),
     /// The binary reported no version, so it is broken or is a different program.
-    #[error("{} did not report its version: {said}", .path.display())]
+    #[error("{} did not report its version: {output}", .path.display())]
     NoVersion {
         /// The path of the binary.
         path: PathBuf,
         /// An excerpt of the binary's output.
-        said: String,
+        output: String,
     },
     /// The binary is missing and could not be downloaded. Retryable.
-    #[error("{missing}; {why}")]
+    #[error("{lookup_error}; {install_error}")]
     Install {
         /// The lookup error, which lists the searched directories.
-        missing: Box<BinaryError>,
+        lookup_error: Box<BinaryError>,
         /// Why the download failed.
-        why: Box<super::install::InstallError>,
+        install_error: Box<super::install::InstallError>,
     },
     /// The binary is older than the minimum supported version.
     #[error(
@@ -141,7 +141,7 @@ pub async fn find(settings: &Settings, path_env: &str) -> Result<Binary, BinaryE
         Some(version) => version,
         // 0.12 and older do not support -json. The second call only gets the version for the error message.
         None => parse_version(&run_version(&path, &["version"]).await?.stdout)
-            .ok_or_else(|| BinaryError::NoVersion { path: path.clone(), said: output_excerpt(&output) })?,
+            .ok_or_else(|| BinaryError::NoVersion { path: path.clone(), output: output_excerpt(&output) })?,
     };
     if !version.at_least(VERSION_MIN.0, VERSION_MIN.1) {
         return Err(BinaryError::TooOld { path, version });
@@ -154,66 +154,73 @@ pub async fn find_or_install_in(
     environment: &[(OsString, OsString)],
     settings: &Settings,
 ) -> Result<Binary, BinaryError> {
-    let value = |name: &str| environment.iter().find(|(found, _)| found == name).map(|(_, value)| value);
-    let path = value("PATH").map_or_else(String::new, |path| path.to_string_lossy().into_owned());
-    let releases = value(RELEASES_VARIABLE).and_then(|value| value.to_str()).unwrap_or(RELEASES);
-    find_or_install(settings, &path, releases).await
+    let env_var = |name: &str| environment.iter().find(|(key, _)| key == name).map(|(_, env_var)| env_var);
+    let path = env_var("PATH").map_or_else(String::new, |path| path.to_string_lossy().into_owned());
+    let releases_url = env_var(RELEASES_VARIABLE).and_then(|value| value.to_str()).unwrap_or(RELEASES_URL);
+    find_or_install(settings, &path, releases_url).await
 }
 
 /// Downloads the same version again if the binary has disappeared from the download directory.
 pub async fn restore(
-    known: &Binary,
+    binary: &Binary,
     environment: &[(OsString, OsString)],
     settings: &Settings,
 ) -> Result<(), BinaryError> {
-    let downloads = std::path::absolute(settings.path.as_deref().unwrap_or(Path::new("."))).unwrap_or_default();
-    if known.kind != Kind::Terraform || known.path != downloads.join(known.kind.program()) || known.path.exists() {
+    let download_dir = std::path::absolute(settings.path.as_deref().unwrap_or(Path::new("."))).unwrap_or_default();
+    if binary.kind != Kind::Terraform || binary.path != download_dir.join(binary.kind.program()) || binary.path.exists()
+    {
         return Ok(());
     }
-    let same = Settings { path: Some(downloads), version: Some(known.version.to_string()), ..settings.clone() };
-    find_or_install_in(environment, &same).await.map(drop)
+    let pinned_settings =
+        Settings { path: Some(download_dir), version: Some(binary.version.to_string()), ..settings.clone() };
+    find_or_install_in(environment, &pinned_settings).await.map(drop)
 }
 
 /// Like [`find`], but downloads a missing binary, as CTS does, into `path` or else the current directory.
-/// `releases_url` is the download URL ([`RELEASES`] or a mirror).
-pub async fn find_or_install(settings: &Settings, path_env: &str, releases: &str) -> Result<Binary, BinaryError> {
+/// `releases_url` is the download URL ([`RELEASES_URL`] or a mirror).
+pub async fn find_or_install(settings: &Settings, path_env: &str, releases_url: &str) -> Result<Binary, BinaryError> {
     match find(settings, path_env).await {
-        Err(missing @ BinaryError::NotFound(_)) => {
-            let into = settings.path.clone().unwrap_or_else(|| ".".into());
-            let installed =
-                super::install::install(releases, settings.version.as_deref(), &settings.checksums, &into).await;
-            let path =
-                installed.map_err(|why| BinaryError::Install { missing: Box::new(missing), why: Box::new(why) })?;
+        Err(lookup_error @ BinaryError::NotFound(_)) => {
+            let install_dir = settings.path.clone().unwrap_or_else(|| ".".into());
+            let install_result =
+                super::install::install(releases_url, settings.version.as_deref(), &settings.checksums, &install_dir)
+                    .await;
+            let path = install_result.map_err(|error| BinaryError::Install {
+                lookup_error: Box::new(lookup_error),
+                install_error: Box::new(error),
+            })?;
             find(&Settings { path: Some(path), ..settings.clone() }, path_env).await
         }
-        found => found,
+        result => result,
     }
 }
 
 fn locate(configured: Option<&Path>, path_env: &str) -> Result<PathBuf, BinaryError> {
-    let [first, last] = match configured {
+    let [primary_dirs, fallback_dirs] = match configured {
         Some(path) if path.is_file() => return executable(path.to_owned()),
         Some(path) => [vec![path.to_owned()], Vec::new()],
         None => {
-            let here = std::path::absolute(".").unwrap_or_else(|_| ".".into());
-            [std::env::split_paths(path_env).filter(|path| !path.as_os_str().is_empty()).collect(), vec![here]]
+            let current_dir = std::path::absolute(".").unwrap_or_else(|_| ".".into());
+            [std::env::split_paths(path_env).filter(|path| !path.as_os_str().is_empty()).collect(), vec![current_dir]]
         }
     };
     // A non-executable file on the PATH is skipped, as in a shell, and reported only if there is no other binary.
-    let mut refused = None;
+    let mut first_error = None;
     let kinds = [Kind::Terraform, Kind::OpenTofu];
-    for (directories, kind) in [&first, &last].into_iter().flat_map(|all| kinds.map(|kind| (all, kind))) {
+    for (directories, kind) in
+        [&primary_dirs, &fallback_dirs].into_iter().flat_map(|dirs| kinds.map(|kind| (dirs, kind)))
+    {
         for directory in directories {
             let path = directory.join(kind.program());
             if path.is_file() {
                 match executable(path) {
                     Ok(path) => return Ok(path),
-                    Err(error) => refused = refused.or(Some(error)),
+                    Err(error) => first_error = first_error.or(Some(error)),
                 }
             }
         }
     }
-    Err(refused.unwrap_or_else(|| BinaryError::NotFound([first, last].concat())))
+    Err(first_error.unwrap_or_else(|| BinaryError::NotFound([primary_dirs, fallback_dirs].concat())))
 }
 
 /// Checks that the file is executable and returns its absolute path, because steps run in the task directory.
@@ -227,16 +234,16 @@ fn executable(path: PathBuf) -> Result<PathBuf, BinaryError> {
 
 /// Infers the kind from the name of the file or its symlink target.
 fn kind(path: &Path) -> Kind {
-    let named_tofu = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains("tofu"));
+    let is_tofu = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains("tofu"));
     let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    if named_tofu(path) || named_tofu(&target) { Kind::OpenTofu } else { Kind::Terraform }
+    if is_tofu(path) || is_tofu(&target) { Kind::OpenTofu } else { Kind::Terraform }
 }
 
 async fn run_version(path: &Path, arguments: &[&str]) -> Result<Output, BinaryError> {
     let mut command = Command::new(path);
     // Disable the online update check, which would stall an agent without internet access.
     command.args(arguments).current_dir("/").env("CHECKPOINT_DISABLE", "1");
-    for name in WITHHELD.iter().chain(&["TF_CLI_ARGS", "TF_CLI_ARGS_version"]) {
+    for name in WITHHELD_VARIABLES.iter().chain(&["TF_CLI_ARGS", "TF_CLI_ARGS_version"]) {
         command.env_remove(name);
     }
     command.stdin(Stdio::null()).kill_on_drop(true);
@@ -267,11 +274,11 @@ fn output_excerpt(output: &Output) -> String {
 
 /// Returns a warning if the binary's version differs from the configured `version`.
 pub fn version_warning(settings: &Settings, binary: &Binary) -> Option<String> {
-    let wanted = settings.version.as_ref()?;
-    let same = wanted.trim_start_matches('v') == binary.version.to_string();
-    (!same).then(|| {
+    let configured = settings.version.as_ref()?;
+    let is_match = configured.trim_start_matches('v') == binary.version.to_string();
+    (!is_match).then(|| {
         format!(
-            "{} at {} is version {}, but {wanted} is configured",
+            "{} at {} is version {}, but {configured} is configured",
             binary.kind,
             binary.path.display(),
             binary.version

@@ -4,7 +4,7 @@
 //! one at a time, even across agents on the same machine. Other tasks do not wait.
 //!
 //! In a directory without a lock file, `init` rewrites each provider in the cache, even while another task is running
-//! it. [`REUSE`] makes `init` use the cached provider instead.
+//! it. [`TRUST_CACHE_VARIABLE`] makes `init` use the cached provider instead.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -19,9 +19,9 @@ use tokio::sync::OwnedMutexGuard;
 use super::directory::read_regular;
 
 /// The environment variable that specifies the cache directory.
-const VARIABLE: &str = "TF_PLUGIN_CACHE_DIR";
+const CACHE_DIR_VARIABLE: &str = "TF_PLUGIN_CACHE_DIR";
 /// With this variable, `init` trusts the cache. The lock file then has checksums only for this platform.
-const REUSE: &str = "TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE";
+const TRUST_CACHE_VARIABLE: &str = "TF_PLUGIN_CACHE_MAY_BREAK_DEPENDENCY_LOCK_FILE";
 /// The retry interval for locking a cache that another agent is using.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum size of a CLI configuration file.
@@ -44,10 +44,10 @@ pub struct CacheLock {
 impl Caches {
     /// Waits until an `init` with this environment may run. Returns `None` if the environment uses no cache.
     pub async fn init_lock(&self, env: &[(String, String)]) -> Option<CacheLock> {
-        let variable = value(env, REUSE).is_none().then_some((REUSE, "1"));
+        let variable = env_var(env, TRUST_CACHE_VARIABLE).is_none().then_some((TRUST_CACHE_VARIABLE, "1"));
         let env = env.to_vec();
-        let find = move || directory(&env).map(|path| (File::open(&path).ok(), path));
-        let (directory, path) = runtime::spawn_blocking(find).await.ok()??;
+        let open_cache = move || cache_directory(&env).map(|path| (File::open(&path).ok(), path));
+        let (directory, path) = runtime::spawn_blocking(open_cache).await.ok()??;
         let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default());
         let queue = queue.lock_owned().await;
         while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
@@ -57,30 +57,31 @@ impl Caches {
     }
 }
 
-fn value<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    env.iter().find(|(known, value)| known == name && !value.is_empty()).map(|(_, value)| value.as_str())
+fn env_var<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    env.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
 }
 
 /// Returns the cache directory from the environment, or from the Terraform or OpenTofu CLI configuration. Blocks on
 /// disk I/O.
-fn directory(env: &[(String, String)]) -> Option<PathBuf> {
-    if let Some(directory) = value(env, VARIABLE) {
+fn cache_directory(env: &[(String, String)]) -> Option<PathBuf> {
+    if let Some(directory) = env_var(env, CACHE_DIR_VARIABLE) {
         return Some(directory.into());
     }
-    let named = value(env, "TF_CLI_CONFIG_FILE").or_else(|| value(env, "TERRAFORM_CONFIG"));
-    let files: Vec<PathBuf> = if let Some(file) = named {
+    let config_file = env_var(env, "TF_CLI_CONFIG_FILE").or_else(|| env_var(env, "TERRAFORM_CONFIG"));
+    let files: Vec<PathBuf> = if let Some(file) = config_file {
         vec![file.into()]
     } else {
-        let home = Path::new(value(env, "HOME")?);
+        let home = Path::new(env_var(env, "HOME")?);
         [".tofurc", ".terraformrc", ".config/opentofu/tofurc"].map(|name| home.join(name)).into()
     };
-    let configured = files.iter().filter_map(|file| read_regular(file, CONFIGURATION_MAX).ok()).find_map(|text| {
-        let setting = Regex::new(r#"(?m)^[\s{,]*"?plugin_cache_dir"?\s*[=:]\s*"([^"]+)""#).ok()?;
-        Some(setting.captures(&String::from_utf8_lossy(&text))?[1].to_owned())
-    })?;
-    let variables = Regex::new(r"\$\{(\w+)\}|\$(\w+)").ok()?;
-    let expanded = variables.replace_all(&configured, |found: &regex::Captures<'_>| {
-        value(env, found[0].trim_matches(['$', '{', '}'])).unwrap_or_default().to_owned()
+    let configured_dir =
+        files.iter().filter_map(|file| read_regular(file, CONFIGURATION_MAX).ok()).find_map(|text| {
+            let setting_pattern = Regex::new(r#"(?m)^[\s{,]*"?plugin_cache_dir"?\s*[=:]\s*"([^"]+)""#).ok()?;
+            Some(setting_pattern.captures(&String::from_utf8_lossy(&text))?[1].to_owned())
+        })?;
+    let variable_pattern = Regex::new(r"\$\{(\w+)\}|\$(\w+)").ok()?;
+    let expanded = variable_pattern.replace_all(&configured_dir, |captures: &regex::Captures<'_>| {
+        env_var(env, captures[0].trim_matches(['$', '{', '}'])).unwrap_or_default().to_owned()
     });
     Some(expanded.into_owned().into())
 }
@@ -96,10 +97,13 @@ mod tests {
     #[tokio::test]
     async fn one_at_a_time_per_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (env(&[(VARIABLE, dir.path().to_str().unwrap())]), env(&[(VARIABLE, "/b"), (REUSE, "0")]));
+        let (a, b) = (
+            env(&[(CACHE_DIR_VARIABLE, dir.path().to_str().unwrap())]),
+            env(&[(CACHE_DIR_VARIABLE, "/b"), (TRUST_CACHE_VARIABLE, "0")]),
+        );
         let (caches, of_another_agent) = (Caches::default(), Caches::default());
         let first = caches.init_lock(&a).await.unwrap();
-        assert_eq!(first.variable, Some((REUSE, "1")));
+        assert_eq!(first.variable, Some((TRUST_CACHE_VARIABLE, "1")));
         for second in [&caches, &of_another_agent] {
             assert!(tokio::time::timeout(POLL_INTERVAL, second.init_lock(&a)).await.is_err(), "the second waits");
         }
@@ -115,8 +119,8 @@ mod tests {
         let text = "# plugin_cache_dir = \"/old\"\nplugin_cache_dir = \"$HOME/cache\"\n";
         std::fs::write(home.path().join(".terraformrc"), text).unwrap();
         let own = ("HOME", home.path().to_str().unwrap());
-        assert_eq!(directory(&env(&[own])), Some(home.path().join("cache")));
-        assert_eq!(directory(&env(&[own, ("TF_CLI_CONFIG_FILE", "/none")])), None);
-        assert_eq!(directory(&env(&[own, (VARIABLE, "/a")])), Some("/a".into()));
+        assert_eq!(cache_directory(&env(&[own])), Some(home.path().join("cache")));
+        assert_eq!(cache_directory(&env(&[own, ("TF_CLI_CONFIG_FILE", "/none")])), None);
+        assert_eq!(cache_directory(&env(&[own, (CACHE_DIR_VARIABLE, "/a")])), Some("/a".into()));
     }
 }

@@ -16,7 +16,7 @@ pub(super) enum Validation {
     /// The files are not valid.
     Invalid {
         /// An explanation of the recognized errors, if any.
-        plain_message: Option<String>,
+        explanation: Option<String>,
         /// All diagnostics as text.
         text: String,
     },
@@ -56,21 +56,22 @@ struct Position {
 /// Parses the output of `validate -json`. Returns `None` if the output has another format.
 pub(super) fn parse_validation(task: &str, stdout: &str) -> Option<Validation> {
     let output: ValidateOutput = serde_json::from_str(stdout.get(stdout.find('{')?..)?).ok()?;
-    let of = |severity: &'static str| output.diagnostics.iter().filter(move |found| found.severity == severity);
+    let with_severity =
+        |severity: &'static str| output.diagnostics.iter().filter(move |diagnostic| diagnostic.severity == severity);
     if output.valid {
-        return Some(Validation::Valid { warnings: of("warning").map(text).collect() });
+        return Some(Validation::Valid { warnings: with_severity("warning").map(format_diagnostic).collect() });
     }
-    let text = of("error").map(text).collect::<Vec<_>>().join("\n");
-    Some(Validation::Invalid { plain_message: missing_variables(task, &text), text })
+    let text = with_severity("error").map(format_diagnostic).collect::<Vec<_>>().join("\n");
+    Some(Validation::Invalid { explanation: missing_variables(task, &text), text })
 }
 
-fn text(found: &Diagnostic) -> String {
-    let place = found.range.as_ref().map(|range| format!(" (on {} line {})", range.filename, range.start.line));
-    let place = place.unwrap_or_default();
-    if found.detail.is_empty() {
-        format!("{}{place}", found.summary)
+fn format_diagnostic(diagnostic: &Diagnostic) -> String {
+    let location = diagnostic.range.as_ref().map(|range| format!(" (on {} line {})", range.filename, range.start.line));
+    let location = location.unwrap_or_default();
+    if diagnostic.detail.is_empty() {
+        format!("{}{location}", diagnostic.summary)
     } else {
-        format!("{}: {}{place}", found.summary, found.detail)
+        format!("{}: {}{location}", diagnostic.summary, diagnostic.detail)
     }
 }
 
@@ -86,7 +87,7 @@ pub(super) fn advice(output: &str) -> Option<&'static str> {
 /// Explains errors about generated arguments that the module does not declare. Terraform 1.15 reports them during
 /// `init`, and earlier versions during `validate`.
 pub(super) fn missing_variables(task: &str, errors: &str) -> Option<String> {
-    let names = errors.split("An argument named \"").skip(1).filter_map(|rest| rest.split_once("\" is not expected"));
+    let names = errors.split("An argument named \"").skip(1).filter_map(|tail| tail.split_once("\" is not expected"));
     let messages: Vec<String> = names.filter_map(|(name, _)| missing_variable(task, name)).collect();
     (!messages.is_empty()).then(|| messages.join("\n"))
 }
@@ -144,7 +145,7 @@ mod tests {
     fn locations_are_reported_and_notices_before_the_answer_are_skipped() {
         let output = "Notice\n{\"valid\": false, \"diagnostics\": [{\"severity\": \"error\", \"summary\": \"Bad\", \
                       \"range\": {\"filename\": \"main.tf\", \"start\": {\"line\": 3}}}, {\"severity\": \"warning\"}]}";
-        let expected = Validation::Invalid { plain_message: None, text: "Bad (on main.tf line 3)".to_owned() };
+        let expected = Validation::Invalid { explanation: None, text: "Bad (on main.tf line 3)".to_owned() };
         assert_eq!(parse_validation("edge", output), Some(expected));
     }
 
@@ -154,7 +155,7 @@ mod tests {
              \"detail\": \"{detail}\"}}]}}"
         );
         match parse_validation("edge", &output) {
-            Some(Validation::Invalid { plain_message, .. }) => plain_message,
+            Some(Validation::Invalid { explanation, .. }) => explanation,
             other => panic!("{other:?}"),
         }
     }

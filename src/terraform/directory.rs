@@ -28,12 +28,12 @@ pub enum DirectoryError {
         "{} is a link or a file, not a directory: remove it, or configure the directory that it points to",
         .0.display()
     )]
-    NotOurs(PathBuf),
+    NotADirectory(PathBuf),
     /// An I/O operation failed. The previous contents are intact.
-    #[error("failed to {what} {}: {source}", .path.display())]
+    #[error("failed to {action} {}: {source}", .path.display())]
     Io {
         /// The action that failed.
-        what: &'static str,
+        action: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The underlying error.
@@ -43,8 +43,8 @@ pub enum DirectoryError {
 
 /// Returns `working_dir/<task>`, if the name is a single path component that cannot escape `working_dir`.
 pub fn task_dir(working_dir: &Path, task: &str) -> Result<PathBuf, DirectoryError> {
-    let plain = task.len() <= 64 && super::hcl::is_identifier(task);
-    if plain { Ok(working_dir.join(task)) } else { Err(DirectoryError::Name(task.to_owned())) }
+    let is_valid = task.len() <= 64 && super::hcl::is_identifier(task);
+    if is_valid { Ok(working_dir.join(task)) } else { Err(DirectoryError::Name(task.to_owned())) }
 }
 
 /// An open task directory.
@@ -63,7 +63,7 @@ impl AsFd for Directory {
 impl Directory {
     /// Opens the directory, creating it and its parents (0750) if needed.
     pub fn open(dir: &Path) -> Result<Self, DirectoryError> {
-        let io_failure = |what, source: io::Error| DirectoryError::Io { what, path: dir.to_owned(), source };
+        let io_failure = |action, source: io::Error| DirectoryError::Io { action, path: dir.to_owned(), source };
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
         let Some(name) = dir.file_name() else {
             // `/` or `..`: this directory exists and cannot be replaced.
@@ -84,14 +84,16 @@ impl Directory {
         }
         match rustix::fs::openat(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty()) {
             Ok(handle) => Ok(Self { handle: handle.into(), path: dir.to_owned() }),
-            Err(rustix::io::Errno::LOOP | rustix::io::Errno::NOTDIR) => Err(DirectoryError::NotOurs(dir.to_owned())),
+            Err(rustix::io::Errno::LOOP | rustix::io::Errno::NOTDIR) => {
+                Err(DirectoryError::NotADirectory(dir.to_owned()))
+            }
             Err(error) => Err(io_failure("open directory", error.into())),
         }
     }
 
     /// Opens an existing directory. The last path component must not be a symlink.
     pub fn open_existing(dir: &Path) -> io::Result<Self> {
-        Self::at(rustix::fs::CWD, dir, OFlags::NOFOLLOW, dir.to_owned())
+        Self::open_relative(rustix::fs::CWD, dir, OFlags::NOFOLLOW, dir.to_owned())
     }
 
     /// Returns the directory's path, for error messages and subdirectories.
@@ -101,12 +103,12 @@ impl Directory {
 
     /// Like [`Self::open_existing`], but follows a symlink. Use for directories that the run does not own.
     pub(super) fn open_following_symlink(dir: &Path) -> io::Result<Self> {
-        Self::at(rustix::fs::CWD, dir, OFlags::empty(), dir.to_owned())
+        Self::open_relative(rustix::fs::CWD, dir, OFlags::empty(), dir.to_owned())
     }
 
     /// Opens an existing subdirectory.
     pub(super) fn subdir(&self, name: &str) -> io::Result<Self> {
-        Self::at(&self.handle, Path::new(name), OFlags::NOFOLLOW, self.path.join(name))
+        Self::open_relative(&self.handle, Path::new(name), OFlags::NOFOLLOW, self.path.join(name))
     }
 
     /// Opens a subdirectory, creating it if needed.
@@ -117,7 +119,7 @@ impl Directory {
         }
     }
 
-    fn at(parent: impl AsFd, name: &Path, extra_flags: OFlags, path: PathBuf) -> io::Result<Self> {
+    fn open_relative(parent: impl AsFd, name: &Path, extra_flags: OFlags, path: PathBuf) -> io::Result<Self> {
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY | extra_flags;
         Ok(Self { handle: rustix::fs::openat(parent, name, flags, Mode::empty())?.into(), path })
     }
@@ -139,9 +141,9 @@ impl Directory {
     /// write to the directory.
     pub(super) fn read_configuration(&self, name: impl AsRef<Path>, bytes_max: u64) -> io::Result<Vec<u8>> {
         let stat = rustix::fs::fstat(&self.handle)?;
-        let is_ours = stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o022 == 0;
-        let links = if is_ours { OFlags::empty() } else { OFlags::NOFOLLOW };
-        read_regular_at(&self.handle, name.as_ref(), links, bytes_max)
+        let is_trusted = stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o022 == 0;
+        let symlink_flags = if is_trusted { OFlags::empty() } else { OFlags::NOFOLLOW };
+        read_regular_at(&self.handle, name.as_ref(), symlink_flags, bytes_max)
     }
 
     /// Renames a file in the directory. Replaces an existing file of that name.
@@ -155,10 +157,10 @@ impl Directory {
             return Ok(false);
         }
         let temp_name = format!(".{name}.new");
-        let written = self
+        let result = self
             .write_new(&temp_name, content)
             .and_then(|()| rustix::fs::renameat(&self.handle, &temp_name, &self.handle, name).map_err(io::Error::from));
-        written.map(|()| true).map_err(|e| self.io_error("write", name, e))
+        result.map(|()| true).map_err(|e| self.io_error("write", name, e))
     }
 
     /// Removes a file. Returns `false` if it did not exist.
@@ -170,8 +172,8 @@ impl Directory {
         }
     }
 
-    fn io_error(&self, what: &'static str, name: &str, source: io::Error) -> DirectoryError {
-        DirectoryError::Io { what, path: self.path.join(name), source }
+    fn io_error(&self, action: &'static str, name: &str, source: io::Error) -> DirectoryError {
+        DirectoryError::Io { action, path: self.path.join(name), source }
     }
 
     fn write_new(&self, temp_name: &str, content: &[u8]) -> io::Result<()> {
@@ -192,7 +194,7 @@ impl Directory {
     /// Whether a regular file has exactly this content.
     fn has_content(&self, name: &str, content: &[u8]) -> bool {
         let size = content.len() as u64;
-        size <= COMPARE_MAX && self.read(name, size).is_ok_and(|found| found == content)
+        size <= COMPARE_MAX && self.read(name, size).is_ok_and(|existing| existing == content)
     }
 }
 
@@ -237,9 +239,9 @@ fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
 
 /// Resolves symlinks in the longest existing prefix of the path.
 pub fn real_path(path: &Path) -> PathBuf {
-    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
-    let found = path.ancestors().find_map(resolved).unwrap_or_else(|| path.to_owned());
-    found.components().collect()
+    let resolve = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
+    let resolved_path = path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned());
+    resolved_path.components().collect()
 }
 
 #[cfg(test)]
@@ -278,7 +280,7 @@ mod tests {
         let outside = tempfile::tempdir().unwrap();
         symlink(outside.path(), root.path().join("edge")).unwrap();
         let error = Directory::open(&root.path().join("edge")).unwrap_err();
-        assert!(matches!(error, DirectoryError::NotOurs(_)), "{error}");
+        assert!(matches!(error, DirectoryError::NotADirectory(_)), "{error}");
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 

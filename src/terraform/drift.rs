@@ -29,78 +29,81 @@ pub struct Drift {
 }
 
 /// Finds drift in the output of `terraform show -json`. Returns `None` if there is none.
-pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_json::Error> {
-    let plan = TerraformPlan::from_json(printed)?;
-    let planned: BTreeMap<&str, &PlannedChange> =
+pub fn find(plan_json: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_json::Error> {
+    let plan = TerraformPlan::from_json(plan_json)?;
+    let planned_changes: BTreeMap<&str, &PlannedChange> =
         plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect_map();
-    let undone = |PlannedResource { address, change, .. }: &PlannedResource| {
-        Some((address.clone(), undone_by(change, planned.get(address.as_str())?)?))
+    let reverted_change = |PlannedResource { address, change, .. }: &PlannedResource| {
+        Some((address.clone(), reverted_action(change, planned_changes.get(address.as_str())?)?))
     };
-    let outside: BTreeMap<String, Action> = plan.resource_drift.iter().filter_map(undone).collect_map();
+    let external_changes: BTreeMap<String, Action> =
+        plan.resource_drift.iter().filter_map(reverted_change).collect_map();
     let mut resources = plan.changes();
     resources.retain(|it| match inputs {
-        PlanInputs::AsApplied => !planned.get(it.address.as_str()).is_some_and(|change| keeps_values(change)),
-        PlanInputs::Changed => outside.contains_key(&it.address),
+        PlanInputs::AsApplied => {
+            !planned_changes.get(it.address.as_str()).is_some_and(|change| is_metadata_only(change))
+        }
+        PlanInputs::Changed => external_changes.contains_key(&it.address),
     });
     if resources.is_empty() {
         return Ok(None);
     }
     let ChangeSummary { add, change, destroy, .. } = ChangeSummary::from_changes(&resources);
-    let cause = if outside.is_empty() { "" } else { "objects have changed outside of Terraform; " };
+    let cause = if external_changes.is_empty() { "" } else { "objects have changed outside of Terraform; " };
     let text =
         format!("{cause}a run would change something: Plan: {add} to add, {change} to change, {destroy} to destroy.");
     for resource in &mut resources {
-        resource.action = outside.get(&resource.address).copied().unwrap_or(resource.action);
+        resource.action = external_changes.get(&resource.address).copied().unwrap_or(resource.action);
     }
     Ok(Some(Drift { text, resources }))
 }
 
 /// Whether a change updates only state metadata, such as which values are sensitive.
-fn keeps_values(change: &PlannedChange) -> bool {
-    change.has("update") && change.before.is_object() && change.before == change.after
+fn is_metadata_only(change: &PlannedChange) -> bool {
+    change.has_action("update") && change.before.is_object() && change.before == change.after
 }
 
 /// The kind of a change outside of Terraform, if the planned change undoes it.
-fn undone_by(outside: &PlannedChange, planned: &PlannedChange) -> Option<Action> {
-    if outside.has("delete") {
-        return planned.has("create").then_some(Action::Gone);
+fn reverted_action(external: &PlannedChange, planned: &PlannedChange) -> Option<Action> {
+    if external.has_action("delete") {
+        return planned.has_action("create").then_some(Action::Gone);
     }
     // Values are stripped from very large plans.
-    let values_missing = !outside.after.is_object() || !planned.after.is_object();
-    let is_undone = values_missing || is_overwritten(&outside.before, &outside.after, &planned.after);
-    (is_undone && (planned.has("update") || planned.has("create"))).then_some(Action::Changed)
+    let values_missing = !external.after.is_object() || !planned.after.is_object();
+    let is_reverted = values_missing || is_overwritten(&external.before, &external.after, &planned.after);
+    (is_reverted && (planned.has_action("update") || planned.has_action("create"))).then_some(Action::Changed)
 }
 
 /// Whether some part of the actual value differs both from the stored and from the planned one.
-fn is_overwritten(stored: &Value, real: &Value, planned: &Value) -> bool {
-    match (real, planned) {
-        (Value::Object(has), Value::Object(wants)) => {
+fn is_overwritten(stored: &Value, actual: &Value, planned: &Value) -> bool {
+    match (actual, planned) {
+        (Value::Object(actual_fields), Value::Object(planned_fields)) => {
             // Any other attribute that is missing from the plan is computed.
-            let added = has.keys().filter(|name| stored.get(name).is_none());
-            wants.keys().chain(added).any(|name| is_overwritten(&stored[name], &real[name], &planned[name]))
+            let added_keys = actual_fields.keys().filter(|name| stored.get(name).is_none());
+            planned_fields
+                .keys()
+                .chain(added_keys)
+                .any(|name| is_overwritten(&stored[name], &actual[name], &planned[name]))
         }
-        (Value::Array(has), Value::Array(wants)) if has.len() == wants.len() => {
-            (0..has.len()).any(|at| is_overwritten(&stored[at], &real[at], &planned[at]))
+        (Value::Array(actual_items), Value::Array(planned_items)) if actual_items.len() == planned_items.len() => {
+            (0..actual_items.len()).any(|index| is_overwritten(&stored[index], &actual[index], &planned[index]))
         }
-        _ => !is_equivalent(stored, real) && !is_equivalent(real, planned),
+        _ => !is_equivalent(stored, actual) && !is_equivalent(actual, planned),
     }
 }
 
 /// Compares values, treating `null` as equal to empty. Many providers store `null` when they create a resource, and
 /// `{}`, `[]` or `""` when they read it.
-fn is_equivalent(one: &Value, other: &Value) -> bool {
-    match (one, other) {
+fn is_equivalent(a: &Value, b: &Value) -> bool {
+    match (a, b) {
         (Value::Null, value) | (value, Value::Null) => {
             value.is_null() || *value == json!({}) || *value == json!([]) || value == ""
         }
-        (Value::Object(one), Value::Object(other)) => {
-            one.len() == other.len()
-                && one.iter().all(|(name, value)| other.get(name).is_some_and(|other| is_equivalent(value, other)))
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len() && a.iter().all(|(name, value)| b.get(name).is_some_and(|b| is_equivalent(value, b)))
         }
-        (Value::Array(one), Value::Array(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
-        }
-        _ => one == other,
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equivalent(a, b)),
+        _ => a == b,
     }
 }
 

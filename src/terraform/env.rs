@@ -16,7 +16,7 @@ use quorate_core::definition::spec::TerraformWork;
 use super::Settings;
 
 /// Variables that are never inherited from the agent's environment, by exact name.
-pub(super) const WITHHELD: [&str; 12] = [
+pub(super) const WITHHELD_VARIABLES: [&str; 12] = [
     "TF_APPEND_USER_AGENT",
     "TF_DATA_DIR",
     "TF_DISABLE_PLUGIN_TLS",
@@ -36,7 +36,7 @@ pub const LOG_FILE: &str = "terraform.log";
 
 /// Whether a variable of the agent's own environment is not passed to Terraform.
 pub fn is_withheld(name: &str) -> bool {
-    WITHHELD.contains(&name) || name.starts_with("TF_VAR_") || name.starts_with("TF_CLI_ARGS")
+    WITHHELD_VARIABLES.contains(&name) || name.starts_with("TF_VAR_") || name.starts_with("TF_CLI_ARGS")
 }
 
 /// Returns the environment for a task's steps, sorted by name. `base` is the agent's environment, and `dir` is the task
@@ -50,7 +50,7 @@ pub fn env_for(
     settings: &Settings,
     work: &TerraformWork,
     dir: &Path,
-    state: &BTreeMap<String, String>,
+    backend_env: &BTreeMap<String, String>,
     base: impl IntoIterator<Item = (String, String)>,
 ) -> Vec<(String, String)> {
     let mut env: BTreeMap<String, String> = base.into_iter().filter(|(name, _)| !is_withheld(name)).collect_map();
@@ -62,7 +62,7 @@ pub fn env_for(
         set("TF_LOG", "TRACE");
         set("TF_LOG_PATH", &dir.join(LOG_FILE).to_string_lossy());
     }
-    env.extend(state.clone());
+    env.extend(backend_env.clone());
     for provider in work.providers.iter().filter_map(|id| settings.provider(id)) {
         env.extend(provider.task_env.clone());
     }

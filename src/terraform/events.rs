@@ -12,18 +12,18 @@ const LINE_MAX: usize = 256 * 1024;
 
 /// Splits streamed output into lines.
 #[derive(Debug, Default)]
-pub struct Lines {
+pub struct LineSplitter {
     line: Vec<u8>,
     /// Whether the current line is being discarded.
     skipping: bool,
 }
 
-impl Lines {
+impl LineSplitter {
     /// Consumes a chunk and returns the completed lines, without newlines. Lines over 256 KiB are dropped.
     pub fn split(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
         let mut lines = Vec::new();
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let ends = part.ends_with(b"\n");
+            let ends_line = part.ends_with(b"\n");
             if !self.skipping {
                 self.line.extend_from_slice(part);
             }
@@ -31,7 +31,7 @@ impl Lines {
                 self.skipping = true;
                 self.line.clear();
             }
-            if ends {
+            if ends_line {
                 let mut line = std::mem::take(&mut self.line);
                 if !std::mem::take(&mut self.skipping) {
                     line.pop();
@@ -51,16 +51,16 @@ impl Lines {
 
 /// How many changes an apply has made.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Changes {
+pub struct ApplyProgress {
     done: u64,
     total: u64,
     is_planned: bool,
 }
 
-impl Changes {
+impl ApplyProgress {
     /// Processes a line. Returns `true` if [`Self::done`] or [`Self::total`] changed.
     pub fn handle_line(&mut self, line: &[u8]) -> bool {
-        let before = (self.done, self.total);
+        let previous = (self.done, self.total);
         let Ok(event) = serde_json::from_slice::<Event>(line) else { return false };
         match event.kind.as_str() {
             "change_summary" => {
@@ -74,7 +74,7 @@ impl Changes {
             "apply_complete" => self.done = self.done.saturating_add(1),
             _ => {}
         }
-        before != (self.done, self.total)
+        previous != (self.done, self.total)
     }
 
     /// Changes made so far. A replacement counts as two.
@@ -154,37 +154,38 @@ fn events(stdout: &str) -> impl Iterator<Item = Event> {
 
 /// Whether the run changed something or was about to. Older versions report this only in plain text.
 pub fn has_started_applying(stdout: &str) -> bool {
-    let sentences = [": Creating...", ": Modifying...", ": Destroying..."];
+    let markers = [": Creating...", ": Modifying...", ": Destroying..."];
     events(stdout).any(|event| event.kind.starts_with("apply_"))
-        || stdout.lines().any(|line| sentences.iter().any(|sentence| line.contains(sentence)))
+        || stdout.lines().any(|line| markers.iter().any(|marker| line.contains(marker)))
 }
 
 /// Formats all reported errors as human-readable text, each with its resource and source line.
 pub fn errors(stdout: &str) -> String {
-    let errors = events(stdout).filter_map(|event| event.diagnostic).filter(|found| found.severity == "error");
-    errors.fold(String::new(), |text, found| text + &error_text(&found))
+    let errors =
+        events(stdout).filter_map(|event| event.diagnostic).filter(|diagnostic| diagnostic.severity == "error");
+    errors.fold(String::new(), |text, diagnostic| text + &error_text(&diagnostic))
 }
 
 /// Formats an error or warning roughly like Terraform's human-readable output.
-fn error_text(found: &Diagnostic) -> String {
-    let word = if found.severity == "warning" { "Warning" } else { "Error" };
-    let mut text = format!("{word}: {}\n\n", found.summary);
+fn error_text(diagnostic: &Diagnostic) -> String {
+    let label = if diagnostic.severity == "warning" { "Warning" } else { "Error" };
+    let mut text = format!("{label}: {}\n\n", diagnostic.summary);
     let mut add = |line: std::fmt::Arguments<'_>| {
         text.write_fmt(line).unwrap_or_default();
     };
-    if let Some(address) = &found.address {
+    if let Some(address) = &diagnostic.address {
         add(format_args!("  with {address},\n"));
     }
-    if let Some(range) = &found.range {
-        let snippet = found.snippet.as_ref();
+    if let Some(range) = &diagnostic.range {
+        let snippet = diagnostic.snippet.as_ref();
         let context = snippet.and_then(|it| it.context.as_ref()).map(|it| format!(", in {it}")).unwrap_or_default();
         add(format_args!("  on {} line {}{context}:\n", range.filename, range.start.line));
         if let Some(snippet) = snippet {
             add(format_args!("  {:>3}: {}\n\n", range.start.line, snippet.code));
         }
     }
-    if !found.detail.is_empty() {
-        add(format_args!("{}\n\n", found.detail));
+    if !diagnostic.detail.is_empty() {
+        add(format_args!("{}\n\n", diagnostic.detail));
     }
     text
 }
@@ -197,7 +198,7 @@ pub fn message(line: &str) -> Cow<'_, str> {
 /// Returns an event's human-readable message, including the full details of an error or warning.
 pub fn text(line: &str) -> Cow<'_, str> {
     match serde_json::from_str::<Event>(line) {
-        Ok(Event { diagnostic: Some(found), .. }) => Cow::Owned(error_text(&found)),
+        Ok(Event { diagnostic: Some(diagnostic), .. }) => Cow::Owned(error_text(&diagnostic)),
         Ok(event) => Cow::Owned(event.message),
         Err(_) => Cow::Borrowed(line),
     }
@@ -224,7 +225,7 @@ mod tests {
     #[test]
     fn changes_are_the_same_however_the_output_is_cut() {
         for size in [1, 7, 4096] {
-            let (mut lines, mut changes) = (Lines::default(), Changes::default());
+            let (mut lines, mut changes) = (LineSplitter::default(), ApplyProgress::default());
             let all: Vec<_> = EVENTS.as_bytes().chunks(size).flat_map(|chunk| lines.split(chunk)).collect();
             let moved = all.iter().filter(|line| changes.handle_line(line)).count();
             assert_eq!((changes.done(), changes.total(), moved), (1, 2, 2), "{size}");
@@ -233,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_line_without_end_costs_no_memory_and_the_next_is_read() {
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         for _ in 0..100 {
             assert!(lines.split(&[b'x'; 8192]).is_empty());
             assert!(lines.line.len() <= LINE_MAX);
@@ -243,7 +244,7 @@ mod tests {
 
     #[test]
     fn lines_that_lack_a_part_are_left_out() {
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         assert!(lines.split(b"pw=hun").is_empty());
         lines.skip();
         assert_eq!(lines.split(b"er2\nnext\n"), [b"next".to_vec()]);

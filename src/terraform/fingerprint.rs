@@ -5,7 +5,7 @@
 //! version, and the contents of local modules, including nested ones. Modules from a registry or repository are
 //! included by address and version. A task with a revision takes its module hash from the revision.
 //!
-//! The fingerprint starts with the hash of the module's own files ([`quorate_core::definition::MODULE_HASH`]), so that
+//! The fingerprint starts with the hash of the module's own files ([`quorate_core::definition::MODULE_HASH_LEN`]), so that
 //! a change to those files can be recognized.
 //!
 //! Secrets are part of the input, so the fingerprint must stay in the cluster's own storage.
@@ -61,30 +61,33 @@ pub fn fingerprint(
     inputs: &Inputs,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
+    backend: &SelectedBackend,
 ) -> Result<[u8; 32], FingerprintError> {
-    from_module_hash(&hash_module(work)?, task, work, inputs, binary, settings, state)
+    from_module_hash(&hash_module(work)?, task, work, inputs, binary, settings, backend)
 }
 
 /// Computes a run's fingerprint from the module hash in its revision.
 pub fn from_module_hash(
-    module: &[u8; 32],
+    module_hash: &[u8; 32],
     task: &TaskSpec,
     work: &TerraformWork,
     inputs: &Inputs,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
+    backend: &SelectedBackend,
 ) -> Result<[u8; 32], FingerprintError> {
-    let files = workspace::files(task, work, inputs, binary, settings, state)?;
-    Ok(quorate_core::attempt::fingerprint::for_module(module, &hash_inputs(files, work, binary, settings, state)))
+    let files = workspace::files(task, work, inputs, binary, settings, backend)?;
+    Ok(quorate_core::attempt::fingerprint::for_module(
+        module_hash,
+        &hash_inputs(files, work, binary, settings, backend),
+    ))
 }
 
 /// Hashes a local module's files on this agent's disk.
 pub fn hash_module(work: &TerraformWork) -> Result<[u8; 32], FingerprintError> {
-    let mut module = ModuleHasher::default();
-    module.local_modules(work)?;
-    Ok(*module.hash.finalize().as_bytes())
+    let mut hasher = ModuleHasher::default();
+    hasher.add_local_modules(work)?;
+    Ok(*hasher.hash.finalize().as_bytes())
 }
 
 /// Computes the fingerprint that the first release stored for the same run. That release wrote all provider values to a
@@ -95,22 +98,22 @@ pub fn legacy_fingerprint(
     inputs: &Inputs,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
+    backend: &SelectedBackend,
 ) -> Result<[u8; 32], FingerprintError> {
     let mut settings = settings.clone();
     for provider in &mut settings.providers {
-        provider.by_env = false;
+        provider.passes_args_in_env = false;
     }
-    let mut files = workspace::files(task, work, inputs, binary, &settings, state)?;
+    let mut files = workspace::files(task, work, inputs, binary, &settings, backend)?;
     if let Some((_, Some(text))) = files.iter_mut().find(|(name, _)| *name == "variables.tf") {
         *text = text.replacen("Services that are inputs of the task", "Services that the task is fed with", 1);
     }
-    let mut sum = ModuleHasher::default();
-    for (name, text) in hash_inputs(files, work, binary, &settings, state) {
-        sum.add(name, text.as_bytes());
+    let mut hasher = ModuleHasher::default();
+    for (name, text) in hash_inputs(files, work, binary, &settings, backend) {
+        hasher.add(name, text.as_bytes());
     }
-    sum.local_modules(work)?;
-    Ok(*sum.hash.finalize().as_bytes())
+    hasher.add_local_modules(work)?;
+    Ok(*hasher.hash.finalize().as_bytes())
 }
 
 /// Returns all fingerprint inputs except the module files, as name-value pairs.
@@ -119,17 +122,18 @@ fn hash_inputs<'a>(
     work: &TerraformWork,
     binary: &Binary,
     settings: &'a Settings,
-    state: &'a SelectedBackend,
+    backend: &'a SelectedBackend,
 ) -> Vec<(&'a str, String)> {
-    let mut all = vec![("program", format!("{} {}", binary.kind, binary.version))];
-    all.extend(files.into_iter().map(|(name, text)| (name, text.unwrap_or_default())));
+    let mut entries = vec![("program", format!("{} {}", binary.kind, binary.version))];
+    entries.extend(files.into_iter().map(|(name, text)| (name, text.unwrap_or_default())));
     let provider_env = work.providers.iter().filter_map(|id| settings.provider(id)).flat_map(|it| &it.task_env);
-    all.extend(state.env.iter().chain(provider_env).map(|(name, value)| (name.as_str(), value.clone())));
-    all
+    entries.extend(backend.env.iter().chain(provider_env).map(|(name, value)| (name.as_str(), value.clone())));
+    entries
 }
 
 /// Matches a module call with a relative path. Any other `../` refers to a file that the hash does not cover.
-static CALL: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r#"source\s*=\s*"(\.\.?/[^"]*)""#).ok());
+static LOCAL_MODULE_CALL: LazyLock<Option<Regex>> =
+    LazyLock::new(|| Regex::new(r#"source\s*=\s*"(\.\.?/[^"]*)""#).ok());
 
 #[derive(Default)]
 struct ModuleHasher {
@@ -140,16 +144,16 @@ struct ModuleHasher {
 
 impl ModuleHasher {
     /// Adds the module, if it is local, and the local modules that it calls.
-    fn local_modules(&mut self, work: &TerraformWork) -> Result<(), FingerprintError> {
+    fn add_local_modules(&mut self, work: &TerraformWork) -> Result<(), FingerprintError> {
         if !work.module.starts_with(['/', '.']) {
             return Ok(());
         }
-        let mut waiting = vec![PathBuf::from(&work.module)];
-        let mut seen = BTreeSet::new();
-        while let Some(dir) = waiting.pop() {
-            let real = dir.canonicalize().map_err(|error| FingerprintError::Read(dir.clone(), error))?;
-            if seen.insert(real.clone()) {
-                self.directory(&real, Path::new(""), 0, &mut waiting)?;
+        let mut pending_dirs = vec![PathBuf::from(&work.module)];
+        let mut visited = BTreeSet::new();
+        while let Some(dir) = pending_dirs.pop() {
+            let canonical_dir = dir.canonicalize().map_err(|error| FingerprintError::Read(dir.clone(), error))?;
+            if visited.insert(canonical_dir.clone()) {
+                self.add_directory(&canonical_dir, Path::new(""), 0, &mut pending_dirs)?;
             }
         }
         Ok(())
@@ -163,36 +167,36 @@ impl ModuleHasher {
     }
 
     /// Hashes `root/relative_dir` in file name order. Modules called from there are appended to `pending_dirs`.
-    fn directory(
+    fn add_directory(
         &mut self,
         root: &Path,
-        inside: &Path,
+        relative_dir: &Path,
         depth: usize,
-        more: &mut Vec<PathBuf>,
+        pending_dirs: &mut Vec<PathBuf>,
     ) -> Result<(), FingerprintError> {
-        let dir = root.join(inside);
-        let failed = |path: &Path, error| FingerprintError::Read(path.to_owned(), error);
+        let dir = root.join(relative_dir);
+        let read_error = |path: &Path, error| FingerprintError::Read(path.to_owned(), error);
         if depth > DEPTH_MAX {
             return Err(FingerprintError::TooDeep(dir));
         }
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&dir).map_err(|error| failed(&dir, error))? {
-            names.push(entry.map_err(|error| failed(&dir, error))?.file_name());
+        for entry in std::fs::read_dir(&dir).map_err(|error| read_error(&dir, error))? {
+            names.push(entry.map_err(|error| read_error(&dir, error))?.file_name());
             if names.len() > FILES_MAX {
                 return Err(FingerprintError::TooManyFiles(dir));
             }
         }
         names.order();
         for name in names {
-            let shown = name.to_string_lossy();
+            let file_name = name.to_string_lossy();
             // Skip Terraform's and Git's own files.
-            if shown == ".terraform" || shown == ".git" || shown.contains(".tfstate") {
+            if file_name == ".terraform" || file_name == ".git" || file_name.contains(".tfstate") {
                 continue;
             }
-            let (path, inner) = (dir.join(&name), inside.join(&name));
-            let file_info = path.metadata().map_err(|error| failed(&path, error))?;
+            let (path, relative_path) = (dir.join(&name), relative_dir.join(&name));
+            let file_info = path.metadata().map_err(|error| read_error(&path, error))?;
             if file_info.is_dir() {
-                self.directory(root, &inner, depth + 1, more)?;
+                self.add_directory(root, &relative_path, depth + 1, pending_dirs)?;
                 continue;
             }
             self.files += 1;
@@ -200,11 +204,11 @@ impl ModuleHasher {
             if !file_info.is_file() || self.files > FILES_MAX || self.bytes > BYTES_MAX {
                 return Err(FingerprintError::TooLarge(path));
             }
-            let content = read_regular(&path, BYTES_MAX).map_err(|error| failed(&path, error))?;
-            self.add(&inner.to_string_lossy(), &content);
-            if shown.ends_with(".tf") || shown.ends_with(".tofu") {
-                calls(&dir, &String::from_utf8_lossy(&content), more)
-                    .map_err(|why| FingerprintError::UnknownReads(path, why))?;
+            let content = read_regular(&path, BYTES_MAX).map_err(|error| read_error(&path, error))?;
+            self.add(&relative_path.to_string_lossy(), &content);
+            if file_name.ends_with(".tf") || file_name.ends_with(".tofu") {
+                collect_module_calls(&dir, &String::from_utf8_lossy(&content), pending_dirs)
+                    .map_err(|reason| FingerprintError::UnknownReads(path, reason))?;
             }
         }
         Ok(())
@@ -212,10 +216,10 @@ impl ModuleHasher {
 }
 
 /// Appends the modules that a file calls by relative path to `pending_dirs`.
-fn calls(dir: &Path, text: &str, more: &mut Vec<PathBuf>) -> Result<(), String> {
-    let Some(call) = CALL.as_ref() else { return Err("no pattern".to_owned()) };
-    more.extend(call.captures_iter(text).filter_map(|found| Some(dir.join(found.get(1)?.as_str()))));
-    if call.replace_all(text, "").contains("../") {
+fn collect_module_calls(dir: &Path, text: &str, pending_dirs: &mut Vec<PathBuf>) -> Result<(), String> {
+    let Some(pattern) = LOCAL_MODULE_CALL.as_ref() else { return Err("no pattern".to_owned()) };
+    pending_dirs.extend(pattern.captures_iter(text).filter_map(|captures| Some(dir.join(captures.get(1)?.as_str()))));
+    if pattern.replace_all(text, "").contains("../") {
         return Err("it may read files outside of its module".to_owned());
     }
     Ok(())

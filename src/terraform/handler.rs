@@ -16,7 +16,7 @@ use super::{Provider, Settings};
 
 /// The number of commit retries, and the initial backoff, which doubles each time.
 const RETRIES: u32 = 4;
-const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// An action that follows a task's apply.
 #[derive(Debug)]
@@ -79,12 +79,12 @@ fn for_provider(provider: &Provider, env: &BTreeMap<String, String>) -> Result<O
 
 impl Handler {
     /// Runs the handler. An error makes the run fail.
-    pub async fn run(&self, called: &CalledHandlers) -> Result<(), HandlerFailure> {
+    pub async fn run(&self, called_handlers: &CalledHandlers) -> Result<(), HandlerFailure> {
         match self {
-            Self::Panos(panos) => panos.commit(RETRIES, FIRST_RETRY_PAUSE).await.map_err(HandlerFailure),
+            Self::Panos(panos) => panos.commit(RETRIES, INITIAL_BACKOFF).await.map_err(HandlerFailure),
             Self::Fake { name, fails, succeeds_first } => {
-                let first = called.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
-                if *fails && !(first && *succeeds_first) {
+                let is_first_call = called_handlers.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
+                if *fails && !(is_first_call && *succeeds_first) {
                     Err(HandlerFailure(format!("error {name}")))
                 } else {
                     Ok(())

@@ -106,13 +106,13 @@ pub enum Type {
 
 impl Type {
     /// `map(t)`.
-    pub fn map(of: Self) -> Self {
-        Self::Collection("map", Box::new(of))
+    pub fn map(element: Self) -> Self {
+        Self::Collection("map", Box::new(element))
     }
 
     /// `list(t)`.
-    pub fn list(of: Self) -> Self {
-        Self::Collection("list", Box::new(of))
+    pub fn list(element: Self) -> Self {
+        Self::Collection("list", Box::new(element))
     }
 
     /// Infers the type of a literal. Non-literals are `any`, as is an object with a key such as `b.c`, because

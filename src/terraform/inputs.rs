@@ -46,7 +46,7 @@ impl Inputs {
 
 /// The rendered inputs except `services`, which every task has.
 pub(super) fn extra_variables(task: &TaskSpec) -> impl Iterator<Item = InputData<'_>> {
-    variables(task).into_iter().map(|it| it.first).filter(|subject| subject.variable() != "services")
+    variables(task).into_iter().map(|it| it.first_block).filter(|input| input.variable() != "services")
 }
 
 /// The variables that the agent passes to the module of a task.
@@ -56,8 +56,8 @@ pub(super) fn builtin_variables(task: &TaskSpec) -> BTreeSet<&'static str> {
 
 /// Returns the `map(object({..}))` type of all rendered member attributes. A module may declare fewer.
 pub(super) fn members_type() -> Type {
-    let none = MemberInput::default();
-    let rendered = members::render(&[none]);
+    let empty_member = MemberInput::default();
+    let rendered = members::render(&[empty_member]);
     let member = rendered.as_object().and_then(|map| map.values().next());
     Type::map(Type::infer(&Expr::from(member.unwrap_or(&Value::Null))))
 }
@@ -65,13 +65,13 @@ pub(super) fn members_type() -> Type {
 /// The attributes of a service, in the order of service definition protocol v0.
 pub(super) fn services_type() -> Type {
     let attributes = Instance::default().attributes(&BTreeMap::new()).map(|(name, attribute)| {
-        let of = match attribute {
+        let attribute_type = match attribute {
             Attribute::Text(_) => Type::Keyword("string"),
             Attribute::Number(_) => Type::Keyword("number"),
             Attribute::List(_) => Type::list(Type::Keyword("string")),
             Attribute::Map(_) => Type::map(Type::Keyword("string")),
         };
-        (name.to_owned(), of)
+        (name.to_owned(), attribute_type)
     });
     Type::map(Type::Object(attributes.into()))
 }

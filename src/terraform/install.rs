@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 use super::version::{VERSION_MIN, Version};
 
 /// The release URL, unless a mirror is configured.
-pub const RELEASES: &str = "https://releases.hashicorp.com";
+pub const RELEASES_URL: &str = "https://releases.hashicorp.com";
 /// The environment variable that specifies a mirror with the same layout.
 pub const RELEASES_VARIABLE: &str = "QUORATE_RELEASES_URL";
 
@@ -37,7 +37,7 @@ const BINARY_MAX: u64 = 1024 * 1024 * 1024;
 pub enum InstallError {
     /// The file was not found, or the connection failed.
     #[error(
-        "cannot download {}: {why}; put a terraform or tofu on the PATH, or set `path` in driver \"terraform\" to \
+        "cannot download {}: {reason}; put a terraform or tofu on the PATH, or set `path` in driver \"terraform\" to \
          the directory that holds one",
         without_credentials(.url)
     )]
@@ -45,19 +45,19 @@ pub enum InstallError {
         /// The file's URL.
         url: String,
         /// The reason.
-        why: String,
+        reason: String,
     },
     /// The file has the wrong content.
-    #[error("the download from {} is not valid: {why}", without_credentials(.url))]
+    #[error("the download from {} is not valid: {reason}", without_credentials(.url))]
     Content {
         /// The file's URL.
         url: String,
         /// A description of the problem.
-        why: String,
+        reason: String,
     },
     /// The checksum file has no valid HashiCorp signature.
     #[error(
-        "{} has no valid HashiCorp signature: {why}; copy HashiCorp's .sig file to the mirror, or pin the \
+        "{} has no valid HashiCorp signature: {reason}; copy HashiCorp's .sig file to the mirror, or pin the \
          SHA-256 of the archive with `checksums = [\"..\"]` in driver \"terraform\", or put a terraform or \
          tofu on the PATH",
         without_credentials(.url)
@@ -66,130 +66,134 @@ pub enum InstallError {
         /// The checksum file's URL.
         url: String,
         /// The reason.
-        why: String,
+        reason: String,
     },
     /// No release is built for this machine.
     #[error("there is no Terraform release for {0}; build it, and set `path` in driver \"terraform\" to its directory")]
     Platform(String),
     /// The binary could not be written.
-    #[error("cannot write {}: {why}", .path.display())]
+    #[error("cannot write {}: {reason}", .path.display())]
     Write {
         /// The file.
         path: PathBuf,
         /// The reason.
-        why: std::io::Error,
+        reason: std::io::Error,
     },
 }
 
 /// Installs `version`, or the latest release, into a directory (created if needed), and returns the binary's path.
 /// `pinned_checksums` lists the allowed archive checksums. If it is empty, the checksum must be signed by HashiCorp.
 pub async fn install(
-    base: &str,
+    base_url: &str,
     version: Option<&str>,
-    pinned: &[String],
-    into: &Path,
+    pinned_checksums: &[String],
+    install_dir: &Path,
 ) -> Result<PathBuf, InstallError> {
-    install_checked(base, version, pinned, into, signature::verify).await
+    install_with_verifier(base_url, version, pinned_checksums, install_dir, signature::verify).await
 }
 
 /// Verifies a file (first argument) against a signature (second). The error is human-readable.
 type Verify = fn(&[u8], &[u8]) -> Result<(), &'static str>;
 
-async fn install_checked(
-    base: &str,
+async fn install_with_verifier(
+    base_url: &str,
     version: Option<&str>,
-    pinned: &[String],
-    into: &Path,
+    pinned_checksums: &[String],
+    install_dir: &Path,
     verify: Verify,
 ) -> Result<PathBuf, InstallError> {
-    let base = base.trim_end_matches('/');
+    let base_url = base_url.trim_end_matches('/');
     let platform = platform()?;
-    let http = client(base)?;
+    let http = client(base_url)?;
     let version = match version {
         Some(version) => version.trim_start_matches('v').to_owned(),
-        None => latest_release(&http, base).await?.to_string(),
+        None => latest_release(&http, base_url).await?.to_string(),
     };
     let name = format!("terraform_{version}_{platform}.zip");
-    let (expected, origin) = if pinned.is_empty() {
-        let sums_url = format!("{base}/terraform/{version}/terraform_{version}_SHA256SUMS");
+    let (expected, origin) = if pinned_checksums.is_empty() {
+        let sums_url = format!("{base_url}/terraform/{version}/terraform_{version}_SHA256SUMS");
         let sums = get(&http, &sums_url).await?;
         check_signature(&http, &sums_url, &sums, verify).await?;
         let expected = checksum(&sums, &name)
-            .ok_or_else(|| InstallError::Content { url: sums_url, why: format!("it does not list {name}") })?;
+            .ok_or_else(|| InstallError::Content { url: sums_url, reason: format!("it does not list {name}") })?;
         (vec![expected], "published")
     } else {
-        (pinned.to_vec(), "pinned in `checksums`")
+        (pinned_checksums.to_vec(), "pinned in `checksums`")
     };
-    let url = format!("{base}/terraform/{version}/{name}");
+    let url = format!("{base_url}/terraform/{version}/{name}");
     let archive = get(&http, &url).await?;
-    let found = hex(&Sha256::digest(&archive));
-    if !expected.contains(&found) {
+    let actual = hex(&Sha256::digest(&archive));
+    if !expected.contains(&actual) {
         let expected = expected.join(" or ");
-        return Err(InstallError::Content { url, why: format!("its SHA-256 is {found}, but {expected} is {origin}") });
+        return Err(InstallError::Content {
+            url,
+            reason: format!("its SHA-256 is {actual}, but {expected} is {origin}"),
+        });
     }
-    let into = into.to_owned();
-    let unpacked = runtime::spawn_blocking(move || unpack(&url, archive, &into)).await;
-    unpacked.map_err(|error| InstallError::Content { url: name, why: error.to_string() })?
+    let install_dir = install_dir.to_owned();
+    let join_result = runtime::spawn_blocking(move || unpack(&url, archive, &install_dir)).await;
+    join_result.map_err(|error| InstallError::Content { url: name, reason: error.to_string() })?
 }
 
 /// Tries both signature files. For releases before April 2021, the current key's signature is only in the file named
 /// after the key ID, while some mirrors have only the plain `.sig` file.
 async fn check_signature(http: &reqwest::Client, url: &str, sums: &[u8], verify: Verify) -> Result<(), InstallError> {
     let mut reasons = Vec::new();
-    for ending in [format!(".{}.sig", signature::KEY_ID), ".sig".to_owned()] {
-        let why = match get(http, &format!("{url}{ending}")).await {
+    for suffix in [format!(".{}.sig", signature::KEY_ID), ".sig".to_owned()] {
+        let reason = match get(http, &format!("{url}{suffix}")).await {
             Ok(signature) => match verify(sums, &signature) {
                 Ok(()) => return Ok(()),
-                Err(why) => why.to_owned(),
+                Err(reason) => reason.to_owned(),
             },
-            Err(InstallError::Download { why, .. } | InstallError::Content { why, .. }) => why,
+            Err(InstallError::Download { reason, .. } | InstallError::Content { reason, .. }) => reason,
             Err(error) => return Err(error),
         };
-        reasons.push(format!("{ending}: {why}"));
+        reasons.push(format!("{suffix}: {reason}"));
     }
-    Err(InstallError::Signature { url: url.to_owned(), why: reasons.join("; ") })
+    Err(InstallError::Signature { url: url.to_owned(), reason: reasons.join("; ") })
 }
 
 fn platform() -> Result<String, InstallError> {
-    let processor = match std::env::consts::ARCH {
+    let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         "x86" => "386",
         "arm" => "arm",
         other => return Err(InstallError::Platform(other.to_owned())),
     };
-    let system = if std::env::consts::OS == "macos" { "darwin" } else { std::env::consts::OS };
-    Ok(format!("{system}_{processor}"))
+    let os = if std::env::consts::OS == "macos" { "darwin" } else { std::env::consts::OS };
+    Ok(format!("{os}_{arch}"))
 }
 
-fn client(base: &str) -> Result<reqwest::Client, InstallError> {
-    let failed = |why: String| InstallError::Download { url: base.to_owned(), why };
-    let tls = tls::Client::default().config().map_err(|error| failed(error.to_string()))?;
+fn client(base_url: &str) -> Result<reqwest::Client, InstallError> {
+    let download_error = |reason: String| InstallError::Download { url: base_url.to_owned(), reason };
+    let tls = tls::Client::default().config().map_err(|error| download_error(error.to_string()))?;
     let builder = http_client::builder(tls).connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT);
-    builder.build().map_err(|error| failed(error.to_string()))
+    builder.build().map_err(|error| download_error(error.to_string()))
 }
 
 async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError> {
-    let failed = |error: reqwest::Error| {
-        let via = error.url().map(http_client::via).unwrap_or_default();
-        let why = if error.is_status() { error.without_url().to_string() } else { tls::causes(&error) } + &via;
-        InstallError::Download { url: url.to_owned(), why }
+    let download_error = |error: reqwest::Error| {
+        let proxy_suffix = error.url().map(http_client::proxy_hint).unwrap_or_default();
+        let reason = if error.is_status() { error.without_url().to_string() } else { tls::format_causes(&error) }
+            + &proxy_suffix;
+        InstallError::Download { url: url.to_owned(), reason }
     };
     let mut response = match http_client::send(http.get(url)).await.and_then(reqwest::Response::error_for_status) {
         Ok(response) => response,
         Err(error) if needs_tls(&error).await => {
             return Err(InstallError::Download {
                 url: url.to_owned(),
-                why: tls::TlsProblem::ServerNeedsTls.to_string(),
+                reason: tls::TlsProblem::ServerNeedsTls.to_string(),
             });
         }
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(download_error(error)),
     };
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+    while let Some(chunk) = response.chunk().await.map_err(download_error)? {
         if body.len() + chunk.len() > DOWNLOAD_MAX {
-            let why = format!("it is larger than {DOWNLOAD_MAX} bytes");
-            return Err(InstallError::Content { url: url.to_owned(), why });
+            let reason = format!("it is larger than {DOWNLOAD_MAX} bytes");
+            return Err(InstallError::Content { url: url.to_owned(), reason });
         }
         body.extend_from_slice(&chunk);
     }
@@ -199,7 +203,7 @@ async fn get(http: &reqwest::Client, url: &str) -> Result<Vec<u8>, InstallError>
 /// Whether a request failed because it sent plain HTTP to a TLS port. Servers respond with 400 or with non-HTTP data.
 async fn needs_tls(error: &reqwest::Error) -> bool {
     let is_likely = !error.is_connect() && error.status().is_none_or(|status| status == 400);
-    let url = error.url().filter(|url| is_likely && url.scheme() == "http" && http_client::via(url).is_empty());
+    let url = error.url().filter(|url| is_likely && url.scheme() == "http" && http_client::proxy_hint(url).is_empty());
     let probe = url.and_then(|url| tls::Probe::without_verification(url.host_str()?, url.port_or_known_default()?));
     let Some(probe) = probe else { return false };
     runtime::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)
@@ -211,14 +215,14 @@ struct Index {
 }
 
 /// Returns the latest release, ignoring prereleases.
-async fn latest_release(http: &reqwest::Client, base: &str) -> Result<Version, InstallError> {
-    let url = format!("{base}/terraform/index.json");
+async fn latest_release(http: &reqwest::Client, base_url: &str) -> Result<Version, InstallError> {
+    let url = format!("{base_url}/terraform/index.json");
     let index = get(http, &url).await?;
-    let wrong = |why: String| InstallError::Content { url: url.clone(), why };
-    let index: Index = serde_json::from_slice(&index).map_err(|error| wrong(error.to_string()))?;
+    let content_error = |reason: String| InstallError::Content { url: url.clone(), reason };
+    let index: Index = serde_json::from_slice(&index).map_err(|error| content_error(error.to_string()))?;
     let releases = index.versions.keys().filter(|name| !name.contains(['-', '+'])).filter_map(|name| name.parse().ok());
     let newest = releases.filter(|version: &Version| version.at_least(VERSION_MIN.0, VERSION_MIN.1)).max();
-    newest.ok_or_else(|| wrong("it lists no release".to_owned()))
+    newest.ok_or_else(|| content_error("it lists no release".to_owned()))
 }
 
 /// The checksum of a file in the text of `SHA256SUMS`: lines of `<hex>  <name>`.
@@ -231,27 +235,27 @@ fn checksum(sums: &[u8], name: &str) -> Option<String> {
     std::str::from_utf8(sums).ok()?.lines().find_map(line)
 }
 
-fn unpack(url: &str, archive: Vec<u8>, into: &Path) -> Result<PathBuf, InstallError> {
-    let wrong = |why: String| InstallError::Content { url: url.to_owned(), why };
-    let mut archive = zip::ZipArchive::new(Cursor::new(archive)).map_err(|error| wrong(error.to_string()))?;
-    let entry = archive.by_name("terraform").map_err(|error| wrong(error.to_string()))?;
-    let mut program = Vec::new();
-    entry.take(BINARY_MAX + 1).read_to_end(&mut program).map_err(|error| wrong(error.to_string()))?;
-    if program.len() as u64 > BINARY_MAX {
-        return Err(wrong(format!("the binary in it is larger than {BINARY_MAX} bytes")));
+fn unpack(url: &str, archive: Vec<u8>, install_dir: &Path) -> Result<PathBuf, InstallError> {
+    let content_error = |reason: String| InstallError::Content { url: url.to_owned(), reason };
+    let mut archive = zip::ZipArchive::new(Cursor::new(archive)).map_err(|error| content_error(error.to_string()))?;
+    let entry = archive.by_name("terraform").map_err(|error| content_error(error.to_string()))?;
+    let mut binary = Vec::new();
+    entry.take(BINARY_MAX + 1).read_to_end(&mut binary).map_err(|error| content_error(error.to_string()))?;
+    if binary.len() as u64 > BINARY_MAX {
+        return Err(content_error(format!("the binary in it is larger than {BINARY_MAX} bytes")));
     }
-    let (temp_path, path) = (into.join(".terraform.new"), into.join("terraform"));
-    let failed = |why| InstallError::Write { path: path.clone(), why };
-    std::fs::create_dir_all(into).map_err(failed)?;
+    let (temp_path, path) = (install_dir.join(".terraform.new"), install_dir.join("terraform"));
+    let write_error = |reason| InstallError::Write { path: path.clone(), reason };
+    std::fs::create_dir_all(install_dir).map_err(write_error)?;
     match std::fs::remove_file(&temp_path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(write_error(error)),
         _ => {}
     }
     let mut file =
-        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&temp_path).map_err(failed)?;
-    file.write_all(&program).and_then(|()| file.sync_all()).map_err(failed)?;
+        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&temp_path).map_err(write_error)?;
+    file.write_all(&binary).and_then(|()| file.sync_all()).map_err(write_error)?;
     drop(file);
-    std::fs::rename(&temp_path, &path).map_err(failed)?;
+    std::fs::rename(&temp_path, &path).map_err(write_error)?;
     Ok(path)
 }
 

@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 use super::Backend;
 use super::arguments::backend_text;
 use super::directory::{Directory, DirectoryError};
-use super::initialised;
+use super::initialized;
 use super::steps::PREVIOUS_STATE_FILE;
 
 /// Terraform reads override files last, and their backend takes precedence.
@@ -34,7 +34,7 @@ const BACKEND_FILE: &str = "terraform.tfstate";
 const WORKSPACE_FILE: &str = "environment";
 
 /// The default state paths of the `local` backend.
-const LOCAL: [&str; 2] = ["terraform.tfstate.d", "terraform.tfstate"];
+const LOCAL_STATE_PATHS: [&str; 2] = ["terraform.tfstate.d", "terraform.tfstate"];
 
 /// The state file that OpenTofu writes in [`DATA_DIR`] for [`redirect_push`], and its backup.
 const OUTPUT_FILES: [&str; 2] = ["quorate-output.tfstate", "quorate-output.tfstate.backup"];
@@ -51,7 +51,8 @@ const MIGRATION_FILE: &str = "quorate-moving.json";
 #[derive(Deserialize)]
 struct MigrationRecord {
     run: String,
-    note: Option<String>,
+    #[serde(rename = "note")]
+    backend_record: Option<String>,
 }
 
 /// Returns the backend of the last `init` in this directory, if any. Without a backend record, state files imply
@@ -59,7 +60,8 @@ struct MigrationRecord {
 pub fn recorded_backend(dir: &Path) -> Result<Option<Backend>, DirectoryError> {
     let Ok(directory) = Directory::open_existing(dir) else { return Ok(None) };
     Ok(read_record(&directory)?.or_else(|| {
-        let has_files = directory.subdir(LOCAL[0]).is_ok() || directory.read(LOCAL[1], u64::MAX).is_ok();
+        let has_files =
+            directory.subdir(LOCAL_STATE_PATHS[0]).is_ok() || directory.read(LOCAL_STATE_PATHS[1], u64::MAX).is_ok();
         has_files.then(|| Backend { kind: "local".to_owned(), body: Map::new() })
     }))
 }
@@ -75,9 +77,9 @@ pub fn record_cluster_backend(dir: &Path) -> Result<(), DirectoryError> {
 }
 
 fn read_record(directory: &Directory) -> Result<Option<Backend>, DirectoryError> {
-    let Ok(inside) = directory.subdir(DATA_DIR) else { return Ok(None) };
-    let Some(record) = read(&inside, BACKEND_FILE)? else { return Ok(None) };
-    let record: Value = serde_json::from_slice(&record).map_err(|error| damaged(&inside, BACKEND_FILE, &error))?;
+    let Ok(data_dir) = directory.subdir(DATA_DIR) else { return Ok(None) };
+    let Some(record) = read(&data_dir, BACKEND_FILE)? else { return Ok(None) };
+    let record: Value = serde_json::from_slice(&record).map_err(|error| damaged(&data_dir, BACKEND_FILE, &error))?;
     let backend = || {
         let backend = record.get("backend")?;
         let body = match without_unset(backend.get("config")?) {
@@ -91,19 +93,19 @@ fn read_record(directory: &Directory) -> Result<Option<Backend>, DirectoryError>
 
 /// Whether two backends have the same type and arguments. Values are compared as strings, because Terraform records a
 /// quoted number or boolean with its real type.
-pub fn is_same(one: &Backend, other: &Backend) -> bool {
-    one.kind == other.kind && arguments(one) == arguments(other)
+pub fn is_same(a: &Backend, b: &Backend) -> bool {
+    a.kind == b.kind && arguments(a) == arguments(b)
 }
 
 /// Whether both are Consul backends with the same path that differ only in connection settings. The settings may point
 /// to different Consul clusters.
-pub fn differs_only_in_connection(one: &Backend, other: &Backend) -> bool {
-    let place = |backend: &Backend| {
+pub fn differs_only_in_connection(a: &Backend, b: &Backend) -> bool {
+    let location_arguments = |backend: &Backend| {
         let mut arguments = arguments(backend);
         arguments.retain(|name, _| !CONNECTION_ARGUMENTS.contains(&name.as_str()));
         arguments
     };
-    one.kind == "consul" && other.kind == "consul" && place(one) == place(other)
+    a.kind == "consul" && b.kind == "consul" && location_arguments(a) == location_arguments(b)
 }
 
 pub(super) fn arguments(backend: &Backend) -> BTreeMap<String, String> {
@@ -132,12 +134,12 @@ fn without_unset(value: &Value) -> Option<Value> {
 pub fn override_backend(dir: &Path, backend: &Backend, run: &str) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
     // If another backend is recorded, `init` would open it and copy all of its states.
-    if !read_record(&directory)?.is_some_and(|noted| is_same(&noted, backend)) {
+    if !read_record(&directory)?.is_some_and(|recorded| is_same(&recorded, backend)) {
         clear(&directory, &backend.kind, run)?;
-    } else if let Ok(inside) = directory.subdir(DATA_DIR) {
+    } else if let Ok(data_dir) = directory.subdir(DATA_DIR) {
         // `init` would fail if the selected workspace no longer exists.
-        inside.remove(WORKSPACE_FILE)?;
-        inside.remove(initialised::FILE)?;
+        data_dir.remove(WORKSPACE_FILE)?;
+        data_dir.remove(initialized::FILE)?;
     }
     directory.replace(OVERRIDE_FILE, backend_text(backend).as_bytes()).map(|_| ())
 }
@@ -152,17 +154,17 @@ pub fn reset(dir: &Path, backend: &Backend, run: &str) -> Result<(), DirectoryEr
 }
 
 fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryError> {
-    let inside = Directory::open(&directory.path().join(DATA_DIR))?;
+    let data_dir = Directory::open(&directory.path().join(DATA_DIR))?;
     // Never overwrite the file, because it describes the directory as it was before the run.
-    if read(&inside, MIGRATION_FILE)?.is_none() {
-        let record = read(&inside, BACKEND_FILE)?.map(|record| String::from_utf8_lossy(&record).into_owned());
+    if read(&data_dir, MIGRATION_FILE)?.is_none() {
+        let record = read(&data_dir, BACKEND_FILE)?.map(|record| String::from_utf8_lossy(&record).into_owned());
         let migration = serde_json::json!({"run": run, "note": record}).to_string();
-        inside.replace(MIGRATION_FILE, migration.as_bytes())?;
+        data_dir.replace(MIGRATION_FILE, migration.as_bytes())?;
     }
-    for name in [BACKEND_FILE, WORKSPACE_FILE, initialised::FILE] {
-        inside.remove(name)?;
+    for name in [BACKEND_FILE, WORKSPACE_FILE, initialized::FILE] {
+        data_dir.remove(name)?;
     }
-    let files = if kind == "local" { &[][..] } else { &LOCAL };
+    let files = if kind == "local" { &[][..] } else { &LOCAL_STATE_PATHS };
     for name in files {
         rename(directory, name, &backup_name(run, name))?;
     }
@@ -173,8 +175,8 @@ fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryEr
 /// not undo it.
 pub fn finish_migration(dir: &Path) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
-    if let Ok(inside) = directory.subdir(DATA_DIR) {
-        inside.remove(MIGRATION_FILE)?;
+    if let Ok(data_dir) = directory.subdir(DATA_DIR) {
+        data_dir.remove(MIGRATION_FILE)?;
     }
     Ok(())
 }
@@ -186,23 +188,23 @@ pub fn roll_back_migration(dir: &Path) -> Result<(), DirectoryError> {
     for name in [OVERRIDE_FILE, PREVIOUS_STATE_FILE] {
         directory.remove(name)?;
     }
-    let Ok(inside) = directory.subdir(DATA_DIR) else { return Ok(()) };
-    let Some(migration) = read(&inside, MIGRATION_FILE)? else { return Ok(()) };
+    let Ok(data_dir) = directory.subdir(DATA_DIR) else { return Ok(()) };
+    let Some(migration) = read(&data_dir, MIGRATION_FILE)? else { return Ok(()) };
     take_output(dir)?;
     let migration: MigrationRecord =
-        serde_json::from_slice(&migration).map_err(|error| damaged(&inside, MIGRATION_FILE, &error))?;
+        serde_json::from_slice(&migration).map_err(|error| damaged(&data_dir, MIGRATION_FILE, &error))?;
     let names = directory.names().and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let names = names.map_err(|source| DirectoryError::Io { what: "read", path: dir.to_owned(), source })?;
-    for name in LOCAL.iter().filter(|name| !names.iter().any(|known| known == **name)) {
+    let names = names.map_err(|source| DirectoryError::Io { action: "read", path: dir.to_owned(), source })?;
+    for name in LOCAL_STATE_PATHS.iter().filter(|name| !names.iter().any(|existing| existing == **name)) {
         rename(&directory, &backup_name(&migration.run, name), name)?;
     }
-    for name in [BACKEND_FILE, WORKSPACE_FILE, initialised::FILE] {
-        inside.remove(name)?;
+    for name in [BACKEND_FILE, WORKSPACE_FILE, initialized::FILE] {
+        data_dir.remove(name)?;
     }
-    if let Some(record) = migration.note {
-        inside.replace(BACKEND_FILE, record.as_bytes())?;
+    if let Some(record) = migration.backend_record {
+        data_dir.replace(BACKEND_FILE, record.as_bytes())?;
     }
-    inside.remove(MIGRATION_FILE).map(|_| ())
+    data_dir.remove(MIGRATION_FILE).map(|_| ())
 }
 
 fn backup_name(run: &str, name: &str) -> String {
@@ -212,7 +214,7 @@ fn backup_name(run: &str, name: &str) -> String {
 fn rename(directory: &Directory, from: &str, to: &str) -> Result<(), DirectoryError> {
     match directory.rename(from, to) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(DirectoryError::Io { what: "rename", path: directory.path().join(from), source })
+            Err(DirectoryError::Io { action: "rename", path: directory.path().join(from), source })
         }
         _ => Ok(()),
     }
@@ -223,14 +225,14 @@ fn read(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>, DirectoryE
     match directory.read(name, FILE_MAX) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(DirectoryError::Io { what: "read", path: directory.path().join(name), source }),
+        Err(source) => Err(DirectoryError::Io { action: "read", path: directory.path().join(name), source }),
     }
 }
 
 fn damaged(directory: &Directory, name: &str, error: &serde_json::Error) -> DirectoryError {
     let source =
         io::Error::other(format!("this file records the location of the task's state, and is damaged: {error}"));
-    DirectoryError::Io { what: "read", path: directory.path().join(name), source }
+    DirectoryError::Io { action: "read", path: directory.path().join(name), source }
 }
 
 /// Writes the state that `state push` reads.
@@ -252,9 +254,11 @@ pub fn use_workspace_copy(dir: &Path, workspace: &str, content: &[u8], run: &str
     }
     let directory = Directory::open(dir)?;
     let name = format!("quorate-{run}.tfstate.d");
-    let inside = directory.ensure_subdir(&name).and_then(|all| all.ensure_subdir(workspace));
-    let inside = inside.map_err(|source| DirectoryError::Io { what: "create", path: dir.join(&name), source })?;
-    inside.replace(LOCAL[1], content)?;
+    let workspace_dir =
+        directory.ensure_subdir(&name).and_then(|workspaces_dir| workspaces_dir.ensure_subdir(workspace));
+    let workspace_dir =
+        workspace_dir.map_err(|source| DirectoryError::Io { action: "create", path: dir.join(&name), source })?;
+    workspace_dir.replace(LOCAL_STATE_PATHS[1], content)?;
     use_local(dir, "workspace_dir", &name, run)?;
     Directory::open(&dir.join(DATA_DIR))?.replace(WORKSPACE_FILE, workspace.as_bytes()).map(drop)
 }
@@ -268,10 +272,10 @@ pub fn redirect_push(dir: &Path, content: &[u8], run: &str) -> Result<(), Direct
 
 /// Reads and removes the output of a redirected `state push`, if any.
 pub fn take_output(dir: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
-    let Ok(inside) = Directory::open(dir)?.subdir(DATA_DIR) else { return Ok(None) };
-    let content = inside.read(OUTPUT_FILES[0], u64::MAX).ok();
+    let Ok(data_dir) = Directory::open(dir)?.subdir(DATA_DIR) else { return Ok(None) };
+    let content = data_dir.read(OUTPUT_FILES[0], u64::MAX).ok();
     for name in OUTPUT_FILES {
-        inside.remove(name)?;
+        data_dir.remove(name)?;
     }
     Ok(content)
 }
@@ -279,11 +283,11 @@ pub fn take_output(dir: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
 /// Makes subsequent steps use the `local` backend, with this path as its only argument.
 fn use_local(dir: &Path, argument: &str, path: &str, run: &str) -> Result<(), DirectoryError> {
     let body = Map::from_iter([(argument.to_owned(), Value::from(path))]);
-    let copy = Backend { kind: "local".to_owned(), body };
+    let local_backend = Backend { kind: "local".to_owned(), body };
     let directory = Directory::open(dir)?;
     // States in other files would be copied too.
     clear(&directory, "", run)?;
-    directory.replace(OVERRIDE_FILE, backend_text(&copy).as_bytes()).map(|_| ())
+    directory.replace(OVERRIDE_FILE, backend_text(&local_backend).as_bytes()).map(|_| ())
 }
 
 /// Removes the temporary state file, because it contains secrets.

@@ -7,10 +7,10 @@
 //!
 //! 1. Call [`binary::find`] once, at startup.
 //! 2. Write the task's files into its directory with [`workspace::write`].
-//! 3. Check whether `init` can be skipped with [`initialised::is_initialized`].
+//! 3. Check whether `init` can be skipped with [`initialized::is_initialized`].
 //! 4. Call [`Run::new`]. While [`Run::next`] returns [`Action::Exec`], start that step in the task directory with the
 //!    environment from [`env::env_for`], and pass its exit to [`Run::handle_exit`]. On [`Action::MarkInitialized`],
-//!    call [`initialised::mark_initialized`].
+//!    call [`initialized::mark_initialized`].
 //! 5. [`Action::Done`] holds the result of the run.
 //!
 //! # Interrupting Terraform
@@ -31,7 +31,7 @@ pub mod fingerprint;
 pub mod fuzzing;
 pub mod handler;
 pub mod hcl;
-pub mod initialised;
+pub mod initialized;
 pub mod inputs;
 pub mod install;
 pub mod last_backend;
@@ -63,4 +63,4 @@ pub use inputs::Inputs;
 pub use run::{Action, Exit, Plan, Run};
 pub use settings::{Backend, Provider, RequiredProvider, Settings};
 pub use steps::{PLAN_FILE, Step, StepKind};
-pub use workspace::{WorkspaceError, Written};
+pub use workspace::{WorkspaceError, WriteOutcome};

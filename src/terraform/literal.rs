@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::arguments::sorted;
+use super::arguments::sorted_expr;
 use super::hcl::reader::{self, SyntaxErrorKind};
 use super::hcl::{DEPTH_MAX, Expr};
 
@@ -36,7 +36,7 @@ pub struct Constant {
     /// The expression as it was written, without comments around it.
     text: String,
     value: Option<Value>,
-    leaves: Vec<String>,
+    scalars: Vec<String>,
 }
 
 impl Constant {
@@ -46,13 +46,13 @@ impl Constant {
     }
 
     /// Returns the strings and numbers in the constant, excluding object keys.
-    pub fn into_leaves(self) -> Vec<String> {
-        self.leaves
+    pub fn into_scalars(self) -> Vec<String> {
+        self.scalars
     }
 
     /// Returns the expression to write to a generated file.
     pub fn to_expr(&self) -> Expr {
-        self.value.as_ref().map_or_else(|| Expr::Source(self.text.clone()), sorted)
+        self.value.as_ref().map_or_else(|| Expr::Source(self.text.clone()), sorted_expr)
     }
 }
 
@@ -62,24 +62,24 @@ pub fn from_text(text: &str) -> Result<Constant, LiteralError> {
         return Err(LiteralError::Length);
     }
     let text = text.trim();
-    let expression = reader::expression(text).map_err(|error| {
+    let expression = reader::parse_expression(text).map_err(|error| {
         if error.kind == SyntaxErrorKind::Depth {
             return LiteralError::Depth;
         }
-        let before = &text[..error.at];
-        let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-        LiteralError::Syntax(format!("{} at line {}, column {column}", error.kind, before.split('\n').count()))
+        let prefix = &text[..error.offset];
+        let column = prefix.chars().rev().take_while(|c| *c != '\n').count() + 1;
+        LiteralError::Syntax(format!("{} at line {}, column {column}", error.kind, prefix.split('\n').count()))
     })?;
-    if let Some(what) = expression.not_constant {
-        return Err(LiteralError::NotConstant(what));
+    if let Some(reason) = expression.non_constant_reason {
+        return Err(LiteralError::NotConstant(reason));
     }
-    Ok(Constant { text: text[expression.range].to_owned(), value: expression.value, leaves: expression.leaves })
+    Ok(Constant { text: text[expression.range].to_owned(), value: expression.value, scalars: expression.scalars })
 }
 
 /// Whether `text` is a constant expression, even one that exceeds the limits.
 pub fn is_constant(text: &str) -> bool {
-    match reader::expression(text.trim()) {
-        Ok(expression) => expression.not_constant.is_none(),
+    match reader::parse_expression(text.trim()) {
+        Ok(expression) => expression.non_constant_reason.is_none(),
         Err(error) => error.kind == SyntaxErrorKind::Depth,
     }
 }

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::Digest;
-use quorate_core::workspace::{Access, Location};
+use quorate_core::workspace::{BackendAccess, Location};
 
 use super::{Backend, backend_http, last_backend};
 
 /// Returns the arguments that identify a state in this backend type, and those that make up the address.
-fn arguments_of(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {
+fn location_arguments(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match kind {
         "consul" => (&["path"], &["address", "datacenter"]),
         "s3" => (&["bucket", "key", "workspace_key_prefix"], &["region", "endpoint", "endpoints"]),
@@ -28,7 +28,7 @@ fn arguments_of(kind: &str) -> (&'static [&'static str], &'static [&'static str]
 }
 
 /// Returns the environment variables that can redirect this backend type to another location.
-fn variables_of(kind: &str) -> &'static [&'static str] {
+fn location_variables(kind: &str) -> &'static [&'static str] {
     match kind {
         "pg" => &["PG_CONN_STR", "PG_SCHEMA_NAME", "PGHOST", "PGPORT", "PGDATABASE"],
         "s3" => &["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_S3_ENDPOINT"],
@@ -67,44 +67,45 @@ pub fn substitute_task_in_env(env: &mut [(String, String)], task: &str) {
 }
 
 /// Returns the state URL of an `http` backend, without credentials.
-fn url_of(backend: &Backend, env: &[(String, String)]) -> Option<String> {
+fn state_url(backend: &Backend, env: &[(String, String)]) -> Option<String> {
     if backend.kind != "http" {
         return None;
     }
     let (argument, variable) = URLS[0];
-    let in_env = env.iter().find(|(name, _)| name == variable).map(|(_, url)| url.as_str());
-    let text = backend.body.get(argument).and_then(|url| url.as_str()).or(in_env).unwrap_or_default();
+    let env_url = env.iter().find(|(name, _)| name == variable).map(|(_, url)| url.as_str());
+    let text = backend.body.get(argument).and_then(|url| url.as_str()).or(env_url).unwrap_or_default();
     let Ok(url) = reqwest::Url::parse(text) else { return Some(text.to_owned()) };
     Some(format!("{}{}?{}", url.origin().ascii_serialization(), url.path(), url.query().unwrap_or_default()))
 }
 
 /// Returns where a backend stores a task's state, given the task's directory and environment.
-pub fn resolve(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Access {
-    let url = url_of(backend, env).map(|url| Digest::of(&url).short().to_string());
+pub fn resolve(backend: &Backend, dir: &Path, env: &[(String, String)]) -> BackendAccess {
+    let url = state_url(backend, env).map(|url| Digest::of(&url).short().to_string());
     if last_backend::is_same(backend, &backend_http::backend()) {
-        return Access { location: Location::Cluster, address: String::new(), url };
+        return BackendAccess { location: Location::Cluster, address: String::new(), url };
     }
-    let ((key, address), all) = (arguments_of(&backend.kind), last_backend::arguments(backend));
+    let ((key_names, address_names), arguments) = (location_arguments(&backend.kind), last_backend::arguments(backend));
     let select = |names: &[&str]| -> BTreeMap<String, String> {
-        all.clone().into_iter().filter(|(name, _)| names.contains(&name.as_str())).collect_map()
+        arguments.clone().into_iter().filter(|(name, _)| names.contains(&name.as_str())).collect_map()
     };
     let address = if backend.kind == "local" {
-        Digest::of(&dir.join(all.get("workspace_dir").map_or("", String::as_str)))
+        Digest::of(&dir.join(arguments.get("workspace_dir").map_or("", String::as_str)))
     } else {
-        let mut address = select(address);
-        address.extend(env.iter().filter(|(name, _)| variables_of(&backend.kind).contains(&name.as_str())).cloned());
+        let mut address = select(address_names);
+        address
+            .extend(env.iter().filter(|(name, _)| location_variables(&backend.kind).contains(&name.as_str())).cloned());
         Digest::of(&address)
     };
-    let location = Location::Backend { kind: backend.kind.clone(), key: select(key) };
-    Access { location, address: address.short().to_string(), url }
+    let location = Location::Backend { kind: backend.kind.clone(), key: select(key_names) };
+    BackendAccess { location, address: address.short().to_string(), url }
 }
 
 /// Returns a backend for this location, with the address and credentials of `template`, or `None` if the types differ.
-pub fn backend_at(location: &Location, known: &Backend) -> Option<Backend> {
+pub fn backend_at(location: &Location, template: &Backend) -> Option<Backend> {
     let Location::Backend { kind, key } = location else { return None };
-    (*kind == known.kind && !last_backend::is_same(known, &backend_http::backend())).then(|| {
-        let mut backend = known.clone();
-        backend.body.retain(|name, _| !arguments_of(kind).0.contains(&name.as_str()));
+    (*kind == template.kind && !last_backend::is_same(template, &backend_http::backend())).then(|| {
+        let mut backend = template.clone();
+        backend.body.retain(|name, _| !location_arguments(kind).0.contains(&name.as_str()));
         backend.body.extend(key.iter().map(|(name, value)| (name.clone(), value.as_str().into())));
         backend
     })
@@ -128,7 +129,7 @@ mod tests {
         for (task, is_same) in [("web", true), ("db", false)] {
             let mut env = [("TF_HTTP_ADDRESS".to_owned(), "https://git.example/state/{task}".to_owned())];
             substitute_task_in_env(&mut env, task);
-            assert_eq!(url_of(&block, &env) == url_of(&backend_http::backend(), &env), is_same, "{task}");
+            assert_eq!(state_url(&block, &env) == state_url(&backend_http::backend(), &env), is_same, "{task}");
         }
     }
 

@@ -22,11 +22,11 @@ pub fn errors(task: &TaskSpec) -> Vec<String> {
 
 fn errors_from(module: &Path) -> Vec<String> {
     let mut errors = Vec::new();
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let mut pending = vec![module.to_owned()];
     while let Some(dir) = pending.pop() {
         let Ok(dir) = dir.canonicalize() else { continue };
-        if !seen.insert(dir.clone()) {
+        if !visited.insert(dir.clone()) {
             continue;
         }
         for path in configuration_files(&dir) {
@@ -35,10 +35,11 @@ fn errors_from(module: &Path) -> Vec<String> {
             let is_json = path.extension().is_some_and(|extension| extension == "json");
             match if is_json { calls_in_json(&text) } else { calls_in_hcl(&text) } {
                 Ok(sources) => {
-                    let local = sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../"));
-                    pending.extend(local.map(|source| dir.join(source)));
+                    let local_sources =
+                        sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../"));
+                    pending.extend(local_sources.map(|source| dir.join(source)));
                 }
-                Err(why) => errors.push(format!("{} has a syntax error: {why}", path.display())),
+                Err(error) => errors.push(format!("{} has a syntax error: {error}", path.display())),
             }
         }
     }
@@ -47,36 +48,42 @@ fn errors_from(module: &Path) -> Vec<String> {
 
 /// The files of a directory that Terraform or OpenTofu reads.
 pub(super) fn configuration_files(dir: &Path) -> BTreeSet<PathBuf> {
-    let is_read = |name: &str| {
-        !name.starts_with('.') && [".tf", ".tofu", ".tf.json", ".tofu.json"].iter().any(|end| name.ends_with(end))
+    let is_configuration = |name: &str| {
+        !name.starts_with('.') && [".tf", ".tofu", ".tf.json", ".tofu.json"].iter().any(|suffix| name.ends_with(suffix))
     };
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|entry| is_read(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect_set()
+    entries
+        .filter(|entry| is_configuration(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.path())
+        .collect_set()
 }
 
 /// The sources of the modules that a file calls, or its first error.
 fn calls_in_hcl(text: &str) -> Result<Vec<String>, String> {
-    let line = |at| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
-    let items = match reader::file(text) {
+    let line_number = |offset| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+    let items = match reader::parse_file(text) {
         Ok(items) => items,
         // Terraform has no such depth limit.
         Err(SyntaxError { kind: SyntaxErrorKind::Depth, .. }) => Vec::new(),
-        Err(SyntaxError { at, kind: mistake }) => return Err(format!("{mistake} at line {}", line(at))),
+        Err(SyntaxError { offset, kind }) => return Err(format!("{kind} at line {}", line_number(offset))),
     };
-    if let Some(loose) = items.iter().find(|item| matches!(item.content, Content::Attribute(_))) {
-        return Err(format!("an argument outside of any block at line {}", line(loose.range.start)));
+    if let Some(top_level_argument) = items.iter().find(|item| matches!(item.content, Content::Attribute(_))) {
+        return Err(format!(
+            "an argument outside of any block at line {}",
+            line_number(top_level_argument.range.start)
+        ));
     }
-    if let Some(repeated) = repeated_argument(&items) {
-        return Err(format!("an argument is set a second time at line {}", line(repeated.range.start)));
+    if let Some(duplicate) = duplicate_argument(&items) {
+        return Err(format!("an argument is set a second time at line {}", line_number(duplicate.range.start)));
     }
     Ok(items.iter().filter(|item| item.name == "module").filter_map(source_of).collect())
 }
 
-fn repeated_argument(items: &[Item]) -> Option<&Item> {
+fn duplicate_argument(items: &[Item]) -> Option<&Item> {
     let mut names = BTreeSet::new();
     items.iter().find_map(|item| match &item.content {
         Content::Attribute(_) => (!names.insert(&item.name)).then_some(item),
-        Content::Block(_, inside) => repeated_argument(inside),
+        Content::Block(_, body) => duplicate_argument(body),
     })
 }
 

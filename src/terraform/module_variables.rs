@@ -17,7 +17,7 @@ use super::module_syntax::configuration_files;
 const FILE_MAX: u64 = 1024 * 1024;
 
 /// The variables that a module declares, and whether each must be set.
-type Declared = BTreeMap<String, bool>;
+type DeclaredVariables = BTreeMap<String, bool>;
 
 /// Returns the mismatches that would fail every run of the task, as messages that start with the module. Empty if the
 /// module is not in a local directory.
@@ -28,60 +28,60 @@ pub fn mismatches(task: &TaskSpec) -> Vec<String> {
         return Vec::new();
     };
     let builtins = builtin_variables(task);
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for name in builtins.iter().filter(|name| !declared.contains_key(**name)) {
-        let always = if *name == "services" { ", which every module gets" } else { "" };
-        found.push(format!(
-            "module {path} does not declare the variable {name:?}{always}; add this line to it: variable {name:?} {{ type \
+        let note = if *name == "services" { ", which every module gets" } else { "" };
+        messages.push(format!(
+            "module {path} does not declare the variable {name:?}{note}; add this line to it: variable {name:?} {{ type \
              = any }}"
         ));
     }
     for name in work.variables.keys().filter(|name| !declared.contains_key(*name)) {
-        found.push(format!("module {path} does not declare the variable {name:?}, which the task sets"));
+        messages.push(format!("module {path} does not declare the variable {name:?}, which the task sets"));
     }
     let is_set = |name: &str| builtins.contains(name) || work.variables.contains_key(name);
-    for (name, _) in declared.iter().filter(|(name, needed)| **needed && !is_set(name)) {
-        found.push(format!("module {path} needs the variable {name:?}, which the task does not set"));
+    for (name, _) in declared.iter().filter(|(name, is_required)| **is_required && !is_set(name)) {
+        messages.push(format!("module {path} needs the variable {name:?}, which the task does not set"));
     }
-    found
+    messages
 }
 
 /// Returns a module's variables, or `None` if the directory is not a module or has an unreadable file.
-fn declared_variables(dir: &Path) -> Option<Declared> {
-    let mut declared = Declared::new();
+fn declared_variables(dir: &Path) -> Option<DeclaredVariables> {
+    let mut declared = DeclaredVariables::new();
     let files = configuration_files(dir);
     for path in &files {
-        let json = path.extension().is_some_and(|extension| extension == "json");
+        let is_json = path.extension().is_some_and(|extension| extension == "json");
         if path.metadata().ok()?.len() > FILE_MAX {
             return None;
         }
         let text = std::fs::read_to_string(path).ok()?;
-        let found = if json { from_json(&text)? } else { from_hcl(&text)? };
-        for (name, needed) in found {
+        let variables = if is_json { from_json(&text)? } else { from_hcl(&text)? };
+        for (name, is_required) in variables {
             // An override file may add a default.
-            declared.entry(name).and_modify(|known| *known &= needed).or_insert(needed);
+            declared.entry(name).and_modify(|existing| *existing &= is_required).or_insert(is_required);
         }
     }
     (!files.is_empty()).then_some(declared)
 }
 
-fn from_hcl(text: &str) -> Option<Declared> {
-    let variables = reader::file(text).ok()?.into_iter().filter(|item| item.name == "variable");
+fn from_hcl(text: &str) -> Option<DeclaredVariables> {
+    let variables = reader::parse_file(text).ok()?.into_iter().filter(|item| item.name == "variable");
     variables
         .map(|item| {
-            let Content::Block(labels, inside) = item.content else { return None };
-            Some((labels.into_iter().next()?, inside.iter().all(|item| item.name != "default")))
+            let Content::Block(labels, body) = item.content else { return None };
+            Some((labels.into_iter().next()?, body.iter().all(|item| item.name != "default")))
         })
         .collect()
 }
 
 /// Returns the variables declared in a JSON file, where blocks may be wrapped in lists.
-fn from_json(text: &str) -> Option<Declared> {
-    fn add(value: &Value, found: &mut Declared) {
+fn from_json(text: &str) -> Option<DeclaredVariables> {
+    fn add(value: &Value, declared: &mut DeclaredVariables) {
         match value {
-            Value::Array(items) => items.iter().for_each(|item| add(item, found)),
+            Value::Array(items) => items.iter().for_each(|item| add(item, declared)),
             Value::Object(variables) => {
-                found.extend(variables.iter().map(|(name, of)| (name.clone(), !has_default(of))));
+                declared.extend(variables.iter().map(|(name, body)| (name.clone(), !has_default(body))));
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
@@ -92,9 +92,9 @@ fn from_json(text: &str) -> Option<Declared> {
             value => value.get("default").is_some(),
         }
     }
-    let mut found = Declared::new();
-    add(&serde_json::from_str::<Value>(text).ok()?["variable"], &mut found);
-    Some(found)
+    let mut declared = DeclaredVariables::new();
+    add(&serde_json::from_str::<Value>(text).ok()?["variable"], &mut declared);
+    Some(declared)
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ use serde_json::Value;
 use super::directory::{Directory, DirectoryError};
 use super::hcl::reader::{self, Content, Item};
 use super::hcl::{Body, DEPTH_MAX, Expr, quoted};
-use super::{Binary, initialised};
+use super::{Binary, initialized};
 
 /// The generated file.
 pub const FILE: &str = "quorate-outputs.tf";
 /// The output with all values.
-const ALL: &str = "quorate_outputs";
+const AGGREGATE_OUTPUT: &str = "quorate_outputs";
 
 /// Why a run's outputs cannot be stored. The messages never include output values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,9 +46,9 @@ pub enum OutputsError {
 
 /// Creates an empty outputs file, or removes the file. Either change marks the directory as uninitialized, so
 /// [`export`] follows.
-pub fn set_enabled(directory: &Directory, exports: bool) -> Result<(), DirectoryError> {
+pub fn set_enabled(directory: &Directory, is_enabled: bool) -> Result<(), DirectoryError> {
     let is_missing = directory.read(FILE, 0).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
-    match (exports, is_missing) {
+    match (is_enabled, is_missing) {
         (true, true) => directory.replace(FILE, b"").map(drop),
         (false, false) => directory.remove(FILE).map(drop),
         (true, false) | (false, true) => Ok(()),
@@ -59,7 +59,7 @@ pub fn set_enabled(directory: &Directory, exports: bool) -> Result<(), Directory
 /// `TF_DATA_DIR`. Blocks on disk I/O.
 pub fn export(dir: &Path, data_dir: Option<&str>, task: &str, binary: &Binary) -> Result<(), DirectoryError> {
     // If the declarations cannot be read, all outputs are treated as secret.
-    let declared = initialised::module_files(dir, data_dir, task)
+    let declared = initialized::module_files(dir, data_dir, task)
         .ok()
         .and_then(|files| declared_outputs(&files))
         .unwrap_or_default();
@@ -69,14 +69,16 @@ pub fn export(dir: &Path, data_dir: Option<&str>, task: &str, binary: &Binary) -
 /// Parses the output of `terraform output -json`. `secrets_in` returns the run's secrets that occur in a string.
 pub fn read(json: &[u8], secrets_in: impl Fn(&str) -> Vec<String>) -> Result<Outputs, OutputsError> {
     #[derive(Deserialize)]
-    struct Printed {
+    struct RootOutput {
         sensitive: bool,
         value: Value,
     }
-    let mut root: BTreeMap<String, Printed> = serde_json::from_slice(json).map_err(|_| OutputsError::Unreadable)?;
-    let Some(Value::Object(all)) = root.remove(ALL).map(|it| it.value) else { return Err(OutputsError::Unreadable) };
+    let mut root: BTreeMap<String, RootOutput> = serde_json::from_slice(json).map_err(|_| OutputsError::Unreadable)?;
+    let Some(Value::Object(values)) = root.remove(AGGREGATE_OUTPUT).map(|it| it.value) else {
+        return Err(OutputsError::Unreadable);
+    };
     let (mut outputs, mut size) = (Outputs::default(), 0);
-    for (name, value) in all {
+    for (name, value) in values {
         if super::workspace::depth(&value) > DEPTH_MAX {
             return Err(OutputsError::TooDeep(name));
         }
@@ -84,9 +86,9 @@ pub fn read(json: &[u8], secrets_in: impl Fn(&str) -> Vec<String>) -> Result<Out
         size += name.len() + text.len();
         // Terraform does not persist null outputs.
         if !value.is_null() {
-            let unescaped = |found: String| serde_json::from_str(&format!("\"{found}\"")).unwrap_or(found);
-            let secrets: BTreeSet<String> = secrets_in(&text).into_iter().map(unescaped).collect_set();
-            if root.get(&name).is_none_or(|own| own.sensitive) {
+            let unescape = |secret: String| serde_json::from_str(&format!("\"{secret}\"")).unwrap_or(secret);
+            let secrets: BTreeSet<String> = secrets_in(&text).into_iter().map(unescape).collect_set();
+            if root.get(&name).is_none_or(|output| output.sensitive) {
                 outputs.sensitive.insert(name.clone());
             } else if !secrets.is_empty() {
                 outputs.sensitive.insert(name.clone());
@@ -108,17 +110,18 @@ fn file(task: &str, declared: &BTreeMap<String, bool>, binary: &Binary) -> Body 
         body.blank().block("output", &[name], output);
     };
     // Root module outputs cannot be ephemeral. Ephemeral values were added in Terraform 1.10 and OpenTofu 1.11.
-    let all = format!("module.{task}");
-    let all = if binary.version.at_least(1, 11) { format!("ephemeralasnull({all})") } else { all };
-    for (name, is_sensitive) in declared.iter().filter(|(name, _)| *name != ALL) {
-        let mut value = format!("{all}[{}]", quoted(name));
+    let module_expr = format!("module.{task}");
+    let module_expr =
+        if binary.version.at_least(1, 11) { format!("ephemeralasnull({module_expr})") } else { module_expr };
+    for (name, is_sensitive) in declared.iter().filter(|(name, _)| *name != AGGREGATE_OUTPUT) {
+        let mut value = format!("{module_expr}[{}]", quoted(name));
         // Without `issensitive`, Terraform itself reports the missing declaration.
         if !is_sensitive && binary.version.at_least(1, 8) {
             value = format!("one([for value in [{value}] : value if !issensitive(jsonencode(value))])");
         }
         add(name, value, *is_sensitive);
     }
-    add(ALL, all, true);
+    add(AGGREGATE_OUTPUT, module_expr, true);
     body
 }
 
@@ -126,13 +129,13 @@ fn file(task: &str, declared: &BTreeMap<String, bool>, binary: &Binary) -> Body 
 fn declared_outputs(files: &[(Vec<u8>, Vec<u8>)]) -> Option<BTreeMap<String, bool>> {
     let mut declared = BTreeMap::new();
     for (name, content) in files.iter().filter(|(name, _)| !name.starts_with(b".")) {
-        let found: Vec<(String, bool)> = if name.ends_with(b".json") {
+        let outputs: Vec<(String, bool)> = if name.ends_with(b".json") {
             from_json(&serde_json::from_slice(content).ok()?)
         } else {
-            reader::file(str::from_utf8(content).ok()?).ok()?.into_iter().filter_map(from_hcl).collect()
+            reader::parse_file(str::from_utf8(content).ok()?).ok()?.into_iter().filter_map(from_hcl).collect()
         };
         // An override file may redeclare an output.
-        for (name, is_sensitive) in found {
+        for (name, is_sensitive) in outputs {
             *declared.entry(name).or_default() |= is_sensitive;
         }
     }
@@ -140,9 +143,9 @@ fn declared_outputs(files: &[(Vec<u8>, Vec<u8>)]) -> Option<BTreeMap<String, boo
 }
 
 fn from_hcl(item: Item) -> Option<(String, bool)> {
-    let ("output", Content::Block(labels, inside)) = (item.name.as_str(), item.content) else { return None };
+    let ("output", Content::Block(labels, body)) = (item.name.as_str(), item.content) else { return None };
     let is_false = |it: &Item| matches!(&it.content, Content::Attribute(it) if it.value == Some(Value::Bool(false)));
-    Some((labels.into_iter().next()?, inside.iter().any(|it| it.name == "sensitive" && !is_false(it))))
+    Some((labels.into_iter().next()?, body.iter().any(|it| it.name == "sensitive" && !is_false(it))))
 }
 
 fn from_json(file: &Value) -> Vec<(String, bool)> {
@@ -155,7 +158,7 @@ fn from_json(file: &Value) -> Vec<(String, bool)> {
             .filter_map(Value::as_object)
             .flatten()
     }
-    let outputs = fields(file).filter(|(kind, _)| *kind == "output").flat_map(|(_, all)| fields(all));
+    let outputs = fields(file).filter(|(kind, _)| *kind == "output").flat_map(|(_, blocks)| fields(blocks));
     let is_sensitive = |body| fields(body).any(|(key, value)| key == "sensitive" && *value != false);
     outputs.map(|(name, body)| (name.clone(), is_sensitive(body))).collect()
 }
@@ -180,7 +183,7 @@ mod tests {
     #[test]
     fn missing_or_large_outputs_are_an_error() {
         assert_eq!(read(b"{}", |_| Vec::new()), Err(OutputsError::Unreadable));
-        let large = json!({ALL: {"sensitive": true, "value": {"a": "x".repeat(OUTPUTS_MAX)}}});
+        let large = json!({AGGREGATE_OUTPUT: {"sensitive": true, "value": {"a": "x".repeat(OUTPUTS_MAX)}}});
         assert!(matches!(read(large.to_string().as_bytes(), |_| Vec::new()), Err(OutputsError::TooLarge(_))));
     }
 }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Default)]
 pub struct Collector {
     planned: BTreeSet<ResourceChange>,
-    done: BTreeSet<ResourceChange>,
+    completed: BTreeSet<ResourceChange>,
     /// Whether `planned` holds a complete plan that was read as JSON.
     has_plan: bool,
     /// Whether an apply printed events, which Terraform before 1.0 does not.
@@ -23,9 +23,9 @@ impl Collector {
         let Ok(Event { kind, change, hook }) = serde_json::from_slice(line) else { return };
         self.has_events = true;
         match (kind.as_str(), change, hook) {
-            ("planned_change", Some(Subject { resource, previous_resource, action, importing }), _) => {
+            ("planned_change", Some(ResourceAction { resource, previous_resource, action, importing }), _) => {
                 let address = &resource.addr;
-                self.planned.extend(previous_resource.map(|from| ResourceChange::moved(&from.addr, address)));
+                self.planned.extend(previous_resource.map(|previous| ResourceChange::moved(&previous.addr, address)));
                 if action == "import" || importing.is_some() {
                     self.planned.insert(ResourceChange::new(Action::Import, address));
                 }
@@ -33,14 +33,14 @@ impl Collector {
                     self.planned.insert(ResourceChange::new(Action::Forget, address));
                 }
             }
-            ("apply_complete", _, Some(Subject { resource, action, .. })) => {
+            ("apply_complete", _, Some(ResourceAction { resource, action, .. })) => {
                 let action = match action.as_str() {
                     "create" => Action::Create,
                     "update" => Action::Update,
                     "delete" => Action::Delete,
                     _ => return,
                 };
-                self.done.insert(ResourceChange::new(action, &resource.addr));
+                self.completed.insert(ResourceChange::new(action, &resource.addr));
             }
             _ => {}
         }
@@ -62,16 +62,18 @@ impl Collector {
         if has_succeeded && self.has_plan {
             return self.planned();
         }
-        let has = |action, of: &ResourceChange| self.done.contains(&ResourceChange::new(action, &of.address));
-        let done = self.done.iter().filter_map(|change| match change.action {
-            Action::Create if has(Action::Delete, change) => None,
-            Action::Delete if has(Action::Create, change) => {
+        let has_completed = |action, resource: &ResourceChange| {
+            self.completed.contains(&ResourceChange::new(action, &resource.address))
+        };
+        let completed = self.completed.iter().filter_map(|change| match change.action {
+            Action::Create if has_completed(Action::Delete, change) => None,
+            Action::Delete if has_completed(Action::Create, change) => {
                 Some(ResourceChange::new(Action::Replace, &change.address))
             }
             _ => Some(change.clone()),
         });
-        let of_state = self.planned.iter().filter(|change| has_succeeded && change.action.is_state_only());
-        self.has_events.then(|| done.chain(of_state.cloned()).collect())
+        let state_only_changes = self.planned.iter().filter(|change| has_succeeded && change.action.is_state_only());
+        self.has_events.then(|| completed.chain(state_only_changes.cloned()).collect())
     }
 }
 
@@ -79,12 +81,12 @@ impl Collector {
 struct Event {
     #[serde(rename = "type")]
     kind: String,
-    change: Option<Subject>,
-    hook: Option<Subject>,
+    change: Option<ResourceAction>,
+    hook: Option<ResourceAction>,
 }
 
 #[derive(Deserialize)]
-struct Subject {
+struct ResourceAction {
     resource: Resource,
     previous_resource: Option<Resource>,
     #[serde(default)]

@@ -34,20 +34,20 @@ mod placement;
 mod providers;
 pub mod scratch;
 mod selection;
-mod sending;
 mod sources;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod unused;
+mod upload;
 
-pub use self::code_in_place::{CHECK_FILE, CodeInPlace, Guarded};
+pub use self::code_in_place::{CHECK_FILE, GuardScope, LinkedCodeSnapshot};
 pub use self::data_sources::{installed_modules_query_server, stored_modules_query_server};
-pub use self::files::{PackError, PackageDigests, list_packed};
-pub use self::install::{InstallError, Installation, Program};
+pub use self::files::{PackError, PackageDigests, list_archive};
+pub use self::install::{InstallError, Installation, TerraformCli};
 pub use self::lock::unlock_outdated;
-pub use self::placement::{MovedModule, Placement};
+pub use self::placement::{ModuleLayout, MovedModule};
 pub use self::providers::{ProviderStore, Providers, remove_all};
-pub use self::sending::{ModuleToSend, packed_configuration};
-pub use self::sources::{Sources, VariableFiles, WriteGuard};
+pub use self::sources::{LocalModules, VariableFiles, WriteGuard};
 pub use self::unused::have_same_code;
+pub use self::upload::{ModuleUpload, packed_configuration};

@@ -41,14 +41,14 @@ pub const ERROR_TEXT_MAX: usize = 16 * 1024;
 
 /// The maximum number of retries when the workspace creation lock is taken. The lock is held for milliseconds, so even
 /// dozens of new tasks need fewer attempts.
-const COLLISIONS_MAX: u32 = 30;
+const LOCK_RETRIES_MAX: u32 = 30;
 
 /// The advice when the old and the new backend have unrelated states of a task.
-const TWO_STATES: &str = "This task's previous backend and the configured one have different states. \
+const STATE_CONFLICT_ADVICE: &str = "This task's previous backend and the configured one have different states. \
                           Keep only one of them: see \"Two states\" in docs/terraform-state.md";
 
 /// The delay before the first retry. The backoff grows linearly, up to eight times this value.
-const COLLISION_WAIT: Duration = Duration::from_millis(250);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Redacts secrets in human-readable text. A run parses Terraform's raw output, and redacts only what it returns.
 pub trait Redact: std::fmt::Debug + Send + Sync {
@@ -75,7 +75,7 @@ pub enum Action {
     MarkInitialized,
     /// The state from the previous backend was pushed. `Some` holds Terraform's message if the push was rejected
     /// because the new backend has a newer version. Call `next` again.
-    Pushed(Option<String>),
+    StatePushed(Option<String>),
     /// Another task holds a short-lived lock. Wait for this duration, then call `next` again.
     Wait(Duration),
     /// The plan was saved and shown. Call [`Run::apply_plan`] or [`Run::skip_apply`], then `next` again.
@@ -95,10 +95,10 @@ enum RunPurpose {
     Apply,
     Plan,
     Prepare,
-    Save,
+    SavePlan,
     Review,
-    Saved,
-    Approved,
+    ReviewSavedPlan,
+    ApplyApprovedPlan,
     Drift(PlanInputs),
 }
 
@@ -108,16 +108,16 @@ pub struct Plan {
     /// Terraform's human-readable output, including `Plan: 2 to add, 0 to change, 0 to destroy.` if there are changes.
     pub text: String,
     /// Whether applying the plan would change anything.
-    pub changes: bool,
+    pub has_changes: bool,
 }
 
 /// The stage of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
-    At(StepKind),
+    Step(StepKind),
     /// Creating the workspace that `init` could not find.
     RecreateWorkspace,
-    Pushed(Option<String>),
+    StatePushed(Option<String>),
     MarkInitialized,
     Review,
     Finished(Result<(), String>),
@@ -130,8 +130,8 @@ pub struct Run {
     task: String,
     stage: Stage,
     setup: Setup,
-    findings: Findings,
-    collisions: Collisions,
+    results: StepResults,
+    lock_retries: LockRetries,
     purpose: RunPurpose,
     redactor: Option<Arc<dyn Redact>>,
 }
@@ -140,30 +140,30 @@ pub struct Run {
 #[derive(Debug, Clone)]
 struct Setup {
     /// Whether this run includes `init`.
-    initializes: bool,
+    runs_init: bool,
     /// The `init` error that triggered creation of the missing workspace, which is attempted only once.
     init_error: Option<String>,
     /// Whether the backend supports workspaces.
-    workspaces: bool,
+    has_workspaces: bool,
     /// Whether there is state from a previous backend to push.
-    pushes: bool,
+    pushes_state: bool,
 }
 
 /// Tracks steps that failed because another task held the workspace creation lock.
 #[derive(Debug, Clone, Default)]
-struct Collisions {
+struct LockRetries {
     count: u32,
     /// Whether the backoff after the last collision is still pending.
-    waits: bool,
+    is_backoff_pending: bool,
 }
 
 /// The results of the steps, for the caller.
 #[derive(Debug, Clone, Default)]
-struct Findings {
+struct StepResults {
     warnings: Vec<String>,
     plan: Option<Plan>,
     /// Why the approved plan could no longer be applied.
-    stale: Option<String>,
+    stale_reason: Option<String>,
     /// The result of a drift check.
     drift: Option<Drift>,
 }
@@ -171,14 +171,14 @@ struct Findings {
 impl Run {
     /// Creates a run of `task`, which starts at `init` if `init_needed` is set, and otherwise runs only `apply`.
     pub fn new(binary: Binary, task: &str, init_needed: bool) -> Self {
-        let first = if init_needed { StepKind::Init } else { StepKind::Apply };
+        let first_step = if init_needed { StepKind::Init } else { StepKind::Apply };
         Self {
             binary,
             task: task.to_owned(),
-            stage: Stage::At(first),
-            setup: Setup { initializes: init_needed, init_error: None, workspaces: true, pushes: false },
-            findings: Findings::default(),
-            collisions: Collisions::default(),
+            stage: Stage::Step(first_step),
+            setup: Setup { runs_init: init_needed, init_error: None, has_workspaces: true, pushes_state: false },
+            results: StepResults::default(),
+            lock_retries: LockRetries::default(),
             purpose: RunPurpose::Apply,
             redactor: None,
         }
@@ -204,15 +204,15 @@ impl Run {
     /// Makes the run plan without applying, and save the plan to [`super::steps::PLAN_FILE`].
     #[must_use]
     pub fn save_plan_only(self) -> Self {
-        self.with_purpose(RunPurpose::Save)
+        self.with_purpose(RunPurpose::SavePlan)
     }
 
     /// Like [`Self::with_review`], but reuses the plan in [`super::steps::PLAN_FILE`], whose output was `text`. The run
     /// creates a new plan if Terraform rejects that file.
     #[must_use]
     pub fn with_saved_plan(mut self, text: String) -> Self {
-        self.findings.plan = Some(Plan { text, changes: true });
-        self.with_purpose(RunPurpose::Saved)
+        self.results.plan = Some(Plan { text, has_changes: true });
+        self.with_purpose(RunPurpose::ReviewSavedPlan)
     }
 
     /// Makes the run pause after planning, so that the caller can decide whether to apply.
@@ -224,12 +224,12 @@ impl Run {
     /// Makes the run apply the plan in [`super::steps::PLAN_FILE`].
     #[must_use]
     pub fn with_approved_plan(self) -> Self {
-        self.with_purpose(RunPurpose::Approved)
+        self.with_purpose(RunPurpose::ApplyApprovedPlan)
     }
 
     /// Makes the run only check for drift. [`Self::drift`] returns the result.
     #[must_use]
-    pub fn checking_drift(self, inputs: PlanInputs) -> Self {
+    pub fn drift_check_only(self, inputs: PlanInputs) -> Self {
         // Plans from older versions do not report changes made outside of Terraform.
         let inputs = if self.binary.version.at_least(1, 0) { inputs } else { PlanInputs::AsApplied };
         self.with_purpose(RunPurpose::Drift(inputs))
@@ -237,7 +237,7 @@ impl Run {
 
     /// Returns the detected drift, if any.
     pub fn drift(&self) -> Option<&Drift> {
-        self.findings.drift.as_ref()
+        self.results.drift.as_ref()
     }
 
     /// Makes the run finish after initialization and validation, as for a disabled task.
@@ -249,21 +249,21 @@ impl Run {
     /// Skips the workspace steps, for a backend without workspaces ([`super::SelectedBackend::has_workspaces`]).
     #[must_use]
     pub fn without_workspaces(mut self) -> Self {
-        self.setup.workspaces = false;
+        self.setup.has_workspaces = false;
         self
     }
 
     /// Makes the run first push the state in [`super::steps::PREVIOUS_STATE_FILE`]. The run must start with `init`.
     #[must_use]
-    pub fn with_earlier_state(mut self) -> Self {
-        debug_assert!(self.setup.initializes, "the state is stored after `init`");
-        self.setup.pushes = true;
+    pub fn with_previous_state(mut self) -> Self {
+        debug_assert!(self.setup.runs_init, "the state is stored after `init`");
+        self.setup.pushes_state = true;
         self
     }
 
     fn with_purpose(mut self, purpose: RunPurpose) -> Self {
         self.purpose = purpose;
-        if !self.setup.initializes {
+        if !self.setup.runs_init {
             self.stage = self.stage_after_setup();
         }
         self
@@ -272,14 +272,14 @@ impl Run {
     /// Proceeds to apply the plan under review.
     pub fn apply_plan(&mut self) {
         if self.stage == Stage::Review {
-            self.stage = Stage::At(StepKind::ApplyPlan);
+            self.stage = Stage::Step(StepKind::ApplyPlan);
         }
     }
 
     /// Discards the plan under review and plans again.
-    pub fn plan_again(&mut self) {
+    pub fn replan(&mut self) {
         if self.stage == Stage::Review {
-            self.stage = Stage::At(StepKind::SavePlan);
+            self.stage = Stage::Step(StepKind::SavePlan);
         }
     }
 
@@ -292,44 +292,44 @@ impl Run {
 
     /// Returns Terraform's reason for rejecting the approved plan as stale. The run then creates a new plan.
     pub fn stale_reason(&self) -> Option<&str> {
-        self.findings.stale.as_deref()
+        self.results.stale_reason.as_deref()
     }
 
     /// Returns the plan of an inspection or a reviewed run, once it is available.
     pub fn plan(&self) -> Option<&Plan> {
-        self.findings.plan.as_ref()
+        self.results.plan.as_ref()
     }
 
     /// The stage after the workspace is selected.
     fn stage_after_select(&self) -> Stage {
-        Stage::At(if self.setup.pushes { StepKind::StatePush } else { StepKind::Validate })
+        Stage::Step(if self.setup.pushes_state { StepKind::StatePush } else { StepKind::Validate })
     }
 
     /// The stage after everything is prepared.
     fn stage_after_setup(&self) -> Stage {
         match self.purpose {
-            RunPurpose::Apply => Stage::At(StepKind::Apply),
+            RunPurpose::Apply => Stage::Step(StepKind::Apply),
             RunPurpose::Prepare => Stage::Finished(Ok(())),
-            RunPurpose::Saved => Stage::At(StepKind::ShowPlan),
-            RunPurpose::Save | RunPurpose::Review | RunPurpose::Drift(_) => Stage::At(StepKind::SavePlan),
-            RunPurpose::Approved => Stage::At(StepKind::ApplyPlan),
-            RunPurpose::Plan => Stage::At(StepKind::Plan),
+            RunPurpose::ReviewSavedPlan => Stage::Step(StepKind::ShowPlan),
+            RunPurpose::SavePlan | RunPurpose::Review | RunPurpose::Drift(_) => Stage::Step(StepKind::SavePlan),
+            RunPurpose::ApplyApprovedPlan => Stage::Step(StepKind::ApplyPlan),
+            RunPurpose::Plan => Stage::Step(StepKind::Plan),
         }
     }
 
     /// Returns the next action. The same step is returned until [`Self::handle_exit`] is called.
     #[expect(clippy::should_implement_trait, reason = "not an iterator: alternates with handle_exit and never ends")]
     pub fn next(&mut self) -> Action {
-        if std::mem::take(&mut self.collisions.waits) {
-            return Action::Wait(COLLISION_WAIT * self.collisions.count.min(8));
+        if std::mem::take(&mut self.lock_retries.is_backoff_pending) {
+            return Action::Wait(LOCK_RETRY_DELAY * self.lock_retries.count.min(8));
         }
         match &self.stage {
-            Stage::At(kind) => Action::Exec(steps::step(&self.binary, &self.task, *kind)),
+            Stage::Step(kind) => Action::Exec(steps::step(&self.binary, &self.task, *kind)),
             Stage::RecreateWorkspace => Action::Exec(steps::step(&self.binary, &self.task, StepKind::WorkspaceNew)),
-            Stage::Pushed(refusal) => {
-                let refusal = refusal.clone();
-                self.stage = Stage::At(StepKind::Validate);
-                Action::Pushed(refusal)
+            Stage::StatePushed(rejection) => {
+                let rejection = rejection.clone();
+                self.stage = Stage::Step(StepKind::Validate);
+                Action::StatePushed(rejection)
             }
             Stage::MarkInitialized => {
                 self.stage = self.stage_after_setup();
@@ -342,127 +342,130 @@ impl Run {
 
     /// The warnings of `validate` since the last call, for the log.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.findings.warnings)
+        std::mem::take(&mut self.results.warnings)
     }
 
     /// Handles the exit of the step returned by [`Self::next`]. Does nothing once the run has finished.
     pub fn handle_exit(&mut self, exit: Exit, stdout: &[u8], stderr: &[u8]) {
         let (kind, is_recreating) = match self.stage {
-            Stage::At(kind) => (kind, false),
+            Stage::Step(kind) => (kind, false),
             Stage::RecreateWorkspace => (StepKind::WorkspaceNew, true),
-            Stage::Pushed(_) | Stage::MarkInitialized | Stage::Review | Stage::Finished(_) => return,
+            Stage::StatePushed(_) | Stage::MarkInitialized | Stage::Review | Stage::Finished(_) => return,
         };
         let step = steps::step(&self.binary, &self.task, kind);
-        let printed = String::from_utf8_lossy(stdout);
+        let stdout_text = String::from_utf8_lossy(stdout);
         // Other steps write errors to standard error. Here they are in the events.
-        let event_errors = if step.events { events::errors(&printed) } else { String::new() };
+        let event_errors = if step.emits_events { events::errors(&stdout_text) } else { String::new() };
         let stderr = event_errors + &String::from_utf8_lossy(stderr);
-        let output = StepOutput { stdout: &printed, stderr: &stderr };
+        let output = StepOutput { stdout: &stdout_text, stderr: &stderr };
         let has_exit_code = matches!(exit, Exit::Code(_));
         let ok = matches!(exit, Exit::Code(code) if step.ok_exit_codes.contains(&code))
-            || has_exit_code && step.tolerated.iter().any(|text| output.contains(text));
+            || has_exit_code && step.tolerated_errors.iter().any(|text| output.contains(text));
         if !ok
             && has_exit_code
-            && self.collisions.count < COLLISIONS_MAX
+            && self.lock_retries.count < LOCK_RETRIES_MAX
             && output.is_creation_locked()
             && !events::has_started_applying(output.stdout)
         {
-            self.collisions.count += 1;
-            self.collisions.waits = true;
+            self.lock_retries.count += 1;
+            self.lock_retries.is_backoff_pending = true;
             return;
         }
         self.stage = match kind {
-            _ if is_recreating && ok => Stage::At(StepKind::Init),
+            _ if is_recreating && ok => Stage::Step(StepKind::Init),
             // Report the `init` error, not the failed attempt to create the workspace.
             _ if is_recreating => Stage::Finished(Err(self.setup.init_error.take().unwrap_or_default())),
-            StepKind::Init if ok && !self.setup.workspaces => self.stage_after_select(),
-            StepKind::Init if ok => Stage::At(StepKind::WorkspaceNew),
+            StepKind::Init if ok && !self.setup.has_workspaces => self.stage_after_select(),
+            StepKind::Init if ok => Stage::Step(StepKind::WorkspaceNew),
             StepKind::Init
                 if has_exit_code
-                    && self.setup.workspaces
+                    && self.setup.has_workspaces
                     && self.setup.init_error.is_none()
                     && output.is_workspace_missing() =>
             {
-                self.setup.init_error = Some(self.failure(kind, exit, &output));
+                self.setup.init_error = Some(self.failure_message(kind, exit, &output));
                 Stage::RecreateWorkspace
             }
-            StepKind::Init if let Some(why) = diagnostics::missing_variables(&self.task, output.stderr) => {
-                Stage::Finished(Err(why))
+            StepKind::Init if let Some(message) = diagnostics::missing_variables(&self.task, output.stderr) => {
+                Stage::Finished(Err(message))
             }
-            StepKind::WorkspaceNew if ok => Stage::At(StepKind::WorkspaceSelect),
+            StepKind::WorkspaceNew if ok => Stage::Step(StepKind::WorkspaceSelect),
             StepKind::WorkspaceSelect if ok => self.stage_after_select(),
-            StepKind::StatePush if ok => Stage::Pushed(None),
+            StepKind::StatePush if ok => Stage::StatePushed(None),
             StepKind::StatePush if has_exit_code && output.has_newer_state() => {
-                Stage::Pushed(Some(tail(&self.for_display(output.stderr))))
+                Stage::StatePushed(Some(tail(&self.for_display(output.stderr))))
             }
             StepKind::Validate if has_exit_code => self.handle_validation(exit, &output),
-            StepKind::SavePlan if ok && matches!(self.purpose, RunPurpose::Drift(_)) => Stage::At(StepKind::ShowPlan),
+            StepKind::SavePlan if ok && matches!(self.purpose, RunPurpose::Drift(_)) => Stage::Step(StepKind::ShowPlan),
             StepKind::ShowPlan if ok && let RunPurpose::Drift(inputs) = self.purpose => {
-                let found = drift::find(&printed, inputs).map(|drift| self.findings.drift = drift);
+                let result = drift::find(&stdout_text, inputs).map(|drift| self.results.drift = drift);
                 Stage::Finished(
-                    found.map_err(|error| self.for_display(&format!("cannot read the plan as JSON: {error}"))),
+                    result.map_err(|error| self.for_display(&format!("cannot read the plan as JSON: {error}"))),
                 )
             }
             StepKind::Plan if ok => {
-                self.findings.plan = Some(Plan { text: self.for_display(&printed), changes: exit == Exit::Code(2) });
+                self.results.plan =
+                    Some(Plan { text: self.for_display(&stdout_text), has_changes: exit == Exit::Code(2) });
                 Stage::Finished(Ok(()))
             }
             StepKind::SavePlan if ok => {
-                let changes = exit == Exit::Code(2);
-                self.findings.plan = Some(Plan { text: self.for_display(&printed), changes });
-                if changes && self.purpose != RunPurpose::Save {
-                    Stage::At(StepKind::ShowPlan)
+                let has_changes = exit == Exit::Code(2);
+                self.results.plan = Some(Plan { text: self.for_display(&stdout_text), has_changes });
+                if has_changes && self.purpose != RunPurpose::SavePlan {
+                    Stage::Step(StepKind::ShowPlan)
                 } else {
                     Stage::Finished(Ok(()))
                 }
             }
             StepKind::ShowPlan if ok => Stage::Review,
-            StepKind::ShowPlan if has_exit_code && self.purpose == RunPurpose::Saved => self.replace_plan(&output),
+            StepKind::ShowPlan if has_exit_code && self.purpose == RunPurpose::ReviewSavedPlan => {
+                self.replace_plan(&output)
+            }
             StepKind::Apply | StepKind::ApplyPlan if ok => Stage::Finished(Ok(())),
             StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::SavePlan
-                if has_exit_code && !self.setup.initializes && output.needs_init() =>
+                if has_exit_code && !self.setup.runs_init && output.needs_init() =>
             {
-                self.setup.initializes = true;
-                Stage::At(StepKind::Init)
+                self.setup.runs_init = true;
+                Stage::Step(StepKind::Init)
             }
             StepKind::ApplyPlan
                 if has_exit_code
-                    && matches!(self.purpose, RunPurpose::Approved | RunPurpose::Saved)
+                    && matches!(self.purpose, RunPurpose::ApplyApprovedPlan | RunPurpose::ReviewSavedPlan)
                     && output.is_plan_stale()
                     && !events::has_started_applying(output.stdout) =>
             {
                 self.replace_plan(&output)
             }
-            _ => Stage::Finished(Err(self.failure(kind, exit, &output))),
+            _ => Stage::Finished(Err(self.failure_message(kind, exit, &output))),
         };
     }
 
     /// Plans again after Terraform rejected an earlier run's plan.
     fn replace_plan(&mut self, output: &StepOutput<'_>) -> Stage {
-        self.findings.stale = Some(tail(&self.for_display(output.stderr)));
+        self.results.stale_reason = Some(tail(&self.for_display(output.stderr)));
         self.purpose = RunPurpose::Review;
-        Stage::At(StepKind::SavePlan)
+        Stage::Step(StepKind::SavePlan)
     }
 
     fn handle_validation(&mut self, exit: Exit, output: &StepOutput<'_>) -> Stage {
         match diagnostics::parse_validation(&self.task, output.stdout) {
             Some(Validation::Valid { warnings }) => {
-                let shown: Vec<String> = warnings.iter().map(|warning| self.for_display(warning)).collect();
-                self.findings.warnings.extend(shown);
+                let redacted_warnings: Vec<String> = warnings.iter().map(|warning| self.for_display(warning)).collect();
+                self.results.warnings.extend(redacted_warnings);
                 Stage::MarkInitialized
             }
-            Some(Validation::Invalid { plain_message: Some(text), .. }) => Stage::Finished(Err(text)),
-            Some(Validation::Invalid { plain_message: None, text }) => Stage::Finished(Err(format!(
+            Some(Validation::Invalid { explanation: Some(text), .. }) => Stage::Finished(Err(text)),
+            Some(Validation::Invalid { explanation: None, text }) => Stage::Finished(Err(format!(
                 "error tf-validate for '{}': {}",
                 self.task,
                 tail(&self.for_display(&text))
             ))),
-            None => Stage::Finished(Err(self.failure(StepKind::Validate, exit, output))),
+            None => Stage::Finished(Err(self.failure_message(StepKind::Validate, exit, output))),
         }
     }
 
-    fn failure(&self, kind: StepKind, exit: Exit, output: &StepOutput<'_>) -> String {
-        let how = match exit {
+    fn failure_message(&self, kind: StepKind, exit: Exit, output: &StepOutput<'_>) -> String {
+        let exit_description = match exit {
             Exit::Code(code) => format!("exit status {code}"),
             Exit::Signal(signal) => format!("terminated by signal {signal}"),
         };
@@ -470,9 +473,13 @@ impl Run {
         // `init` also prints the sources of nested modules, whose credentials the agent does not know.
         let text = &if kind == StepKind::Init { redact_credentials(&self.for_display(text)) } else { text.to_owned() };
         let is_conflict = kind == StepKind::StatePush && output.is_state_conflict();
-        let advice = if is_conflict { Some(TWO_STATES) } else { diagnostics::advice(text) };
-        let text =
-            format!("error tf-{} for '{}': {how}\n\n{}", kind.as_str(), self.task, tail(&self.for_display(text)));
+        let advice = if is_conflict { Some(STATE_CONFLICT_ADVICE) } else { diagnostics::advice(text) };
+        let text = format!(
+            "error tf-{} for '{}': {exit_description}\n\n{}",
+            kind.as_str(),
+            self.task,
+            tail(&self.for_display(text))
+        );
         advice.map_or_else(|| text.trim_end().to_owned(), |advice| format!("{}\n\n{advice}", text.trim_end()))
     }
 }
@@ -492,8 +499,8 @@ fn tail(text: &str) -> String {
     while !text.is_char_boundary(start) {
         start += 1;
     }
-    let end = &text[start..];
-    let whole_lines = end.split_once('\n').map_or(end, |(_, rest)| rest);
+    let suffix = &text[start..];
+    let whole_lines = suffix.split_once('\n').map_or(suffix, |(_, remaining)| remaining);
     format!("[{} earlier bytes omitted]\n{whole_lines}", text.len() - whole_lines.len())
 }
 

@@ -66,7 +66,7 @@ pub struct Provider {
     /// The `task_env` variables, which are passed in Terraform's environment and never written to a file.
     pub task_env: BTreeMap<String, String>,
     /// Whether the arguments contain template values, and so are passed in the environment instead of a file.
-    pub by_env: bool,
+    pub passes_args_in_env: bool,
 }
 
 impl Provider {

@@ -13,12 +13,12 @@ const FIELD_MAX: usize = 300;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LockError {
     /// Terraform did nothing, because this lock is held on the state.
-    Taken(Lock),
+    Held(Lock),
     /// Terraform did nothing, because a PostgreSQL connection holds the lock. That backend records no holder or ID.
-    TakenByConnection,
+    HeldByConnection,
     /// Terraform did nothing, because a Consul session holds this lock. That backend acquires the lock whenever it
     /// opens a workspace, so `force-unlock` fails with the same error.
-    TakenBySession(Lock),
+    HeldBySession(Lock),
     /// Terraform failed to release its own lock.
     NotReleased,
 }
@@ -36,8 +36,8 @@ impl LockError {
     /// Reads the output of a failed process that used this kind of backend.
     pub fn read(kind: &str, stdout: &str, stderr: &str) -> Option<Self> {
         let output = events::errors(stdout) + stderr;
-        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        if words.contains("Error releasing the state lock") {
+        let message = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        if message.contains("Error releasing the state lock") {
             return Some(Self::NotReleased);
         }
         // A provisioner may run another Terraform, with another state.
@@ -45,22 +45,24 @@ impl LockError {
             return None;
         }
         if kind == "pg" {
-            return words.contains("Workspace is already locked").then_some(Self::TakenByConnection);
+            return message.contains("Workspace is already locked").then_some(Self::HeldByConnection);
         }
         let (_, info) = output.split_once("Lock Info:")?;
         let field = |name: &str| info.lines().find_map(|line| line.trim().strip_prefix(name)).and_then(valid_field);
         // With `http`, some versions print the lock that they requested, and only the ID of the existing lock.
         let id = match kind {
-            "http" => valid_field(words.split_once("already locked: ID=")?.1.split(' ').next()?)?,
+            "http" => valid_field(message.split_once("already locked: ID=")?.1.split(' ').next()?)?,
             _ => field("ID:")?,
         };
-        let created = field("Created:").and_then(|text| DateTime::parse_and_remainder(text, "%F %T%.f %z").ok());
-        let holder = match (field("Who:"), created) {
-            (Some(who), Some((created, _))) if field("ID:") == Some(id) => Some((who.to_owned(), created.to_utc())),
+        let created_at = field("Created:").and_then(|text| DateTime::parse_and_remainder(text, "%F %T%.f %z").ok());
+        let holder = match (field("Who:"), created_at) {
+            (Some(owner), Some((created_at, _))) if field("ID:") == Some(id) => {
+                Some((owner.to_owned(), created_at.to_utc()))
+            }
             _ => None,
         };
         let lock = Lock { id: id.to_owned(), holder };
-        Some(if kind == "consul" { Self::TakenBySession(lock) } else { Self::Taken(lock) })
+        Some(if kind == "consul" { Self::HeldBySession(lock) } else { Self::Held(lock) })
     }
 }
 
@@ -73,7 +75,7 @@ impl Lock {
     pub fn advice(&self, task: &str) -> LockAdvice {
         // Terraform writes `user@host`, which is how a lock left by a killed run is recognized.
         let caveat = match &self.holder {
-            Some((who, _)) if who.contains('@') => "",
+            Some((owner, _)) if owner.contains('@') => "",
             Some(_) => {
                 " The server replaced the lock's owner with an account name, as GitLab does, so the lock is never released \
                  automatically, even if a lost run left it."
@@ -101,7 +103,9 @@ impl Lock {
 
     fn describe(&self) -> String {
         let holder = match &self.holder {
-            Some((who, created)) => format!("{who} since {}", created.to_rfc3339_opts(SecondsFormat::Secs, true)),
+            Some((owner, created_at)) => {
+                format!("{owner} since {}", created_at.to_rfc3339_opts(SecondsFormat::Secs, true))
+            }
             None => "an unknown holder".to_owned(),
         };
         format!("the state is locked by {holder}")
@@ -111,8 +115,8 @@ impl Lock {
 /// Returns advice on releasing a task's state lock in the `pg` backend, and on preventing stale locks.
 pub fn advice_for_pg(task: &str, backend: &Backend, env: &[(String, String)]) -> LockAdvice {
     let identifier = |argument: &str, variable: &str, default: &str| {
-        let in_env = env.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str());
-        let name = backend.body.get(argument).and_then(|name| name.as_str()).or(in_env).unwrap_or(default);
+        let env_value = env.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str());
+        let name = backend.body.get(argument).and_then(|name| name.as_str()).or(env_value).unwrap_or(default);
         format!("\"{}\"", name.replace('"', "\"\""))
     };
     let schema = identifier("schema_name", "PG_SCHEMA_NAME", "terraform_remote_state");
@@ -144,7 +148,7 @@ mod tests {
     }
 
     fn lock(kind: &str, stderr: &str) -> Lock {
-        let Some(LockError::Taken(lock)) = LockError::read(kind, "", stderr) else { panic!("{stderr}") };
+        let Some(LockError::Held(lock)) = LockError::read(kind, "", stderr) else { panic!("{stderr}") };
         lock
     }
 
@@ -160,7 +164,7 @@ mod tests {
         let output = error("HTTP remote state already locked:\nID=theirs", "ours");
         assert_eq!(lock("http", &output), Lock { id: "theirs".to_owned(), holder: None });
         let output = error("Workspace is already locked: web", "ours");
-        assert_eq!(LockError::read("pg", "", &output), Some(LockError::TakenByConnection));
+        assert_eq!(LockError::read("pg", "", &output), Some(LockError::HeldByConnection));
         assert_eq!(LockError::read("pg", "", &error("connection refused", "ours")), None);
     }
 

@@ -44,7 +44,7 @@ pub enum StepKind {
 impl StepKind {
     /// Whether this result must be discarded if the module changed in the meantime, because it would not reflect the
     /// run's revision. True for a plan, or an error before anything was applied.
-    pub fn is_void_if_module_changed(self, exit: super::Exit, stdout: &[u8]) -> bool {
+    pub fn needs_module_recheck(self, exit: super::Exit, stdout: &[u8]) -> bool {
         let has_failed = matches!(exit, super::Exit::Code(code) if code != 0);
         match self {
             Self::Plan | Self::SavePlan => true,
@@ -72,7 +72,7 @@ impl StepKind {
     }
 
     /// Whether the step may lock the task's state.
-    pub fn locks(self) -> bool {
+    pub fn locks_state(self) -> bool {
         matches!(
             self,
             Self::WorkspaceNew | Self::StatePush | Self::Plan | Self::SavePlan | Self::ApplyPlan | Self::Apply
@@ -122,23 +122,25 @@ pub struct Step {
     /// The exit codes that indicate success.
     pub ok_exit_codes: &'static [i32],
     /// If the output contains one of these strings, any exit code is a success, because there was nothing to do.
-    pub tolerated: &'static [&'static str],
+    pub tolerated_errors: &'static [&'static str],
     /// Whether the step prints one JSON event per line ([`super::events`]) instead of human-readable text.
-    pub events: bool,
+    pub emits_events: bool,
 }
 
 impl Step {
     /// Sets the number of concurrent Terraform operations, if this step performs any.
     pub fn set_parallelism(&mut self, parallelism: u16) {
-        for word in self.argv.iter_mut().filter(|word| word.as_encoded_bytes().starts_with(b"-parallelism=")) {
-            *word = format!("-parallelism={parallelism}").into();
+        for argument in
+            self.argv.iter_mut().filter(|argument| argument.as_encoded_bytes().starts_with(b"-parallelism="))
+        {
+            *argument = format!("-parallelism={parallelism}").into();
         }
     }
 }
 
 /// Builds a step's command line. `plan` prints human-readable text for the API. `apply` prints events if supported.
 pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
-    let words: &[&str] = match kind {
+    let arguments: &[&str] = match kind {
         StepKind::Init if binary.version.at_least(0, 15) => {
             &["init", "-no-color", "-force-copy", "-input=false", "-backend=true", "-get=true", "-upgrade=false"]
         }
@@ -177,11 +179,11 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
             &["apply", "-no-color", "-auto-approve", "-input=false", "-lock=true", "-parallelism=10", "-refresh=true"]
         }
     };
-    let tolerated: &[&str] = if kind == StepKind::WorkspaceNew { &["already exists"] } else { &[] };
+    let tolerated_errors: &[&str] = if kind == StepKind::WorkspaceNew { &["already exists"] } else { &[] };
     let ok_exit_codes: &[i32] = if matches!(kind, StepKind::Plan | StepKind::SavePlan) { &[0, 2] } else { &[0] };
-    let events = matches!(kind, StepKind::Apply | StepKind::ApplyPlan) && supports_json_events(binary);
+    let emits_events = matches!(kind, StepKind::Apply | StepKind::ApplyPlan) && supports_json_events(binary);
     let program = std::iter::once(binary.path.clone().into_os_string());
-    let argv = program.chain(words.iter().map(OsString::from)).chain(events.then(|| "-json".into()));
+    let argv = program.chain(arguments.iter().map(OsString::from)).chain(emits_events.then(|| "-json".into()));
     let file: Option<OsString> = match kind {
         StepKind::SavePlan => Some(format!("-out={PLAN_FILE}").into()),
         // The file must be the last argument.
@@ -189,7 +191,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
         _ => None,
     };
     let argv = argv.chain(file).collect();
-    Step { kind, argv, ok_exit_codes, tolerated, events }
+    Step { kind, argv, ok_exit_codes, tolerated_errors, emits_events }
 }
 
 /// Whether to use `apply -json`, which was added in Terraform 0.15.3 and is used from 1.0 on. OpenTofu always had it.
@@ -241,7 +243,7 @@ mod tests {
     fn check(version: &Version, kind: StepKind, expected: &str) {
         let binary = Binary { path: "/bin/terraform".into(), kind: Kind::Terraform, version: version.clone() };
         let step = step(&binary, "edge", kind);
-        let words: Vec<_> = step.argv.iter().map(|word| word.to_str().unwrap()).collect();
+        let words: Vec<_> = step.argv.iter().map(|argument| argument.to_str().unwrap()).collect();
         assert_eq!(words.join(" "), format!("/bin/terraform {expected}"));
     }
 }

@@ -17,7 +17,7 @@ mod texts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evaluate::{Stop, evaluate};
+use evaluate::{EvalError, evaluate};
 use quorate_base::runtime;
 use serde_json::Value;
 pub use texts::{RunTemplates, Templated, TextLocation, Visit};
@@ -88,7 +88,7 @@ pub struct FetchError(pub String);
 
 /// Why templates could not be rendered. Nothing was changed. The messages never contain a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DynamicError {
+pub enum RenderError {
     /// The template is not valid, or it needs a value that does not exist.
     #[error("{0}: {1}")]
     Template(TextLocation, String),
@@ -111,7 +111,7 @@ pub struct RenderedTemplates<T> {
     /// The values from the environment, files and Vault, which must be redacted.
     pub secrets: Vec<String>,
     /// Keys that do not exist in Consul, each with the location that uses it. Their values are empty, as in CTS.
-    pub missing: Vec<(TextLocation, String)>,
+    pub missing_keys: Vec<(TextLocation, String)>,
 }
 
 /// Whether the text is a template.
@@ -136,7 +136,7 @@ pub async fn render<T: Templated, F>(
     env: &BTreeMap<String, String>,
     has_vault: bool,
     fetch: impl Fn(Lookup) -> F,
-) -> Result<RenderedTemplates<T>, DynamicError>
+) -> Result<RenderedTemplates<T>, RenderError>
 where
     F: Future<Output = Result<Value, FetchError>>,
 {
@@ -144,43 +144,43 @@ where
 }
 
 async fn render_with_timeout<T: Templated, F>(
-    limit: Duration,
+    timeout: Duration,
     texts: &T,
     env: &BTreeMap<String, String>,
     has_vault: bool,
     fetch: impl Fn(Lookup) -> F,
-) -> Result<RenderedTemplates<T>, DynamicError>
+) -> Result<RenderedTemplates<T>, RenderError>
 where
     F: Future<Output = Result<Value, FetchError>>,
 {
-    let one = async |(lookup, location): (Lookup, TextLocation)| {
-        let found = match &lookup {
+    let fetch_one = async |(lookup, location): (Lookup, TextLocation)| {
+        let result = match &lookup {
             Lookup::File(path) => {
                 let path = path.clone();
                 let read = async { runtime::spawn_blocking(move || read_file(&path)).await };
-                let read = tokio::time::timeout(limit, read).await;
+                let read = tokio::time::timeout(timeout, read).await;
                 read.map(|read| read.unwrap_or_else(|error| Err(format!("cannot be read: {error}"))))
             }
             Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
-                tokio::time::timeout(limit, fetch(lookup.clone())).await.map(|found| found.map_err(|error| error.0))
+                tokio::time::timeout(timeout, fetch(lookup.clone())).await.map(|result| result.map_err(|error| error.0))
             }
         };
-        match found {
+        match result {
             Ok(Ok(value)) => Ok((lookup, value)),
-            Ok(Err(why)) => Err(DynamicError::Fetch(location, lookup, why)),
-            Err(_) => Err(DynamicError::TimedOut(location, lookup)),
+            Ok(Err(reason)) => Err(RenderError::Fetch(location, lookup, reason)),
+            Err(_) => Err(RenderError::TimedOut(location, lookup)),
         }
     };
     lookups(texts, has_vault)?;
     let mut fetched = BTreeMap::new();
     let mut round = 0;
     loop {
-        let needed = match evaluate_round(texts, env, &fetched, round)? {
-            Round::Done(filled) => return Ok(filled),
-            Round::Needs(needed) => needed,
+        let pending_lookups = match evaluate_round(texts, env, &fetched, round)? {
+            Round::Done(rendered) => return Ok(rendered),
+            Round::NeedsLookups(pending_lookups) => pending_lookups,
         };
-        let found = futures_util::future::join_all(needed.into_iter().map(one)).await;
-        fetched.extend(found.into_iter().collect::<Result<Vec<_>, _>>()?);
+        let results = futures_util::future::join_all(pending_lookups.into_iter().map(fetch_one)).await;
+        fetched.extend(results.into_iter().collect::<Result<Vec<_>, _>>()?);
         round += 1;
     }
 }
@@ -189,22 +189,22 @@ where
 pub fn render_local<T: Templated>(
     texts: &T,
     env: &BTreeMap<String, String>,
-) -> Result<RenderedTemplates<T>, DynamicError> {
+) -> Result<RenderedTemplates<T>, RenderError> {
     let mut fetched = BTreeMap::new();
     let mut round = 0;
     loop {
-        let needed = match evaluate_round(texts, env, &fetched, round)? {
-            Round::Done(filled) => return Ok(filled),
-            Round::Needs(needed) => needed,
+        let pending_lookups = match evaluate_round(texts, env, &fetched, round)? {
+            Round::Done(rendered) => return Ok(rendered),
+            Round::NeedsLookups(pending_lookups) => pending_lookups,
         };
-        for (lookup, location) in needed {
+        for (lookup, location) in pending_lookups {
             let Lookup::File(path) = &lookup else {
-                let why = "is not available here: use {{ env \"NAME\" }} or {{ file \"PATH\" }}";
-                return Err(DynamicError::Template(location, format!("{lookup} {why}")));
+                let reason = "is not available here: use {{ env \"NAME\" }} or {{ file \"PATH\" }}";
+                return Err(RenderError::Template(location, format!("{lookup} {reason}")));
             };
             match read_file(path) {
                 Ok(value) => drop(fetched.insert(lookup, value)),
-                Err(why) => return Err(DynamicError::Fetch(location, lookup, why)),
+                Err(reason) => return Err(RenderError::Fetch(location, lookup, reason)),
             }
         }
         round += 1;
@@ -213,24 +213,24 @@ pub fn render_local<T: Templated>(
 
 /// Returns the errors from templates that can be rendered without a server.
 pub fn local_errors(mut texts: impl Templated, env: &BTreeMap<String, String>) -> Vec<String> {
-    let mut found = Vec::new();
-    let looked = texts.each(&mut |location, text| {
-        let one = (location.clone(), text.clone());
-        let here = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
-        if lookups(&one, true).is_ok_and(|all| all.keys().all(here)) {
-            found.extend(render_local(&one, env).err().map(|error| error.to_string()));
+    let mut errors = Vec::new();
+    let visit_result = texts.visit_strings(&mut |location, text| {
+        let template = (location.clone(), text.clone());
+        let is_local = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
+        if lookups(&template, true).is_ok_and(|required| required.keys().all(is_local)) {
+            errors.extend(render_local(&template, env).err().map(|error| error.to_string()));
         }
         Ok(())
     });
-    found.extend(looked.err().map(|error| error.to_string()));
-    found
+    errors.extend(visit_result.err().map(|error| error.to_string()));
+    errors
 }
 
 /// The result of one evaluation of all templates.
 enum Round<T> {
     Done(RenderedTemplates<T>),
     /// The next value that each unfinished template needs, with the first location that needs it.
-    Needs(BTreeMap<Lookup, TextLocation>),
+    NeedsLookups(BTreeMap<Lookup, TextLocation>),
 }
 
 /// Evaluates all templates once. `round` is the number of fetch rounds so far.
@@ -239,52 +239,52 @@ fn evaluate_round<T: Templated>(
     env: &BTreeMap<String, String>,
     fetched: &BTreeMap<Lookup, Value>,
     round: usize,
-) -> Result<Round<T>, DynamicError> {
-    let mut filled = texts.clone();
-    let (mut secrets, mut missing, mut needed) = (Vec::new(), Vec::new(), BTreeMap::new());
-    filled.each(&mut |location, text| {
+) -> Result<Round<T>, RenderError> {
+    let mut rendered = texts.clone();
+    let (mut secrets, mut missing_keys, mut pending_lookups) = (Vec::new(), Vec::new(), BTreeMap::new());
+    rendered.visit_strings(&mut |location, text| {
         let Some(nodes) = parse::template(text).map_err(TemplateError)? else { return Ok(()) };
         match evaluate(&nodes, env, fetched, location.is_strict) {
             Ok(output) => {
                 *text = output.text;
                 secrets.extend(output.secrets);
-                missing.extend(output.missing.into_iter().map(|key| (location.clone(), key)));
+                missing_keys.extend(output.missing_keys.into_iter().map(|key| (location.clone(), key)));
             }
-            Err(Stop::Needs(_)) if round == LOOKUPS_MAX => {
+            Err(EvalError::NeedsLookup(_)) if round == LOOKUPS_MAX => {
                 return Err(TemplateError(format!("the template reads more than {LOOKUPS_MAX} values")));
             }
-            Err(Stop::Needs(lookup)) => {
-                needed.entry(lookup).or_insert_with(|| location.clone());
+            Err(EvalError::NeedsLookup(lookup)) => {
+                pending_lookups.entry(lookup).or_insert_with(|| location.clone());
             }
-            Err(Stop::Failed(why)) => return Err(TemplateError(why)),
+            Err(EvalError::Failed(reason)) => return Err(TemplateError(reason)),
         }
         Ok(())
     })?;
-    Ok(if needed.is_empty() {
-        Round::Done(RenderedTemplates { texts: filled, secrets, missing })
+    Ok(if pending_lookups.is_empty() {
+        Round::Done(RenderedTemplates { texts: rendered, secrets, missing_keys })
     } else {
-        Round::Needs(needed)
+        Round::NeedsLookups(pending_lookups)
     })
 }
 
 /// Returns the values that the templates may need, each with the first location that references it. Fetches nothing, so
 /// a computed path appears as `..`, and a write has no data.
-pub fn lookups<T: Templated>(texts: &T, has_vault: bool) -> Result<BTreeMap<Lookup, TextLocation>, DynamicError> {
-    let mut found = BTreeMap::new();
-    texts.clone().each(&mut |location, text| {
-        for lookup in lookups_of(text)? {
-            found.entry(lookup).or_insert_with(|| location.clone());
+pub fn lookups<T: Templated>(texts: &T, has_vault: bool) -> Result<BTreeMap<Lookup, TextLocation>, RenderError> {
+    let mut locations = BTreeMap::new();
+    texts.clone().visit_strings(&mut |location, text| {
+        for lookup in template_lookups(text)? {
+            locations.entry(lookup).or_insert_with(|| location.clone());
         }
         Ok(())
     })?;
-    if !has_vault && found.keys().any(Lookup::is_vault) {
-        return Err(DynamicError::NoVault);
+    if !has_vault && locations.keys().any(Lookup::is_vault) {
+        return Err(RenderError::NoVault);
     }
-    Ok(found)
+    Ok(locations)
 }
 
 /// Returns the values that a single template may need, without fetching them.
-pub fn lookups_of(text: &str) -> Result<Vec<Lookup>, TemplateError> {
+pub fn template_lookups(text: &str) -> Result<Vec<Lookup>, TemplateError> {
     let nodes = parse::template(text).map_err(TemplateError)?.unwrap_or_default();
     let lookup = |call: &parse::Call| {
         let path = call.first_literal().unwrap_or(COMPUTED_PATH).to_owned();

@@ -23,7 +23,7 @@ pub(super) fn literal(expression: &Expression) -> Value {
 }
 
 /// Starts a server that responds based on each request's path and body, one request per connection. Returns its URL.
-pub(super) async fn serve(mut response: impl FnMut(&str, &str) -> (u16, Vec<u8>) + Send + 'static) -> String {
+pub(super) async fn serve(mut respond: impl FnMut(&str, &str) -> (u16, Vec<u8>) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     drop(tokio::task::spawn(async move {
@@ -53,7 +53,7 @@ pub(super) async fn serve(mut response: impl FnMut(&str, &str) -> (u16, Vec<u8>)
                 }
             }
             let body = String::from_utf8_lossy(request.get(head.len() + 4..).unwrap_or_default()).into_owned();
-            let (status, content) = response(head.split(' ').nth(1).unwrap_or_default(), &body);
+            let (status, content) = respond(head.split(' ').nth(1).unwrap_or_default(), &body);
             let reply =
                 format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", content.len());
             drop(stream.write_all(reply.as_bytes()).await);

@@ -46,12 +46,12 @@ impl FromStr for Version {
     type Err = VersionError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refuse = || VersionError(text.chars().take(80).collect());
-        let plain = text.strip_prefix('v').unwrap_or(text);
-        let end = plain.find(['-', '+']).unwrap_or(plain.len());
-        let (numbers, suffix) = plain.split_at(end);
-        let parsed: Vec<u32> = numbers.split('.').map(str::parse).collect::<Result<_, _>>().map_err(|_| refuse())?;
-        let [major, minor, patch] = parsed[..] else { return Err(refuse()) };
+        let invalid = || VersionError(text.chars().take(80).collect());
+        let unprefixed = text.strip_prefix('v').unwrap_or(text);
+        let end = unprefixed.find(['-', '+']).unwrap_or(unprefixed.len());
+        let (numbers, suffix) = unprefixed.split_at(end);
+        let parsed: Vec<u32> = numbers.split('.').map(str::parse).collect::<Result<_, _>>().map_err(|_| invalid())?;
+        let [major, minor, patch] = parsed[..] else { return Err(invalid()) };
         Ok(Self { numbers: (major, minor, patch), suffix: suffix.to_owned() })
     }
 }

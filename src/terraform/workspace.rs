@@ -16,9 +16,9 @@
 mod main_tf;
 mod names;
 mod rendered;
-mod taken_outputs;
 mod template;
 mod tfvars;
+mod upstream_outputs;
 mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use quorate_core::rollout::OutputsByTask;
 
 pub(super) use self::names::depth;
-pub use self::taken_outputs::secret_outputs;
+pub use self::upstream_outputs::secret_outputs;
 use super::backend::SelectedBackend;
 use super::directory::{Directory, DirectoryError};
 use super::hcl::{Body, quoted};
@@ -44,12 +44,12 @@ const REQUIRED_VERSION: &str = ">= 0.13.0";
 
 /// The result of [`write()`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteOutcome {
     /// The names of the files that were written or removed. The others were already up to date.
     pub changed: BTreeSet<&'static str>,
 }
 
-impl Written {
+impl WriteOutcome {
     /// Whether the inputs of the module (`terraform.tfvars`) have changed.
     pub fn inputs_changed(&self) -> bool {
         self.changed.contains(TFVARS)
@@ -68,22 +68,22 @@ pub enum WorkspaceError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// A name is not a valid Terraform identifier. Nothing was changed.
-    #[error("{what} {name:?} is not a Terraform name: start with a letter or `_`, then use letters, digits, `_`, `-`")]
-    Name {
+    #[error("{kind} {name:?} is not a Terraform name: start with a letter or `_`, then use letters, digits, `_`, `-`")]
+    InvalidName {
         /// The kind of name, such as `variable`.
-        what: &'static str,
+        kind: &'static str,
         /// The name as configured.
         name: String,
     },
     /// A name is reserved or already in use. Nothing was changed.
-    #[error("{what} {name:?} is taken: {why}; choose another name")]
-    Taken {
+    #[error("{kind} {name:?} is taken: {reason}; choose another name")]
+    NameConflict {
         /// The kind of name, such as `variable`.
-        what: &'static str,
+        kind: &'static str,
         /// The name as configured.
         name: String,
         /// What the name conflicts with.
-        why: &'static str,
+        reason: &'static str,
     },
     /// A task variable has an invalid value. Nothing was changed.
     #[error("variable {name:?}: {source}")]
@@ -102,7 +102,7 @@ pub enum WorkspaceError {
     NotGenerated(std::path::PathBuf),
     /// Two instances of one provider. Nothing was changed.
     #[error("provider {0:?} is listed twice: only one provider instance per task")]
-    ProviderTwice(String),
+    DuplicateProvider(String),
     /// A value for the environment is too large. Nothing was changed.
     #[error("{0:?} is larger than 120 KiB, the limit for sensitive values, which are passed in the environment")]
     TooLarge(String),
@@ -114,12 +114,12 @@ pub enum WorkspaceError {
     NoData(Box<Query>),
     /// The data's type does not match its query. Nothing was changed.
     #[error("the data for {0} has the wrong type")]
-    WrongData(&'static str),
+    WrongDataType(&'static str),
     /// A value exceeds the nesting limit. Nothing was changed.
-    #[error("{what} {name:?} is nested deeper than {} levels", super::hcl::DEPTH_MAX)]
-    Depth {
+    #[error("{kind} {name:?} is nested deeper than {} levels", super::hcl::DEPTH_MAX)]
+    TooDeep {
         /// The kind of item that has the value.
-        what: &'static str,
+        kind: &'static str,
         /// The item's name.
         name: String,
     },
@@ -134,15 +134,15 @@ pub fn write(
     inputs: &Inputs,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
-) -> Result<Written, WorkspaceError> {
-    let files = files(task, work, inputs, binary, settings, state)?;
+    selected_backend: &SelectedBackend,
+) -> Result<WriteOutcome, WorkspaceError> {
+    let files = files(task, work, inputs, binary, settings, selected_backend)?;
     last_backend::roll_back_migration(dir)?;
     write_files(dir, files)
 }
 
 /// Rewrites only the inputs file in an existing workspace.
-pub fn write_inputs(dir: &Path, task: &TaskSpec, inputs: &Inputs) -> Result<Written, WorkspaceError> {
+pub fn write_inputs(dir: &Path, task: &TaskSpec, inputs: &Inputs) -> Result<WriteOutcome, WorkspaceError> {
     write_files(dir, vec![(TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text()))])
 }
 
@@ -153,12 +153,12 @@ pub fn prepare(
     work: &TerraformWork,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
-) -> Result<Written, WorkspaceError> {
-    write_files(dir, static_files(task, work, &OutputsByTask::new(), binary, settings, state)?)
+    selected_backend: &SelectedBackend,
+) -> Result<WriteOutcome, WorkspaceError> {
+    write_files(dir, static_files(task, work, &OutputsByTask::new(), binary, settings, selected_backend)?)
 }
 
-fn write_files(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<Written, WorkspaceError> {
+fn write_files(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<WriteOutcome, WorkspaceError> {
     let directory = Directory::open(dir)?;
     if has_user_module(&directory) {
         return Err(WorkspaceError::NotGenerated(dir.to_owned()));
@@ -167,22 +167,22 @@ fn write_files(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result
     directory.remove(CHECK_FILE)?;
     let mut changed = BTreeSet::new();
     for (name, text) in files {
-        let differs = match text {
+        let has_changed = match text {
             Some(text) => directory.replace(name, text.as_bytes())?,
             None => directory.remove(name)?,
         };
-        if differs {
+        if has_changed {
             changed.insert(name);
         }
     }
-    Ok(Written { changed })
+    Ok(WriteOutcome { changed })
 }
 
 /// Whether a file with this name is generated in task directories.
 pub fn is_generated_name(name: &str) -> bool {
-    let values = [TFVARS, "terraform.tfvars.tmpl", "providers.auto.tfvars", "variables.auto.tfvars"];
-    let configuration = ["main.tf", "variables.tf", "variables.module.tf", super::outputs::FILE, CHECK_FILE];
-    configuration.contains(&name) || values.contains(&name)
+    let value_files = [TFVARS, "terraform.tfvars.tmpl", "providers.auto.tfvars", "variables.auto.tfvars"];
+    let configuration_files = ["main.tf", "variables.tf", "variables.module.tf", super::outputs::FILE, CHECK_FILE];
+    configuration_files.contains(&name) || value_files.contains(&name)
 }
 
 /// Whether the directory contains Terraform files, and neither Quorate nor CTS has written to it.
@@ -190,13 +190,13 @@ fn has_user_module(directory: &Directory) -> bool {
     /// Larger than any generated `main.tf`.
     const READ_MAX: u64 = 4 << 20;
     let text = |name: &str| directory.read_configuration(name, READ_MAX).ok();
-    let is_foreign = |bytes: Vec<u8>| {
+    let is_handwritten = |bytes: Vec<u8>| {
         let text = String::from_utf8_lossy(&bytes);
         !text.is_empty() && !text.contains("Generated by Quorate") && !text.contains("generated by Consul")
     };
     let is_missing = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
     directory.read("terraform.tfvars.tmpl", 0).is_err_and(is_missing)
-        && ["main.tf", "variables.tf"].into_iter().filter_map(text).any(is_foreign)
+        && ["main.tf", "variables.tf"].into_iter().filter_map(text).any(is_handwritten)
 }
 
 /// Returns the name and contents of each of a task's files. `None` means that the file must not exist.
@@ -206,9 +206,9 @@ pub(super) fn files(
     inputs: &Inputs,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
+    selected_backend: &SelectedBackend,
 ) -> Result<Vec<(&'static str, Option<String>)>, WorkspaceError> {
-    let mut files = static_files(task, work, &inputs.outputs, binary, settings, state)?;
+    let mut files = static_files(task, work, &inputs.outputs, binary, settings, selected_backend)?;
     files.push((TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text())));
     Ok(files)
 }
@@ -219,26 +219,30 @@ fn static_files(
     outputs: &OutputsByTask,
     binary: &Binary,
     settings: &Settings,
-    state: &SelectedBackend,
+    selected_backend: &SelectedBackend,
 ) -> Result<Vec<(&'static str, Option<String>)>, WorkspaceError> {
-    if let Some(why) = state.unsupported_reason(&binary.version) {
-        return Err(WorkspaceError::Backend(why));
+    if let Some(reason) = selected_backend.unsupported_reason(&binary.version) {
+        return Err(WorkspaceError::Backend(reason));
     }
-    let parts = names::check(task, work, settings, &state.backend)?;
+    let checked_task = names::check(task, work, settings, &selected_backend.backend)?;
     let (header, sensitive) = (header(task), &task.run.sensitive);
-    let text = |body: Body| Some(header.to_text() + &body.to_text());
+    let render = |body: Body| Some(header.to_text() + &body.to_text());
     Ok(vec![
-        ("main.tf", text(main_tf::body(task, work, &parts, settings, &state.backend, outputs))),
-        ("variables.tf", text(variables::input_variables(task, &parts, outputs, binary))),
+        ("main.tf", render(main_tf::body(task, work, &checked_task, settings, &selected_backend.backend, outputs))),
+        ("variables.tf", render(variables::input_variables(task, &checked_task, outputs, binary))),
         ("terraform.tfvars.tmpl", Some(header.to_text() + &template::text(task))),
-        ("providers.auto.tfvars", text(tfvars::providers(&parts))),
+        ("providers.auto.tfvars", render(tfvars::providers(&checked_task))),
         (
             "variables.module.tf",
-            (!parts.variables.is_empty()).then(|| variables::task_variables(&parts, sensitive, binary)).and_then(text),
+            (!checked_task.variables.is_empty())
+                .then(|| variables::task_variables(&checked_task, sensitive, binary))
+                .and_then(render),
         ),
         (
             "variables.auto.tfvars",
-            (!parts.variables.is_empty()).then(|| tfvars::task_variables(&parts, sensitive)).and_then(text),
+            (!checked_task.variables.is_empty())
+                .then(|| tfvars::task_variables(&checked_task, sensitive))
+                .and_then(render),
         ),
     ])
 }
@@ -264,8 +268,8 @@ pub fn env_values(
     work: &TerraformWork,
     settings: &Settings,
 ) -> Result<BTreeMap<String, String>, WorkspaceError> {
-    let parts = names::check(task, work, settings, &SelectedBackend::default().backend)?;
-    let values = tfvars::env_values(&parts, &task.run.sensitive);
+    let checked_task = names::check(task, work, settings, &SelectedBackend::default().backend)?;
+    let values = tfvars::env_values(&checked_task, &task.run.sensitive);
     match values.iter().find(|(_, value)| value.len() > ENV_MAX) {
         Some((name, _)) => Err(WorkspaceError::TooLarge(name.trim_start_matches("TF_VAR_").to_owned())),
         None => Ok(values),

@@ -14,7 +14,7 @@ task { name = "commit"  command = ["true"]  after = ["fw"] }
 #[test]
 fn a_new_reference_and_an_address_need_their_roles() {
     let mut site = ApiSite::new(1, TASKS);
-    site.found();
+    site.bootstrap();
     let root = stdout(&site.admin(0, &["token", "bootstrap"])).trim().to_owned();
     let (team, _) = site.create(0, &root, &["-role", "admin", "-tasks", "team-*"]);
     let (reader, _) = site.create(0, &root, &["-role", "read"]);

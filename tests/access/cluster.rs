@@ -21,7 +21,7 @@ task {
 
 fn site() -> ApiSite {
     let mut site = ApiSite::new(3, &format!("{ACCESS}{TASKS}"));
-    site.found();
+    site.bootstrap();
     site
 }
 
@@ -288,7 +288,7 @@ fn agents_leave_no_line_in_the_audit_trail() {
     let more = "task {\n  name = \"more\"\n  command = [\"true\"]\n}\n";
     let own = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, own + more).unwrap();
-    site.found();
+    site.bootstrap();
     let root = first(&site, 0);
     until("the leader knows how the files of a3 differ", || {
         !site.call(0, "GET", "/v1/cluster/tasks", Some(&root)).1["differences"]["a3"].is_null()

@@ -97,7 +97,7 @@ fn find<'a>(events: &'a [Event], kind: &str, what: &str, about: &str) -> &'a Eve
 #[test]
 fn any_agent_streams_events_and_resumes_after_the_last_one() {
     let mut site = ApiSite::new(3, TEXT);
-    site.found();
+    site.bootstrap();
     let root = first(&site, 1);
     until("both tasks have run", || {
         let (_, body) = site.call(2, "GET", "/v1/runs", Some(&root));

@@ -70,7 +70,7 @@ fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
     for agent in 0..3 {
         std::fs::write(site[agent].dir.join("secret"), SECRET).unwrap();
     }
-    site.found();
+    site.bootstrap();
     let root = first(&site, 1);
 
     // The log is readable while the run is in progress.

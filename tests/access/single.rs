@@ -8,7 +8,7 @@ use std::process::Command;
 use quorate::access::Secret;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use test_support::api_site::text;
-use test_support::certificates::{Authority, Use, authority, issue};
+use test_support::certificates::{Ca, Use, issue, new_ca};
 use test_support::{ApiSite, binary, stderr, stdout, until};
 
 const TASK: &str = "task {\n  name = \"web-1\"\n  command = [\"true\"]\n}\n";
@@ -16,7 +16,7 @@ const TASK: &str = "task {\n  name = \"web-1\"\n  command = [\"true\"]\n}\n";
 #[test]
 fn without_an_access_block_everything_is_as_before() {
     let mut site = ApiSite::new(1, TASK);
-    site.found();
+    site.bootstrap();
     assert_eq!(site.call(0, "GET", "/v1/status", None).0, 200);
     assert_eq!(site.call(0, "GET", "/v1/status", Some("whatever")).0, 200, "nobody looks at tokens");
     assert_eq!(site.call(0, "POST", "/v1/tasks/web-1/run", None).0, 202);
@@ -29,7 +29,7 @@ fn without_an_access_block_everything_is_as_before() {
 #[test]
 fn the_local_administrator_always_has_access_by_the_socket() {
     let mut site = ApiSite::new(1, &format!("access {{ default = \"read\" }}\n{TASK}"));
-    site.found();
+    site.bootstrap();
     let socket = site[0].dir.join("data/admin.sock");
     let meta = socket.metadata().unwrap();
     assert!(meta.file_type().is_socket() && meta.permissions().mode() & 0o777 == 0o600, "{meta:?}");
@@ -58,7 +58,7 @@ fn the_local_administrator_always_has_access_by_the_socket() {
 #[test]
 fn expired_tokens_are_removed_and_the_last_use_is_recorded_by_the_hour() {
     let mut site = ApiSite::new(1, "access {}\n");
-    site.found();
+    site.bootstrap();
     let output = site.admin(0, &["token", "bootstrap"]);
     let root = stdout(&output).trim().to_owned();
     let (_, brief) = site.create(0, &root, &["-role", "read", "-ttl", "1s"]);
@@ -73,7 +73,7 @@ fn expired_tokens_are_removed_and_the_last_use_is_recorded_by_the_hour() {
 }
 
 /// A client's certificate with this common name.
-fn client(dir: &Path, authority: &Authority, name: &str) {
+fn client(dir: &Path, authority: &Ca, name: &str) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -90,7 +90,7 @@ fn a_certificate_carries_a_role() {
                 by_certificate \"ci\" { role = \"operate\" tasks = [\"web-*\"] }\n}\n";
     let mut site = ApiSite::new(1, &format!("{text}{TASK}"));
     let home = site[0].dir.clone();
-    let ca = authority("the authority");
+    let ca = new_ca("the authority");
     fs::write(home.join("ca.pem"), ca.pem()).unwrap();
     issue(&home, &ca, "server", Use::Server);
     for name in ["ops-1", "ci", "someone"] {
@@ -154,7 +154,7 @@ fn an_open_api_is_reported_at_the_start_and_in_the_status() {
     let port = site[0].addr.port();
     let config = format!("id = \"a1\"\nhttp_addr = \"0.0.0.0:{port}\"\ninsecure = true\ndata_dir = \"data\"\n{TASK}");
     fs::write(site[0].config(), config).unwrap();
-    site.found();
+    site.bootstrap();
     site[0].wait_log("INSECURE: any client that can reach the API can run and change everything");
     let status = stdout(&site.quorate(0, None, &["status"]));
     assert!(status.starts_with("ALARM") && status.contains("insecure = true"), "{status}");
@@ -169,7 +169,7 @@ fn a_flood_of_refusals_leaves_few_lines_and_a_count() {
     let access =
         "access {\n  default = \"deny\"\n  open = [\"/leader\", \"/metrics\"]\n}\naudit { file = \"audit.log\" }\n";
     let mut site = ApiSite::new(1, &format!("{access}{TASK}"));
-    site.found();
+    site.bootstrap();
     for _ in 0..300 {
         assert_eq!(site.call(0, "GET", "/v1/status", None).0, 401);
     }

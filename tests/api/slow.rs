@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_mins(3);
 fn single(more: &str) -> Site {
     let mut site = Site::new(1, "lan", "10s", vec![Task::once("once")]);
     more.clone_into(&mut site.shape.more);
-    site.found();
+    site.bootstrap();
     site
 }
 

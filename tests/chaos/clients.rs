@@ -18,7 +18,7 @@ use test_support::{ApiClient, client, net, within};
 
 /// The known state of one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum Certainty {
     /// Acknowledged or observed to be true.
     Yes,
     /// Acknowledged to be permanently false.
@@ -29,32 +29,34 @@ enum Known {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct CreatedTask {
-    exists: Known,
-    disabled: Known,
+    exists: Certainty,
+    disabled: Certainty,
 }
 
 /// The actions and findings of the clients.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    made: BTreeMap<String, CreatedTask>,
+    tasks: BTreeMap<String, CreatedTask>,
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     pub(crate) reads: u64,
-    pub(crate) lost: Vec<String>,
+    pub(crate) violations: Vec<String>,
 }
 
 impl Ledger {
     /// Compares the tasks that the leader shows with the changes that were acknowledged before it was asked. Skips
     /// names that a client has changed, or tried to change, meanwhile.
-    fn check(&mut self, before: &BTreeMap<String, CreatedTask>, shown: &BTreeMap<String, bool>) {
+    fn check(&mut self, before: &BTreeMap<String, CreatedTask>, listed_tasks: &BTreeMap<String, bool>) {
         self.reads += 1;
-        for (name, made) in before.iter().filter(|(name, made)| self.made.get(*name) == Some(*made)) {
-            match (made.exists, shown.get(name)) {
-                (Known::Yes, None) => self.lost.push(format!("{name} was acknowledged and is gone")),
-                (Known::No, Some(_)) => self.lost.push(format!("{name} was deleted or refused, and is there")),
-                (Known::Yes, Some(true)) if made.disabled == Known::Yes => {
-                    self.lost.push(format!("{name} was disabled and is enabled"));
+        for (name, state) in before.iter().filter(|(name, state)| self.tasks.get(*name) == Some(*state)) {
+            match (state.exists, listed_tasks.get(name)) {
+                (Certainty::Yes, None) => self.violations.push(format!("{name} was acknowledged and is gone")),
+                (Certainty::No, Some(_)) => {
+                    self.violations.push(format!("{name} was deleted or refused, and is there"))
+                }
+                (Certainty::Yes, Some(true)) if state.disabled == Certainty::Yes => {
+                    self.violations.push(format!("{name} was disabled and is enabled"));
                 }
                 _ => {}
             }
@@ -91,22 +93,22 @@ impl Clients {
 
     /// Returns the findings so far, without the first `skip`.
     pub(crate) fn findings(&self, skip: usize) -> Vec<String> {
-        self.ledger.lock().expect("the ledger").lost[skip..].to_vec()
+        self.ledger.lock().expect("the ledger").violations[skip..].to_vec()
     }
 
     /// Stops the clients, then compares every agent's response with the acknowledged changes. The cluster must be
     /// healed.
-    pub(crate) fn end(self, limit: Duration) -> Ledger {
+    pub(crate) fn finish(self, limit: Duration) -> Ledger {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             thread.join().expect("a client");
         }
         for api_client in &self.apis {
-            let before = self.ledger.lock().expect("the ledger").made.clone();
+            let before = self.ledger.lock().expect("the ledger").tasks.clone();
             // The lowest ID may be regaining leadership right now. Check the first response that is not stale.
             within(limit, "a healed cluster answers on every agent", || {
-                let Some(shown) = read(api_client) else { return false };
-                self.ledger.lock().expect("the ledger").check(&before, &shown);
+                let Some(listed_tasks) = read(api_client) else { return false };
+                self.ledger.lock().expect("the ledger").check(&before, &listed_tasks);
                 true
             });
         }
@@ -116,62 +118,62 @@ impl Clients {
 
 /// Does one random operation of a client.
 fn step(api_client: &ApiClient, ledger: &Mutex<Ledger>, rng: &mut StdRng, client: usize, number: &mut u64) {
-    let own = format!("made-{client}-");
-    let before = ledger.lock().expect("the ledger").made.clone();
-    let mine: Vec<(&String, &CreatedTask)> =
-        before.iter().filter(|(name, made)| name.starts_with(&own) && made.exists == Known::Yes).collect();
-    let chosen = (!mine.is_empty()).then(|| mine[rng.random_range(0..mine.len())].0.clone());
-    let note = |name: &str, made: CreatedTask| {
-        ledger.lock().expect("the ledger").made.insert(name.to_owned(), made);
+    let prefix = format!("made-{client}-");
+    let before = ledger.lock().expect("the ledger").tasks.clone();
+    let own_tasks: Vec<(&String, &CreatedTask)> =
+        before.iter().filter(|(name, state)| name.starts_with(&prefix) && state.exists == Certainty::Yes).collect();
+    let chosen = (!own_tasks.is_empty()).then(|| own_tasks[rng.random_range(0..own_tasks.len())].0.clone());
+    let note = |name: &str, state: CreatedTask| {
+        ledger.lock().expect("the ledger").tasks.insert(name.to_owned(), state);
     };
     match (rng.random_range(0..10), chosen) {
-        (0..=2, _) | (_, None) if mine.len() < 12 => {
-            let name = format!("{own}{number}");
+        (0..=2, _) | (_, None) if own_tasks.len() < 12 => {
+            let name = format!("{prefix}{number}");
             *number += 1;
             let task = json!({"task": {"name": name, "command": ["true"], "enabled": true,
                 "condition": {"schedule": {"cron": "0 0 1 1 *"}}}});
-            note(&name, CreatedTask { exists: Known::Maybe, disabled: Known::Maybe });
+            note(&name, CreatedTask { exists: Certainty::Maybe, disabled: Certainty::Maybe });
             let outcome = call(api_client, "POST", "/v1/tasks", Some(&task));
             if count(ledger, &format!("POST {name} at {}", api_client.addr), outcome.as_ref()) {
-                note(&name, CreatedTask { exists: Known::Yes, disabled: Known::Maybe });
+                note(&name, CreatedTask { exists: Certainty::Yes, disabled: Certainty::Maybe });
             } else if matches!(outcome, Some((503 | 408, _))) {
-                note(&name, CreatedTask { exists: Known::No, disabled: Known::Maybe });
+                note(&name, CreatedTask { exists: Certainty::No, disabled: Certainty::Maybe });
             }
         }
         (3..=5, Some(name)) => {
-            let made = before[&name].clone();
+            let state = before[&name].clone();
             let outcome = call(api_client, "PATCH", &format!("/v1/tasks/{name}"), Some(&json!({"enabled": false})));
             if count(ledger, &format!("PATCH {name} at {}", api_client.addr), outcome.as_ref()) {
-                note(&name, CreatedTask { disabled: Known::Yes, ..made });
+                note(&name, CreatedTask { disabled: Certainty::Yes, ..state });
             }
         }
         (6, Some(name)) => {
-            let made = before[&name].clone();
-            note(&name, CreatedTask { exists: Known::Maybe, ..made.clone() });
+            let state = before[&name].clone();
+            note(&name, CreatedTask { exists: Certainty::Maybe, ..state.clone() });
             let outcome = call(api_client, "DELETE", &format!("/v1/tasks/{name}"), None);
             if count(ledger, &format!("DELETE {name} at {}", api_client.addr), outcome.as_ref()) {
-                note(&name, CreatedTask { exists: Known::No, ..made });
+                note(&name, CreatedTask { exists: Certainty::No, ..state });
             } else if matches!(outcome, Some((503 | 408, _))) {
-                note(&name, made);
+                note(&name, state);
             }
         }
         _ => {
-            if let Some(shown) = read(api_client) {
-                ledger.lock().expect("the ledger").check(&before, &shown);
+            if let Some(listed_tasks) = read(api_client) {
+                ledger.lock().expect("the ledger").check(&before, &listed_tasks);
             }
         }
     }
 }
 
 /// Counts an outcome. Returns `true` if it was acknowledged.
-fn count(ledger: &Mutex<Ledger>, asked: &str, outcome: Option<&(u16, Value)>) -> bool {
+fn count(ledger: &Mutex<Ledger>, request: &str, outcome: Option<&(u16, Value)>) -> bool {
     let mut ledger = ledger.lock().expect("the ledger");
     match outcome {
         Some((200..=299, _)) => ledger.acknowledged += 1,
         // 408: the agent was paused for longer than its request timeout.
-        Some((503 | 408, _)) => ledger.refused += 1,
+        Some((503 | 408, _)) => ledger.rejected += 1,
         Some((504 | 500, _)) | None => ledger.unknown += 1,
-        Some((status, body)) => ledger.lost.push(format!("an odd answer to {asked}: {status} {body}")),
+        Some((status, body)) => ledger.violations.push(format!("an odd answer to {request}: {status} {body}")),
     }
     matches!(outcome, Some((200..=299, _)))
 }
@@ -199,27 +201,27 @@ pub(crate) fn call_within(
     limit: Duration,
 ) -> Option<(u16, Value)> {
     let url = format!("http://{}{path}", api_client.addr);
-    let ask = || {
+    let send = || {
         let (status, headers, text) = client::send(method, &url, &[], body.map(Value::to_string), limit)?;
         let is_unknown = status == 503 && !headers.contains_key("retry-after");
         (!is_unknown).then(|| (status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     };
     match &api_client.namespace {
-        Some(namespace) => net::inside(namespace, ask),
-        None => ask(),
+        Some(namespace) => net::inside(namespace, send),
+        None => send(),
     }
 }
 
 /// Proves that the ledger finds errors.
-pub(crate) fn prove() {
-    let found = |exists, disabled, shown: Option<bool>| {
+pub(crate) fn self_test() {
+    let found = |exists, disabled, listed_tasks: Option<bool>| {
         let before = BTreeMap::from([("m".to_owned(), CreatedTask { exists, disabled })]);
-        let mut ledger = Ledger { made: before.clone(), ..Ledger::default() };
-        ledger.check(&before, &shown.map(|enabled| ("m".to_owned(), enabled)).into_iter().collect());
-        ledger.lost.len()
+        let mut ledger = Ledger { tasks: before.clone(), ..Ledger::default() };
+        ledger.check(&before, &listed_tasks.map(|enabled| ("m".to_owned(), enabled)).into_iter().collect());
+        ledger.violations.len()
     };
-    assert_eq!(found(Known::Yes, Known::Maybe, None), 1, "an acknowledged creation is gone");
-    assert_eq!(found(Known::No, Known::Maybe, Some(true)), 1, "a deleted task is back");
-    assert_eq!(found(Known::Yes, Known::Yes, Some(true)), 1, "a flag is lost");
-    assert_eq!(found(Known::Maybe, Known::Yes, None) + found(Known::Yes, Known::Yes, Some(false)), 0);
+    assert_eq!(found(Certainty::Yes, Certainty::Maybe, None), 1, "an acknowledged creation is gone");
+    assert_eq!(found(Certainty::No, Certainty::Maybe, Some(true)), 1, "a deleted task is back");
+    assert_eq!(found(Certainty::Yes, Certainty::Yes, Some(true)), 1, "a flag is lost");
+    assert_eq!(found(Certainty::Maybe, Certainty::Yes, None) + found(Certainty::Yes, Certainty::Yes, Some(false)), 0);
 }

@@ -20,7 +20,7 @@ pub(crate) const RENAMES: &str = "renames";
 /// The prefix of the task's names.
 const PREFIX: &str = "app-";
 /// The deployment timeout. A deployment responds only when its run finishes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const DEPLOY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const MODULE: &str = r#"
 variable "services" {}
@@ -42,10 +42,14 @@ impl<'a> Deployer<'a> {
         let mut deployer = Self { shared, rng, name: format!("{PREFIX}0"), resource: None };
         let mut edition = 0;
         let mut revision = deployer.deploy(DEPLOYMENTS, edition);
-        while shared.goes_on(RENAMES, deployer.rng, 6_000) {
+        while shared.pause_and_continue(RENAMES, deployer.rng, 6_000) {
             deployer.deploy(DEPLOYMENTS, edition + 1);
-            deployer.repeat(ROLLBACKS, &format!("tasks/{}/rollback?revision={revision}", deployer.name), &json!({}));
-            deployer.await_edition(ROLLBACKS, edition);
+            deployer.post_with_retry(
+                ROLLBACKS,
+                &format!("tasks/{}/rollback?revision={revision}", deployer.name),
+                &json!({}),
+            );
+            deployer.wait_for_edition(ROLLBACKS, edition);
             edition += 2;
             deployer.move_state(format!("{PREFIX}{edition}"));
             revision = deployer.deploy(RENAMES, edition);
@@ -56,48 +60,49 @@ impl<'a> Deployer<'a> {
     fn deploy(&mut self, kind: &'static str, edition: u64) -> Value {
         let task = json!({"task": {"name": self.name, "module": module(&self.shared.dir, edition), "grace": "2s",
             "variables": {"edition": edition.to_string()}, "condition": {}, "policy": {"retry_later": true, "retry_later_cap": "2s"}}});
-        let mut answer = self.repeat(kind, &format!("tasks/{}/deploy", self.name), &task);
-        self.await_edition(kind, edition);
-        answer["to"].take()
+        let mut response = self.post_with_retry(kind, &format!("tasks/{}/deploy", self.name), &task);
+        self.wait_for_edition(kind, edition);
+        response["to"].take()
     }
 
     fn move_state(&mut self, to: String) {
         let (shared, from) = (self.shared, std::mem::replace(&mut self.name, to));
         shared.wait(RENAMES, || {
-            let answer = call(shared.agent(self.rng), "DELETE", &format!("/v1/tasks/{from}"), None);
-            (!matches!(answer, Some((404, _)))).then(|| format!("{from} is not deleted: {answer:?}"))
+            let response = call(shared.agent(self.rng), "DELETE", &format!("/v1/tasks/{from}"), None);
+            (!matches!(response, Some((404, _)))).then(|| format!("{from} is not deleted: {response:?}"))
         });
         shared.wait(RENAMES, || {
             let (agent, path) = (shared.agent(self.rng), format!("/v1/cluster/state/{from}"));
             // An unsaved state of an earlier edition would prevent the move.
             call(agent, "POST", &format!("{path}/dismiss"), None);
-            let answer = call(agent, "POST", &format!("{path}/move?to={}", self.name), None);
+            let response = call(agent, "POST", &format!("{path}/move?to={}", self.name), None);
             // 404: an earlier request moved the state, but its response was lost.
-            (!matches!(answer, Some((200 | 404, _)))).then(|| format!("the state of {from} is not moved: {answer:?}"))
+            (!matches!(response, Some((200 | 404, _))))
+                .then(|| format!("the state of {from} is not moved: {response:?}"))
         });
     }
 
     /// Repeats a request until it is acknowledged.
-    fn repeat(&mut self, kind: &'static str, path: &str, body: &Value) -> Value {
+    fn post_with_retry(&mut self, kind: &'static str, path: &str, body: &Value) -> Value {
         let (shared, mut result) = (self.shared, Value::Null);
         shared.wait(kind, || {
-            match call_within(shared.agent(self.rng), "POST", &format!("/v1/{path}"), Some(body), PATIENCE) {
-                Some((200, answer)) => {
-                    result = answer;
+            match call_within(shared.agent(self.rng), "POST", &format!("/v1/{path}"), Some(body), DEPLOY_TIMEOUT) {
+                Some((200, response)) => {
+                    result = response;
                     None
                 }
-                answer => {
+                response => {
                     std::thread::sleep(Duration::from_millis(self.rng.random_range(0..700)));
-                    Some(format!("POST {path} is answered with {answer:?}"))
+                    Some(format!("POST {path} is answered with {response:?}"))
                 }
             }
         });
         result
     }
 
-    fn await_edition(&mut self, kind: &'static str, edition: u64) {
+    fn wait_for_edition(&mut self, kind: &'static str, edition: u64) {
         let (shared, name) = (self.shared, &self.name);
-        shared.await_effect(kind, || {
+        shared.wait_for_effect(kind, || {
             let Some((200, state)) = call(shared.agent(self.rng), "GET", &format!("/v1/cluster/state/{name}"), None)
             else {
                 return Some(format!("the state of {name} cannot be read"));

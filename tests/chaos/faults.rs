@@ -75,15 +75,15 @@ impl Fault {
     }
 
     /// Returns the host that cannot count toward quorum during this fault.
-    pub(crate) fn removes(&self) -> Option<usize> {
+    pub(crate) fn unavailable_host(&self) -> Option<usize> {
         match self {
             Self::Pause(host) | Self::FullDisk(host) => Some(*host),
-            _ => self.ends(),
+            _ => self.terminated_host(),
         }
     }
 
     /// Returns the host whose agent this fault terminates.
-    pub(crate) fn ends(&self) -> Option<usize> {
+    pub(crate) fn terminated_host(&self) -> Option<usize> {
         match self {
             Self::Kill(host) | Self::KillWithGuardian(host) | Self::PowerCut(host) | Self::Stop(host) => Some(*host),
             _ => None,
@@ -91,15 +91,15 @@ impl Fault {
     }
 
     /// Returns the host whose agent must be running when this fault starts.
-    pub(crate) fn needs(&self) -> Option<usize> {
+    pub(crate) fn required_host(&self) -> Option<usize> {
         match self {
             Self::Stalls(host) | Self::Reload(host) => Some(*host),
-            _ => self.removes(),
+            _ => self.unavailable_host(),
         }
     }
 
     /// Whether the fault disturbs the network so much that a majority may need any length of time.
-    pub(crate) fn disturbs(&self) -> bool {
+    pub(crate) fn degrades_network(&self) -> bool {
         matches!(self, Self::Loss(_) | Self::Delay(_) | Self::Duplicates(..) | Self::Corruption(..) | Self::TcpLost(_))
     }
 
@@ -170,9 +170,9 @@ pub(crate) fn duplicate(switch: &str, port: &str, to: &str, percent: u32) {
 }
 
 /// Makes the link slow, with a short queue, so that packets wait for each other.
-pub(crate) fn slow(namespace: &str, on: bool) {
-    let word = if on { "replace" } else { "del" };
-    let mut args = vec!["netns", "exec", namespace, "tc", "qdisc", word, "dev", "eth0", "root"];
+pub(crate) fn set_slow_link(namespace: &str, on: bool) {
+    let action = if on { "replace" } else { "del" };
+    let mut args = vec!["netns", "exec", namespace, "tc", "qdisc", action, "dev", "eth0", "root"];
     if on {
         args.extend(["tbf", "rate", "400kbit", "burst", "4kb", "latency", "300ms"]);
     }

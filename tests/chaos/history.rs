@@ -25,13 +25,13 @@ pub(crate) struct History {
 /// wall-clock time, so runs from a leader whose clock is hours behind are never among the latest.
 pub(crate) fn read(api_client: &ApiClient, task: Option<&str>) -> Option<Vec<RunBody>> {
     let path = format!("/v1/runs?limit=200{}", task.map(|task| format!("&task={task}")).unwrap_or_default());
-    let runs: Runs = api_client.get(&path).filter(|answer| answer.status == 200)?.json();
+    let runs: Runs = api_client.get(&path).filter(|response| response.status == 200)?.json();
     runs.stale_since.is_none().then_some(runs.runs)
 }
 
 impl History {
     /// Records one response from a leader.
-    pub(crate) fn note(&mut self, runs: &[RunBody]) {
+    pub(crate) fn record(&mut self, runs: &[RunBody]) {
         let mut listed = BTreeSet::new();
         for run in runs {
             if !listed.insert(&run.id) {
@@ -47,8 +47,8 @@ impl History {
 
     /// Returns an error for each of these runs that has no result yet.
     pub(crate) fn missing(&self, runs: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
-        let kept = runs.iter().filter(|(task, _)| TASKS.contains(&task.as_str()));
-        let all = kept.flat_map(|(task, runs)| runs.iter().map(move |run| (task, run)));
+        let permanent_tasks = runs.iter().filter(|(task, _)| TASKS.contains(&task.as_str()));
+        let all = permanent_tasks.flat_map(|(task, runs)| runs.iter().map(move |run| (task, run)));
         let missing = all.filter(|(_, run)| !self.outcomes.contains_key(*run));
         missing.map(|(task, run)| format!("run {run} of {task} has no event")).collect()
     }
@@ -65,15 +65,15 @@ impl History {
 }
 
 /// Proves that the history finds errors.
-pub(crate) fn prove() {
+pub(crate) fn self_test() {
     let ended = |id: &str, outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new(id, "sync") };
     let mut record = Record::default();
-    record.take("sync 1 r1 a make=web-1", Instant::now());
-    record.take("sync 2 r2 b make=web-1", Instant::now());
-    let found = |answers: &[&[RunBody]]| {
+    record.add_line("sync 1 r1 a make=web-1", Instant::now());
+    record.add_line("sync 2 r2 b make=web-1", Instant::now());
+    let found = |responses: &[&[RunBody]]| {
         let mut history = History::default();
-        for runs in answers {
-            history.note(runs);
+        for runs in responses {
+            history.record(runs);
         }
         (history.findings(&record).len(), history.missing(&record.runs).len())
     };

@@ -23,9 +23,9 @@ pub(crate) const STEPS: [&str; 3] = ["install", "use", "remove"];
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Steps {
     pub(crate) done: BTreeMap<&'static str, u64>,
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     /// Unexpected responses.
-    pub(crate) odd: Vec<String>,
+    pub(crate) unexpected_responses: Vec<String>,
 }
 
 impl Steps {
@@ -45,12 +45,12 @@ pub(crate) struct Operator {
 impl Operator {
     pub(crate) fn start(api_clients: Vec<ApiClient>, seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let (asked, stopped) = (api_clients.clone(), stop.clone());
+        let (clients, stopped) = (api_clients.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             let (mut rng, mut steps) = (StdRng::seed_from_u64(seed ^ 0x6b_6579), Steps::default());
             while !stopped.load(Ordering::Relaxed) {
-                let api_client = &asked[rng.random_range(0..asked.len())];
-                step(api_client, asked.len(), &mut rng, &mut steps);
+                let api_client = &clients[rng.random_range(0..clients.len())];
+                step(api_client, clients.len(), &mut rng, &mut steps);
                 std::thread::sleep(Duration::from_millis(rng.random_range(200..900)));
             }
             steps
@@ -60,22 +60,22 @@ impl Operator {
 
     /// Stops the operator in a healed cluster, and continues the rotation until all agents have and use a single key.
     /// Each step is done once, if need be after the faults.
-    pub(crate) fn end(self, limit: Duration) -> Steps {
+    pub(crate) fn finish(self, limit: Duration) -> Steps {
         self.stop.store(true, Ordering::Relaxed);
         let mut steps = self.thread.join().expect("the operator");
         let (mut rng, count) = (StdRng::seed_from_u64(0), self.api_clients.len());
         let mut turn = 0;
         within(limit, "each step is done, one key is left and every agent seals with it", || {
-            let listed = list(&self.api_clients[turn % count]);
+            let keyring = list(&self.api_clients[turn % count]);
             turn += 1;
-            let Some(listed) = listed else { return false };
-            let one = listed.keys.len() == 1 && listed.keys[0].primary_on.len() == count;
-            let is_over = one && STEPS.iter().all(|name| steps.has(name));
-            if !is_over {
+            let Some(keyring) = keyring else { return false };
+            let has_single_key = keyring.keys.len() == 1 && keyring.keys[0].primary_on.len() == count;
+            let is_done = has_single_key && STEPS.iter().all(|name| steps.has(name));
+            if !is_done {
                 let api_client = &self.api_clients[turn % count];
                 step(api_client, count, &mut rng, &mut steps);
             }
-            is_over
+            is_done
         });
         steps
     }
@@ -83,16 +83,16 @@ impl Operator {
 
 fn list(api_client: &ApiClient) -> Option<Keyring> {
     Some(api_client.ask("GET", "/v1/keyring", Duration::from_secs(6))?)
-        .filter(|answer| answer.status == 200)
+        .filter(|response| response.status == 200)
         .map(|it| it.json())
 }
 
 /// Takes the next step of a rotation, according to the key list of this agent.
 fn step(api_client: &ApiClient, members: usize, rng: &mut StdRng, steps: &mut Steps) {
-    let Some(listed) = list(api_client) else { return };
+    let Some(keyring) = list(api_client) else { return };
     let all = |ids: &[String]| ids.len() == members;
-    let primary = listed.keys.iter().find(|key| all(&key.primary_on));
-    let (name, body) = match (primary, &listed.keys[..]) {
+    let primary = keyring.keys.iter().find(|key| all(&key.primary_on));
+    let (name, body) = match (primary, &keyring.keys[..]) {
         (Some(_), [_]) => ("install", json!({"key": STANDARD.encode(rng.random::<[u8; 32]>())})),
         // It is unknown which of the two keys is newer, so the other key is used or removed at random.
         (Some(primary), keys) => {
@@ -106,19 +106,21 @@ fn step(api_client: &ApiClient, members: usize, rng: &mut StdRng, steps: &mut St
             None => return,
         },
     };
-    if name == "remove" && listed.members.iter().any(|member| member.unknown.is_some()) {
+    if name == "remove" && keyring.members.iter().any(|member| member.unknown.is_some()) {
         return;
     }
     match api_client.send("POST", &format!("/v1/keyring/{name}"), Some(&body)) {
-        Some(answer) if answer.status == 200 => {
-            let changed: KeyringChanged = answer.json();
+        Some(response) if response.status == 200 => {
+            let changed: KeyringChanged = response.json();
             *steps.done.entry(name).or_default() += u64::from(changed.changed);
         }
         // 408: the agent was paused for longer than its request timeout.
-        Some(answer) if [404, 408, 409, 500, 503, 504].contains(&answer.status) => steps.refused += 1,
-        Some(answer) => {
-            steps.odd.push(format!("keyring {name} at {}: {} {}", api_client.addr, answer.status, answer.body));
+        Some(response) if [404, 408, 409, 500, 503, 504].contains(&response.status) => steps.rejected += 1,
+        Some(response) => {
+            steps
+                .unexpected_responses
+                .push(format!("keyring {name} at {}: {} {}", api_client.addr, response.status, response.body));
         }
-        None => steps.refused += 1,
+        None => steps.rejected += 1,
     }
 }

@@ -49,15 +49,15 @@ fn main() -> ExitCode {
             println!("test result: ok. 0 passed; 0 failed; 0 ignored; 0 measured; 1 filtered out");
             return ExitCode::SUCCESS;
         }
-        Err(why) => {
-            println!("{why}");
+        Err(error) => {
+            println!("{error}");
             return ExitCode::from(2);
         }
     };
-    recorder::prove();
-    clients::prove();
-    history::prove();
-    watch::prove();
+    recorder::self_test();
+    clients::self_test();
+    history::self_test();
+    watch::self_test();
     println!(
         "chaos: {} s with seed {}; again: scripts/chaos --minutes {} --seed {} --witnesses {} --shared {}",
         options.length.as_secs(),

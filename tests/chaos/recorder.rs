@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 /// How long a run may continue after its agent is cut off from every leader, in profile `lan`: a lease, the adoption
 /// window, the longest grace period (2 s), a second for the kill, and a margin for a busy machine.
-pub(crate) const AUTHORITY: Duration = Duration::from_millis(8_500);
+pub(crate) const MAX_RUN_AFTER_CUTOFF: Duration = Duration::from_millis(8_500);
 /// A task counts as stalled when it is silent for this long while a majority is connected.
-const FORGOTTEN: Duration = Duration::from_secs(45);
+const MAX_SILENCE: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Default)]
 pub(crate) struct Record {
@@ -31,14 +31,14 @@ pub(crate) struct Record {
     /// Runs that have sent their `end`, by task.
     pub(crate) ended: BTreeMap<String, u64>,
     pub(crate) overlaps: Vec<String>,
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     /// The runs of each effect, in order: a tick of a task, or the creation of a resource.
     pub(crate) effects: BTreeMap<String, Vec<String>>,
     /// Agents that are cut off from every leader, each with the deadline for its runs to stop writing.
     cut_off: BTreeMap<String, Instant>,
     /// Lines that came from such agents after that moment.
-    pub(crate) beyond: Vec<String>,
-    heard: BTreeMap<String, u64>,
+    pub(crate) late_lines: Vec<String>,
+    line_counts: BTreeMap<String, u64>,
     /// Each task's line count at the last check, and how long that count has been unchanged.
     silent: BTreeMap<String, (u64, Duration)>,
     newest: BTreeMap<String, (u64, String)>,
@@ -48,28 +48,28 @@ pub(crate) struct Record {
 impl Record {
     /// Marks exactly these agents as cut off from every leader.
     pub(crate) fn cut_off(&mut self, agents: impl IntoIterator<Item = String>, now: Instant) {
-        self.cut_off = agents.into_iter().map(|agent| (agent, now + AUTHORITY)).collect();
+        self.cut_off = agents.into_iter().map(|agent| (agent, now + MAX_RUN_AFTER_CUTOFF)).collect();
     }
 
     /// Adds `connected`, the time with a connected majority since the last call. Returns the tasks that do not run any
     /// more.
-    pub(crate) fn forgotten(&mut self, tasks: &[&str], connected: Duration) -> Vec<String> {
-        let mut forgotten = Vec::new();
+    pub(crate) fn stalled_tasks(&mut self, tasks: &[&str], connected: Duration) -> Vec<String> {
+        let mut stalled = Vec::new();
         for task in tasks {
-            let lines = self.heard.get(*task).copied().unwrap_or_default();
+            let lines = self.line_counts.get(*task).copied().unwrap_or_default();
             let silent = self.silent.entry((*task).to_owned()).or_default();
             *silent = if silent.0 == lines { (lines, silent.1 + connected) } else { (lines, Duration::ZERO) };
-            if silent.1 > FORGOTTEN {
-                forgotten.push(format!("{task} was silent for {:?} while a majority was connected", silent.1));
+            if silent.1 > MAX_SILENCE {
+                stalled.push(format!("{task} was silent for {:?} while a majority was connected", silent.1));
             }
         }
-        forgotten
+        stalled
     }
 
     /// Records one line. Returns `false` if fencing rejected it.
-    pub(crate) fn take(&mut self, text: &str, now: Instant) -> bool {
+    pub(crate) fn add_line(&mut self, text: &str, now: Instant) -> bool {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let [task, epoch, run, agent, what] = words[..] else {
+        let [task, epoch, run, agent, event] = words[..] else {
             self.overlaps.push(format!("not a line: {text:?}"));
             return false;
         };
@@ -78,19 +78,19 @@ impl Record {
             return false;
         };
         self.lines += 1;
-        *self.heard.entry(task.to_owned()).or_default() += 1;
+        *self.line_counts.entry(task.to_owned()).or_default() += 1;
         if let Some(since) = self.cut_off.get(agent).filter(|since| **since < now) {
-            self.beyond.push(format!("{text:?}, {:?} too late", now - *since));
+            self.late_lines.push(format!("{text:?}, {:?} too late", now - *since));
         }
-        self.recent.push(format!("{task} {epoch} {run} {agent} {what}"));
+        self.recent.push(format!("{task} {epoch} {run} {agent} {event}"));
         if self.recent.len() > 200 {
             self.recent.remove(0);
         }
-        let known = self.runs.entry(task.to_owned()).or_default();
+        let known_runs = self.runs.entry(task.to_owned()).or_default();
         let (highest, newest) = self.newest.entry(task.to_owned()).or_insert((epoch, run.to_owned()));
-        let late = epoch < *highest || (run != newest && known.contains(run));
+        let late = epoch < *highest || (run != newest && known_runs.contains(run));
         if late && task.starts_with("fenced") {
-            self.refused += 1;
+            self.rejected += 1;
             return false;
         }
         if late {
@@ -100,14 +100,14 @@ impl Record {
                 .push(format!("{text:?} after epoch {highest}, run {newest}; lines of it: {:#?}", &recent[from..]));
             return true;
         }
-        known.insert(run.to_owned());
+        known_runs.insert(run.to_owned());
         (*highest, *newest) = (epoch, run.to_owned());
-        if what.starts_with("make=") || what.strip_prefix("tick=").is_some_and(is_of_right_clock) {
-            let runs = self.effects.entry(format!("{task} {what}")).or_default();
+        if event.starts_with("make=") || event.strip_prefix("tick=").is_some_and(is_near_real_time) {
+            let runs = self.effects.entry(format!("{task} {event}")).or_default();
             runs.push(run.to_owned());
             runs.dedup();
         }
-        if what == "end" {
+        if event == "end" {
             *self.ended.entry(task.to_owned()).or_default() += 1;
         }
         true
@@ -119,7 +119,7 @@ impl Record {
 }
 
 /// Whether a tick is near the real time. An agent whose clock is set back repeats old ticks, as it should.
-fn is_of_right_clock(tick: &str) -> bool {
+fn is_near_real_time(tick: &str) -> bool {
     let tick = chrono::DateTime::parse_from_rfc3339(tick).expect("a time in RFC 3339");
     (chrono::Utc::now() - tick.to_utc()).num_seconds().abs() < 60
 }
@@ -151,19 +151,19 @@ impl Recorder {
 
 fn serve(mut stream: &UnixStream, record: &Mutex<Record>) {
     let Some(Ok(line)) = BufReader::new(stream).lines().next() else { return };
-    let taken = record.lock().expect("the judge has not panicked").take(&line, Instant::now());
+    let accepted = record.lock().expect("the judge has not panicked").add_line(&line, Instant::now());
     // The run may be gone.
-    drop(stream.write_all(if taken { b"ok\n" } else { b"stale\n" }));
+    drop(stream.write_all(if accepted { b"ok\n" } else { b"stale\n" }));
 }
 
 /// Proves that the recorder reports broken histories and accepts good ones.
-pub(crate) fn prove() {
+pub(crate) fn self_test() {
     let recorder = |lines: &[&str]| {
         let mut record = Record::default();
         for line in lines {
-            record.take(line, Instant::now());
+            record.add_line(line, Instant::now());
         }
-        (record.overlaps.len(), record.refused)
+        (record.overlaps.len(), record.rejected)
     };
     assert_eq!(recorder(&["t 1 r1 a start", "t 1 r1 a end", "t 2 r2 b start", "u 1 r9 a start"]), (0, 0));
     assert_eq!(recorder(&["t 1 r1 a start", "t 2 r2 b start", "t 1 r1 a beat"]), (1, 0), "an overlap");
@@ -173,12 +173,15 @@ pub(crate) fn prove() {
     assert_eq!(recorder(&["nonsense"]).0, 1);
     let (mut record, now, second) = (Record::default(), Instant::now(), Duration::from_secs(1));
     record.cut_off(["a".to_owned()], now);
-    record.take("t 1 r1 a beat", now + AUTHORITY);
-    assert!(record.beyond.is_empty() && record.forgotten(&["t"], FORGOTTEN * 2).is_empty(), "it may live so long");
-    record.take("t 1 r1 b beat", now + AUTHORITY + second);
-    record.take("t 1 r1 a beat", now + AUTHORITY + second);
-    assert_eq!(record.beyond.len(), 1, "a run beyond its authority");
-    assert!(record.forgotten(&["t"], FORGOTTEN * 2).is_empty(), "it was heard of");
-    assert!(record.forgotten(&["t"], FORGOTTEN).is_empty());
-    assert_eq!(record.forgotten(&["t"], second).len(), 1, "a task that nobody makes any more");
+    record.add_line("t 1 r1 a beat", now + MAX_RUN_AFTER_CUTOFF);
+    assert!(
+        record.late_lines.is_empty() && record.stalled_tasks(&["t"], MAX_SILENCE * 2).is_empty(),
+        "it may live so long"
+    );
+    record.add_line("t 1 r1 b beat", now + MAX_RUN_AFTER_CUTOFF + second);
+    record.add_line("t 1 r1 a beat", now + MAX_RUN_AFTER_CUTOFF + second);
+    assert_eq!(record.late_lines.len(), 1, "a run beyond its authority");
+    assert!(record.stalled_tasks(&["t"], MAX_SILENCE * 2).is_empty(), "it was heard of");
+    assert!(record.stalled_tasks(&["t"], MAX_SILENCE).is_empty());
+    assert_eq!(record.stalled_tasks(&["t"], second).len(), 1, "a task that nobody makes any more");
 }

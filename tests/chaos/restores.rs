@@ -12,28 +12,29 @@ use test_support::{Site, within};
 
 use crate::clients::call;
 use crate::recorder::Recorder;
-use crate::world::{HEALED, HOSTS, site_leader};
+use crate::world::{HOSTS, RECOVERY_TIMEOUT, site_leader};
 
 /// Saves and restores one snapshot. Returns the invariant violations.
-pub(crate) fn go_back(site: &mut Site, recorder: &Recorder, rng: &mut StdRng) -> Vec<String> {
+pub(crate) fn restore_snapshot(site: &mut Site, recorder: &Recorder, rng: &mut StdRng) -> Vec<String> {
     let file = site.path().join("chaos.snap").display().to_string();
     let (host, restore) = (rng.random_range(0..HOSTS), ["snapshot", "restore", "-force", "-auto-approve", &file]);
     let api = site[host].api_client();
-    let insist =
-        |site: &Site, words: &[&str]| within(HEALED, &words.join(" "), || site.command(host, words).status.success());
-    let await_tick = || {
+    let retry_command = |site: &Site, args: &[&str]| {
+        within(RECOVERY_TIMEOUT, &args.join(" "), || site.command(host, args).status.success())
+    };
+    let wait_for_tick = || {
         let ticks = || recorder.record().ended.get("fenced").copied();
         let before = ticks();
-        within(HEALED, "a tick runs to its end", || ticks() > before);
+        within(RECOVERY_TIMEOUT, "a tick runs to its end", || ticks() > before);
     };
 
-    insist(site, &["snapshot", "save", &file]);
+    retry_command(site, &["snapshot", "save", &file]);
     let later = json!({"task": {"name": "later", "command": ["true"], "condition": {}}});
-    within(HEALED, "a task is created after the snapshot", || {
+    within(RECOVERY_TIMEOUT, "a task is created after the snapshot", || {
         call(&api, "POST", "/v1/tasks", Some(&later));
         matches!(call(&api, "GET", "/v1/tasks/later", None), Some((200, _)))
     });
-    await_tick();
+    wait_for_tick();
     if let Some(leader) = site_leader(site) {
         std::thread::scope(|scope| {
             scope.spawn(|| site.command(host, &restore));
@@ -43,22 +44,22 @@ pub(crate) fn go_back(site: &mut Site, recorder: &Recorder, rng: &mut StdRng) ->
         site[leader].start();
         site[leader].wait_up();
     }
-    within(HEALED, "the task that came after the snapshot is gone", || {
-        let Some((200, shown)) = call(&api, "GET", "/v1/cluster/tasks", None) else { return false };
-        let has_it = shown["tasks"].as_array().into_iter().flatten().any(|task| task["name"] == "later");
+    within(RECOVERY_TIMEOUT, "the task that came after the snapshot is gone", || {
+        let Some((200, body)) = call(&api, "GET", "/v1/cluster/tasks", None) else { return false };
+        let has_it = body["tasks"].as_array().into_iter().flatten().any(|task| task["name"] == "later");
         if has_it {
             site.command(host, &restore);
         }
-        !has_it && shown.get("stale_since").is_none()
+        !has_it && body.get("stale_since").is_none()
     });
 
     let effects = recorder.record().effects.clone();
     let epoch = (0..HOSTS).filter_map(|host| site.view(host)).map(|view| view.epoch).max();
-    insist(site, &["resume"]);
-    await_tick();
-    within(HEALED, "the module runs after the restore", || {
-        let Some((200, shown)) = call(&api, "GET", "/v1/runs?task=sync", None) else { return false };
-        shown["runs"]
+    retry_command(site, &["resume"]);
+    wait_for_tick();
+    within(RECOVERY_TIMEOUT, "the module runs after the restore", || {
+        let Some((200, body)) = call(&api, "GET", "/v1/runs?task=sync", None) else { return false };
+        body["runs"]
             .as_array()
             .into_iter()
             .flatten()

@@ -12,10 +12,10 @@ use crate::faults::Fault;
 /// Pause between two polls of all agents.
 const POLL: Duration = Duration::from_millis(40);
 /// A longer time without a leader is printed with the time of day, so that it can be found in the logs.
-const NOTABLE: Duration = Duration::from_secs(3);
+const LOG_THRESHOLD: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct LeaderMonitor {
     gaps: Arc<Mutex<Gaps>>,
     stop: Arc<AtomicBool>,
     thread: JoinHandle<()>,
@@ -26,7 +26,7 @@ pub(crate) struct Watch {
 pub(crate) struct Gaps {
     /// Since when a majority has been connected without interruption.
     majority_since: Option<Instant>,
-    led_at: Option<Instant>,
+    leader_seen_at: Option<Instant>,
     pub(crate) longest: Duration,
     pub(crate) changes: u64,
     leader: Option<usize>,
@@ -34,7 +34,7 @@ pub(crate) struct Gaps {
 
 impl Gaps {
     /// Notes whether a majority is connected from now on.
-    fn majority(&mut self, connected: bool, now: Instant) {
+    fn set_majority(&mut self, connected: bool, now: Instant) {
         if connected && self.majority_since.is_none() {
             self.majority_since = Some(now);
         }
@@ -44,33 +44,33 @@ impl Gaps {
     }
 
     /// Records the current leader, if any.
-    fn look(&mut self, leader: Option<usize>, now: Instant) {
+    fn observe_leader(&mut self, leader: Option<usize>, now: Instant) {
         if let Some(since) = self.majority_since {
-            let from = self.led_at.map_or(since, |led| led.max(since));
+            let from = self.leader_seen_at.map_or(since, |led| led.max(since));
             let gap = now.saturating_duration_since(from);
             self.longest = self.longest.max(gap);
-            if leader.is_some() && gap > NOTABLE {
+            if leader.is_some() && gap > LOG_THRESHOLD {
                 println!("chaos: no leader for {gap:.1?}, until {}", chrono::Utc::now().format("%T%.3fZ"));
             }
         }
         if let Some(leader) = leader {
-            self.led_at = Some(now);
+            self.leader_seen_at = Some(now);
             self.changes += u64::from(self.leader.replace(leader) != Some(leader));
         }
     }
 }
 
-impl Watch {
+impl LeaderMonitor {
     pub(crate) fn start(api_clients: Vec<ApiClient>) -> Self {
         let (gaps, stop) = (Arc::new(Mutex::new(Gaps::default())), Arc::new(AtomicBool::new(false)));
         let (shared, stopped) = (gaps.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 let leader = api_clients.iter().position(|api_client| {
-                    let answer = api_client.ask("GET", "/leader", Duration::from_millis(300));
-                    answer.is_some_and(|answer| answer.status == 200)
+                    let response = api_client.ask("GET", "/leader", Duration::from_millis(300));
+                    response.is_some_and(|response| response.status == 200)
                 });
-                shared.lock().expect("the watch").look(leader, Instant::now());
+                shared.lock().expect("the watch").observe_leader(leader, Instant::now());
                 std::thread::sleep(POLL);
             }
         });
@@ -78,11 +78,11 @@ impl Watch {
     }
 
     /// Records whether a majority is connected under the current faults.
-    pub(crate) fn faults(&self, faults: &[Fault], hosts: usize) {
-        self.gaps.lock().expect("the watch").majority(majority_is_connected(faults, hosts), Instant::now());
+    pub(crate) fn set_faults(&self, faults: &[Fault], hosts: usize) {
+        self.gaps.lock().expect("the watch").set_majority(majority_is_connected(faults, hosts), Instant::now());
     }
 
-    pub(crate) fn end(self) -> Gaps {
+    pub(crate) fn finish(self) -> Gaps {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the watching thread");
         std::mem::take(&mut self.gaps.lock().expect("the watch"))
@@ -101,22 +101,22 @@ fn hears(faults: &[Fault], a: usize, b: usize) -> bool {
 /// Returns the hosts that are cut off from every possible leader. A leader needs quorum and two-way connectivity with
 /// the agent.
 pub(crate) fn cut_off(faults: &[Fault], hosts: usize) -> Vec<usize> {
-    let stands = |host: usize| {
+    let is_up = |host: usize| {
         // An agent with a full disk cannot be the leader, but still executes runs.
-        let ended = |fault: &Fault| fault.removes() == Some(host) && !matches!(fault, Fault::FullDisk(_));
+        let ended = |fault: &Fault| fault.unavailable_host() == Some(host) && !matches!(fault, Fault::FullDisk(_));
         !faults.iter().any(ended)
     };
-    let both = |a: usize, b: usize| stands(a) && stands(b) && (a == b || hears(faults, a, b) && hears(faults, b, a));
-    let may_lead = |host: usize| (0..hosts).filter(|other| both(host, *other)).count() > hosts / 2;
-    (0..hosts).filter(|host| !(0..hosts).any(|leader| both(*host, leader) && may_lead(leader))).collect()
+    let connected = |a: usize, b: usize| is_up(a) && is_up(b) && (a == b || hears(faults, a, b) && hears(faults, b, a));
+    let may_lead = |host: usize| (0..hosts).filter(|other| connected(host, *other)).count() > hosts / 2;
+    (0..hosts).filter(|host| !(0..hosts).any(|leader| connected(*host, leader) && may_lead(leader))).collect()
 }
 
 /// Whether a majority of the hosts is running and fully connected, without network disturbances.
 pub(crate) fn majority_is_connected(faults: &[Fault], hosts: usize) -> bool {
-    if faults.iter().any(Fault::disturbs) {
+    if faults.iter().any(Fault::degrades_network) {
         return false;
     }
-    let down = |host: usize| faults.iter().any(|fault| fault.removes() == Some(host));
+    let down = |host: usize| faults.iter().any(|fault| fault.unavailable_host() == Some(host));
     let hears = |a: usize, b: usize| hears(faults, a, b);
     (0_u32..1 << hosts).any(|mask| {
         let members: Vec<usize> = (0..hosts).filter(|n| mask & (1 << n) != 0).collect();
@@ -126,7 +126,7 @@ pub(crate) fn majority_is_connected(faults: &[Fault], hosts: usize) -> bool {
 }
 
 /// Proves that the watch finds gaps.
-pub(crate) fn prove() {
+pub(crate) fn self_test() {
     assert!(majority_is_connected(&[], 5) && majority_is_connected(&[Fault::Split(vec![0, 1])], 5));
     assert!(!majority_is_connected(&[Fault::Split(vec![0, 1]), Fault::Kill(2)], 5));
     assert!(!majority_is_connected(&[Fault::Split(vec![0, 1]), Fault::OneWay { deaf: 2, to: 3 }], 5));
@@ -136,12 +136,12 @@ pub(crate) fn prove() {
     assert_eq!(cut_off(&[Fault::OneWay { deaf: 0, to: 1 }], 5), [0; 0]);
     let (start, second) = (Instant::now(), Duration::from_secs(1));
     let mut gaps = Gaps::default();
-    gaps.majority(true, start);
-    gaps.look(Some(0), start + second);
-    gaps.look(None, start + second * 3);
-    gaps.majority(false, start + second * 3);
-    gaps.look(None, start + second * 9);
-    gaps.majority(true, start + second * 9);
-    gaps.look(Some(1), start + second * 10);
+    gaps.set_majority(true, start);
+    gaps.observe_leader(Some(0), start + second);
+    gaps.observe_leader(None, start + second * 3);
+    gaps.set_majority(false, start + second * 3);
+    gaps.observe_leader(None, start + second * 9);
+    gaps.set_majority(true, start + second * 9);
+    gaps.observe_leader(Some(1), start + second * 10);
     assert_eq!((gaps.longest, gaps.changes), (second * 2, 2));
 }

@@ -1,7 +1,7 @@
 //! Work for the tasks: changes in a real Consul, requested runs, and a task name that is deleted and used again.
 //!
 //! A client begins its next change or request only when the last one has had its effect. So no later trigger can hide
-//! a lost one: the client waits forever, and [`Workload::end`] reports that.
+//! a lost one: the client waits forever, and [`Workload::finish`] reports that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub(crate) const CONSUL_IP: &str = "10.77.0.254";
 /// The kinds of work.
 pub(crate) const CHANGES: &str = "changes in Consul";
 pub(crate) const REQUESTS: &str = "requested runs";
-pub(crate) const NAMES: &str = "names used again";
+pub(crate) const NAME_REUSES: &str = "names used again";
 /// The service has this many instances. Each change replaces the oldest.
 const INSTANCES: u64 = 3;
 
@@ -86,7 +86,7 @@ pub(crate) struct Progress {
     pub(crate) done: BTreeMap<&'static str, u64>,
     pub(crate) history: History,
     /// The effect for which each kind of work waits.
-    awaited: BTreeMap<&'static str, String>,
+    pending_effects: BTreeMap<&'static str, String>,
     pub(crate) findings: BTreeSet<String>,
 }
 
@@ -102,9 +102,9 @@ pub(crate) struct Shared {
     command: Vec<String>,
     progress: Mutex<Progress>,
     /// Whether to stop starting new work.
-    is_ending: AtomicBool,
+    is_draining: AtomicBool,
     /// Whether to abandon all waits.
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -130,8 +130,8 @@ impl Workload {
             recorder: recorder.clone(),
             command,
             progress: Mutex::default(),
-            is_ending: AtomicBool::new(false),
-            is_over: AtomicBool::new(false),
+            is_draining: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
         });
         let mut seeds = StdRng::seed_from_u64(seed);
         let mut spawn = |work: fn(&Shared, &mut StdRng)| {
@@ -157,16 +157,20 @@ impl Workload {
     }
 
     /// Waits up to `limit` for the effects of all work so far, and for the events of all runs. The cluster must be healed.
-    pub(crate) fn end(self, limit: Duration) -> Progress {
-        self.shared.is_ending.store(true, Ordering::Relaxed);
-        let (runs, begun) = (self.shared.recorder.record().runs.clone(), Instant::now());
+    pub(crate) fn finish(self, limit: Duration) -> Progress {
+        self.shared.is_draining.store(true, Ordering::Relaxed);
+        let (runs, started_at) = (self.shared.recorder.record().runs.clone(), Instant::now());
         let missing = || self.shared.progress().history.missing(&runs);
-        while begun.elapsed() < limit && !(self.clients.iter().all(JoinHandle::is_finished) && missing().is_empty()) {
+        while started_at.elapsed() < limit
+            && !(self.clients.iter().all(JoinHandle::is_finished) && missing().is_empty())
+        {
             std::thread::sleep(Duration::from_millis(100));
         }
         let mut findings = [self.findings(), missing()].concat();
-        findings.extend(self.shared.progress().awaited.values().map(|what| format!("after all faults, {what}")));
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        findings.extend(
+            self.shared.progress().pending_effects.values().map(|reason| format!("after all faults, {reason}")),
+        );
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
         for thread in self.clients.into_iter().chain(self.observers) {
             thread.join().expect("a client");
         }
@@ -185,45 +189,45 @@ impl Shared {
     }
 
     /// Pauses. Returns whether more work of this kind is wanted. Each kind is done once, if need be after the faults.
-    pub(crate) fn goes_on(&self, kind: &str, rng: &mut StdRng, longest_ms: u64) -> bool {
+    pub(crate) fn pause_and_continue(&self, kind: &str, rng: &mut StdRng, longest_ms: u64) -> bool {
         std::thread::sleep(Duration::from_millis(rng.random_range(0..longest_ms)));
-        let end = if self.progress().done.contains_key(kind) { &self.is_ending } else { &self.is_over };
-        !end.load(Ordering::Relaxed)
+        let stop_flag = if self.progress().done.contains_key(kind) { &self.is_draining } else { &self.is_stopped };
+        !stop_flag.load(Ordering::Relaxed)
     }
 
     /// Waits until `lacking` returns `None`, and counts one completed unit of work.
-    pub(crate) fn await_effect(&self, kind: &'static str, lacking: impl FnMut() -> Option<String>) {
-        if self.wait(kind, lacking) {
+    pub(crate) fn wait_for_effect(&self, kind: &'static str, pending_reason: impl FnMut() -> Option<String>) {
+        if self.wait(kind, pending_reason) {
             *self.progress().done.entry(kind).or_default() += 1;
         }
     }
 
     /// Waits until `lacking` returns `None`. Returns `false` if the test finished first.
-    pub(crate) fn wait(&self, kind: &'static str, mut lacking: impl FnMut() -> Option<String>) -> bool {
-        while let Some(what) = lacking() {
-            self.progress().awaited.insert(kind, what);
-            if self.is_over.load(Ordering::Relaxed) {
+    pub(crate) fn wait(&self, kind: &'static str, mut pending_reason: impl FnMut() -> Option<String>) -> bool {
+        while let Some(reason) = pending_reason() {
+            self.progress().pending_effects.insert(kind, reason);
+            if self.is_stopped.load(Ordering::Relaxed) {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(300));
         }
-        self.progress().awaited.remove(kind);
+        self.progress().pending_effects.remove(kind);
         true
     }
 
     /// Changes the service once or twice, and waits until the stored state has exactly its instances.
     fn change_services(&self, rng: &mut StdRng) {
         let mut next = INSTANCES;
-        while self.goes_on(CHANGES, rng, 8_000) {
+        while self.pause_and_continue(CHANGES, rng, 8_000) {
             for _ in 0..rng.random_range(1..=2) {
                 std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
                 register(&self.consul, next);
                 next += 1;
             }
-            let wanted: BTreeSet<String> = (next - INSTANCES..next).map(|number| format!("web-{number}")).collect();
-            self.await_effect(CHANGES, || {
+            let expected: BTreeSet<String> = (next - INSTANCES..next).map(|number| format!("web-{number}")).collect();
+            self.wait_for_effect(CHANGES, || {
                 let stored = self.resources(self.agent(rng));
-                (stored.as_ref() != Some(&wanted)).then(|| format!("Consul has {wanted:?}, the state {stored:?}"))
+                (stored.as_ref() != Some(&expected)).then(|| format!("Consul has {expected:?}, the state {stored:?}"))
             });
         }
     }
@@ -236,17 +240,17 @@ impl Shared {
         }
         let resources = state["resources"].as_array().filter(|_| status == 200)?;
         let instances = resources.iter().filter_map(|resource| resource["instances"].as_array()).flatten();
-        let made = instances.filter(|instance| instance["status"] != "tainted");
-        Some(made.filter_map(|instance| instance["index_key"].as_str().map(str::to_owned)).collect())
+        let untainted = instances.filter(|instance| instance["status"] != "tainted");
+        Some(untainted.filter_map(|instance| instance["index_key"].as_str().map(str::to_owned)).collect())
     }
 
     /// Requests a run, and waits for it if the request was acknowledged.
     fn request_runs(&self, rng: &mut StdRng) {
         let runs = || self.recorder.record().runs.get("asked").map_or(0, BTreeSet::len);
-        while self.goes_on(REQUESTS, rng, 3_000) {
+        while self.pause_and_continue(REQUESTS, rng, 3_000) {
             let before = runs();
             if matches!(call(self.agent(rng), "POST", "/v1/tasks/asked/run", None), Some((202, _))) {
-                self.await_effect(REQUESTS, || {
+                self.wait_for_effect(REQUESTS, || {
                     (runs() == before).then(|| "an acknowledged request has no run".to_owned())
                 });
             }
@@ -258,7 +262,7 @@ impl Shared {
     fn reuse_name(&self, rng: &mut StdRng) {
         let task = json!({"task": {"name": "again", "command": self.command,
             "condition": {"schedule": {"cron": "* * * * * * *"}}}});
-        while self.goes_on(NAMES, rng, 4_000) {
+        while self.pause_and_continue(NAME_REUSES, rng, 4_000) {
             let mut send = |method: &str, path: &str, body: Option<&Value>| {
                 let limit = Duration::from_millis(if rng.random() { rng.random_range(1..40) } else { 6_000 });
                 call_within(self.agent(rng), method, path, body, limit)
@@ -267,7 +271,7 @@ impl Shared {
             // The name is taken until the last run has ended.
             for _ in 0..20 {
                 if matches!(send("POST", "/v1/tasks", Some(&task)), Some((201, _))) {
-                    *self.progress().done.entry(NAMES).or_default() += 1;
+                    *self.progress().done.entry(NAME_REUSES).or_default() += 1;
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(100));
@@ -278,7 +282,7 @@ impl Shared {
     /// Releases each task that stays held, as an operator would.
     fn release_holds(&self, rng: &mut StdRng) {
         let mut before = BTreeSet::new();
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_secs(4));
             let Some((200, body)) = call(self.agent(rng), "GET", "/v1/cluster/tasks", None) else { continue };
             let is_held = |task: &&Value| task["holds"].as_array().into_iter().flatten().any(|it| it["held"] == true);
@@ -296,9 +300,9 @@ impl Shared {
 
     fn read_history(&self, rng: &mut StdRng) {
         let mut turns = history::TASKS.into_iter().flat_map(|task| [None, Some(task)]).cycle().peekable();
-        while !self.is_over.load(Ordering::Relaxed) {
+        while !self.is_stopped.load(Ordering::Relaxed) {
             if let Some(runs) = history::read(self.agent(rng), turns.peek().copied().flatten()) {
-                self.progress().history.note(&runs);
+                self.progress().history.record(&runs);
                 turns.next();
                 std::thread::sleep(Duration::from_millis(700));
             }

@@ -18,14 +18,14 @@ use crate::options::Options;
 use crate::recorder::{self, Recorder};
 use crate::report::Report;
 use crate::restores;
-use crate::watch::{self, Watch};
+use crate::watch::{self, LeaderMonitor};
 use crate::workload::{CONSUL_IP, Consul, Workload};
 
 pub(crate) const HOSTS: usize = 5;
 /// A repaired cluster must have a leader within this time, also on a busy machine.
-pub(crate) const HEALED: Duration = Duration::from_mins(1);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_mins(1);
 /// The maximum number of consecutive rounds that an agent may take to find a leader.
-const ROUNDS_APART_MAX: u32 = 8;
+const MAX_LEADERLESS_ROUNDS: u32 = 8;
 /// Each run replaces the resource, so each run has something to lose.
 const MODULE: &str = r#"
 variable "services" {}
@@ -58,84 +58,86 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let mut rng = StdRng::seed_from_u64(options.seed);
     let mut site = Site::on_hosts(HOSTS, "lan", "3200ms", Vec::new());
     let recorder = Recorder::start(site.path());
-    let clocks = faketime().exists();
-    if !clocks {
+    let has_faketime = faketime().exists();
+    if !has_faketime {
         println!("chaos: no clock jumps, libfaketime is not installed ({})", faketime().display());
     }
     let consul = Consul::start(site.net.as_ref().expect("hosts"), site.path());
-    let disks = found(&mut site, options, &recorder, clocks);
+    let disks = bootstrap(&mut site, options, &recorder, has_faketime);
     let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
-    let (watch, clients) = (Watch::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
+    let (watch, clients) = (LeaderMonitor::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
     let operator = Operator::start(api_clients(), options.seed);
     let workload =
-        Workload::start(api_clients(), &consul, &recorder, work(&recorder, 1_500), site.path(), options.seed);
-    watch.faults(&[], HOSTS);
-    let begun = Instant::now();
-    let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
+        Workload::start(api_clients(), &consul, &recorder, worker_command(&recorder, 1_500), site.path(), options.seed);
+    watch.set_faults(&[], HOSTS);
+    let started_at = Instant::now();
+    let mut fault_counts: BTreeMap<&'static str, u64> = BTreeMap::new();
     let mut failures = Vec::new();
     let (mut rounds, mut findings) = (0, 0);
-    let mut rounds_apart = [0; HOSTS];
-    while begun.elapsed() < options.length && failures.is_empty() {
+    let mut leaderless_rounds = [0; HOSTS];
+    while started_at.elapsed() < options.length && failures.is_empty() {
         rounds += 1;
-        let early = begun.elapsed() < options.length / 3;
+        let early = started_at.elapsed() < options.length / 3;
         let count = if early { 1 } else { rng.random_range(1..=3) };
-        let now = choose(&mut rng, count, clocks);
+        let active_faults = choose_faults(&mut rng, count, has_faketime);
         // Some faults last until every run of an agent that is cut off must have ended.
         let is_long = rng.random_range(0..6) == 0;
         let hold = Duration::from_millis(rng.random_range(1_500..6_000));
-        let hold = if is_long { hold + recorder::AUTHORITY } else { hold };
-        let names: Vec<String> = now.iter().map(ToString::to_string).collect();
+        let hold = if is_long { hold + recorder::MAX_RUN_AFTER_CUTOFF } else { hold };
+        let names: Vec<String> = active_faults.iter().map(ToString::to_string).collect();
         println!(
             "chaos: {:>6.1} s: {}, for {:.1} s",
-            begun.elapsed().as_secs_f64(),
+            started_at.elapsed().as_secs_f64(),
             names.join("; "),
             hold.as_secs_f64()
         );
-        watch.faults(&now, HOSTS);
-        for fault in &now {
-            *kinds.entry(fault.kind()).or_default() += 1;
+        watch.set_faults(&active_faults, HOSTS);
+        for fault in &active_faults {
+            *fault_counts.entry(fault.kind()).or_default() += 1;
             inject(&mut site, &disks, fault);
         }
-        let cut_off = watch::cut_off(&now, HOSTS).into_iter().map(|host| site[host].id.clone());
+        let cut_off = watch::cut_off(&active_faults, HOSTS).into_iter().map(|host| site[host].id.clone());
         recorder.record().cut_off(cut_off, Instant::now());
         std::thread::sleep(hold);
         recorder.record().cut_off([], Instant::now());
-        for fault in &now {
+        for fault in &active_faults {
             undo_fault(&mut site, &disks, fault);
         }
-        failures.extend(revive(&mut site, &now));
+        failures.extend(restart_agents(&mut site, &active_faults));
         site.net.as_ref().expect("hosts").heal();
-        failures.extend(without_leader(&site));
-        watch.faults(&[], HOSTS);
-        let calm = Duration::from_millis(rng.random_range(500..2_500));
-        std::thread::sleep(calm);
-        failures.extend(left_out(&site, &mut rounds_apart));
+        failures.extend(check_leader_elected(&site));
+        watch.set_faults(&[], HOSTS);
+        let quiet_period = Duration::from_millis(rng.random_range(500..2_500));
+        std::thread::sleep(quiet_period);
+        failures.extend(check_agents_rejoined(&site, &mut leaderless_rounds));
         // The report fails the run. This line shows which faults caused the finding.
         for finding in clients.findings(findings) {
             println!("chaos: WRONG ANSWER before {}: {finding}", chrono::Utc::now().format("%T"));
             findings += 1;
         }
-        let connected = if watch::majority_is_connected(&now, HOSTS) { hold + calm } else { calm };
+        let connected =
+            if watch::majority_is_connected(&active_faults, HOSTS) { hold + quiet_period } else { quiet_period };
         failures.extend(workload.findings().into_iter().take(3));
         let mut record = recorder.record();
         failures.extend(record.overlaps.iter().take(3).map(|text| format!("overlap: {text}")));
-        failures.extend(record.beyond.iter().take(3).map(|text| format!("a run beyond its authority: {text}")));
-        failures.extend(record.forgotten(&["tick", "long", "fenced", "net"], connected));
+        failures.extend(record.late_lines.iter().take(3).map(|text| format!("a run beyond its authority: {text}")));
+        failures.extend(record.stalled_tasks(&["tick", "long", "fenced", "net"], connected));
     }
     if failures.is_empty() {
-        rest(&site, &recorder);
+        wait_for_recovery(&site, &recorder);
     }
-    let gaps = watch.end();
+    let gaps = watch.finish();
     let healthy = failures.is_empty();
-    let ledger = if healthy { Some(clients.end(HEALED)) } else { None };
-    let rotations = if healthy { Some(operator.end(HEALED)) } else { None };
-    let progress = healthy.then(|| workload.end(HEALED * 2));
+    let ledger = if healthy { Some(clients.finish(RECOVERY_TIMEOUT)) } else { None };
+    let rotations = if healthy { Some(operator.finish(RECOVERY_TIMEOUT)) } else { None };
+    let progress = healthy.then(|| workload.finish(RECOVERY_TIMEOUT * 2));
     // One restore, and one more for every three minutes.
     for _ in (0..=options.length.as_secs() / 180).filter(|_| healthy) {
-        failures.extend(restores::go_back(&mut site, &recorder, &mut rng));
-        *kinds.entry("restore").or_default() += 1;
+        failures.extend(restores::restore_snapshot(&mut site, &recorder, &mut rng));
+        *fault_counts.entry("restore").or_default() += 1;
     }
-    let report = Report { options, length: begun.elapsed(), rounds, kinds, gaps, ledger, rotations, progress };
+    let report =
+        Report { options, length: started_at.elapsed(), rounds, fault_counts, gaps, ledger, rotations, progress };
     failures.extend(report.print(&recorder.record()));
     drop(consul);
     if failures.is_empty() {
@@ -151,13 +153,13 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
 }
 
 /// Starts all agents, each with its own small disk, and waits for a leader.
-fn found(site: &mut Site, options: &Options, recorder: &Recorder, clocks: bool) -> Vec<Disk> {
+fn bootstrap(site: &mut Site, options: &Options, recorder: &Recorder, has_faketime: bool) -> Vec<Disk> {
     if options.shared {
         site.shape.in_cluster = String::from("executors = \"members\"");
     }
     let disks: Vec<Disk> = (0..HOSTS).map(|host| Disk::mount(&site[host].data())).collect();
     for host in 0..HOSTS {
-        configure(site, host, recorder, clocks, host + options.witnesses >= HOSTS);
+        configure(site, host, recorder, has_faketime, host + options.witnesses >= HOSTS);
         site[host].start();
     }
     for host in 0..HOSTS {
@@ -168,24 +170,27 @@ fn found(site: &mut Site, options: &Options, recorder: &Recorder, clocks: bool) 
 }
 
 /// Chooses `count` concurrent faults.
-fn choose(rng: &mut StdRng, count: usize, clocks: bool) -> Vec<Fault> {
-    let mut now: Vec<Fault> = Vec::new();
-    while now.len() < count {
-        let fault = Fault::random(rng, HOSTS, clocks);
+fn choose_faults(rng: &mut StdRng, count: usize, has_faketime: bool) -> Vec<Fault> {
+    let mut active_faults: Vec<Fault> = Vec::new();
+    while active_faults.len() < count {
+        let fault = Fault::random(rng, HOSTS, has_faketime);
         // Only one fault at a time stops the same host.
-        if fault.needs().is_none_or(|host| !now.iter().any(|other| other.needs() == Some(host))) {
-            now.push(fault);
+        if fault
+            .required_host()
+            .is_none_or(|host| !active_faults.iter().any(|other| other.required_host() == Some(host)))
+        {
+            active_faults.push(fault);
         }
     }
-    now
+    active_faults
 }
 
 /// Waits for a leader after all faults are repaired. Returns an error if there is none.
-fn without_leader(site: &Site) -> Option<String> {
-    let healed = Instant::now();
+fn check_leader_elected(site: &Site) -> Option<String> {
+    let healed_at = Instant::now();
     while site_leader(site).is_none() {
-        if healed.elapsed() >= HEALED {
-            return Some(format!("nobody leads {HEALED:?} after everything was healed"));
+        if healed_at.elapsed() >= RECOVERY_TIMEOUT {
+            return Some(format!("nobody leads {RECOVERY_TIMEOUT:?} after everything was healed"));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -193,19 +198,19 @@ fn without_leader(site: &Site) -> Option<String> {
 }
 
 /// Counts for each agent the rounds in a row at whose end it knew no leader. Returns an error if one does not come back.
-fn left_out(site: &Site, rounds_apart: &mut [u32; HOSTS]) -> Option<String> {
-    for (host, rounds) in rounds_apart.iter_mut().enumerate() {
+fn check_agents_rejoined(site: &Site, leaderless_rounds: &mut [u32; HOSTS]) -> Option<String> {
+    for (host, rounds) in leaderless_rounds.iter_mut().enumerate() {
         *rounds = if site.view(host).is_some_and(|view| view.leader.is_some()) { 0 } else { *rounds + 1 };
     }
-    let host = rounds_apart.iter().position(|rounds| *rounds >= ROUNDS_APART_MAX)?;
-    Some(format!("{} has known no leader after {ROUNDS_APART_MAX} rounds in a row", site[host].id))
+    let host = leaderless_rounds.iter().position(|rounds| *rounds >= MAX_LEADERLESS_ROUNDS)?;
+    Some(format!("{} has known no leader after {MAX_LEADERLESS_ROUNDS} rounds in a row", site[host].id))
 }
 
 /// Waits after the last fault until there is one leader, all agents are alive, and the tasks complete a run.
-fn rest(site: &Site, recorder: &Recorder) {
+fn wait_for_recovery(site: &Site, recorder: &Recorder) {
     // Any agent may be the leader. After this many failures, the lowest ID must be alive for up to five minutes before
     // it regains leadership.
-    within(HEALED, "one agent leads and all say so", || {
+    within(RECOVERY_TIMEOUT, "one agent leads and all say so", || {
         let views: Vec<_> = (0..HOSTS).filter_map(|host| site.view(host)?.leader).collect();
         let leader = site_leader(site).map(|host| site[host].id.clone());
         views.len() == HOSTS && leader.is_some_and(|leader| views.iter().all(|seen| *seen == leader))
@@ -213,7 +218,7 @@ fn rest(site: &Site, recorder: &Recorder) {
     for host in 0..HOSTS {
         site.wait_view(host, "all are alive", |view| view.members.iter().all(|member| member.state == "alive"));
     }
-    settle(recorder);
+    wait_for_task_runs(recorder);
 }
 
 pub(crate) fn site_leader(site: &Site) -> Option<usize> {
@@ -221,16 +226,16 @@ pub(crate) fn site_leader(site: &Site) -> Option<usize> {
 }
 
 /// A command that reports to the recorder for `ms` milliseconds.
-fn work(recorder: &Recorder, ms: u32) -> Vec<String> {
+fn worker_command(recorder: &Recorder, ms: u32) -> Vec<String> {
     let program = std::env::current_exe().expect("this program").display().to_string();
     vec![program, "work".to_owned(), recorder.socket.display().to_string(), ms.to_string()]
 }
 
 /// Writes the configuration. The tasks report to the recorder, two of them through Terraform.
-fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is_witness: bool) {
+fn configure(site: &mut Site, host: usize, recorder: &Recorder, has_faketime: bool, is_witness: bool) {
     let mut text = format!("\nconsul {{\n  address = \"{CONSUL_IP}:8500\"\n}}\nbuffer_period {{ enabled = false }}\n");
     let task = |text: &mut String, name: &str, ms: u32, condition: &str| {
-        let command = work(recorder, ms);
+        let command = worker_command(recorder, ms);
         let _written = write!(
             text,
             "\ntask {{\n  name    = \"{name}\"\n  command = {command:?}\n  grace   = \"1s\"\n  {condition}\n}}\n"
@@ -242,7 +247,7 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     task(&mut text, "flock", 100, "condition \"members\" {}");
     task(&mut text, "asked", 300, "condition \"schedule\" { cron = \"0 0 0 1 1 * 2099\" }");
     // The cluster keeps the states of these tasks.
-    let command = work(recorder, 0);
+    let command = worker_command(recorder, 0);
     let quoted = |text: &str| format!("{:?}", format!("{text:?}"));
     for (name, source, condition) in [
         ("net", MODULE, "condition \"schedule\" { cron = \"*/9 * * * * * *\" }"),
@@ -267,7 +272,7 @@ fn configure(site: &mut Site, host: usize, recorder: &Recorder, clocks: bool, is
     }
     site.shape.more = text;
     site.configure(host);
-    if clocks {
+    if has_faketime {
         site[host].use_fake_clock();
     }
 }
@@ -297,7 +302,7 @@ fn inject(site: &mut Site, disks: &[Disk], fault: &Fault) {
             let rule = format!("udp dport 8559 numgen random mod 100 < {percent} @th,160,8 set 0x7a");
             faults::disturb(&net.host(*host), &rule);
         }
-        Fault::Delay(host) => faults::slow(&net.host(*host), true),
+        Fault::Delay(host) => faults::set_slow_link(&net.host(*host), true),
         Fault::Duplicates(host, percent) => {
             let to = (host + 1) % HOSTS;
             faults::duplicate(&net.switch(), &format!("p{host}"), &format!("p{to}"), *percent);
@@ -354,7 +359,7 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
         Fault::Corruption(host, _) | Fault::TcpLost(host) | Fault::ConsulLost(host) => {
             faults::disturb(&net.host(*host), "");
         }
-        Fault::Delay(host) => faults::slow(&net.host(*host), false),
+        Fault::Delay(host) => faults::set_slow_link(&net.host(*host), false),
         Fault::Duplicates(host, _) => faults::duplicate(&net.switch(), &format!("p{host}"), "", 0),
         Fault::Pause(host) => site[*host].signal(Signal::CONT),
         Fault::FullDisk(host) => disks[*host].clear(),
@@ -369,11 +374,11 @@ fn undo_fault(site: &mut Site, disks: &[Disk], fault: &Fault) {
 }
 
 /// Restarts the agents that faults terminated. An agent that exited for any other reason is a failure.
-fn revive(site: &mut Site, faults: &[Fault]) -> Vec<String> {
+fn restart_agents(site: &mut Site, faults: &[Fault]) -> Vec<String> {
     let mut failures = Vec::new();
     let mut down = Vec::new();
     for host in 0..HOSTS {
-        if faults.iter().any(|fault| fault.ends() == Some(host)) {
+        if faults.iter().any(|fault| fault.terminated_host() == Some(host)) {
             down.push(host);
         } else if !site[host].is_running() {
             failures.push(format!("{} ended by itself", site[host].id));
@@ -387,10 +392,10 @@ fn revive(site: &mut Site, faults: &[Fault]) -> Vec<String> {
 }
 
 /// After all faults, every task must run to its end once more.
-fn settle(recorder: &Recorder) {
+fn wait_for_task_runs(recorder: &Recorder) {
     let ended = |task: &str| recorder.record().ended.get(task).copied().unwrap_or(0);
     for task in ["tick", "fenced", "long", "net"] {
         let before = ended(task);
-        within(HEALED, &format!("{task} runs to its end after all faults"), || ended(task) > before);
+        within(RECOVERY_TIMEOUT, &format!("{task} runs to its end after all faults"), || ended(task) > before);
     }
 }

@@ -85,7 +85,7 @@ fn a_later_call_adds_a_machine_and_renews_only_its_own_certificates() {
     let dir = temporary.path();
     init(dir, THREE);
     fs::write(dir.join("edge-1/quorate.hcl"), "# edited").unwrap();
-    certificates::own(&dir.join("edge-2/secrets"), "api");
+    certificates::self_signed(&dir.join("edge-2/secrets"), "api");
     let before = files(dir);
 
     let out = init(dir, &format!("{THREE} edge-4=10.0.0.4"));
@@ -147,7 +147,7 @@ fn a_new_machine_knows_all_others_and_has_the_same_seeds() {
     init(dir.path(), THREE);
     init(dir.path(), "edge-4=d.test");
     edit(&dir.path().join("edge-4/quorate.hcl"), "8559", "9001");
-    certificates::own(&dir.path().join("edge-4/secrets"), "api");
+    certificates::self_signed(&dir.path().join("edge-4/secrets"), "api");
     init(dir.path(), "-witness edge-6 edge-5=10.0.0.5 edge-6=10.0.0.6");
     for (id, contacts) in [("edge-1", ""), ("edge-4", ""), ("edge-5", "10.0.0.6:8559 d.test:9001")] {
         let home = dir.path().join(id);

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use tempfile::TempDir;
-use test_support::net::{self, Island};
+use test_support::net::{self, LoopbackNamespace};
 use test_support::programs::{binary, isolated};
 use test_support::{Running, eventually, quorate, wait_for};
 
@@ -20,12 +20,12 @@ const ENTER: &str =
 
 struct Host {
     dir: TempDir,
-    network: Island,
+    network: LoopbackNamespace,
 }
 
 impl Host {
     fn new(address: &str) -> Self {
-        let host = Self { dir: tempfile::tempdir().unwrap(), network: Island::create() };
+        let host = Self { dir: tempfile::tempdir().unwrap(), network: LoopbackNamespace::create() };
         net::run("ip", &["-n", host.network.name(), "addr", "add", "10.0.0.1/32", "dev", "lo"]);
         let mut init = quorate(&["config", "init", "-out", "edge", &format!("edge-1={address}")]);
         assert_eq!(code(&init.current_dir(&host.dir).output().unwrap()), 0);

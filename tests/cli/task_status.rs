@@ -34,7 +34,7 @@ task { name = "slow"  command = ["sleep", "600"] }
 task { name = "later"  command = ["true"]  after = ["fails"] }
 "#;
     let mut site = ApiSite::new(1, tasks);
-    site.found();
+    site.bootstrap();
     assert_eq!(expect_status(&site, "fails", "failing")["status"], "errored");
     for (name, status) in [("off", "disabled"), ("works", "in sync"), ("slow", "running"), ("later", "waiting")] {
         expect_status(&site, name, status);
@@ -72,7 +72,7 @@ resource "terraform_data" "pool" {
         variables.display()
     );
     let mut site = ApiSite::new(1, &task);
-    site.found();
+    site.bootstrap();
     expect_status(&site, "lb", "needs approval");
     site.quorate(0, None, &["task", "approve", "-auto-approve", "lb"]);
 

@@ -43,7 +43,7 @@ impl Net {
         let net = Self { site, module, made };
         net.write(resources);
         let mut net = net;
-        net.site.found();
+        net.site.bootstrap();
         net
     }
 

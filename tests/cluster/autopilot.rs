@@ -26,7 +26,7 @@ fn join(site: &mut Site, id: &str) -> usize {
 
 fn cluster(task: Task) -> Site {
     let mut site = Site::new(3, "lan", "3200ms", vec![task]);
-    site.found();
+    site.bootstrap();
     site
 }
 

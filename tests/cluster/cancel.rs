@@ -30,7 +30,7 @@ fn cancelled(site: &Site, number: usize, task: &str) -> String {
 #[test]
 fn a_run_is_cancelled_through_a_follower() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long"), Task::once("one")]);
-    site.found();
+    site.bootstrap();
     let answer = site[2].send("POST", "/v1/tasks/long/cancel", None).unwrap();
     assert_eq!(answer.status, 202, "{}", answer.body);
     let body = answer.json::<Value>();
@@ -58,7 +58,7 @@ fn a_run_is_cancelled_through_a_follower() {
 fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
     let mut site = Site::new(1, "lan", "3200ms", Vec::new());
     site.shape.more = "task {\n name = \"t\"\n command = [\"false\"]\n policy {\n base = \"10m\"\n }\n}\n".to_owned();
-    site.found();
+    site.bootstrap();
     let get = |path: &str| site[0].get(path).unwrap().json::<Value>();
     for words in [["task", "cancel", "t"], ["task", "disable", "t"]] {
         eventually("the task waits for its retry", || {
@@ -74,7 +74,7 @@ fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
 #[test]
 fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
-    site.found();
+    site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[1].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
     site[0].kill();
@@ -96,7 +96,7 @@ fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
 #[test]
 fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
-    site.found();
+    site.bootstrap();
     assert_eq!(site[0].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
     cancelled(&site, 0, "long");
     assert!(site.command(0, &["pause"]).status.success());
@@ -113,7 +113,7 @@ fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
 #[test]
 fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
-    site.found();
+    site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[2].send("POST", "/v1/tasks/long/run", None).unwrap().status, 202);
     let answer = site[1].send("POST", "/v1/tasks/long/cancel", None).unwrap();
@@ -132,7 +132,7 @@ fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
 #[test]
 fn an_agent_that_stops_says_so_until_its_run_has_ended() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "4s")]);
-    site.found();
+    site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[0].get("/readyz").unwrap().status, 200);
     site[0].signal(Signal::TERM);

@@ -293,7 +293,7 @@ fn a_cancelled_run_ends_although_its_member_hears_no_request_of_the_leader() {
     let long = Shared { name: "long", milliseconds: 600_000, ids: &["a3"] };
     let site = shared_at(Site::on_hosts(3, "lan", "3200ms", Vec::new()), &[long], "");
     assert_eq!(begun(&site, "long", 0), "a3");
-    site.net.as_ref().unwrap().shut_out(2, 0);
+    site.net.as_ref().unwrap().block_control_connections(2, 0);
     assert_eq!(site[0].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
     eventually("it is cancelled", || {
         let task = now(&site, 0, "long");
@@ -334,7 +334,7 @@ fn an_apply_goes_on_under_the_next_leader_and_saves_its_state() {
         module.display(),
         made.display(),
     );
-    site.found();
+    site.bootstrap();
     let lines = |made: &Path| std::fs::read_to_string(made).unwrap_or_default();
     until("the apply is under way", || lines(&made) == "first\n");
     site[0].kill_with_guardian();

@@ -101,8 +101,8 @@ fn only_a_current_plan_is_deployed_and_the_files_bring_their_task_back() {
     site.shape.more = format!(
         "audit {{ file = {trail:?} }}\ntask {{\n name = \"note\"\n command = [\"true\"]\n no_new_privs = true\n}}\n"
     );
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     let post = |query: &str, body: &Value| {
         site[0].send("POST", &format!("/v1/tasks/note/deploy{query}"), Some(body)).unwrap().parts()
     };
@@ -241,8 +241,8 @@ resource "terraform_data" "note" {
 fn a_member_makes_the_plans_of_a_task_that_the_leader_may_not_run() {
     let mut net = Net { site: Site::new(3, "lan", "3200ms", Vec::new()) };
     "executors = \"members\"".clone_into(&mut net.site.shape.in_cluster);
-    net.site.found();
-    net.site.wait_all_informed(0);
+    net.site.bootstrap();
+    net.site.wait_all_succeeded(0);
     std::fs::create_dir(net.site.path().join("module")).unwrap();
     net.set_command("echo ${var.v}", "");
     let nowhere = net.sending("nowhere", "run_on { ids = [\"mistyped\"] }");

@@ -8,7 +8,7 @@ use test_support::{Site, Task, eventually};
 #[test]
 fn a_leader_whose_disk_fails_stops_with_a_clear_error_and_the_others_elect() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let pid = site[0].pid();
     site[0].find_guardian();
     let mut strace = Command::new("strace");
@@ -57,7 +57,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_roo
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     let data = site[0].data();
     let _small = Tmpfs::mount(&data, 24);
-    site.found();
+    site.bootstrap();
     let ballast = data.join("ballast");
     std::fs::write(&ballast, vec![0; 18 << 20]).unwrap();
     site.wait_leader(1, &[1, 2]);
@@ -83,7 +83,7 @@ fn a_leader_whose_full_disk_is_needed_for_the_majority_answers_and_stops() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
     let data = site[0].data();
     let _small = Tmpfs::mount(&data, 24);
-    site.found();
+    site.bootstrap();
     site[2].kill();
     std::fs::write(data.join("ballast"), vec![0; 18 << 20]).unwrap();
     let answer = site[0].send("PATCH", "/v1/tasks/long", Some(&serde_json::json!({"enabled": false})));

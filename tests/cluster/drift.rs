@@ -30,7 +30,7 @@ fn applied(action: &str) -> Site {
         module.display(),
         site.path().display()
     );
-    site.found();
+    site.bootstrap();
     eventually("it is applied", || task(&site, 0).is_some_and(|task| task["events"][0]["outcome"] == "success"));
     site
 }

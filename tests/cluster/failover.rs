@@ -14,8 +14,8 @@ use test_support::{Site, Task, eventually};
 #[test]
 fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::once("two"), Task::ticking("tick")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     let killed = now();
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
@@ -41,8 +41,8 @@ fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over
 #[test]
 fn a_failure_is_detected_without_a_death_notice() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     let killed = now();
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -57,7 +57,7 @@ fn a_failure_is_detected_without_a_death_notice() {
 fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long]);
-    site.found();
+    site.bootstrap();
     wait_orphan(&site, "a1");
     site[0].find_guardian().expect("a guardian").signal(Signal::KILL);
     site.wait_leader(1, &[1, 2]);
@@ -74,7 +74,7 @@ fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
 #[test]
 fn a_leader_that_is_killed_again_and_again_is_followed_by_its_release_every_time() {
     let mut site = Site::new(3, "lan", "1h", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let mut leader = 0;
     for round in 0..8_usize {
         let next = usize::from(leader == 0);
@@ -111,7 +111,7 @@ fn a_leader_that_is_killed_again_and_again_is_followed_by_its_release_every_time
 #[test]
 fn a_panic_of_any_thread_ends_the_process() {
     if std::env::var_os("QUORATE_TEST_PANICS").is_some() {
-        quorate::agent::fail_stop::on_panic();
+        quorate::agent::fail_stop::install_panic_hook();
         drop(std::thread::spawn(|| panic!("on purpose")).join());
         std::process::exit(0);
     }
@@ -127,7 +127,7 @@ fn a_panic_of_any_thread_ends_the_process() {
 fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::once("one")]);
-    site.found();
+    site.bootstrap();
     wait_orphan(&site, "a1");
     let asked = now();
     site[0].signal(Signal::TERM);
@@ -151,7 +151,7 @@ fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
 fn a_leader_that_stands_still_is_deposed_and_its_run_is_gone_before_it_wakes() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     wait_orphan(&site, "a1");
     let stopped = now();
     site[0].signal(Signal::STOP);
@@ -209,7 +209,7 @@ fn of_runs(site: &Site, agent: &str) -> Vec<Process> {
 #[test]
 fn a_leader_that_wakes_after_its_lease_does_not_answer_from_its_old_data() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
-    site.found();
+    site.bootstrap();
     // The requests race with the agent detecting its lease expiry, so send many, on connections that are already open.
     let paths = ["/v1/tasks/new", "/leader"].repeat(8);
     let mut streams: Vec<_> = paths.iter().map(|_| TcpStream::connect(site[0].api_client().addr).unwrap()).collect();
@@ -240,7 +240,7 @@ fn a_change_during_a_clock_jump_waits_for_the_next_renewal() {
     let mut site = Site::new(3, "calm", "1h", Vec::new());
     site[0].use_fake_clock();
     site[0].env.push(("FAKETIME_NO_CACHE".to_owned(), "1".to_owned()));
-    site.found();
+    site.bootstrap();
     let followers = [1, 2].map(|number| Process::of(site[number].pid()).unwrap());
     let leader = &site[0];
     let mut round = 0;
@@ -282,7 +282,7 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
     let yearly = r#"condition "schedule" { cron = "0 0 1 1 *" }"#;
     let task = |name| format!("task {{\n name = \"{name}\"\n command = {command:?}\n grace = \"5m\"\n {yearly}\n}}\n");
     site.shape.more = task("slow") + &task("never");
-    site.found();
+    site.bootstrap();
     let (leader, follower) = (&site[0], &site[2]);
     eventually("the first runs have ended", || {
         leader.tasks().is_some_and(|tasks| ["one", "two"].iter().all(|task| tasks[*task].status == "successful"))
@@ -320,7 +320,7 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
 #[test]
 fn a_task_whose_first_run_ends_during_a_hand_over_is_created() {
     let mut site = Site::new(3, "lan", "1h", Vec::new());
-    site.found();
+    site.bootstrap();
     let running = site.path().join("running");
     let command = ["sh", "-c", r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#, running.to_str().unwrap()];
     let condition = serde_json::json!({"schedule": {"cron": "0 0 1 1 *"}});

@@ -7,7 +7,7 @@ use test_support::{Site, Task, eventually};
 #[test]
 fn agents_started_together_agree_on_the_lowest_id_under_epoch_1() {
     let mut site = site();
-    let took = site.found();
+    let took = site.bootstrap();
     println!("three agents started together: the first leads and all know after {took:.2?}");
     agree(site);
 }

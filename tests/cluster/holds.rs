@@ -217,7 +217,7 @@ fn a_leader_that_returns_after_a_later_apply_leaves_a_warning_and_lists_its_orph
 #[test]
 fn a_state_above_one_message_goes_through_a_follower_and_outlives_its_leader() {
     let mut site = three();
-    site.found();
+    site.bootstrap();
     let state = json!({"version": 4, "lineage": "l", "serial": 1, "more": "0123456789".repeat(1_800_000)}).to_string();
     let file = site.path().join("large.tfstate");
     std::fs::write(&file, &state).unwrap();

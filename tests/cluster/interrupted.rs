@@ -26,7 +26,7 @@ fn a_run_that_dies_with_its_leader_stays_in_the_history_with_its_log() {
          done\"]\n  grace = \"1s\"\n}}\n",
         gate.display()
     );
-    site.found();
+    site.bootstrap();
     let mut run = String::new();
     eventually("it runs and has said something", || {
         let Some(first) = runs(&site, 0, "talk").into_iter().next() else { return false };
@@ -82,7 +82,7 @@ fn a_lower_id_that_returns_interrupts_no_run_and_holds_up_no_task() {
         begun.display(),
         gate.display()
     );
-    site.found();
+    site.bootstrap();
     eventually("the long run has begun", || begun.exists());
     site[0].kill();
     site.wait_leader(1, &[1, 2]);
@@ -108,7 +108,7 @@ fn the_log_of_a_run_that_a_step_down_interrupts_is_stored_to_its_end() {
     site.shape.more = "task {\n  name = \"talk\"\n  command = [\"/bin/sh\", \"-c\", \"trap 'echo the last words; exit 1' INT; echo begun; while :; \
                        do sleep 0.05; done\"]\n  grace = \"1s\"\n}\n"
         .to_owned();
-    site.found();
+    site.bootstrap();
     let mut run = String::new();
     eventually("it runs", || {
         run = runs(&site, 0, "talk").first().map(|run| run["id"].as_str().unwrap().to_owned()).unwrap_or_default();

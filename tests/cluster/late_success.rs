@@ -34,7 +34,7 @@ fn site_with(settle: &'static str, options: &str) -> Site {
         site.shape.in_cluster = String::from("executors = \"members\"");
     }
     site.shape.more = backup(site.path(), options);
-    site.found();
+    site.bootstrap();
     site
 }
 

@@ -7,7 +7,7 @@ use test_support::{Site, Task, eventually};
 /// A single agent whose run has a grandchild in another session, which ignores all signals. Also returns its reaper.
 fn running() -> (Site, Process) {
     let mut site = Site::new(1, "calm", "10s", vec![Task { slow_to_stop: true, ..Task::long("long") }]);
-    site.found();
+    site.bootstrap();
     eventually("the run has its grandchild", || site.resource.runs()[0].orphaned);
     let reaper = || {
         let record = |reaper: &Process| std::fs::read_link(format!("/proc/{}/fd/1", reaper.pid));

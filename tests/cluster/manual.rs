@@ -54,8 +54,8 @@ impl Net {
         net.write("names", "a");
         net.site.shape.more =
             net.task_block("net", more) + &blocks.replace("DIR", &net.site.path().display().to_string());
-        net.site.found();
-        net.site.wait_all_informed(0);
+        net.site.bootstrap();
+        net.site.wait_all_succeeded(0);
         net
     }
 

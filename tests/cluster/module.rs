@@ -38,7 +38,7 @@ driver "terraform" {{
         made = made.display(),
         state = state.display()
     );
-    site.found();
+    site.bootstrap();
     applied(&site, 0, 1);
     let before = read_state(&state);
     site[0].kill();

@@ -62,7 +62,7 @@ notify "ops" {{
 "#,
         flag = flag.display()
     );
-    site.found();
+    site.bootstrap();
     (site, flag)
 }
 
@@ -130,7 +130,7 @@ fn each_outage_of_a_member_has_its_notices() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     site.shape.more =
         format!("notify \"ops\" {{\n on = [\"member\"]\n webhook = \"http://127.0.0.1:{port}/hook\"\n}}\n");
-    site.found();
+    site.bootstrap();
     let about_a3 = |what: &str| {
         let ids = ids(&received, "member").into_iter().filter(|id| id.starts_with(&format!("member-a3-{what}")));
         ids.collect::<std::collections::BTreeSet<_>>().len()

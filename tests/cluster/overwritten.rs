@@ -116,7 +116,7 @@ fn start(agents: usize, mode: Mode, keys: &str) -> Site {
         fs::write(site[agent].dir.join("module/unit"), "bit").unwrap();
         fs::write(site[agent].dir.join("net.tfvars"), "limit = 5000").unwrap();
     }
-    site.found();
+    site.bootstrap();
     eventually("the first run", || task(&site)["events"][0]["success"] == true);
     site
 }

@@ -48,7 +48,7 @@ fn a_follower_behind_an_mtu_black_hole_does_not_count() {
 /// The second agent drops the packets that match.
 fn cannot_replicate(packets: &str) {
     let mut site = Site::on_hosts(3, "lan", "3200ms", vec![Task::once("web")]);
-    site.found();
+    site.bootstrap();
     let host = site.net.as_ref().unwrap().host(1);
     nft(&host, &format!("add rule inet chaos in {packets} drop"));
     let text = "a2 (10.77.0.2:8559) cannot replicate with a1 (10.77.0.1:8559), a3 (10.77.0.3:8559) over TCP";
@@ -75,7 +75,7 @@ fn cannot_replicate(packets: &str) {
 
 fn cut(what: &str, fault: impl Fn(&Site)) {
     let mut site = Site::on_hosts(3, "lan", "3200ms", vec![Task::long("long"), Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let begun = now();
     fault(&site);
     site.wait_leader(1, &[1, 2]);

@@ -44,7 +44,7 @@ fn a_pause_outlives_its_leader_and_each_task_catches_up_once() {
     assert!(site.resource.runs_of("new").is_empty());
 
     said(&site.command(2, &["pause", "-for", "300ms"]));
-    site.wait_all_informed(1);
+    site.wait_all_succeeded(1);
     assert!(!status(&site, 1).paused);
     assert_eq!(["web", "new"].map(|task| site.resource.runs_of(task).len()), [1, 1]);
     assert!(said(&site.command(2, &["resume"])).contains("not paused"));

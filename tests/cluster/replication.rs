@@ -1,7 +1,7 @@
 //! Changes at run time outlive the leader: flags, deleted tasks, events. Also reloads.
 
 use serde_json::{Value, json};
-use test_support::{Shape, Site, Task, eventually};
+use test_support::{Site, SiteConfig, Task, eventually};
 
 fn enabled(site: &Site, number: usize, task: &str) -> Option<bool> {
     site[number].tasks()?.get(task).map(|task| task.enabled)
@@ -14,8 +14,8 @@ fn names(site: &Site, number: usize) -> Vec<String> {
 #[test]
 fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag"), Task::once("gone")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     assert_eq!(site[2].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
     assert_eq!(site[1].send("DELETE", "/v1/tasks/gone", None).unwrap().status, 202);
     site[0].kill();
@@ -34,8 +34,8 @@ fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
 #[test]
 fn everything_is_there_after_all_agents_were_killed_at_once() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     assert_eq!(site[0].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
     let before = events(&site, 0, "flag");
     assert!(!before.is_empty());
@@ -63,8 +63,8 @@ fn events(site: &Site, number: usize, task: &str) -> Vec<String> {
 fn a_reload_changes_the_tasks_of_the_leader_and_followers_that_differ_are_named() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("old")]);
     site.shape.more = String::new();
-    site.found();
-    let changed = Shape { tasks: vec![Task::ticking("tick"), Task::once("new")], ..site.shape.clone() };
+    site.bootstrap();
+    let changed = SiteConfig { tasks: vec![Task::ticking("tick"), Task::once("new")], ..site.shape.clone() };
     site.configure_as(0, &changed);
     let output = site.command(0, &["reload"]);
     let text = String::from_utf8_lossy(&output.stdout);

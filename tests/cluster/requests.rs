@@ -9,10 +9,10 @@ use test_support::{Site, Task};
 #[test]
 fn followers_forward_and_an_operator_moves_leadership() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::once("two")]);
-    site.found();
+    site.bootstrap();
     let leads: Vec<u16> = (0..3).map(|n| site[n].get("/leader").unwrap().status).collect();
     assert_eq!(leads, [200, 503, 503]);
-    site.wait_all_informed(0);
+    site.wait_all_succeeded(0);
     let told = site[0].tasks().unwrap();
     assert_eq!(told.len(), 2);
     let runs = site.resource.runs();
@@ -45,8 +45,8 @@ fn followers_forward_and_an_operator_moves_leadership() {
 #[test]
 fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     site[0].signal(Signal::STOP);
     let begun = Instant::now();
     let body = serde_json::json!({"enabled": false});
@@ -62,7 +62,7 @@ fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
 #[test]
 fn a_long_poll_answers_at_a_failover() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
-    site.found();
+    site.bootstrap();
     let api_client = site[2].api_client();
     let poll = move |index: u64| -> Cluster {
         let path = format!("/status/cluster?index={index}&wait=10s");

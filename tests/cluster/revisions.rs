@@ -27,7 +27,7 @@ fn only_an_edit_on_the_leader_or_an_upgrade_moves_the_revision() {
     for (agent, zone) in ["ams", "stale", "ams"].into_iter().enumerate() {
         put(&site[agent].dir.join("net.tfvars"), &format!("zone = \"{zone}\"\n"));
     }
-    site.found();
+    site.bootstrap();
     eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
     let first = task(&site, 2)["revision"]["id"].clone();
     write(&site, 0, "edited");
@@ -135,7 +135,7 @@ fn an_edit_of_an_outdated_copy_takes_nothing_back() {
     };
     site.shape.more = "task {\n name = \"net\"\n module = \"./module\"\n}\n".to_owned();
     (0..3).for_each(|agent| write(&site, agent, "1"));
-    site.found();
+    site.bootstrap();
     eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
     write(&site, 0, "2");
     let edited = run(&site);
@@ -156,7 +156,7 @@ fn a_revision_whose_runs_fail_names_the_way_back() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let block = |program: &str| format!("task {{\n name = \"net\"\n command = [\"{program}\"]\n}}\n");
     site.shape.more = block("/no/such/program");
-    site.found();
+    site.bootstrap();
     let reason = |site: &Site| task(site, 2)["sync"]["reason"].to_string();
     eventually("the first run fails", || reason(&site).contains("the last run failed"));
     assert!(!reason(&site).contains("rollback"), "there is no earlier revision");
@@ -182,7 +182,7 @@ fn site_with_limit(more: &str) -> Site {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     site.shape.more = r#"task { name = "net" module = "./module" variable_files = ["net.tfvars"] }"#.into();
     check_out(&site, 5000, "kbit", more);
-    site.found();
+    site.bootstrap();
     eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
     site
 }

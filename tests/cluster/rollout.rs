@@ -176,7 +176,7 @@ fn found(agents: usize, tasks: &str) -> Site {
     }
     fs::write(site.path().join("user"), "netadmin").unwrap();
     site.shape.more = tasks.replace("SITE", site.path().to_str().unwrap());
-    site.found();
+    site.bootstrap();
     site
 }
 

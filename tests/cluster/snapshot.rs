@@ -82,7 +82,7 @@ fn found_again(site: &mut Site, numbers: &[usize]) {
 #[test]
 fn a_new_cluster_goes_on_from_a_snapshot_and_the_agents_of_the_lost_one_stop() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let (state, saved, bad) = (push(&site, "net", 5000), file(&site, "saved"), file(&site, "bad"));
     assert_eq!(parsed(&site.command(2, &["snapshot", "save", "-json", &saved]))["source"], "leader");
     assert_eq!(std::fs::metadata(&saved).unwrap().permissions().mode() & 0o777, 0o600);
@@ -161,7 +161,7 @@ fn answer_of(mut stream: std::net::TcpStream) -> String {
 #[test]
 fn a_restore_whose_leader_dies_halfway_changes_nothing_and_can_be_repeated() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
-    site.found();
+    site.bootstrap();
     let saved = file(&site, "saved");
     for task in ["a", "b", "c"] {
         push(&site, task, 900_000);
@@ -201,7 +201,7 @@ fn a_survivor_gives_its_encrypted_data_while_it_runs_and_when_it_is_stopped() {
     let (key, stale, stopped) = (file(&site, "key"), file(&site, "stale"), file(&site, "stopped"));
     std::fs::write(&key, new_key()).unwrap();
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{key}\" }}");
-    site.found();
+    site.bootstrap();
     let (state, data) = (push(&site, "net", 5000), site[1].data().display().to_string());
     site[0].kill();
     site.wait_view(1, "nobody leads", |view| view.leader.is_none());
@@ -238,7 +238,7 @@ fn a_survivor_gives_its_encrypted_data_while_it_runs_and_when_it_is_stopped() {
 fn a_snapshot_of_format_1_is_restored() {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrade/data/format-1.snap");
     let mut site = Site::new(1, "lan", "3200ms", Vec::new());
-    site.found();
+    site.bootstrap();
     let shown = parsed(&offline(&["inspect", "-json", sample]));
     succeeds(&restore(&site, 0, &[sample]));
     assert_eq!(shown["tasks"][0], json!({"name": "made", "origin": "api"}));

@@ -174,7 +174,7 @@ fn the_first_run_from_a_copy_deletes_only_what_the_inputs_explain() {
         format!("task {{\n name = \"{name}\"\n variables = {{ rules = \"\\\"{rules}\\\"\" }}\n {rest}\n}}\n")
     };
     site.shape.more = task("plain", "none") + &task("hidden", "../../acl");
-    site.found();
+    site.bootstrap();
     let has = |site: &Site, task, key: &str| resources(site, task).to_string().contains(&format!("\"{key}\""));
     for task in ["plain", "hidden"] {
         eventually("all members are applied", || ["a1", "a2", "a3"].iter().all(|id| has(&site, task, id)));

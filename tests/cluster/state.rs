@@ -58,7 +58,7 @@ fn state(site: &Site, number: usize) -> Value {
 #[test]
 fn state_without_a_backend_is_kept_by_the_cluster_and_a_take_over_applies_nothing_again() {
     let (mut site, made) = site(0);
-    site.found();
+    site.bootstrap();
     applied(&site, 0, 1);
     let before = state(&site, 2);
     assert_eq!(before["resources"].as_array().unwrap().len(), 2);
@@ -114,7 +114,7 @@ fn a_run_that_was_promised_is_made_by_the_next_leader_though_nothing_has_changed
     let busy = format!("while [ -e {0} ]; do sleep 0.05; done", full.display());
     let busy = format!("task {{\n  name = \"busy\"\n  command = [\"sh\", \"-c\", \"{busy}\"]\n}}\n");
     site.shape.more = format!("max_parallel = 1\n{busy}{}", site.shape.more);
-    site.found();
+    site.bootstrap();
     applied(&site, 0, 1);
     // Occupies the only slot for runs, so that the run of `net` waits.
     std::fs::write(&full, "").unwrap();

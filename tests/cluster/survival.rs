@@ -8,8 +8,8 @@ use test_support::{Mode, Site, Task, eventually};
 #[test]
 fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     site[1].kill();
     site[2].kill();
     let stopped = eventually("the survivor stops leading", || !site[0].leads());
@@ -45,7 +45,7 @@ fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns()
 #[test]
 fn after_a_restart_of_all_a_voter_that_does_not_come_back_is_shown_as_down() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     (0..3).for_each(|number| site[number].kill());
     site.start(1);
     site.start(2);
@@ -98,7 +98,7 @@ fn tells_what_it_knew(site: &Site, number: usize) {
 #[test]
 fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::long("long")]);
-    site.found();
+    site.bootstrap();
     eventually("the first run is told", || site[2].tasks().is_some_and(|tasks| tasks["one"].status == "successful"));
     // Without a2, a result is shown only when a3 has it.
     site[1].kill();
@@ -128,7 +128,7 @@ fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
 #[test]
 fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let before = site.view(2).unwrap().epoch;
     for number in 0..3 {
         site[number].wait_log("cluster bootstrapped");
@@ -136,7 +136,7 @@ fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
     for number in 0..3 {
         site[number].kill();
     }
-    let took = site.found();
+    let took = site.bootstrap();
     println!("all killed and started again: the first leads after {took:.2?}");
     let view = site.view(2).unwrap();
     assert!(view.epoch > before, "{view:?}");
@@ -152,7 +152,7 @@ fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
 fn in_mode_alive_the_last_one_leads_and_the_lowest_again_after_healing() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.shape.mode = Mode::Alive;
-    site.found();
+    site.bootstrap();
     site[2].wait_log("no quorum is required");
     site[0].kill();
     site[1].kill();

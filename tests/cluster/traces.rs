@@ -126,7 +126,7 @@ task {{
         // The trace context of the agent's own environment is not passed on to its runs.
         site[number].env.push(("TRACEPARENT".to_owned(), format!("00-{}-{}-01", "a".repeat(32), "b".repeat(16))));
     }
-    site.found();
+    site.bootstrap();
 
     eventually("the module's trace is there", || root(&collector, "net", 1).is_some());
     let net = root(&collector, "net", 1).unwrap();
@@ -212,7 +212,7 @@ fn a_collector_that_is_away_keeps_no_run_and_no_shutdown_waiting() {
         site[number].env.push(("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), format!("http://127.0.0.1:{port}")));
         site[number].env.push(("OTEL_EXPORTER_OTLP_TIMEOUT".to_owned(), "300".to_owned()));
     }
-    site.found();
+    site.bootstrap();
     site[0].wait_log("traces cannot be delivered");
     let ran = site.resource.runs_of("tick").len();
     eventually("runs go on", || site.resource.runs_of("tick").len() > ran + 2);

@@ -4,13 +4,13 @@ use std::io::Write;
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use test_support::{Shape, Site, Task, eventually, new_key};
+use test_support::{Site, SiteConfig, Task, eventually, new_key};
 
 #[test]
 fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
-    let strange = |name: &str, key: Option<String>| Shape {
+    site.bootstrap();
+    let strange = |name: &str, key: Option<String>| SiteConfig {
         name: name.to_owned(),
         key,
         expect: 4,
@@ -48,7 +48,7 @@ fn agents_with_another_key_or_name_or_none_do_not_join_and_are_counted() {
 #[test]
 fn garbage_on_both_ports_disturbs_no_agent() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let target = site[0].gossip;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let before = dropped(&site, "");

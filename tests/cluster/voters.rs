@@ -6,7 +6,7 @@ use test_support::{Site, Task, eventually};
 #[test]
 fn later_agents_become_voters_and_one_that_leaves_is_none_any_more() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let (a4, a5) = (site.add(), site.add());
     site.start(a4);
     site.start(a5);
@@ -41,7 +41,7 @@ fn later_agents_become_voters_and_one_that_leaves_is_none_any_more() {
 #[test]
 fn an_agent_that_lost_its_disk_comes_back_as_a_learner_and_votes_again() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     site[2].kill();
     std::fs::remove_dir_all(site[2].data()).unwrap();
     site.start(2);
@@ -61,7 +61,7 @@ fn an_agent_that_lost_its_disk_comes_back_as_a_learner_and_votes_again() {
 #[test]
 fn only_a_member_that_is_down_is_forced_to_leave() {
     let mut site = Site::new(3, "lan", "1h", vec![Task::once("web")]);
-    site.found();
+    site.bootstrap();
     let says = |site: &Site, number, words: &[&str], code, expected: &str| {
         let output = site.command(number, words);
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -85,7 +85,7 @@ fn only_a_member_that_is_down_is_forced_to_leave() {
 #[test]
 fn replacements_of_a_lost_majority_name_the_recovery() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
-    site.found();
+    site.bootstrap();
     site[1].kill();
     site[2].kill();
     // A leader would begin to remove the vote of the lost disk.

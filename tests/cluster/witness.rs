@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::bodies::Cluster;
 use test_support::resource::{between, now};
-use test_support::{Shape, Site, Task, eventually};
+use test_support::{Site, SiteConfig, Task, eventually};
 
 /// `a3` of each site.
 const W: usize = 2;
@@ -13,7 +13,7 @@ const W: usize = 2;
 /// Writes the file of a witness, which defines no tasks, and starts it.
 fn start_witness(site: &mut Site, number: usize) {
     let more = "role = \"witness\"\n".to_owned();
-    site.configure_as(number, &Shape { tasks: Vec::new(), more, ..site.shape.clone() });
+    site.configure_as(number, &SiteConfig { tasks: Vec::new(), more, ..site.shape.clone() });
     site[number].start();
     site[number].wait_up();
     assert!(site[number].find_guardian().is_none(), "a witness has nothing that a guardian would end");
@@ -56,7 +56,7 @@ fn text_of(site: &Site, number: usize, words: &[&str]) -> String {
 #[test]
 fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.wait_all_informed(0);
+    site.wait_all_succeeded(0);
     for number in 0..3 {
         site.wait_view(number, "there are three members", |view| view.members.len() == 3);
         let view = site.view(number).unwrap();
@@ -99,7 +99,7 @@ fn two_agents_and_a_witness_survive_the_loss_of_any_one() {
 #[test]
 fn the_other_agent_recovers_data_that_only_the_witness_has() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
-    site.wait_all_informed(0);
+    site.wait_all_succeeded(0);
     site[1].kill();
     // Only a1 and the witness store these changes. A definition is small, but a plan or a log is a file of its own.
     assert_eq!(site[0].send("PATCH", "/v1/tasks/two", Some(&json!({"enabled": false}))).unwrap().status, 200);
@@ -161,7 +161,7 @@ fn a_second_loss_stops_the_tasks_and_says_why() {
 #[test]
 fn a_witness_answers_as_a_follower_and_is_named() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
-    site.wait_all_informed(0);
+    site.wait_all_succeeded(0);
     eventually("it knows the leader's tasks", || site[W].tasks().is_some_and(|tasks| tasks.len() == 2));
     assert_eq!(site[W].send("PATCH", "/v1/tasks/two", Some(&json!({"enabled": false}))).unwrap().status, 200);
     assert!(!site[0].tasks().unwrap()["two"].enabled);
@@ -206,7 +206,7 @@ fn a_witness_answers_as_a_follower_and_is_named() {
 #[test]
 fn an_agent_that_is_restarted_as_a_witness_leads_no_more_until_it_is_restarted_as_one() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     site[0].signal(rustix::process::Signal::TERM);
     site[0].wait_end();
     start_witness(&mut site, 0);
@@ -244,7 +244,7 @@ fn an_agent_that_is_restarted_as_a_witness_leads_no_more_until_it_is_restarted_a
 #[test]
 fn a_witness_that_joins_two_agents_becomes_the_third_voter_and_founders_that_are_all_witnesses_say_so() {
     let mut site = Site::new(2, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     let witness = site.add();
     start_witness(&mut site, witness);
     for number in [0, 1, witness] {

@@ -152,7 +152,7 @@ fn generated_files_replace_nothing_of_the_user() {
     assert!(first(".", &[task("fw", "./fw/inner", "")]).starts_with("warning: the module fw/inner is inside"));
     assert_eq!(first(".", &[task("edge", "./fw", "")]), "");
 
-    let context = load_in(&dir, &["a.hcl"]).unwrap().api.objects;
+    let context = load_in(&dir, &["a.hcl"]).unwrap().api.object_context;
     let object = serde_json::json!({"name": "fw", "module": "./fw", "condition": {"schedule": {"cron": "@daily"}}});
     assert!(
         config::task_object::from_object(&object, &context)

@@ -23,7 +23,7 @@ async fn after_an_outage_all_is_caught_up_and_nothing_was_ever_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
-    consul.start_again();
+    consul.restart();
     consul.register_node("b", "web", "passing");
     consul.put_key("k", "2");
     watcher.until_pairs(&k, &[("k", "2")]).await;
@@ -51,7 +51,7 @@ async fn a_consul_that_came_back_without_data_is_followed_again() {
     of_many.until("the first answer", |it| it.last.len() == 1).await;
     consul.stop();
     consul.lose_data();
-    consul.start_again();
+    consul.restart();
     consul.register_node("b", "web", "passing");
     watcher.until_instances(&web, &["b/web"]).await;
     watcher.until_pairs(&k, &[]).await;

@@ -3,7 +3,7 @@
 use quorate::definition::Data;
 use quorate::definition::consul_query::{CatalogQuery, ConsulQuery};
 use quorate::source::consul::{ConsulError, Settings};
-use quorate::task::Seen;
+use quorate::task::SeenNames;
 use serde_json::json;
 
 use super::agent::{ROOT, WatchedConsul};
@@ -160,7 +160,7 @@ async fn a_limited_token_follows_what_it_sees(consul: &WatchedConsul) {
 /// Returns the watcher of a new leader, where the last run saw `web` on these nodes.
 async fn taking_over(settings: &Settings, nodes: &[&str]) -> TestWatcher {
     let nodes = nodes.iter().map(|node| (*node).to_owned()).collect();
-    TestWatcher::expecting(settings, &service("web"), Seen { nodes, ..Seen::default() }).await
+    TestWatcher::expecting(settings, &service("web"), SeenNames { nodes, ..SeenNames::default() }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +182,7 @@ async fn other_evidence_counts_where_the_question_for_rights_is_refused() {
     taking_over(&root, &["a", "b"]).await.until_instances(&web, &[]).await;
     let mut watcher = taking_over(&limited, &["a", "b"]).await;
     until_hidden(&mut watcher, &web, "cannot verify node:read for \"b\"").await;
-    watcher.inner.set_baselines([(web.clone(), Seen::default())].into());
+    watcher.inner.set_baselines([(web.clone(), SeenNames::default())].into());
     watcher.until_instances(&web, &[]).await;
     consul.put("acl/policy", &json!({"Name": "acls", "Rules": "acl = \"read\""}));
     consul.put("acl/role", &json!({"Name": "team", "Policies": [{"Name": "tasks"}]}));
@@ -192,7 +192,8 @@ async fn other_evidence_counts_where_the_question_for_rights_is_refused() {
     until_hidden(&mut taking_over(&reads_rules, &["c"]).await, &web, "is missing node:read for \"c\"").await;
 
     // Consul responds for each key individually.
-    let (keys, had) = (key("app/", true), |key: &str| Seen { keys: [key.to_owned()].into(), ..Seen::default() });
+    let (keys, had) =
+        (key("app/", true), |key: &str| SeenNames { keys: [key.to_owned()].into(), ..SeenNames::default() });
     TestWatcher::expecting(&limited, &keys, had("app/gone")).await.until_pairs(&keys, &[("app/x", "1")]).await;
     until_hidden(&mut TestWatcher::expecting(&limited, &keys, had("app/y")).await, &keys, "is missing key:read").await;
 
@@ -209,7 +210,7 @@ async fn a_key_that_is_denied_on_purpose_holds_nothing_back() {
     consul.as_newer();
     consul.put_key("app/secret", "1");
     grant(&consul, &LIMITED, &["key \"app/secret\""]);
-    for seen in [Seen::default(), Seen { keys: ["app/gone".to_owned()].into(), ..Seen::default() }] {
+    for seen in [SeenNames::default(), SeenNames { keys: ["app/gone".to_owned()].into(), ..SeenNames::default() }] {
         let mut watcher = TestWatcher::expecting(&with_token(&consul), &keys, seen).await;
         watcher.until_pairs(&keys, &[]).await;
         assert_eq!(watcher.failures, []);

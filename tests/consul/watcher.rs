@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::definition::consul_query::ConsulQuery;
 use quorate::definition::{Data, Instance};
 use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
-use quorate::task::Seen;
+use quorate::task::SeenNames;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Long, because the machine may be busy. Updates normally arrive within milliseconds.
@@ -30,7 +30,7 @@ impl TestWatcher {
     }
 
     /// Starts watching as a new leader, where the last run saw these names.
-    pub(crate) async fn expecting(settings: &Settings, query: &ConsulQuery, seen: Seen) -> Self {
+    pub(crate) async fn expecting(settings: &Settings, query: &ConsulQuery, seen: SeenNames) -> Self {
         let watcher = Self::start(settings, &[]).await;
         watcher.inner.set_baselines([(query.clone(), seen)].into());
         watcher.inner.set_queries([query.clone()].into());

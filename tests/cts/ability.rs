@@ -43,7 +43,7 @@ fn an_agent_with_fewer_rights_is_named_and_does_not_keep_the_leadership() {
     for (number, token) in ["root", LIMITED, "root"].into_iter().enumerate() {
         site[number].env.push(("CONSUL_HTTP_TOKEN".to_owned(), token.to_owned()));
     }
-    site.found();
+    site.bootstrap();
     until("the first run", || runs(&file) == [2]);
 
     let get = |number: usize, path| site[number].api_client().get(path).unwrap();

@@ -15,7 +15,7 @@ fn module_task(sandbox: &Sandbox) -> String {
 }
 
 fn single_agent(sandbox: &Sandbox, env: &[(&str, &str)]) -> Agent {
-    let agent = sandbox.begin_with(&["start", "-id", "a1", "-http-addr", "127.0.0.1:0"], env);
+    let agent = sandbox.start_with_env(&["start", "-id", "a1", "-http-addr", "127.0.0.1:0"], env);
     agent.wait_leading();
     agent
 }
@@ -28,7 +28,7 @@ fn a_task_follows_consul_after_a_failover_and_a_restart() {
     for number in 0..3 {
         site[number].env.push(("CONSUL_HTTP_ADDR".to_owned(), consul.address()));
     }
-    site.found();
+    site.bootstrap();
     let file = site.path().join("inputs");
     let task = json!({"task": {
         "name": "t", "command": ["sh", "-c", "cat > $0", file], "condition": {"services": {"names": ["web"]}}
@@ -69,7 +69,7 @@ fn a_cluster_that_needs_no_consul_is_ready_and_never_connects() {
     for number in 0..3 {
         site[number].env.push(("CONSUL_HTTP_ADDR".to_owned(), silent.local_addr().unwrap().to_string()));
     }
-    site.found();
+    site.bootstrap();
     for number in 0..3 {
         until("it is ready", || site.command(number, &["ready"]).status.success());
     }

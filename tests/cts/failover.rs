@@ -54,7 +54,7 @@ fn leaders_die_and_consul_stands_still_while_instances_come() {
         registered
     };
     register(1);
-    site.found();
+    site.bootstrap();
     applied(&site, 0, &record, 1);
 
     // The leader dies while instances are applied.

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use test_support::files::text_of;
-use test_support::net::Island;
+use test_support::net::LoopbackNamespace;
 use test_support::programs::isolated;
 use test_support::{Running, binary, consul, until};
 
@@ -35,7 +35,7 @@ impl Drop for Shell {
 fn a_service_in_consul_leads_to_a_real_change() {
     let page = text_of("docs/getting-started.md");
     let steps = steps(&page);
-    let (island, dir) = (Island::create(), tempfile::tempdir().unwrap());
+    let (island, dir) = (LoopbackNamespace::create(), tempfile::tempdir().unwrap());
     let (bin, log, work) = (dir.path().join("bin"), dir.path().join("log"), dir.path().join("first-task"));
     fs::create_dir(&bin).unwrap();
     std::os::unix::fs::symlink(consul::binary(), bin.join("consul")).unwrap();

@@ -24,8 +24,8 @@ fn only_a_request_after_the_loss_overrules_a_guard_under_the_next_leader() {
         let count = |line: &str| Some(serde_json::from_str::<Value>(line).ok()?["services"].as_object()?.len());
         fs::read_to_string(&file).unwrap_or_default().lines().filter_map(count).collect()
     };
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
 
     fs::write(&slow, "").unwrap();
     assert_eq!(site[0].send("POST", "/v1/tasks/t/run", None).unwrap().status, 202);
@@ -70,7 +70,7 @@ fn an_approval_overrules_a_guard_only_for_the_loss_that_its_plan_has() {
         consul.address(),
         json!(module)
     );
-    site.found();
+    site.bootstrap();
     let task = |agent: usize| site[agent].get("/v1/cluster/tasks").unwrap().json::<Value>()["tasks"][0].clone();
     let is_guarded = |agent: usize| task(agent)["activity"].to_string().contains("guard: only 2 instances");
     let approve = |agent: usize| {
@@ -128,7 +128,7 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
         task["name"] == name && task["activity"].to_string().contains("guard: 2 of 2 previously applied instances")
     };
     site.shape.more = files(Some("old"));
-    site.found();
+    site.bootstrap();
     until("it has applied", || task(&site)["events"][0]["outcome"] == "success");
 
     reload(&mut site, None);
@@ -157,7 +157,7 @@ fn a_deployment_overrules_no_guard() {
     consul.register("web", "w1", "10.0.0.1");
     let mut site = Site::new(1, "calm", "1h", Vec::new());
     site.shape.more = format!("consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\n", consul.address());
-    site.found();
+    site.bootstrap();
     let file = site.path().join("runs");
     let deploy = |min_instances: u32| {
         let task = json!({"task": {"name": "t", "command": ["sh", "-c", format!("echo {min_instances} >> $0"), file],

@@ -12,7 +12,7 @@ const CONSUL: usize = 3;
 
 #[test]
 fn leadership_stops_rotating_at_the_connection_limit_but_still_leaves_a_faulty_agent() {
-    let mut site = Site::on_hosts_and(3, 1, "calm", "7s", Vec::new());
+    let mut site = Site::with_extra_hosts(3, 1, "calm", "7s", Vec::new());
     let limits = json!({"limits": {"http_max_conns_per_client": 6}});
     let consul = Consul::on_host_with("10.77.0.4", site.net.as_ref().unwrap().host(CONSUL), &limits);
     let done = site.path().join("done");
@@ -22,7 +22,7 @@ fn leadership_stops_rotating_at_the_connection_limit_but_still_leaves_a_faulty_a
         consul.address()
     );
     site.shape.more += &key_watchers(10);
-    site.found();
+    site.bootstrap();
 
     let leader = || site.view(0)?.leader;
     let stays = |number: &usize| {
@@ -45,7 +45,7 @@ fn watches_leave_file_descriptors_for_other_work() {
     let mut site = Site::new(1, "calm", "7s", Vec::new());
     site.shape.more = format!("consul {{ address = \"{}\" }}\nmax_parallel = 1\n", consul.address());
     site.shape.more += "task { name = \"other\" command = [\"true\"] }\n";
-    site.found();
+    site.bootstrap();
     until("the agent runs tasks", || site.command(0, &["task", "run", "-wait", "other"]).status.success());
     let pid = Pid::from_raw(site[0].pid().try_into().unwrap());
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(128), maximum: Some(128) }).unwrap();

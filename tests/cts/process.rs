@@ -85,7 +85,7 @@ fn consul_comes_back_empty() {
     consul.stop();
     until("it says so", || sandbox.log().contains("Consul cannot be read"));
     assert_eq!(agent.status("edge"), "successful");
-    consul.start_again();
+    consul.restart();
     consul.register("api", "api-2", "10.0.0.2");
     until("the new instance is applied", || sandbox.resources("edge") == ["api-2"]);
     consul.register("api", "api-3", "10.0.0.3");

@@ -38,7 +38,7 @@ fn the_agent_registers_again_when_consul_has_lost_it() {
     let is_known = |consul: &Consul| consul.get("agent/services").get("cts-03").is_some();
     until("it is registered", || is_known(&consul));
     consul.stop();
-    consul.start_again();
+    consul.restart();
     until("it is registered again", || is_known(&consul));
     consul.deregister("cts-03");
     until("it is registered again", || is_known(&consul));
@@ -117,7 +117,7 @@ fn a_second_agent_with_the_same_id_does_not_touch_the_registration() {
     let consul = Consul::start();
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     site.shape.more = format!("consul {{\n address = \"{}\"\n}}\n", consul.address());
-    site.found();
+    site.bootstrap();
     let port = json!(site[1].addr.port());
     let registered = || consul.get("agent/services")["a2"]["Port"].clone();
     until("a2 is registered", || registered() == port);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use test_support::certificates::{Use, authority, issue, own};
+use test_support::certificates::{Use, issue, new_ca, self_signed};
 use test_support::{Consul, free_port, until};
 
 use crate::harness::{CtsSandbox, task};
@@ -30,7 +30,7 @@ struct Secured {
 impl Secured {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (ca, other) = (authority("the authority"), authority("another authority"));
+        let (ca, other) = (new_ca("the authority"), new_ca("another authority"));
         fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
         fs::write(dir.path().join("other.pem"), other.pem()).unwrap();
         issue(dir.path(), &ca, "server", Use::Server);
@@ -119,7 +119,7 @@ fn all_goes_by_mutual_tls_and_a_token_with_few_rights() {
 #[test]
 fn a_consul_whose_certificate_is_trusted_by_itself_is_taken() {
     let dir = tempfile::tempdir().unwrap();
-    own(dir.path(), "server");
+    self_signed(dir.path(), "server");
     let https = free_port();
     let file = |name: &str| json!(dir.path().join(name));
     let (cert, key) = (file("server.pem"), file("server.key"));

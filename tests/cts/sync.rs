@@ -40,8 +40,8 @@ fn a_guarded_task_is_behind_in_the_api_the_metrics_and_the_notices_until_a_reque
         consul.register_as(&json!({"ID": id, "Name": "web", "Address": "10.0.0.1", "Port": 80}));
     }
     let mut site = site(&consul, "command = [\"true\"]\n min_instances = 2");
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     until("it is in sync", || task(&site, 2)["sync"]["state"] == "in-sync");
     consul.deregister("w2");
     until("a notice names the command", || read(&site, "notices").ends_with("run: quorate task run t\n"));
@@ -78,7 +78,7 @@ fn a_change_that_no_variable_shows_replaces_no_plan_and_causes_no_apply() {
     fs::create_dir(site.path().join("module")).unwrap();
     let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { triggers_replace = timestamp() }\n";
     fs::write(site.path().join("module/main.tf"), text).unwrap();
-    site.found();
+    site.bootstrap();
     let is_skipped = |outcome: &str| {
         let newest = &get(&site, 0, "/v1/runs")["runs"][0];
         newest["skipped"] == true && newest["outcome"] == outcome
@@ -107,7 +107,7 @@ fn a_killed_apply_is_lost_also_with_a_state_in_consul() {
     fs::create_dir(site.path().join("module")).unwrap();
     let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" {\n provisioner \"local-exec\" { command = \"kill -9 $PPID\" }\n}\n";
     fs::write(site.path().join("module/main.tf"), text).unwrap();
-    site.found();
+    site.bootstrap();
     until("the run has failed", || task(&site, 0)["events"][0]["outcome"] == "failure");
     let held = task(&site, 0);
     assert_eq!((&held["holds"][0]["reason"], &held["sync"]["reason"]["name"]), (&json!("lost-apply"), &json!("held")));

@@ -131,7 +131,7 @@ fn found(agents: usize, consul: &Consul) -> Site {
     consul.register("web", "web-3", "10.0.0.3");
     let mut site = Site::new(agents, "lan", "1h", Vec::new());
     site.shape.more = TASKS.replace("CONSUL", &consul.address()).replace("SITE", site.path().to_str().unwrap());
-    site.found();
+    site.bootstrap();
     assert_eq!(stdout(&quorate(&site, agents - 1, "task wait")), "Applied: balancer, dns\n");
     site
 }

@@ -231,7 +231,7 @@ fn without_a_configured_id_an_agent_keeps_the_one_of_its_data() {
     let check = sandbox.run(&["config", "check", "-config-file", "agent.hcl"]);
     let said = String::from_utf8_lossy(&check.stdout);
     assert!(check.status.success() && said.contains("agent    a1,") && said.contains("using the ID"), "{said}");
-    let agent = sandbox.begin(&["start", "-config-file", "agent.hcl"]);
+    let agent = sandbox.start_with_args(&["start", "-config-file", "agent.hcl"]);
     agent.wait_leading();
     assert_eq!(agent.json("/v1/cluster")["observed_by"], "a1");
     agent.wait_log("using the ID from the data directory, a1");

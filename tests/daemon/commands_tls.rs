@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use test_support::certificates::own;
+use test_support::certificates::self_signed;
 use test_support::{Agent, Sandbox, poll};
 
 use super::tls::sandbox;
@@ -116,7 +116,7 @@ fn tls_to_an_agent_without_it_is_reported() {
 fn certificates_that_are_trusted_by_themselves_may_be_authorities() {
     let sandbox = sandbox();
     for name in ["server", "client", "stranger"] {
-        own(&sandbox.path(""), name);
+        self_signed(&sandbox.path(""), name);
     }
     sandbox.file("ca.pem", std::fs::read(sandbox.path("server.pem")).unwrap());
     std::fs::create_dir_all(sandbox.path("clients")).unwrap();
@@ -200,7 +200,7 @@ fn a_protocol_mismatch_with_consul_is_reported() {
 #[test]
 fn downloads_know_the_same_certificates() {
     let sandbox = sandbox();
-    own(&sandbox.path(""), "server");
+    self_signed(&sandbox.path(""), "server");
     // An agent's API has no releases, but its certificate is checked first.
     let agent = sandbox.start(SERVER);
     sandbox.file("module/main.tf", "variable \"services\" {}\n");

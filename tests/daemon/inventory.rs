@@ -194,7 +194,7 @@ fn a_follower_that_cannot_poll_is_passed_over_and_the_next_leader_polls_before_i
     for (number, name) in ["first", "broken", "third"].into_iter().enumerate() {
         site[number].env.push(("LC_AGENT".to_owned(), name.to_owned()));
     }
-    site.found();
+    site.bootstrap();
     until("a1 has run, and a3 has tried the program", || {
         runs(&sandbox) == [1] && sandbox.path("polled-third").exists()
     });
@@ -218,7 +218,7 @@ fn a_failover_during_an_outage_moves_the_leadership_only_once() {
     let program = format!("\"-c\", \"cd {dir} && cat output && touch polled-$LC_AGENT\"");
     site.shape.more = CONFIG.replace("\"list\"", &program).replace("cat >>", &format!("cd {dir}; cat >>"));
     site[2].env.push(("LC_AGENT".to_owned(), "third".to_owned()));
-    site.found();
+    site.bootstrap();
     until("a1 has run, and a3 has polled", || runs(&sandbox) == [1] && sandbox.path("polled-third").exists());
 
     fs::remove_file(sandbox.path("output")).unwrap();

@@ -19,7 +19,7 @@ fn site() -> ApiSite {
     };
     let config = std::fs::read_to_string(site[0].config()).unwrap() + &["web-1", "web-2", "db"].map(task).concat();
     std::fs::write(site[0].config(), config).unwrap();
-    site.found();
+    site.bootstrap();
     until("all have run", || site.call(0, "GET", "/v1/status", None).1["task_summary"]["status"]["successful"] == 3);
     site
 }

@@ -89,7 +89,7 @@ fn start() -> (Sandbox, Site) {
     for number in 0..3 {
         site[number].env.push(("LC_AGENT".to_owned(), format!("agent-{number}")));
     }
-    site.found();
+    site.bootstrap();
     wait(&site, &[]);
     assert_eq!(device(&sandbox), ["f1", "a1"]);
     (sandbox, site)

@@ -18,7 +18,7 @@ fn flags_take_both_forms_with_and_without_start() {
         let config = "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n";
         sandbox.file("conf/a.hcl", config);
         sandbox.file("agent.hcl", config);
-        let agent = sandbox.begin(args);
+        let agent = sandbox.start_with_args(args);
         agent.wait_leading();
         assert_eq!(agent.json("/v1/cluster")["members"][0]["id"], "a1", "{args:?}");
         assert!(agent.stop().success());

@@ -10,7 +10,7 @@ const TASK: &str =
     "task {\n  name = \"there\"\n  command = [\"true\"]\n  condition \"schedule\" { cron = \"0 0 1 1 *\" }\n}\n";
 
 fn begin(sandbox: &Sandbox) -> Agent {
-    sandbox.begin(&["start", "-config-file", "agent.hcl"])
+    sandbox.start_with_args(&["start", "-config-file", "agent.hcl"])
 }
 
 #[test]

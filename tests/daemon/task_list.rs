@@ -11,7 +11,7 @@ task { name = "works"  command = ["true"] }
 #[test]
 fn a_pipe_gets_one_line_for_each_task_and_standard_error_the_reasons() {
     let mut site = ApiSite::new(1, TASKS);
-    site.found();
+    site.bootstrap();
     let list = || site.quorate(0, None, &["task", "list"]);
     until("the failure is explained", || stderr(&list()).contains("quorate task run fails"));
     assert!(site.quorate(0, None, &["pause", "-reason", "cables"]).status.success());

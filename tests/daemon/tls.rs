@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use reqwest::{Certificate, Client, Identity};
-use test_support::certificates::{Use, authority, issue};
+use test_support::certificates::{Use, issue, new_ca};
 use test_support::{Sandbox, free_port, poll};
 
 const SERVER_ONLY: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
@@ -74,7 +74,7 @@ fn a_follower_forwards_to_the_leader_with_or_without_tls() {
             let cluster = format!("high_availability {{\n cluster {{\n gossip {{\n {gossip}\n }}\n }}\n}}\n");
             let task = "task {\n name = \"one\"\n command = [\"true\"]\n}\n";
             places[i].file("agent.hcl", format!("id = \"a{i}\"\nhttp_addr = \"127.0.0.1:0\"\n{tls}{cluster}{task}"));
-            places[i].begin(&["start", "-config-file", "agent.hcl"])
+            places[i].start_with_args(&["start", "-config-file", "agent.hcl"])
         })
         .collect();
     let ask = |i: usize, path: &str| match i {
@@ -167,8 +167,8 @@ fn a_certificate_without_effect_is_a_warning() {
 /// Returns a directory with the files of a CA (`ca`), its server and client, and an untrusted party.
 pub(crate) fn sandbox() -> Sandbox {
     let sandbox = Sandbox::new();
-    let ca = authority("the authority");
-    let other = authority("another authority");
+    let ca = new_ca("the authority");
+    let other = new_ca("another authority");
     sandbox.file("ca.pem", ca.pem());
     sandbox.file("authorities/ca.pem", ca.pem());
     sandbox.file("authorities/README", "not a certificate\n");

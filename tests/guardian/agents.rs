@@ -79,7 +79,7 @@ impl Drop for Other {
 async fn be_an_agent(script: &str) {
     let var = |name: &str| std::env::var_os(name).map(|value| value.into_string().unwrap());
     let say = |text: String| std::io::stdout().write_all(format!("{text}\n").as_bytes()).unwrap();
-    let containment = if var(NO_CGROUPS).is_some() { Containment::NoCgroups } else { Containment::Best };
+    let containment = if var(NO_CGROUPS).is_some() { Containment::NoCgroups } else { Containment::BestAvailable };
     let length = Duration::from_millis(var(LEASE_MS).unwrap().parse().unwrap());
     let mut agent = GuardianClient::start(containment);
     let to = var(PEER).unwrap().parse().unwrap();
@@ -102,7 +102,7 @@ async fn be_an_agent(script: &str) {
             _ = renewal.tick() => agent.guardian.extend_deadline(&lease(1, length)),
             notice = agent.notices.recv() => match notice {
                 Some(GuardianEvent::Output { bytes, .. }) => say(String::from_utf8_lossy(&bytes).trim_end().to_owned()),
-                Some(GuardianEvent::Exited { by, .. }) => say(format!("exited {by:?}")),
+                Some(GuardianEvent::Exited { cause, .. }) => say(format!("exited {cause:?}")),
                 Some(GuardianEvent::Ready { .. }) => {}
                 Some(GuardianEvent::Lost { .. }) | None => return,
             },
@@ -135,7 +135,7 @@ async fn an_agent_in_a_process_of_its_own_runs_things() {
         return be_an_agent(script.to_str().unwrap()).await;
     }
     let (_socket, address) = peer();
-    let mut other = Other::start("echo up; sleep 0.1; echo done", address, LIMIT, Containment::Best);
+    let mut other = Other::start("echo up; sleep 0.1; echo done", address, LIMIT, Containment::BestAvailable);
     assert_eq!(other.line("do"), "ne");
     assert_eq!(other.line("exited "), "Itself");
 }
@@ -187,7 +187,7 @@ fn a_signal_to_the_agents_group_reaches_neither_guardian_nor_run() {
          while :; do sleep 0.02; done; : MARK"
         .replace("MARK", &marker)
         .replace("NOTE", note.to_str().unwrap());
-    let other = Other::start(&script, address, LIMIT, Containment::Best);
+    let other = Other::start(&script, address, LIMIT, Containment::BestAvailable);
     kill_process_group(pid_of(other.pid()), Signal::INT).unwrap();
     kill_process_group(pid_of(other.pid()), Signal::TERM).unwrap();
     released(&socket, &marker);
@@ -241,7 +241,7 @@ async fn a_guardian_writes_no_core_dump_regardless_of_its_limit_and_runs_keep_th
         line.split_whitespace().nth(4).unwrap_or_default().to_owned()
     };
     let own = limit(&std::fs::read_to_string("/proc/self/limits").unwrap());
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     assert_eq!(limit(&agent.run(shell("cat /proc/self/limits")).await.stdout), own);
     let dir = tempfile::tempdir().unwrap();
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();

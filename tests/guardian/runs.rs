@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate::clock;
-use quorate::guardian::{Cause, Containment, Exit, GuardianError, GuardianEvent, Launch, Refusal, RunKey};
+use quorate::guardian::{
+    Containment, Exit, ExitCause, GuardianError, GuardianEvent, LaunchOptions, RunKey, SpawnRejection,
+};
 use quorate_proto::Epoch;
 use rustix::io::FdFlags;
 use test_support::eventually;
@@ -20,14 +22,14 @@ async fn a_run_reports_its_output_and_its_exit_code() {
         let mut agent = GuardianClient::start(containment);
         let ended = agent.run(shell("echo out; echo err >&2; exit 3")).await;
         assert_eq!((ended.stdout.as_str(), ended.stderr.as_str()), ("out\n", "err\n"));
-        assert_eq!((ended.exit, ended.by, ended.swept, ended.lost), (Exit::Code(3), Cause::Itself, 0, 0));
+        assert_eq!((ended.exit, ended.by, ended.swept, ended.lost), (Exit::Code(3), ExitCause::Natural, 0, 0));
         assert!(agent.guardian.running().is_empty());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standard_input_arrives_whole_and_ends() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("wc -c");
     spawn.stdin = vec![b'x'; 1_000_000];
     assert_eq!(agent.run(spawn).await.stdout.trim(), "1000000");
@@ -38,7 +40,7 @@ async fn standard_input_arrives_whole_and_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_environment_is_what_was_given_and_the_three_marks() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("env | sort");
     spawn.env.push((OsString::from("COLOUR"), OsString::from("blue")));
     spawn.env.push((OsString::from("QUORATE_EPOCH"), OsString::from("forged")));
@@ -55,12 +57,12 @@ async fn the_environment_is_what_was_given_and_the_three_marks() {
 /// With `LD_DEBUG` the loader prints which program it starts. The variable must not take effect for our own launcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_environment_of_an_unprivileged_run_reaches_its_program_and_not_the_launcher() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("env");
     for (name, value) in [("LD_DEBUG", "files"), ("COLOUR", "blue"), ("QUORATE_EPOCH", "forged")] {
         spawn.env.push((OsString::from(name), OsString::from(value)));
     }
-    spawn.launch = Launch { no_new_privs: true, ..Launch::default() };
+    spawn.launch = LaunchOptions { no_new_privs: true, ..LaunchOptions::default() };
     let ended = agent.run(spawn).await;
     assert!(ended.stderr.contains("transferring control: sh\n"), "the program has it: {}", ended.stderr);
     assert!(!ended.stderr.contains("quorate"), "{}", ended.stderr);
@@ -76,13 +78,13 @@ async fn a_run_inherits_no_descriptors_of_the_agent() {
     let passed = tempfile::NamedTempFile::new().expect("a file");
     // A shell leaves descriptors open for its children in this way.
     rustix::io::fcntl_setfd(passed.as_file(), FdFlags::empty()).expect("pass it on");
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let guardian = format!("/proc/{}/fd", agent.guardian.pid());
     let is_passed = |entry: std::fs::DirEntry| std::fs::read_link(entry.path()).is_ok_and(|to| to == passed.path());
     assert!(std::fs::read_dir(guardian).expect("its descriptors").flatten().any(is_passed), "the guardian has it");
     for no_new_privs in [false, true] {
         let mut spawn = shell("readlink /proc/$$/fd/*");
-        spawn.launch = Launch { no_new_privs, ..Launch::default() };
+        spawn.launch = LaunchOptions { no_new_privs, ..LaunchOptions::default() };
         let ended = agent.run(spawn).await;
         assert!(ended.stdout.contains("pipe:"), "{ended:?}");
         assert!(!ended.stdout.contains(passed.path().to_str().expect("text")), "{}", ended.stdout);
@@ -91,7 +93,7 @@ async fn a_run_inherits_no_descriptors_of_the_agent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_cannot_start_is_refused_with_the_reason() {
-    let agent = GuardianClient::start(Containment::Best);
+    let agent = GuardianClient::start(Containment::BestAvailable);
     let mut missing = shell("");
     missing.argv = vec![OsString::from("quorate-no-such-program")];
     let error = agent.spawn(missing, &long_lease()).await.unwrap_err().to_string();
@@ -108,7 +110,7 @@ async fn a_run_that_cannot_start_is_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_live_lease_nothing_starts() {
-    let agent = GuardianClient::start(Containment::Best);
+    let agent = GuardianClient::start(Containment::BestAvailable);
     let over = lease(1, Duration::ZERO);
     assert_eq!(agent.spawn(shell("true"), &over).await, Err(GuardianError::NoLease(Epoch(1))));
     let margin = Duration::from_secs(5);
@@ -120,12 +122,12 @@ async fn without_a_live_lease_nothing_starts() {
     let ended = lease(1, Duration::from_millis(1));
     eventually("the lease is over", || !ended.is_live(Duration::ZERO, clock::now()));
     let late = agent.guardian.spawn(shell("true"), &ended, Duration::ZERO, before).await;
-    assert_eq!(late, Err(GuardianError::Refused(Refusal::NoAuthority(Epoch(1)))));
+    assert_eq!(late, Err(GuardianError::Rejected(SpawnRejection::LeaseExpired(Epoch(1)))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_epoch_and_a_second_run_of_a_task_are_refused() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let spawn = shell("echo up; sleep 1000");
     let key = spawn.run.clone();
     agent.spawn(spawn.clone(), &lease(7, LIMIT)).await.unwrap();
@@ -133,18 +135,18 @@ async fn an_older_epoch_and_a_second_run_of_a_task_are_refused() {
     let mut second = spawn.clone();
     second.run = RunKey::new(key.task.clone(), uuid::Uuid::new_v4());
     for again in [&spawn, &second] {
-        assert_eq!(agent.spawn(again.clone(), &lease(7, LIMIT)).await, Err(Refusal::Busy(key.clone()).into()));
+        assert_eq!(agent.spawn(again.clone(), &lease(7, LIMIT)).await, Err(SpawnRejection::Busy(key.clone()).into()));
     }
     agent.guardian.stop(&key, "told to", None);
     agent.ended(&key).await;
     agent.spawn(spawn, &lease(7, LIMIT)).await.expect("the next step under the same key");
     let old = agent.spawn(shell("true"), &lease(6, LIMIT)).await;
-    assert_eq!(old, Err(Refusal::NoAuthority(Epoch(6)).into()));
+    assert_eq!(old, Err(SpawnRejection::LeaseExpired(Epoch(6)).into()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lossless_run_waits_for_a_slow_reader() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("yes | head -c 10000000");
     spawn.lossless = true;
     let key = spawn.run.clone();
@@ -157,7 +159,7 @@ async fn a_lossless_run_waits_for_a_slow_reader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let spawn = shell("yes | head -c 30000000; echo; echo last");
     let key = spawn.run.clone();
     let pid = agent.spawn(spawn, &long_lease()).await.unwrap();
@@ -181,7 +183,7 @@ async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bye_ends_the_guardian_and_its_runs() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let marker = marker();
     agent.spawn(shell(&format!("echo up; sleep {marker}; sleep {marker}")), &long_lease()).await.unwrap();
     agent.up().await;
@@ -191,7 +193,7 @@ async fn bye_ends_the_guardian_and_its_runs() {
     assert!(!exists(pid), "{:?}", state(pid));
     loop {
         match tokio::time::timeout(LIMIT, agent.notices.recv()).await.expect("an end") {
-            Some(GuardianEvent::Lost { why }) => panic!("a clean end is no loss: {why}"),
+            Some(GuardianEvent::Lost { reason }) => panic!("a clean end is no loss: {reason}"),
             Some(_) => {}
             None => break,
         }
@@ -200,7 +202,7 @@ async fn bye_ends_the_guardian_and_its_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guardian_whose_handle_is_dropped_stops_its_runs_and_exits() {
-    let GuardianClient { guardian, mut notices } = GuardianClient::start(Containment::Best);
+    let GuardianClient { guardian, mut notices } = GuardianClient::start(Containment::BestAvailable);
     let marker = marker();
     let spawn = shell(&format!("sleep {marker}; sleep {marker}"));
     guardian.spawn(spawn, &long_lease(), Duration::ZERO, clock::now()).await.unwrap();

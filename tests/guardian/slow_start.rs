@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate::clock;
-use quorate::guardian::{Cause, Exit, Spawn};
+use quorate::guardian::{Exit, ExitCause, Spawn};
 use test_support::eventually;
 use test_support::wait::LIMIT;
 
@@ -84,7 +84,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
         let mut left = vec![other.run.clone(), run.clone()];
         while !left.is_empty() {
             let (ended, by) = agent.next_end().await;
-            assert_eq!(by, Cause::Deadline, "{ended}");
+            assert_eq!(by, ExitCause::Deadline, "{ended}");
             let of = if ended == run { held.waiting() } else { alive(&marker) };
             assert_eq!(of, [0_u32; 0], "{containment:?} {ended}");
             left.retain(|one| *one != ended);
@@ -96,7 +96,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_program_that_begins_late_runs_as_any_other() {
-    let mut agent = GuardianClient::start(quorate::guardian::Containment::Best);
+    let mut agent = GuardianClient::start(quorate::guardian::Containment::BestAvailable);
     let mut held = Held::new();
     let late = held.spawn();
     let run = late.run.clone();

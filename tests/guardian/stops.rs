@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::clock;
 use quorate::cluster::Now;
-use quorate::guardian::{Cause, Containment, Exit, GuardianError, Refusal};
+use quorate::guardian::{Containment, Exit, ExitCause, GuardianError, SpawnRejection};
 use quorate_proto::Epoch;
 use rustix::process::{Signal, kill_process};
 use test_support::eventually;
@@ -25,14 +25,14 @@ async fn an_interrupted_run_may_tidy_up_within_its_grace() {
         agent.up().await;
         agent.guardian.stop(&key, "told to", None);
         let ended = agent.ended(&key).await;
-        assert_eq!((ended.exit, ended.by, ended.swept), (Exit::Code(7), Cause::Stop("told to".into()), 0));
+        assert_eq!((ended.exit, ended.by, ended.swept), (Exit::Code(7), ExitCause::Stop("told to".into()), 0));
         assert_eq!(ended.stdout, "tidy\n");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_is_interrupted_once_only() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("trap 'echo again' INT; echo up; while :; do sleep 0.05; done");
     spawn.grace = Duration::from_secs(1);
     let key = spawn.run.clone();
@@ -67,7 +67,7 @@ async fn a_run_that_ignores_the_interrupt_is_killed_after_its_grace() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_process_hears_the_interrupt_too() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("trap 'exit 7' INT; echo up; kill -STOP $$; while :; do sleep 0.05; done");
     spawn.grace = LIMIT;
     let key = spawn.run.clone();
@@ -176,7 +176,7 @@ async fn only_the_run_that_ends_is_swept() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let marker = marker();
     let spawn = shell(&format!("echo up; sleep {marker}; sleep {marker}"));
     let key = spawn.run.clone();
@@ -189,7 +189,7 @@ async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
     eventually("the first lease is over", || !first.is_live(Duration::ZERO, clock::now()));
     assert!(!alive(&marker).is_empty(), "the extension counts");
     let ended = agent.ended(&key).await;
-    assert_eq!(ended.by, Cause::Deadline);
+    assert_eq!(ended.by, ExitCause::Deadline);
     assert!(!extended.is_live(Duration::ZERO, clock::now()), "not a moment before its end");
     assert_eq!(alive(&marker), NOBODY);
     // The lease of the same epoch is extended late, as by a healthy agent after a pause.
@@ -200,21 +200,21 @@ async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_epoch_that_was_stopped_starts_nothing_more() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let spawn = shell("echo up; sleep 1000");
     agent.spawn(spawn.clone(), &lease(4, LIMIT)).await.unwrap();
     agent.up().await;
     agent.guardian.stop_all(Epoch(4), "lease lost", None);
     let late = agent.spawn(shell("true"), &lease(4, LIMIT)).await;
-    assert_eq!(late, Err(GuardianError::Refused(Refusal::NoAuthority(Epoch(4)))));
-    assert_eq!(agent.ended(&spawn.run).await.by, Cause::Stop("lease lost".into()));
+    assert_eq!(late, Err(GuardianError::Rejected(SpawnRejection::LeaseExpired(Epoch(4)))));
+    assert_eq!(agent.ended(&spawn.run).await.by, ExitCause::Stop("lease lost".into()));
     agent.spawn(shell("true"), &lease(5, LIMIT)).await.unwrap();
 }
 
 /// A lease lent by another agent covers one run. No other run starts or continues under it, even in the same epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     agent.ready().await;
     let own = lease(4, Duration::from_secs(2));
     let lent = shell("echo up; sleep 1000");
@@ -223,9 +223,9 @@ async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
     agent.guardian.extend_delegated(&lent.run, &lease(4, LIMIT * 20));
     let local = shell("echo up; sleep 1000");
     agent.spawn(local.clone(), &own).await.unwrap();
-    assert_eq!(agent.ended(&local.run).await.by, Cause::Deadline);
+    assert_eq!(agent.ended(&local.run).await.by, ExitCause::Deadline);
     let late = agent.guardian.spawn(shell("true"), &own, Duration::ZERO, Now::default()).await;
-    assert_eq!(late, Err(GuardianError::Refused(Refusal::NoAuthority(Epoch(4)))), "the guardian looks itself");
+    assert_eq!(late, Err(GuardianError::Rejected(SpawnRejection::LeaseExpired(Epoch(4)))), "the guardian looks itself");
     assert_eq!(agent.guardian.running(), std::slice::from_ref(&lent.run), "the delegated run goes on");
     // Now a newer epoch lends the lease. The end of the old epoch must not block the newer one.
     agent.guardian.extend_delegated(&lent.run, &lease(5, LIMIT * 20));
@@ -237,7 +237,7 @@ async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_guardian_does_not_mind_signals() {
-    let mut agent = GuardianClient::start(Containment::Best);
+    let mut agent = GuardianClient::start(Containment::BestAvailable);
     let pid = agent.guardian.pid();
     agent.run(shell("true")).await;
     for kind in [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1] {

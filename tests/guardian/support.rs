@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::clock;
 use quorate::cluster::Lease;
-use quorate::guardian::{Cause, Containment, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
+use quorate::guardian::{Containment, Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use quorate_proto::Epoch;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::processes::{self, state};
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 /// Both containment modes.
-pub(crate) const BOTH: [Containment; 2] = [Containment::Best, Containment::NoCgroups];
+pub(crate) const BOTH: [Containment; 2] = [Containment::BestAvailable, Containment::NoCgroups];
 
 /// The agent's side of a guardian, in this process.
 pub(crate) struct GuardianClient {
@@ -28,7 +28,7 @@ pub(crate) struct GuardianClient {
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) exit: Exit,
-    pub(crate) by: Cause,
+    pub(crate) by: ExitCause,
     pub(crate) swept: u32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -96,29 +96,29 @@ impl GuardianClient {
         let (mut stdout, mut stderr, mut all_lost) = (Vec::new(), Vec::new(), 0);
         loop {
             match self.notice().await {
-                GuardianEvent::Output { run, stream, bytes, lost } if run == *key => {
-                    all_lost += lost;
+                GuardianEvent::Output { run, stream, bytes, dropped_bytes } if run == *key => {
+                    all_lost += dropped_bytes;
                     match stream {
                         Stream::Stdout => stdout.extend(bytes),
                         Stream::Stderr => stderr.extend(bytes),
                     }
                 }
-                GuardianEvent::Exited { run, exit, by, swept, .. } if run == *key => {
+                GuardianEvent::Exited { run, exit, cause, terminated_count, .. } if run == *key => {
                     let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-                    return Ended { exit, by, swept, stdout, stderr, lost: all_lost };
+                    return Ended { exit, by: cause, swept: terminated_count, stdout, stderr, lost: all_lost };
                 }
-                GuardianEvent::Lost { why } => panic!("the guardian is gone: {why}"),
+                GuardianEvent::Lost { reason } => panic!("the guardian is gone: {reason}"),
                 GuardianEvent::Output { .. } | GuardianEvent::Exited { .. } | GuardianEvent::Ready { .. } => {}
             }
         }
     }
 
     /// Waits for the next run to exit.
-    pub(crate) async fn next_end(&mut self) -> (RunKey, Cause) {
+    pub(crate) async fn next_end(&mut self) -> (RunKey, ExitCause) {
         loop {
             match self.notice().await {
-                GuardianEvent::Exited { run, by, .. } => return (run, by),
-                GuardianEvent::Lost { why } => panic!("the guardian is gone: {why}"),
+                GuardianEvent::Exited { run, cause, .. } => return (run, cause),
+                GuardianEvent::Lost { reason } => panic!("the guardian is gone: {reason}"),
                 GuardianEvent::Output { .. } | GuardianEvent::Ready { .. } => {}
             }
         }
@@ -139,7 +139,7 @@ pub(crate) fn alive(marker: &str) -> Vec<u32> {
 
 /// Counts the marked processes that are running `sleep`. A shell that is about to execute it has the marker too.
 pub(crate) fn sleeping(marker: &str) -> usize {
-    alive(marker).into_iter().filter(|pid| processes::words(*pid).starts_with("sleep ")).count()
+    alive(marker).into_iter().filter(|pid| processes::command_line(*pid).starts_with("sleep ")).count()
 }
 
 /// Whether a process exists and is not a zombie.

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate::access::{
-    AccessRules, Anonymous, CertificateRule, Identity, Role, ScopedRoles, Secret, TokenIdentity, TokenRecord,
+    AccessRules, AnonymousPolicy, CertificateRule, Identity, Role, ScopedRoles, Secret, TokenIdentity, TokenRecord,
     TokenTable,
 };
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
-    ApiRequest, ApiResponse, Caller, Forward, ForwardError, Forwarded, LastKnown, Message, Request,
+    ApiRequest, ApiResponse, Caller, ForwardError, ForwardRequest, ForwardedRequest, LastKnownTasks, Message, Request,
 };
 use quorate::api::FollowerRequests;
 use quorate::coordinator;
@@ -41,7 +41,7 @@ fn record(byte: u8, role: Role, tasks: &[&str]) -> TokenRecord {
     }
 }
 
-fn authorizer(default: Anonymous, open: &[&str]) -> Authorizer {
+fn authorizer(default: AnonymousPolicy, open: &[&str]) -> Authorizer {
     let tokens = [
         ("00000000000a", record(READ, Role::Read, &[])),
         ("00000000000b", record(OPERATE_WEB, Role::Operate, &["web*"])),
@@ -57,13 +57,13 @@ fn authorizer(default: Anonymous, open: &[&str]) -> Authorizer {
     )
 }
 
-fn guarded(default: Anonymous) -> ApiServer {
+fn guarded(default: AnonymousPolicy) -> ApiServer {
     ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer(default, &[]))
 }
 
 /// An agent that shows nothing without a token.
 pub(crate) fn guarded_for_runs() -> ApiServer {
-    guarded(Anonymous::Deny)
+    guarded(AnonymousPolicy::Deny)
 }
 
 fn with(addr: SocketAddr, method: &str, path: &str, header: &str, body: &str) -> Answer {
@@ -90,7 +90,7 @@ fn message(answer: &Answer) -> String {
 /// Every OpenAPI operation requires a role, and mutating operations require more than `read`.
 #[test]
 fn every_operation_of_the_document_demands_a_permission() {
-    let agent = guarded(Anonymous::Deny);
+    let agent = guarded(AnonymousPolicy::Deny);
     let operations = contract::operations_of_document();
     assert!(operations.len() > 30, "{operations:?}");
     for (method, path) in operations {
@@ -112,7 +112,7 @@ fn every_operation_of_the_document_demands_a_permission() {
 
 #[test]
 fn a_refusal_names_the_missing_role() {
-    let agent = guarded(Anonymous::Deny);
+    let agent = guarded(AnonymousPolicy::Deny);
     let refused = with(agent.addr, "POST", "/v1/tasks/web/run", &bearer(READ), "");
     assert_eq!(
         message(&refused),
@@ -138,14 +138,14 @@ fn a_refusal_names_the_missing_role() {
 
 #[test]
 fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_with_any_default_role() {
-    for default in [Anonymous::Deny, Anonymous::Read, Anonymous::Write] {
+    for default in [AnonymousPolicy::Deny, AnonymousPolicy::Read, AnonymousPolicy::Write] {
         let agent = guarded(default);
         let consul = format!("X-Consul-Token: {}\r\n", Secret::new([ADMIN; 32]).reveal());
         assert_eq!(get(&agent, "/v1/tokens", &consul).status, 200);
         assert_eq!(get(&agent, "/v1/tokens", &bearer(ADMIN)).status, 200);
         let anybody = get(&agent, "/v1/tokens", "");
         assert_eq!(anybody.status, 401, "tokens are for callers with a name");
-        assert_eq!(get(&agent, "/v1/status", "").status, if default == Anonymous::Deny { 401 } else { 200 });
+        assert_eq!(get(&agent, "/v1/status", "").status, if default == AnonymousPolicy::Deny { 401 } else { 200 });
         let patched = with(agent.addr, "DELETE", "/v1/tokens/00000000000a", "", "");
         assert_eq!(patched.status, 401);
         assert_eq!(get(&agent, "/v1/status", &bearer(UNKNOWN_TOKEN)).status, 401);
@@ -162,8 +162,11 @@ fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_with_any_default_ro
 
 #[test]
 fn open_paths_need_no_token() {
-    let agent =
-        ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &["/livez", "/leader"]));
+    let agent = ApiServer::guarded(
+        leader(),
+        FollowerRequests::Forward,
+        authorizer(AnonymousPolicy::Deny, &["/livez", "/leader"]),
+    );
     for (path, status) in [("/livez", 200), ("/leader", 200), ("/readyz", 401), ("/metrics", 401), ("/v1/cluster", 401)]
     {
         assert_eq!(get(&agent, path, "").status, status, "{path}");
@@ -174,7 +177,7 @@ fn open_paths_need_no_token() {
 
 #[test]
 fn limited_callers_see_their_tasks_and_readers_no_outputs() {
-    let agent = guarded(Anonymous::Deny);
+    let agent = guarded(AnonymousPolicy::Deny);
     let events = |byte| get(&agent, "/v1/status/tasks?include=events", &bearer(byte));
     let names = |answer: &Answer| answer.json().as_object().unwrap().keys().cloned().collect::<Vec<_>>();
     // The error that task db failed with.
@@ -230,7 +233,7 @@ fn creating_a_task_needs_permission_for_its_name() {
 
 #[test]
 fn only_the_client_that_guesses_is_locked_out() {
-    let agent = guarded(Anonymous::Read);
+    let agent = guarded(AnonymousPolicy::Read);
     for byte in 100..110 {
         assert_eq!(get(&agent, "/v1/status", &bearer(byte)).status, 401);
     }
@@ -244,7 +247,7 @@ fn only_the_client_that_guesses_is_locked_out() {
 
 #[test]
 fn one_repeated_wrong_token_causes_no_lockout() {
-    let agent = guarded(Anonymous::Deny);
+    let agent = guarded(AnonymousPolicy::Deny);
     for _ in 0..30 {
         assert_eq!(get(&agent, "/v1/status", &bearer(UNKNOWN_TOKEN)).status, 401);
     }
@@ -254,13 +257,13 @@ fn one_repeated_wrong_token_causes_no_lockout() {
 /// A forwarded request has the caller's identity, but no role. The leader determines the role itself.
 #[test]
 fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
-    let agent = guarded(Anonymous::Deny);
+    let agent = guarded(AnonymousPolicy::Deny);
     let ask = |method: &str, target: &str, identity: Identity| -> ApiResponse {
         let (reply, answer) = oneshot::channel();
         let caller = Caller { address: "10.0.0.9:1".to_owned(), agent: "cts-03".to_owned(), identity };
         let (method, target) = (method.to_owned(), target.to_owned());
         let request = ApiRequest { method, target, body: Vec::new(), request_id: "r".to_owned(), caller };
-        agent.forward.blocking_send(Forwarded { request, reply }).unwrap();
+        agent.forward.blocking_send(ForwardedRequest { request, reply }).unwrap();
         answer.blocking_recv().unwrap()
     };
     let token = |byte: u8| {
@@ -284,11 +287,11 @@ fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
 
 #[test]
 fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the_attempts() {
-    let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
+    let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(AnonymousPolicy::Deny, &[]));
     for byte in 100..110 {
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status", &bearer(byte), ""));
-        let Forward { request, reply, .. } = agent.passed_on();
+        let ForwardRequest { request, reply, .. } = agent.passed_on();
         let Identity::Token(token) = &request.caller.identity else { panic!("{:?}", request.caller) };
         assert_eq!((token.hash, token.accessor.as_str()), (Secret::new([byte; 32]).hash(), ""));
         let said = format!("{request:?} {:?}", request.caller);
@@ -306,17 +309,18 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
 #[test]
 fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
     for (token, shows) in [(READ, true), (READ_DB, false), (UNKNOWN_TOKEN, false)] {
-        let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(Anonymous::Deny, &[]));
+        let mut agent =
+            ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(AnonymousPolicy::Deny, &[]));
         let addr = agent.addr;
         let client = std::thread::spawn(move || with(addr, "GET", "/v1/status/tasks", &bearer(token), ""));
-        let Forward { reply, .. } = agent.passed_on();
+        let ForwardRequest { reply, .. } = agent.passed_on();
         let none = ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(none)).unwrap();
         // An agent looks up an unknown token on the leader first.
         if token != UNKNOWN_TOKEN {
             let Message::LastKnown(reply) = agent.asked() else { panic!("the copy is asked for") };
             let known = quorate::agent::handle::TasksSnapshot { tasks: tasks(), ..Default::default() };
-            drop(reply.send(Ok(LastKnown { tasks: known, since: at("2026-11-23T04:00:00Z") })));
+            drop(reply.send(Ok(LastKnownTasks { tasks: known, stale_since: at("2026-11-23T04:00:00Z") })));
         }
         let answer = client.join().unwrap();
         assert_eq!(answer.status == 200 && answer.text().contains("web"), shows, "{token}: {}", answer.text());

@@ -55,9 +55,9 @@ fn the_leader_drains_a_member() {
     {
         let client = agent.spawn("PUT", "/v1/cluster/drain", body);
         match agent.asked() {
-            Message::Request(Request::Drain { member, drained, by }, reply) => {
+            Message::Request(Request::Drain { member, drained, caller }, reply) => {
                 assert_eq!((member.as_str(), drained), ("cts-01", expected));
-                assert!(by.address.starts_with("127.0.0.1:"), "{by}");
+                assert!(caller.address.starts_with("127.0.0.1:"), "{caller}");
                 reply.send(Ok(coordinator::ChangeResponse::Done)).unwrap();
             }
             other => panic!("{other:?}"),
@@ -89,7 +89,7 @@ fn the_leader_drains_a_member() {
 fn a_follower_passes_a_drain_on() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PUT", "/v1/cluster/drain", r#"{"member": "cts-01", "drained": true}"#);
-    let Forward { request, reply, .. } = agent.passed_on();
+    let ForwardRequest { request, reply, .. } = agent.passed_on();
     assert_eq!((request.method.as_str(), request.target.as_str()), ("PUT", "/v1/cluster/drain"));
     let body = br#"{"member":"cts-01","drained":true,"running":0,"request_id":"r"}"#.to_vec();
     reply.send(Ok(ApiResponse { status: 200, content_type: "application/json".to_owned(), body })).unwrap();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::agent::handle::{
-    ApiResponse, CancelledReport, ChangeError, ChangeResponse, Forward, ForwardError, LastKnown, Message, Request,
-    TasksSnapshot,
+    ApiResponse, CancellationReport, ChangeError, ChangeResponse, ForwardError, ForwardRequest, LastKnownTasks,
+    Message, Request, TasksSnapshot,
 };
 use quorate::api::FollowerRequests;
 use quorate::task::RunId;
@@ -17,7 +17,7 @@ use super::{ApiServer, at, follower, id, spec, tasks};
 fn a_follower_returns_the_answer_of_the_leader() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/a%20b?x=1", "{\"enabled\":true}");
-    let Forward { request, reply, .. } = agent.passed_on();
+    let ForwardRequest { request, reply, .. } = agent.passed_on();
     assert_eq!(request.method, "PATCH");
     assert_eq!(request.target, "/v1/tasks/a%20b?x=1");
     assert_eq!(request.body, b"{\"enabled\":true}");
@@ -33,7 +33,7 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
     for (path, with_id) in [("/v1/status", false), ("/v1/status/tasks/x", false), ("/v1/tasks", true)] {
         let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
-        let Forward { reply, .. } = agent.passed_on();
+        let ForwardRequest { reply, .. } = agent.passed_on();
         let why = "2 of 3 voters are down".to_owned();
         reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_millis(2500) })).unwrap();
         // The agent has no key to decrypt its local copy. It must not respond as if there were no tasks.
@@ -58,7 +58,7 @@ fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_cha
     let client = agent.spawn("GET", "/v1/tasks/web", "");
     let Message::LastKnown(reply) = agent.asked() else { panic!("there is nobody else to ask") };
     let tasks = TasksSnapshot { specs: [Arc::new(spec("web"))].into_iter().collect(), ..TasksSnapshot::default() };
-    drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00Z") })));
+    drop(reply.send(Ok(LastKnownTasks { tasks, stale_since: at("2026-11-23T04:00:00Z") })));
     let answer = client.join().unwrap();
     assert_eq!((answer.status, answer.header("x-quorate-stale")), (200, Some("true")));
     let answer = agent.call("PATCH", "/v1/tasks/web", r#"{"enabled": false}"#);
@@ -72,7 +72,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     for path in paths {
         let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
-        let Forward { reply, .. } = agent.passed_on();
+        let ForwardRequest { reply, .. } = agent.passed_on();
         let error =
             ForwardError::NoLeader { why: "a majority is away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(error)).unwrap();
@@ -82,7 +82,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
             specs: [Arc::new(spec("web"))].into_iter().collect(),
             ..TasksSnapshot::default()
         };
-        drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00.250Z") })));
+        drop(reply.send(Ok(LastKnownTasks { tasks, stale_since: at("2026-11-23T04:00:00.250Z") })));
         let answer = client.join().unwrap();
         assert_eq!(answer.status, 200, "{path}");
         assert_eq!(answer.header("x-quorate-stale"), Some("true"));
@@ -116,7 +116,7 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
     // Changes wait for a leader.
     let mut agent = ApiServer::following();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel", "");
-    let Forward { reply, .. } = agent.passed_on();
+    let ForwardRequest { reply, .. } = agent.passed_on();
     drop(reply.send(Err(ForwardError::NoLeader { why: "away".to_owned(), retry_after: Duration::from_secs(1) })));
     let answer = client.join().unwrap();
     assert_eq!((answer.status, answer.header("retry-after")), (503, Some("1")));
@@ -127,16 +127,16 @@ fn a_cancel_carries_its_requester_and_origin() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/tasks/web/cancel?force=true&caller=somebody", "");
     match agent.asked() {
-        Message::Request(Request::Cancel { task, by, force }, reply) => {
-            assert_eq!((task.as_str(), by.agent.as_str(), force), ("web", "cts-02", true));
-            assert!(by.address.starts_with("127.0.0.1:"), "{by:?}");
-            let report = CancelledReport {
+        Message::Request(Request::Cancel { task, caller, force }, reply) => {
+            assert_eq!((task.as_str(), caller.agent.as_str(), force), ("web", "cts-02", true));
+            assert!(caller.address.starts_with("127.0.0.1:"), "{caller:?}");
+            let report = CancellationReport {
                 run: RunId::from_u128(9),
                 start_time: at("2026-11-23T04:00:00Z").into(),
                 trigger: "schedule".to_owned(),
-                by: format!("cancelled by {by}"),
-                ends_within: Some(Duration::ZERO),
-                queued: Some("services"),
+                cancelled_by: format!("cancelled by {caller}"),
+                grace_period: Some(Duration::ZERO),
+                queued_trigger: Some("services"),
             };
             reply.send(Ok(ChangeResponse::Cancelled(report))).unwrap();
         }
@@ -169,16 +169,16 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
     let client = agent.spawn("DELETE", "/v1/tasks/web?cancel=true", "");
     let Message::Request(Request::Delete { .. }, reply) = agent.asked() else { panic!("a deletion") };
     reply.send(Ok(ChangeResponse::Done)).unwrap();
-    let Message::Request(Request::Cancel { by, force: false, .. }, reply) = agent.asked() else {
+    let Message::Request(Request::Cancel { caller, force: false, .. }, reply) = agent.asked() else {
         panic!("and the end of the run")
     };
-    let report = CancelledReport {
+    let report = CancellationReport {
         run: RunId::from_u128(9),
         start_time: at("2026-11-23T04:00:00Z").into(),
         trigger: "services".to_owned(),
-        by: format!("cancelled by {by}"),
-        ends_within: Some(Duration::from_secs(1)),
-        queued: None,
+        cancelled_by: format!("cancelled by {caller}"),
+        grace_period: Some(Duration::from_secs(1)),
+        queued_trigger: None,
     };
     reply.send(Ok(ChangeResponse::Cancelled(report))).unwrap();
     agent.tasks.send_modify(|tasks| {
@@ -200,8 +200,8 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
 fn a_leader_that_does_not_answer_is_504() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("GET", "/v1/status", "");
-    let Forward { reply, .. } = agent.passed_on();
-    let error = ForwardError::NoAnswer { leader: id("cts-01"), waited: Duration::from_secs(5) };
+    let ForwardRequest { reply, .. } = agent.passed_on();
+    let error = ForwardError::NoResponse { leader: id("cts-01"), waited: Duration::from_secs(5) };
     reply.send(Err(error)).unwrap();
     let Message::LastKnown(reply) = agent.asked() else { panic!("a read is answered from the copy") };
     drop(reply);
@@ -212,15 +212,15 @@ fn a_leader_that_does_not_answer_is_504() {
 
 #[test]
 fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown() {
-    let lost = || Err(ForwardError::Lost { leader: id("cts-01") });
+    let lost = || Err(ForwardError::LeaderLost { leader: id("cts-01") });
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
-    let Forward { request: first, reply, .. } = agent.passed_on();
+    let ForwardRequest { request: first, reply, .. } = agent.passed_on();
     reply.send(lost()).unwrap();
-    let Forward { reply, .. } = agent.passed_on();
+    let ForwardRequest { reply, .. } = agent.passed_on();
     let why = "an election is under way".to_owned();
     reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_secs(1) })).unwrap();
-    let Forward { request: again, reply, .. } = agent.passed_on();
+    let ForwardRequest { request: again, reply, .. } = agent.passed_on();
     assert_eq!(first, again);
     let done = ApiResponse { status: 200, content_type: "application/json".to_owned(), body: b"{}".to_vec() };
     reply.send(Ok(done)).unwrap();
@@ -232,7 +232,7 @@ fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown
         ("DELETE", "/v1/tasks/web", ""),
     ] {
         let client = agent.spawn(method, path, body);
-        let Forward { reply, .. } = agent.passed_on();
+        let ForwardRequest { reply, .. } = agent.passed_on();
         reply.send(lost()).unwrap();
         let answer = client.join().unwrap();
         assert_eq!((answer.status, answer.header("retry-after")), (503, None), "{method} {path}");

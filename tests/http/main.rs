@@ -11,8 +11,8 @@ use self::samples::{follower, tasks};
 use chrono::{DateTime, Utc};
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
-    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forward, Forwarded, Handle, Health, Message,
-    Snapshots, TaskObjects, TasksSnapshot,
+    ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, ForwardRequest, ForwardedRequest, Handle,
+    Health, Message, Snapshots, TaskObjects, TasksSnapshot,
 };
 use quorate::agent::settings::InvalidTask;
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
@@ -44,7 +44,11 @@ fn health_of_the_process() {
     assert_eq!(agent.get("/v1/health").text(), "{}");
     let check = |name, passed, text: &str| Check { name, passed, text: text.to_owned() };
     let checks = vec![check("disk", false, "the disk is full"), check("leader", true, "cts-01 leads with epoch 7")];
-    agent.health.send_replace(Health { not_ready: Some("the disk is full".to_owned()), checks, ..Health::default() });
+    agent.health.send_replace(Health {
+        not_ready_reason: Some("the disk is full".to_owned()),
+        checks,
+        ..Health::default()
+    });
     assert_eq!(agent.get("/livez").status, 200);
     assert_eq!(
         agent.get("/livez?verbose").json()["checks"][0],
@@ -141,8 +145,8 @@ struct ApiServer {
     cluster: watch::Sender<Arc<ClusterSnapshot>>,
     health: watch::Sender<Health>,
     requests: mpsc::Receiver<Message>,
-    to_leader: mpsc::Receiver<Forward>,
-    forward: mpsc::Sender<Forwarded>,
+    to_leader: mpsc::Receiver<ForwardRequest>,
+    forward: mpsc::Sender<ForwardedRequest>,
     shutdown: CancellationToken,
     server: Server,
     tasks: watch::Sender<Arc<TasksSnapshot>>,
@@ -160,12 +164,12 @@ type Ends = (
 struct Objects;
 
 impl TaskObjects for Objects {
-    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask> {
+    fn parse(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask> {
         let name = object["name"].as_str().unwrap_or_default();
         if name == "odd" { Err(InvalidTask("odd is odd".to_owned())) } else { Ok(spec(name)) }
     }
 
-    fn show(&self, spec: &TaskSpec) -> serde_json::Value {
+    fn to_json(&self, spec: &TaskSpec) -> serde_json::Value {
         json!({"name": spec.name})
     }
 }
@@ -186,7 +190,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let (health_sender, health) = watch::channel(Health::default());
     let (requests, received) = mpsc::channel(8);
     let (metrics, authorizer) = (Arc::new(Metrics::new()), Arc::new(authorizer));
-    let objects = Arc::new(Objects);
+    let task_objects = Arc::new(Objects);
     let (event_stream, logs, keyring, state) = (Arc::default(), None, None, None);
     let vitals = None;
     let lease = Lease::fabricated(quorate_proto::Epoch(1), quorate::clock::now(), Duration::from_hours(1));
@@ -201,7 +205,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
         logs,
         keyring,
         member_health: vitals,
-        objects,
+        task_objects,
         metrics,
         authorizer,
     };
@@ -221,7 +225,7 @@ fn settings(addr: SocketAddr, follower_requests: FollowerRequests) -> Settings {
         allowed_hosts: vec!["allowed.example".to_owned()],
         follower_requests,
         tls: None,
-        admin: None,
+        admin_socket: None,
         insecure: false,
         // All clients of these tests have one address.
         limits: Limits { per_client: 600, ..Limits::default() },
@@ -291,7 +295,7 @@ impl ApiServer {
     }
 
     /// Returns the next request that the API forwards to the leader.
-    fn passed_on(&mut self) -> Forward {
+    fn passed_on(&mut self) -> ForwardRequest {
         self.to_leader.blocking_recv().unwrap()
     }
 
@@ -304,7 +308,7 @@ impl ApiServer {
             request_id: "r".to_owned(),
             caller: Caller::unknown(),
         };
-        self.forward.blocking_send(Forwarded { request, reply }).unwrap();
+        self.forward.blocking_send(ForwardedRequest { request, reply }).unwrap();
         let answer = answer.blocking_recv().unwrap();
         (answer.status, answer.body)
     }

@@ -50,7 +50,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         voters_alive: 3,
         voter_set: std::sync::Arc::default(),
         bootstrapped_paused: false,
-        restored: Epoch(0),
+        restore_epoch: Epoch(0),
         has_stranded_learners: false,
         removed_voters: [].into(),
         readiness_obstacle: None,
@@ -68,12 +68,12 @@ pub(super) fn follower() -> ClusterSnapshot {
     };
     ClusterSnapshot {
         view,
-        since: [(id("cts-01"), at("2026-11-23T04:00:00.123456Z"))].into(),
+        member_state_since: [(id("cts-01"), at("2026-11-23T04:00:00.123456Z"))].into(),
         leader_since: Some(at("2026-11-23T04:00:01Z")),
         leader_reason: "lowest id alive".to_owned(),
-        leaderships: Arc::new(leaderships()),
+        past_leaders: Arc::new(leaderships()),
         high_availability: true,
-        state_at_rest: None,
+        encrypted_at_rest: None,
         is_leader: false,
     }
 }
@@ -82,13 +82,16 @@ pub(super) fn leaderships() -> Vec<PastLeader> {
     let first = PastLeader {
         leader: id("cts-03"),
         epoch: Epoch(6),
-        from: at("2026-11-23T01:00:00Z"),
-        until: Some(at("2026-11-23T04:00:00.5Z")),
-        why: "lowest id alive".to_owned(),
-        end: "cts-03 is down".to_owned(),
+        started_at: at("2026-11-23T01:00:00Z"),
+        ended_at: Some(at("2026-11-23T04:00:00.5Z")),
+        election_reason: "lowest id alive".to_owned(),
+        end_reason: "cts-03 is down".to_owned(),
     };
     let (leader, from) = (id("cts-01"), at("2026-11-23T04:00:01Z"));
-    vec![first.clone(), PastLeader { leader, epoch: Epoch(7), from, until: None, end: String::new(), ..first }]
+    vec![
+        first.clone(),
+        PastLeader { leader, epoch: Epoch(7), started_at: from, ended_at: None, end_reason: String::new(), ..first },
+    ]
 }
 
 pub(super) fn tasks() -> TaskList<TaskReport> {
@@ -109,7 +112,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             stale_sites: Vec::new(),
             conflicts: Vec::new(),
             obstacles: Vec::new(),
-            behind: None,
+            out_of_sync: None,
             name: name.into(),
             enabled,
             status,
@@ -127,15 +130,15 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
                 start_time: moment,
                 trigger: Trigger::Services,
                 cancelled_by: None,
-                changed: None,
+                input_changes: None,
                 agent: None,
                 revision_number: Some(4),
             }),
             grace: Duration::from_secs(1),
             timeout: Some(Duration::from_mins(10)),
             drift: (name == "db").then(|| DriftState {
-                checked: moment,
-                found: None,
+                checked_at: moment,
+                detected: None,
                 error: Some("exit status 1".to_owned()),
             }),
             agent: None,

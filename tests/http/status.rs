@@ -71,7 +71,7 @@ fn answers_about_the_same_cluster_differ_only_in_their_id() {
     first["request_id"] = second["request_id"].clone();
     assert_eq!(first, second);
     // Not every change raises the index.
-    agent.change(|snapshot| snapshot.since.clear());
+    agent.change(|snapshot| snapshot.member_state_since.clear());
     assert_eq!(agent.get("/status/cluster").json()["members"][0]["state_since"], Value::Null);
 }
 

@@ -1,6 +1,6 @@
 //! Members that were offline during a key rotation.
 
-use test_support::{Shape, eventually};
+use test_support::{SiteConfig, eventually};
 
 use crate::support::{all_is_well, founded, install_and_use, keyring, metric, primary, stop, wait_list};
 
@@ -53,7 +53,7 @@ fn a_member_that_missed_the_removal_is_refused_and_returns_with_the_new_key() {
     // Put the current key in the file, as the log advises.
     stop(&mut site, 2);
     let key = std::fs::read_to_string(file).unwrap().trim().to_owned();
-    let shape = Shape { key: Some(key), ..site.shape.clone() };
+    let shape = SiteConfig { key: Some(key), ..site.shape.clone() };
     site.configure_as(2, &shape);
     site[2].start();
     site[2].wait_up();

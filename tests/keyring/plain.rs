@@ -8,7 +8,7 @@ use crate::support::keyring;
 fn a_cluster_without_a_key_says_so_and_how_to_encrypt() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("once")]);
     site.shape.key = None;
-    site.found();
+    site.bootstrap();
     let file = site.path().join("some.key");
     std::fs::write(&file, new_key()).unwrap();
     let file = file.to_str().unwrap().to_owned();

@@ -20,7 +20,7 @@ fn a_key_rotation_does_not_disturb_a_scheduled_task() {
     assert_eq!(listed.keys.len(), 1);
     assert_eq!((&listed.keys[0].fingerprint, listed.keys[0].primary_on.len()), (&new, 3));
     println!("{}", keyring(&site, 0, &["list"]).unwrap());
-    site.wait_all_informed(0);
+    site.wait_all_succeeded(0);
     test_support::eventually("the task goes on", || site.resource.runs().len() > before + 3);
     undisturbed(&site);
 

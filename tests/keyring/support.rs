@@ -9,7 +9,7 @@ use test_support::{Site, Task, eventually};
 /// Three agents with one key and a task that ticks.
 pub(crate) fn founded() -> Site {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
-    site.found();
+    site.bootstrap();
     site
 }
 

@@ -61,45 +61,45 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const STATES: usize = 400_000;
 
 #[expect(clippy::disallowed_methods, reason = "the switches come from scripts/model")]
-fn switch(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 /// Returns the number of states that a state-bounded model explores.
-fn states(short: usize) -> usize {
-    switch("MODEL_STATES").and_then(|text| text.parse().ok()).unwrap_or(short)
+fn state_limit(short: usize) -> usize {
+    env_var("MODEL_STATES").and_then(|text| text.parse().ok()).unwrap_or(short)
 }
 
 #[test]
 fn every_model_keeps_every_invariant() {
-    let number = |name| switch(name).and_then(|text| text.parse::<usize>().ok());
-    let long = number("MODEL_SECONDS");
+    let number = |name| env_var(name).and_then(|text| text.parse::<usize>().ok());
+    let long_run_seconds = number("MODEL_SECONDS");
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     // The short run uses one thread per model and is bounded only by state count, so it is deterministic. The long run
     // explores one model at a time with all threads, as far as it gets.
-    let (threads, side_by_side) = if long.is_some() { (cores, 1) } else { (1, cores) };
+    let (threads, parallelism) = if long_run_seconds.is_some() { (cores, 1) } else { (1, cores) };
     let bounds = Bounds {
-        time: long.map_or(Duration::from_hours(1), |seconds| Duration::from_secs(seconds as u64)),
+        time: long_run_seconds.map_or(Duration::from_hours(1), |seconds| Duration::from_secs(seconds as u64)),
         depth: number("MODEL_DEPTH"),
-        states: number("MODEL_STATES").unwrap_or(if long.is_some() { usize::MAX } else { STATES }),
+        states: number("MODEL_STATES").unwrap_or(if long_run_seconds.is_some() { usize::MAX } else { STATES }),
         threads,
     };
-    let only = switch("MODEL_NAME");
+    let only = env_var("MODEL_NAME");
     if only.as_deref() == Some(delegation::NAME) {
         return;
     }
     let chosen = models::all().into_iter().filter(|config| only.as_ref().is_none_or(|only| only == config.name));
     let chosen: Vec<_> = chosen
         .map(|config| {
-            let states = bounds.states.saturating_mul(config.effort);
+            let states = bounds.states.saturating_mul(config.state_limit_factor);
             (config, Bounds { states, ..bounds })
         })
         .collect();
     assert!(!chosen.is_empty(), "no model has that name");
-    let reports = explore_all(chosen, side_by_side, |report| println!("{report}"));
+    let reports = explore_all(chosen, parallelism, |report| println!("{report}"));
     let (states, unique) = reports.iter().fold((0, 0), |(s, u), report| (s + report.states, u + report.unique));
     println!("together {states} states, {unique} unique");
-    let failed = reports.iter().filter(|report| !report.broken.is_empty() || !report.missing.is_empty());
+    let failed = reports.iter().filter(|report| !report.violations.is_empty() || !report.missing.is_empty());
     let failed: Vec<_> = failed.map(|report| report.name).collect();
     assert!(failed.is_empty(), "failed: {failed:?}");
 }

@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::Body;
 use quorate_proto::{Instance, MemberId};
 
-use crate::script::Play;
+use crate::script::ScriptStep;
 
 /// How time passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,20 +65,20 @@ pub(crate) enum DriverBug {
 pub(crate) struct Config {
     pub(crate) name: &'static str,
     /// A description for the report.
-    pub(crate) about: &'static str,
+    pub(crate) description: &'static str,
     pub(crate) agents: usize,
     /// The first `voters` agents vote from the start. With 0, the model starts by bootstrapping.
     pub(crate) voters: usize,
     /// The number of agents, starting from the lowest ID, that are initially learners. The voters have the next IDs.
-    pub(crate) late: usize,
+    pub(crate) initial_learners: usize,
     /// With zero, a leader replaces or removes a voter as soon as the voter is reported down.
     pub(crate) replace_after: Duration,
     pub(crate) expect: u16,
     pub(crate) seeds: usize,
     /// For each agent, a bitmask of the agents that it initially sees as alive. It considers all others down.
-    pub(crate) sees: Vec<u8>,
+    pub(crate) initial_views: Vec<u8>,
     /// Views that membership may report later, as (agent, bitmask).
-    pub(crate) advices: Vec<(usize, u8)>,
+    pub(crate) later_views: Vec<(usize, u8)>,
     pub(crate) limits: [u8; KINDS],
     /// The agents that may crash or lose their disk.
     pub(crate) crashes: u8,
@@ -96,18 +96,18 @@ pub(crate) struct Config {
     /// The highest epoch to explore.
     pub(crate) max_epoch: u64,
     /// Selects the messages that can be delivered. All others are lost.
-    pub(crate) carries: fn(&Body) -> bool,
+    pub(crate) is_deliverable: fn(&Body) -> bool,
     pub(crate) rules: Rules,
     /// Whether claims skip pre-claims. Pre-claims do not change a voter's state, so such a model allows a superset of
     /// the behaviors with far fewer states.
-    pub(crate) bare: bool,
+    pub(crate) skips_pre_claims: bool,
     /// Whether messages without a response are retried as new rounds.
     pub(crate) retries: bool,
     pub(crate) bug: DriverBug,
     /// The steps before the model starts.
-    pub(crate) prefix: Vec<Play>,
+    pub(crate) prefix: Vec<ScriptStep>,
     /// Whether all prefix messages may still arrive later, including those already settled.
-    pub(crate) keeps_old: bool,
+    pub(crate) keeps_prefix_messages: bool,
     pub(crate) max_voters: usize,
     /// Whether the model includes runs, guardians and the journal.
     pub(crate) runs: bool,
@@ -120,9 +120,9 @@ pub(crate) struct Config {
     /// The states that must be reachable.
     pub(crate) sometimes: &'static [&'static str],
     /// Whether a violation of R1 or R5 also terminates a behavior.
-    pub(crate) rules_end: bool,
+    pub(crate) stop_on_rule_violation: bool,
     /// Multiplies the short run's state limit, for a model that needs a larger search.
-    pub(crate) effort: usize,
+    pub(crate) state_limit_factor: usize,
 }
 
 /// One step of real time on a slow and on a fast clock, in milliseconds: 1 - ρ and 1 + ρ.
@@ -133,19 +133,19 @@ pub(crate) const GRACE_MS: u64 = SLOW;
 
 impl Config {
     /// Creates a configuration with `count` voters and all event limits at zero.
-    pub(crate) fn new(name: &'static str, about: &'static str, count: usize) -> Self {
+    pub(crate) fn new(name: &'static str, description: &'static str, count: usize) -> Self {
         let all = (1u16 << count) - 1;
         Self {
             name,
-            about,
+            description,
             agents: count,
             voters: count,
-            late: 0,
+            initial_learners: 0,
             replace_after: Duration::from_hours(1),
             expect: u16::try_from(count).unwrap(),
             seeds: count,
-            sees: vec![u8::try_from(all).unwrap(); count],
-            advices: Vec::new(),
+            initial_views: vec![u8::try_from(all).unwrap(); count],
+            later_views: Vec::new(),
             limits: [0; KINDS],
             crashes: u8::MAX,
             dead: 0,
@@ -155,21 +155,21 @@ impl Config {
             grant_steps: 1,
             instant_disk: false,
             max_epoch: 2,
-            carries: |_| true,
-            rules: modelled_rules(),
-            bare: false,
+            is_deliverable: |_| true,
+            rules: modeled_rules(),
+            skips_pre_claims: false,
             retries: false,
             bug: DriverBug::None,
             prefix: Vec::new(),
-            keeps_old: false,
+            keeps_prefix_messages: false,
             max_voters: 5,
             runs: false,
             witnesses: 0,
             tiebreaker: false,
             split: false,
             sometimes: &[],
-            rules_end: false,
-            effort: 1,
+            stop_on_rule_violation: false,
+            state_limit_factor: 1,
         }
     }
 
@@ -184,9 +184,9 @@ impl Config {
     }
 
     /// Disables pre-claims. See the `bare` field.
-    pub(crate) fn bare(mut self) -> Self {
-        self.bare = true;
-        self.rules = modelled_rules().and_without(Rule::PreClaimFirst);
+    pub(crate) fn without_pre_claims(mut self) -> Self {
+        self.skips_pre_claims = true;
+        self.rules = modeled_rules().and_without(Rule::PreClaimFirst);
         self
     }
 
@@ -196,10 +196,10 @@ impl Config {
     }
 
     /// Makes each of these agents see itself as the lowest live ID. The other agents follow any claim.
-    pub(crate) fn claimants(mut self, who: &[usize]) -> Self {
-        for agent in who {
+    pub(crate) fn claimants(mut self, agents: &[usize]) -> Self {
+        for agent in agents {
             let above = u8::MAX << agent;
-            self.sees[*agent] &= above;
+            self.initial_views[*agent] &= above;
         }
         self
     }
@@ -266,6 +266,6 @@ pub(crate) fn agent_at(addr: SocketAddr) -> Option<usize> {
 /// Returns all rules except three that other tests cover. Stale copy detection and the cluster version would multiply
 /// the states. Skipping an unresponsive leader is equivalent to membership reporting it down, and the models explore
 /// behaviors with and without that report.
-fn modelled_rules() -> Rules {
-    Rules::without(Rule::OldCopies).and_without(Rule::SkipSilentLeader).and_without(Rule::ClusterVersion)
+fn modeled_rules() -> Rules {
+    Rules::without(Rule::RejectStaleCopies).and_without(Rule::SkipSilentLeader).and_without(Rule::ClusterVersion)
 }

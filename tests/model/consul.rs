@@ -21,11 +21,11 @@ pub(crate) struct Consul {
     /// Whether the agents are misconfigured to use different Consul clusters.
     split: bool,
     /// For each Consul, the index of the last change and the record.
-    held: [(u64, Option<Record>); 2],
+    records: [(u64, Option<Record>); 2],
     /// Pending requests, each with its agent.
-    pub(crate) asked: Vec<(usize, PendingRequest)>,
+    pub(crate) requests: Vec<(usize, PendingRequest)>,
     /// Responses in flight: agent, process, request and response.
-    pub(crate) answers: Vec<(usize, u8, u64, WitnessResponse)>,
+    pub(crate) responses: Vec<(usize, u8, u64, WitnessResponse)>,
 }
 
 impl Consul {
@@ -33,7 +33,7 @@ impl Consul {
         Self { split, ..Self::default() }
     }
 
-    fn place(&self, agent: usize) -> usize {
+    fn register_index(&self, agent: usize) -> usize {
         if self.split { agent } else { 0 }
     }
 
@@ -41,40 +41,40 @@ impl Consul {
     #[must_use]
     pub(crate) fn serve(&self, number: usize) -> Self {
         let mut after = self.clone();
-        let (agent, PendingRequest { boot, id, request }) = after.asked.remove(number);
-        let (now, held) = &mut after.held[self.place(agent)];
-        let answer = match request {
+        let (agent, PendingRequest { boot, id, request }) = after.requests.remove(number);
+        let (modify_index, stored_record) = &mut after.records[self.register_index(agent)];
+        let response = match request {
             Request::Read => {
-                let found = held.clone().map_or(WitnessContents::Nothing, WitnessContents::Record);
-                WitnessResponse::Read { index: *now, found }
+                let contents = stored_record.clone().map_or(WitnessContents::Missing, WitnessContents::Record);
+                WitnessResponse::Read { index: *modify_index, contents }
             }
-            Request::Swap { index, record } if index == *now => {
+            Request::Swap { index, record } if index == *modify_index => {
                 // A value that stays the same keeps its index.
-                if held.as_ref() != Some(&record) {
-                    *now += 1;
-                    *held = Some(record);
+                if stored_record.as_ref() != Some(&record) {
+                    *modify_index += 1;
+                    *stored_record = Some(record);
                 }
                 WitnessResponse::Swapped(true)
             }
             Request::Swap { .. } => WitnessResponse::Swapped(false),
         };
-        after.answers.push((agent, boot, id, answer));
+        after.responses.push((agent, boot, id, response));
         after
     }
 
     /// Adds an agent's new requests. Responses to its older requests, or to a process that exited, are dropped.
     #[must_use]
-    pub(crate) fn with(&self, agent: usize, asked: &[PendingRequest]) -> Self {
+    pub(crate) fn with_requests(&self, agent: usize, requests: &[PendingRequest]) -> Self {
         let mut after = self.clone();
-        after.answers.retain(|(of, ..)| *of != agent);
+        after.responses.retain(|(owner, ..)| *owner != agent);
         // A read whose response cannot arrive changes nothing.
-        after.asked.retain(|(of, old)| *of != agent || old.request != Request::Read);
-        after.asked.extend(asked.iter().map(|one| (agent, one.clone())));
+        after.requests.retain(|(owner, old)| *owner != agent || old.request != Request::Read);
+        after.requests.extend(requests.iter().map(|request| (agent, request.clone())));
         after
     }
 
-    pub(crate) fn names_only(&self, agent: usize, id: &MemberId) -> bool {
-        self.held[self.place(agent)]
+    pub(crate) fn lists_only(&self, agent: usize, id: &MemberId) -> bool {
+        self.records[self.register_index(agent)]
             .1
             .as_ref()
             .is_some_and(|record| record.members.len() == 1 && record.members[0].id == *id)

@@ -19,7 +19,8 @@ use rand::{RngExt, SeedableRng};
 use stateright::{Checker, HasDiscoveries, Model};
 
 use state::{
-    ADOPTED, ADOPTED_TWICE, Action, Bounds, LOST_BETWEEN, NEVER_TWO, NEWEST, REPLACED, RESTARTED, SECOND_ATTEMPT, TOLD,
+    ADOPTED, ADOPTED_TWICE, Action, Bounds, EXIT_REPORTED, LEASE_LOST_AFTER_JOURNAL, NEVER_TWO, NEWEST, REPLACED,
+    RESTARTED, SECOND_ATTEMPT,
 };
 use world::World;
 
@@ -35,7 +36,7 @@ const WALKS: u64 = 20_000;
 const STEPS: usize = 80;
 
 fn bounds(rules: DelegationRules) -> Bounds {
-    Bounds { rules, until: 14, runs: 3, messages: 3, asks: 5, leaders: 3, is_calm: false }
+    Bounds { rules, time_limit: 14, runs: 3, messages: 3, max_queries: 5, leaders: 3, is_fault_free: false }
 }
 
 /// Returns the states that the random walks reached, and the trace of the first violation.
@@ -57,9 +58,9 @@ fn walk(bounds: Bounds, walks: u64) -> (BTreeSet<&'static str>, Option<Vec<Strin
                 let total: u32 = actions.iter().map(Action::weight).sum();
                 let mut ticket = rng.random_range(0..total);
                 let chosen = actions.iter().position(|action| {
-                    let is_it = ticket < action.weight();
+                    let is_chosen = ticket < action.weight();
                     ticket = ticket.saturating_sub(action.weight());
-                    is_it
+                    is_chosen
                 });
                 let action = actions.swap_remove(chosen.unwrap_or(0));
                 let is_possible = world.apply_within_bounds(&mut copy, action.clone());
@@ -75,8 +76,8 @@ fn walk(bounds: Bounds, walks: u64) -> (BTreeSet<&'static str>, Option<Vec<Strin
             }
             let Some(action) = next else { break };
             trace.push(action);
-            if let Some(what) = state.broken() {
-                let trace = trace.iter().map(|action| format!("{action:?}")).chain([what.to_owned()]).collect();
+            if let Some(property) = state.violation() {
+                let trace = trace.iter().map(|action| format!("{action:?}")).chain([property.to_owned()]).collect();
                 return (seen, Some(trace));
             }
         }
@@ -87,11 +88,11 @@ fn walk(bounds: Bounds, walks: u64) -> (BTreeSet<&'static str>, Option<Vec<Strin
 
 #[test]
 fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
-    if crate::switch("MODEL_NAME").is_some_and(|only| only != NAME) {
+    if crate::env_var("MODEL_NAME").is_some_and(|only| only != NAME) {
         return;
     }
-    let minutes = crate::switch("MODEL_SECONDS").and_then(|text| text.parse::<usize>().ok()).unwrap_or(60) / 60;
-    let states = crate::states((STATES * minutes.max(1)).min(STATES_MAX));
+    let minutes = crate::env_var("MODEL_SECONDS").and_then(|text| text.parse::<usize>().ok()).unwrap_or(60) / 60;
+    let states = crate::state_limit((STATES * minutes.max(1)).min(STATES_MAX));
     let world = World { bounds: bounds(DelegationRules::default()) };
     let checker = world.checker().threads(1).target_state_count(states).finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_bfs().join();
@@ -103,21 +104,23 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
     let walks = WALKS.saturating_mul(u64::try_from(states.div_ceil(STATES)).unwrap());
     let all = bounds(DelegationRules::default());
     // With fewer failures, more runs finish.
-    let searches = [all, Bounds { is_calm: true, ..all }, Bounds { is_calm: true, leaders: 1, ..all }];
-    let (mut reached, mut broken) = (BTreeSet::new(), None);
+    let searches = [all, Bounds { is_fault_free: true, ..all }, Bounds { is_fault_free: true, leaders: 1, ..all }];
+    let (mut reached, mut violation) = (BTreeSet::new(), None);
     for search in searches {
         let (seen, found) = walk(search, walks);
         reached.extend(seen);
-        broken = broken.or(found);
+        violation = violation.or(found);
     }
     println!(
         "delegation: {} states, depth {}; 3 times {walks} walks of {STEPS} steps",
         checker.state_count(),
         checker.max_depth()
     );
-    assert!(broken.is_none(), "after these steps something is broken:\n{}", broken.unwrap().join("\n"));
-    for what in [ADOPTED, ADOPTED_TWICE, REPLACED, TOLD, RESTARTED, SECOND_ATTEMPT, LOST_BETWEEN] {
-        assert!(reached.contains(what), "never reached: {what}");
+    assert!(violation.is_none(), "after these steps something is broken:\n{}", violation.unwrap().join("\n"));
+    for property in
+        [ADOPTED, ADOPTED_TWICE, REPLACED, EXIT_REPORTED, RESTARTED, SECOND_ATTEMPT, LEASE_LOST_AFTER_JOURNAL]
+    {
+        assert!(reached.contains(property), "never reached: {property}");
     }
 }
 
@@ -125,22 +128,22 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
 fn each_rule_is_needed() {
     // Each rule, with the number of leaders needed to expose its absence.
     let rules = [
-        (DelegationRule::CountFromAsking, 1),
-        (DelegationRule::LeaseBehindAuthority, 2),
-        (DelegationRule::NamedRunsOnly, 1),
+        (DelegationRule::MeasureFromSend, 1),
+        (DelegationRule::GrantRequiresLease, 2),
+        (DelegationRule::ListedRunsOnly, 1),
         (DelegationRule::OneAssignment, 1),
         (DelegationRule::EndAfterReaping, 1),
-        (DelegationRule::WaitForAuthority, 1),
+        (DelegationRule::WaitForDeadline, 1),
         (DelegationRule::AdoptWhileWaiting, 2),
         (DelegationRule::NewestLeaderOnly, 2),
     ];
-    let mut unseen = Vec::new();
+    let mut undetected = Vec::new();
     for (rule, leaders) in rules {
-        let bounds = Bounds { leaders, is_calm: true, runs: 2, ..bounds(DelegationRules::without(rule)) };
+        let bounds = Bounds { leaders, is_fault_free: true, runs: 2, ..bounds(DelegationRules::without(rule)) };
         match walk(bounds, WALKS * 15).1 {
             Some(trace) => println!("without {rule:?}: {} after {} steps", trace.last().unwrap(), trace.len() - 1),
-            None => unseen.push(format!("{rule:?}")),
+            None => undetected.push(format!("{rule:?}")),
         }
     }
-    assert!(unseen.is_empty(), "the checker sees nothing without: {}", unseen.join(", "));
+    assert!(undetected.is_empty(), "the checker sees nothing without: {}", undetected.join(", "));
 }

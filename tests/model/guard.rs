@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_core::cluster::Durable;
 use quorate_core::cluster::Lease;
-use quorate_core::journal::{EndedProcesses, Journal, JournalEntry, unfinished};
+use quorate_core::journal::{ExitedProcesses, Journal, JournalEntry, unfinished_runs};
 use quorate_core::records::RUN;
 use quorate_core::task::RunId;
 use quorate_proto::Epoch;
@@ -24,16 +24,16 @@ const TASK: &str = "t";
 
 /// The guardian of one agent process.
 #[derive(Debug, Clone, Hash)]
-pub(crate) struct Guard {
+pub(crate) struct Guardian {
     boot: u8,
-    pub(crate) agent_lives: bool,
+    pub(crate) is_agent_alive: bool,
     /// The run deadline, on the host's clock.
     deadline: Option<u64>,
     pub(crate) run: Option<Run>,
     /// Prepared messages: `release` is sent when no run is left, `lease_ended` as soon as the agent is dead.
     pub(crate) release: Option<Message>,
     pub(crate) lease_ended: Option<Message>,
-    to: Vec<SocketAddr>,
+    recipients: Vec<SocketAddr>,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -49,13 +49,21 @@ pub(crate) fn fence(disk: &Durable) -> Option<Epoch> {
     Some(RUN.decode(value.as_ref()?.inline()?)?.epoch)
 }
 
-impl Guard {
+impl Guardian {
     pub(crate) fn new(boot: u8) -> Self {
-        Self { boot, agent_lives: true, deadline: None, run: None, release: None, lease_ended: None, to: Vec::new() }
+        Self {
+            boot,
+            is_agent_alive: true,
+            deadline: None,
+            run: None,
+            release: None,
+            lease_ended: None,
+            recipients: Vec::new(),
+        }
     }
 
     /// Whether this guardian can still have any effect.
-    pub(crate) fn matters(&self) -> bool {
+    pub(crate) fn has_pending_work(&self) -> bool {
         self.run.is_some() || self.release.is_some()
     }
 
@@ -66,14 +74,14 @@ impl Guard {
     }
 
     pub(crate) fn agent_died(&mut self, clock: u64) {
-        if self.agent_lives {
-            self.agent_lives = false;
+        if self.is_agent_alive {
+            self.is_agent_alive = false;
             self.interrupt(clock);
         }
     }
 
     /// Interrupts the run at the deadline, and removes it one step after `kill_at`. Reaping takes less than a step.
-    pub(crate) fn pass(&mut self, clock: u64, bug: DriverBug) {
+    pub(crate) fn advance_to(&mut self, clock: u64, bug: DriverBug) {
         if let Some(deadline) = self.deadline
             && deadline <= clock
             && bug != DriverBug::NoDeadline
@@ -87,45 +95,49 @@ impl Guard {
 }
 
 impl Host {
-    pub(crate) fn guard(&mut self) -> &mut Guard {
-        self.guards.last_mut().unwrap()
+    pub(crate) fn guardian(&mut self) -> &mut Guardian {
+        self.guardians.last_mut().unwrap()
     }
 
     pub(crate) fn runs_alive(&self) -> usize {
-        self.guards.iter().filter(|guard| guard.run.is_some()).count()
+        self.guardians.iter().filter(|guardian| guardian.run.is_some()).count()
     }
 
     pub(crate) fn may_start(&self) -> bool {
         let starting = self.writes.values().any(|write| matches!(write, Write::RunStarts { .. }));
-        let busy = self.guards.last().is_some_and(|guard| guard.run.is_some());
+        let busy = self.guardians.last().is_some_and(|guardian| guardian.run.is_some());
         self.active.is_some()
-            && self.open.is_some()
-            && !self.handing_over
+            && self.lease_epoch.is_some()
+            && !self.is_transferring
             && !busy
             && !starting
             && self.clock >= self.wait_until
     }
 
-    pub(crate) fn may_finish_hand_over(&self, bug: DriverBug) -> bool {
+    pub(crate) fn may_finish_transfer(&self, bug: DriverBug) -> bool {
         let starting = self.writes.values().any(|write| matches!(write, Write::RunStarts { .. }));
-        let alive = self.guards.last().is_some_and(|guard| guard.run.is_some());
-        self.handing_over && (bug == DriverBug::HandOverAlive || !alive && !starting)
+        let alive = self.guardians.last().is_some_and(|guardian| guardian.run.is_some());
+        self.is_transferring && (bug == DriverBug::HandOverAlive || !alive && !starting)
     }
 
-    pub(crate) fn lead(&mut self, config: &Config, lease: &Lease) {
+    pub(crate) fn handle_lease_gained(&mut self, config: &Config, lease: &Lease) {
         let journal = self.machine.durable().registers.iter();
         let journal =
             journal.filter_map(|(key, (_, value))| Some((key.clone(), value.as_ref()?.inline()?.to_vec()))).collect();
-        let mut released = self.machine.released().clone();
+        let mut released = self.machine.released_epochs().clone();
         if config.bug == DriverBug::AnyRelease {
             let agents = 0..config.agents;
-            let all = self.machine.released().iter().flat_map(|(epoch, _)| agents.clone().map(|a| (*epoch, member(a))));
+            let all = self
+                .machine
+                .released_epochs()
+                .iter()
+                .flat_map(|(epoch, _)| agents.clone().map(|a| (*epoch, member(a))));
             released.extend(all);
         }
         let journal = Journal::read(&journal);
         // Use the maximum wait, because the state does not track which leadership terms an agent has seen.
-        let over_for = |_| Duration::ZERO;
-        let waits = unfinished(&journal, &released, &EndedProcesses::new(), lease.epoch(), over_for);
+        let time_since_superseded = |_| Duration::ZERO;
+        let waits = unfinished_runs(&journal, &released, &ExitedProcesses::new(), lease.epoch(), time_since_superseded);
         let wait = waits.iter().map(|u| u.wait).max().unwrap_or_default();
         let wait = if config.bug == DriverBug::NoWait { Duration::ZERO } else { wait };
         self.wait_until = self.clock + u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap();
@@ -134,26 +146,27 @@ impl Host {
 
     pub(crate) fn extend(&mut self, lease: &Lease) {
         let deadline = u64::try_from(lease.expiry_boot().as_millis()).unwrap();
-        self.guard().deadline = Some(deadline);
+        self.guardian().deadline = Some(deadline);
     }
 
     pub(crate) fn interrupt(&mut self) {
         let clock = self.clock;
-        self.guard().interrupt(clock);
+        self.guardian().interrupt(clock);
     }
 
-    pub(crate) fn renew_death_notice(&mut self) {
-        let words = self.machine.death_notification();
-        let guard = self.guard();
-        let (release, lease_ended, to) =
-            words.map_or((None, None, Vec::new()), |words| (Some(words.release), Some(words.lease_ended), words.to));
-        (guard.release, guard.lease_ended, guard.to) = (release, lease_ended, to);
+    pub(crate) fn renew_death_notification(&mut self) {
+        let notification = self.machine.death_notification();
+        let guardian = self.guardian();
+        let (release, lease_ended, to) = notification.map_or((None, None, Vec::new()), |notification| {
+            (Some(notification.release), Some(notification.lease_ended), notification.recipients)
+        });
+        (guardian.release, guardian.lease_ended, guardian.recipients) = (release, lease_ended, to);
     }
 
-    fn enter(&mut self, epoch: Epoch, finished: bool) -> bool {
+    fn write_journal(&mut self, epoch: Epoch, finished: bool) -> bool {
         let run = RunId::from_bytes([u8::try_from(epoch.0).unwrap(); 16]);
-        let entered = JournalEntry { finished, ..JournalEntry::new(epoch, run, member(self.id), GRACE_MS) };
-        let entries = [RUN.put(TASK, &entered)];
+        let entry = JournalEntry { finished, ..JournalEntry::new(epoch, run, member(self.id), GRACE_MS) };
+        let entries = [RUN.put(TASK, &entry)];
         let now = self.now();
         let id = self.machine.propose(&entries, now);
         if let Some(id) = id {
@@ -163,13 +176,13 @@ impl Host {
     }
 
     fn spawn(&mut self, epoch: Epoch) {
-        self.guard().run = Some(Run { epoch, kill_at: None });
+        self.guardian().run = Some(Run { epoch, kill_at: None });
     }
 
     /// Handles a committed journal entry. The run starts only if the same lease is still valid (R15).
-    pub(crate) fn entered(&mut self, config: &Config, write: Write, outcome: &mut Outcome) {
+    pub(crate) fn handle_journaled(&mut self, config: &Config, write: Write, outcome: &mut Outcome) {
         let (Write::RunStarts { epoch } | Write::RunEnds { epoch }) = write else { return };
-        outcome.facts.push(Fact::Entered);
+        outcome.facts.push(Fact::Journaled);
         if !matches!(write, Write::RunStarts { .. }) || config.bug == DriverBug::JournalLater {
             return;
         }
@@ -182,35 +195,35 @@ impl Host {
     pub(crate) fn run_input(&mut self, input: &Input, config: &Config, outcome: &mut Outcome) {
         match input {
             Input::StartRun => {
-                let Some(epoch) = self.open else { return };
-                if self.enter(epoch, false) && config.bug == DriverBug::JournalLater {
+                let Some(epoch) = self.lease_epoch else { return };
+                if self.write_journal(epoch, false) && config.bug == DriverBug::JournalLater {
                     self.spawn(epoch);
                 }
             }
             Input::RunEnds => {
-                let Some(run) = self.guard().run.take() else { return };
+                let Some(run) = self.guardian().run.take() else { return };
                 if self.active == Some(run.epoch) {
-                    self.enter(run.epoch, true);
+                    self.write_journal(run.epoch, true);
                 }
             }
-            Input::RunDies(guard) => self.guards[*guard].run = None,
-            Input::TellOfDeath(guard) => {
-                let Some(message) = self.guards[*guard].lease_ended.take() else { return };
-                for to in self.guards[*guard].to.clone() {
+            Input::RunDies(guardian) => self.guardians[*guardian].run = None,
+            Input::TellOfDeath(guardian) => {
+                let Some(message) = self.guardians[*guardian].lease_ended.take() else { return };
+                for to in self.guardians[*guardian].recipients.clone() {
                     self.transmit(config, to, message.clone(), &mut outcome.sent);
                 }
             }
-            Input::SendRelease(guard) => {
-                let Some(message) = self.guards[*guard].release.take() else { return };
-                for to in self.guards[*guard].to.clone() {
+            Input::SendRelease(guardian) => {
+                let Some(message) = self.guardians[*guardian].release.take() else { return };
+                for to in self.guardians[*guardian].recipients.clone() {
                     self.transmit(config, to, message.clone(), &mut outcome.sent);
                 }
                 // The message does not help this host's current process, whose lease has a different boot nonce.
-                let last = self.guards.len() - 1;
+                let last = self.guardians.len() - 1;
                 let mut number = 0;
-                self.guards.retain(|guard| {
+                self.guardians.retain(|guardian| {
                     number += 1;
-                    guard.matters() || number == last + 1
+                    guardian.has_pending_work() || number == last + 1
                 });
             }
             _ => {}

@@ -24,7 +24,7 @@ use quorate_proto::{BootNonce, ClusterId, Epoch, Generation, Seq, WriteVersion, 
 
 use crate::config::{Clocks, Config, FAST, SLOW, address, agent_at, instance, member, seed_name};
 use crate::consul::PendingRequest;
-use crate::guard::{Guard, fence};
+use crate::guard::{Guardian, fence};
 use crate::input::{Envelope, Fact, Input, Step, hash64};
 
 /// The key that leaders write in models with data.
@@ -56,23 +56,23 @@ pub(crate) struct Host {
     pub(crate) steps: u8,
     pub(crate) instance: u8,
     boot: u8,
-    sees: u8,
+    alive_mask: u8,
     instances: Vec<u8>,
     /// Whether the agent has yet to check its timers after its clock advanced.
     pub(crate) asleep: bool,
     /// The highest epoch that the agent responded for, regardless of what is on disk (I2).
-    answered: Epoch,
+    acknowledged_epoch: Epoch,
     /// The process that this agent granted a lease to, and the expiry on this agent's clock (R1).
     granted: Option<(Process, u64)>,
     pub(crate) writes: BTreeMap<WriteId, Write>,
     pub(crate) active: Option<Epoch>,
-    pub(crate) handing_over: bool,
+    pub(crate) is_transferring: bool,
     pub(crate) ended: bool,
     /// The epoch whose window is open at this moment.
-    pub(crate) open: Option<Epoch>,
+    pub(crate) lease_epoch: Option<Epoch>,
     /// The earliest time at which a run may start (W).
     pub(crate) wait_until: u64,
-    pub(crate) guards: Vec<Guard>,
+    pub(crate) guardians: Vec<Guardian>,
     pub(crate) hash: u64,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Host {
 pub(crate) struct Outcome {
     pub(crate) sent: Vec<Arc<Envelope>>,
     pub(crate) facts: Vec<Fact>,
-    pub(crate) asked: Vec<PendingRequest>,
+    pub(crate) requests: Vec<PendingRequest>,
 }
 
 impl Host {
@@ -89,16 +89,16 @@ impl Host {
         let mut durable = Durable::fresh(member(id), instance(id, 0));
         if config.voters > 0 {
             let voter = |agent| Voter { id: member(agent), instance: instance(agent, 0) };
-            let first_voters = config.late..config.late + config.voters;
+            let first_voters = config.initial_learners..config.initial_learners + config.voters;
             let voters = Voters(first_voters.clone().map(voter).collect());
-            let stamp = WriteVersion { epoch: Epoch(0), seq: Seq(1) };
+            let version = WriteVersion { epoch: Epoch(0), seq: Seq(1) };
             durable.cluster = Some(ClusterId([7; 16]));
             // A learner starts without data.
             if first_voters.contains(&id) {
                 durable
                     .registers
-                    .insert(VOTERS_KEY.to_owned(), (stamp, codec::encode(&voters).ok().map(Value::Inline)));
-                durable.registers.insert(VERSION_KEY.to_owned(), (stamp, Some(Value::Inline(vec![NEWEST]))));
+                    .insert(VOTERS_KEY.to_owned(), (version, codec::encode(&voters).ok().map(Value::Inline)));
+                durable.registers.insert(VERSION_KEY.to_owned(), (version, Some(Value::Inline(vec![NEWEST]))));
             }
         }
         let instances = vec![0; config.agents];
@@ -118,24 +118,24 @@ impl Host {
             steps: 0,
             instance: 0,
             boot: 0,
-            sees: config.sees[id],
+            alive_mask: config.initial_views[id],
             instances,
             asleep: false,
-            answered: Epoch(0),
+            acknowledged_epoch: Epoch(0),
             granted: None,
             writes: BTreeMap::new(),
             active: None,
-            handing_over: false,
+            is_transferring: false,
             ended: false,
-            open: None,
+            lease_epoch: None,
             wait_until: 0,
-            guards: vec![Guard::new(0)],
+            guardians: vec![Guardian::new(0)],
             hash: 0,
         };
         let mut outcome = Outcome::default();
         host.begin(config);
-        host.finish(config, &mut outcome);
-        Step { host: Arc::new(host), sent: outcome.sent, facts: outcome.facts, asked: outcome.asked }
+        host.drain_outputs(config, &mut outcome);
+        Step { host: Arc::new(host), sent: outcome.sent, facts: outcome.facts, requests: outcome.requests }
     }
 
     /// Returns `None` if the input cannot happen or changes nothing.
@@ -146,10 +146,10 @@ impl Host {
         let mut host = self.clone();
         let mut outcome = Outcome::default();
         host.apply(input, config, &mut outcome);
-        host.finish(config, &mut outcome);
-        let Outcome { sent, facts, asked } = outcome;
-        let idle = host.hash == self.hash && sent.is_empty() && facts.is_empty() && asked.is_empty();
-        (!idle).then(|| Step { host: Arc::new(host), sent, facts, asked })
+        host.drain_outputs(config, &mut outcome);
+        let Outcome { sent, facts, requests } = outcome;
+        let idle = host.hash == self.hash && sent.is_empty() && facts.is_empty() && requests.is_empty();
+        (!idle).then(|| Step { host: Arc::new(host), sent, facts, requests })
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -160,17 +160,17 @@ impl Host {
     fn begin(&mut self, config: &Config) {
         let seeds = (0..config.seeds).map(|agent| (seed_name(agent), vec![address(agent)])).collect();
         let now = self.now();
-        self.advise(config);
+        self.report_members(config);
         self.machine.handle_seeds(seeds, address(self.id), now);
     }
 
-    fn advise(&mut self, config: &Config) {
+    fn report_members(&mut self, config: &Config) {
         let peer = |agent: usize| {
-            let state = if self.sees >> agent & 1 == 1 { MemberState::Alive } else { MemberState::Down };
+            let state = if self.alive_mask >> agent & 1 == 1 { MemberState::Alive } else { MemberState::Down };
             let instance = instance(agent, self.instances[agent]);
             let (addr, generation, role) = (address(agent), Generation(0), config.role(agent));
             let alive_since = Duration::ZERO;
-            let peer = Peer { instance, addr, generation, state, alive_since, versions: Versions::OURS, role };
+            let peer = Peer { instance, addr, generation, state, alive_since, versions: Versions::SUPPORTED, role };
             (member(agent), peer)
         };
         let peers = (0..self.instances.len()).filter(|agent| *agent != self.id).map(peer).collect();
@@ -200,8 +200,8 @@ impl Host {
                 self.steps += 1;
                 self.asleep = true;
                 let now = self.clock;
-                for guard in &mut self.guards {
-                    guard.pass(now, config.bug);
+                for guardian in &mut self.guardians {
+                    guardian.advance_to(now, config.bug);
                 }
                 if *wakes && !self.ended {
                     self.wake();
@@ -213,28 +213,28 @@ impl Host {
                 self.instance += 1;
                 self.instances[self.id] = self.instance;
                 self.disk = Durable::fresh(member(self.id), instance(self.id, self.instance));
-                (self.answered, self.granted) = (Epoch(0), None);
+                (self.acknowledged_epoch, self.granted) = (Epoch(0), None);
                 self.crash(config, outcome);
             }
             Input::Advise { sees, instances } => {
-                self.sees = *sees;
+                self.alive_mask = *sees;
                 self.instances.clone_from(instances);
-                self.advise(config);
+                self.report_members(config);
             }
             Input::Answer { boot, id, answer } if *boot == self.boot => {
-                self.machine.handle_tiebreaker(*id, answer.clone(), now);
+                self.machine.handle_witness_response(*id, answer.clone(), now);
             }
             Input::Answer { .. } => {}
             Input::Propose(value) => self.propose(*value, outcome),
             Input::StepDown => self.machine.step_down("asked to", false, now),
             Input::RunsStopped => {
-                self.handing_over = false;
+                self.is_transferring = false;
                 self.machine.runs_stopped(now);
-                outcome.facts.push(Fact::HandedOver);
+                outcome.facts.push(Fact::LeadershipTransferred);
             }
             Input::Remove(agent) => {
-                let refused = self.machine.remove_voter(&member(*agent), now);
-                assert_ne!(refused, Err("this agent is not the leader"));
+                let result = self.machine.remove_voter(&member(*agent), now);
+                assert_ne!(result, Err("this agent is not the leader"));
             }
             Input::StartRun | Input::RunEnds | Input::RunDies(_) | Input::TellOfDeath(_) | Input::SendRelease(_) => {
                 self.run_input(input, config, outcome);
@@ -256,13 +256,13 @@ impl Host {
             change.apply(&mut self.disk);
         }
         if fence(&self.disk) < before_fence {
-            outcome.facts.push(Fact::Broken("I8"));
+            outcome.facts.push(Fact::Violation("I8"));
         }
         if let Some(cluster) = self.disk.cluster {
             outcome.facts.push(Fact::Formed(cluster));
         }
         if self.disk.promised.as_ref().map_or(Epoch(0), |p| p.epoch) < before {
-            outcome.facts.push(Fact::Broken("I2"));
+            outcome.facts.push(Fact::Violation("I2"));
         }
         let now = self.now();
         self.machine.handle_persisted(ticket, now);
@@ -271,19 +271,19 @@ impl Host {
     /// Crashes and restarts the process. Any prefix of the unsynced writes may have reached the disk. Behaviors with a
     /// crash after `Persisted` cover that case, because the messages sent at that point may be lost.
     fn crash(&mut self, config: &Config, outcome: &mut Outcome) {
-        if self.disk.promised.as_ref().map_or(Epoch(0), |p| p.epoch) < self.answered {
-            outcome.facts.push(Fact::Broken("I2"));
+        if self.disk.promised.as_ref().map_or(Epoch(0), |p| p.epoch) < self.acknowledged_epoch {
+            outcome.facts.push(Fact::Violation("I2"));
         }
         self.pending.clear();
         self.writes.clear();
         self.boot += 1;
-        (self.active, self.handing_over, self.ended, self.asleep) = (None, false, false, false);
+        (self.active, self.is_transferring, self.ended, self.asleep) = (None, false, false, false);
         let clock = self.clock;
-        for guard in &mut self.guards {
-            guard.agent_died(clock);
+        for guardian in &mut self.guardians {
+            guardian.agent_died(clock);
         }
-        self.guards.retain(Guard::matters);
-        self.guards.push(Guard::new(self.boot));
+        self.guardians.retain(Guardian::has_pending_work);
+        self.guardians.push(Guardian::new(self.boot));
         self.machine = boot(config, &self.disk, self.id, self.boot, self.clock);
         self.begin(config);
     }
@@ -296,13 +296,13 @@ impl Host {
             return;
         };
         self.writes.insert(id, Write::Value(value));
-        if let Some((stamp, _)) = self.machine.durable().registers.get(KEY) {
-            outcome.facts.push(Fact::Proposed { value, stamp: *stamp });
+        if let Some((version, _)) = self.machine.durable().registers.get(KEY) {
+            outcome.facts.push(Fact::Proposed { value, version: *version });
         }
     }
 
     /// Drains the state machine's outputs in order, as a driver must.
-    pub(crate) fn finish(&mut self, config: &Config, outcome: &mut Outcome) {
+    pub(crate) fn drain_outputs(&mut self, config: &Config, outcome: &mut Outcome) {
         loop {
             while let Some(output) = self.machine.poll_output() {
                 match output {
@@ -311,11 +311,11 @@ impl Host {
                         self.note_own_promise(&changes, outcome);
                         self.pending.push_back((ticket, changes));
                     }
-                    Output::Event(event) => self.event(config, &event, outcome),
+                    Output::Event(event) => self.handle_event(config, &event, outcome),
                     // Models have no large values.
                     Output::Fetch { .. } | Output::DropBlob { .. } => {}
                     Output::QueryWitness { id, request } => {
-                        outcome.asked.push(PendingRequest { boot: self.boot, id, request });
+                        outcome.requests.push(PendingRequest { boot: self.boot, id, request });
                     }
                 }
             }
@@ -324,10 +324,10 @@ impl Host {
             }
             self.persisted(outcome);
         }
-        self.writes_settled();
-        self.open = self.machine.lease(self.now()).map(|lease| lease.epoch());
+        self.discard_stale_writes();
+        self.lease_epoch = self.machine.lease(self.now()).map(|lease| lease.epoch());
         if config.runs {
-            self.renew_death_notice();
+            self.renew_death_notification();
         }
         self.hash = self.fingerprint();
     }
@@ -344,7 +344,7 @@ impl Host {
 
     pub(crate) fn transmit(&self, config: &Config, to: SocketAddr, message: Message, outcome: &mut Vec<Arc<Envelope>>) {
         let Some(to) = agent_at(to).filter(|to| *to < config.agents && *to != self.id) else { return };
-        if !(config.carries)(&message.body) {
+        if !(config.is_deliverable)(&message.body) {
             return;
         }
         let from = address(self.id);
@@ -356,30 +356,31 @@ impl Host {
 
     fn send(&mut self, config: &Config, to: SocketAddr, message: Message, outcome: &mut Outcome) {
         let me = self.machine.process();
-        // Only `Rule::OldCopies` uses the count. Clearing it deduplicates otherwise identical messages.
+        // Only `Rule::RejectStaleCopies` uses the count. Clearing it deduplicates otherwise identical messages.
         let message = Message { header: Header { commits: Commits::default(), ..message.header }, ..message };
         match &message.body {
             Body::Write { epoch, seq, entries } => {
-                let stamp = WriteVersion { epoch: *epoch, seq: *seq };
+                let version = WriteVersion { epoch: *epoch, seq: *seq };
                 let leads = Fact::Leads { epoch: *epoch, instance: me.instance, boot: self.boot };
-                let stamped = Fact::Stamped { stamp, content: hash64(entries) };
+                let stamped = Fact::WriteSent { version, content: hash64(entries) };
                 outcome.facts.extend([leads, stamped]);
                 let voters = entries.iter().find(|e| e.key == VOTERS_KEY).and_then(|e| e.value.as_ref()?.inline());
                 if let Some((voters, _)) = voters.and_then(|bytes| decode_voters(bytes).ok()) {
-                    outcome.facts.push(Fact::VotersSent { stamp, voters });
+                    outcome.facts.push(Fact::VotersSent { version, voters });
                 }
-                self.answered = self.answered.max(*epoch);
+                self.acknowledged_epoch = self.acknowledged_epoch.max(*epoch);
             }
             Body::Renew { epoch, .. } => {
                 outcome.facts.push(Fact::Leads { epoch: *epoch, instance: me.instance, boot: self.boot });
             }
             Body::Grant { epoch, lease_ms, .. } => {
-                self.answered = self.answered.max(*epoch);
+                self.acknowledged_epoch = self.acknowledged_epoch.max(*epoch);
                 let holder = self.machine.durable().promised.as_ref().map(|p| p.holder.clone());
                 if let Some(holder) = holder {
-                    let runs = self.granted.as_ref().is_some_and(|(to, until)| *to != holder && *until > self.clock);
-                    if runs {
-                        outcome.facts.push(Fact::Broken("R1"));
+                    let overlaps =
+                        self.granted.as_ref().is_some_and(|(to, until)| *to != holder && *until > self.clock);
+                    if overlaps {
+                        outcome.facts.push(Fact::Violation("R1"));
                     }
                     self.granted = Some((holder, self.clock + u64::from(*lease_ms)));
                 }
@@ -390,13 +391,15 @@ impl Host {
                     self.granted = Some((promise.holder.clone(), until));
                 }
             }
-            Body::Claim { epoch, .. } | Body::Ack { epoch, .. } => self.answered = self.answered.max(*epoch),
+            Body::Claim { epoch, .. } | Body::Ack { epoch, .. } => {
+                self.acknowledged_epoch = self.acknowledged_epoch.max(*epoch)
+            }
             _ => {}
         }
         self.transmit(config, to, message, &mut outcome.sent);
     }
 
-    fn event(&mut self, config: &Config, event: &Event, outcome: &mut Outcome) {
+    fn handle_event(&mut self, config: &Config, event: &Event, outcome: &mut Outcome) {
         match event {
             Event::LeaseGained(lease) => {
                 let epoch = lease.epoch();
@@ -407,25 +410,25 @@ impl Host {
                 outcome.facts.push(Fact::Leads { epoch, instance, boot: self.boot });
                 outcome.facts.push(Fact::Active { epoch, value, created: self.created_keys() });
                 if config.runs {
-                    self.lead(config, lease);
+                    self.handle_lease_gained(config, lease);
                 }
             }
             Event::Claiming { .. } if config.role(self.id) == AgentRole::Witness => {
-                outcome.facts.push(Fact::Broken(WITNESS));
+                outcome.facts.push(Fact::Violation(WITNESS));
             }
             Event::LeaseExtended(lease) => self.extend(lease),
             Event::LeaseLost { .. } => {
                 self.active = None;
-                self.handing_over = false;
+                self.is_transferring = false;
                 self.interrupt();
             }
-            Event::TransferLeadership { .. } => self.handing_over = true,
+            Event::TransferLeadership { .. } => self.is_transferring = true,
             Event::Committed(id) => match self.writes.remove(id) {
                 Some(Write::Value(value)) => outcome.facts.push(Fact::Acknowledged { value }),
-                Some(write) => self.entered(config, write, outcome),
+                Some(write) => self.handle_journaled(config, write, outcome),
                 None => {}
             },
-            Event::Unknown(id) => {
+            Event::OutcomeUnknown(id) => {
                 self.writes.remove(id);
             }
             Event::Fatal { .. } => {
@@ -443,7 +446,7 @@ impl Host {
     }
 
     /// Discards the writes of past leadership terms, as the driver does.
-    fn writes_settled(&mut self) {
+    fn discard_stale_writes(&mut self) {
         if self.active.is_none() {
             self.writes.clear();
         }
@@ -452,9 +455,10 @@ impl Host {
     fn fingerprint(&self) -> u64 {
         let changes: Vec<&Vec<Change>> = self.pending.iter().map(|(_, changes)| changes).collect();
         let writes: Vec<&Write> = self.writes.values().collect();
-        let driver = (writes, self.active, self.handing_over, self.ended, self.asleep, self.wait_until, &self.guards);
-        let history_variables = (self.answered, &self.granted);
-        let place = (self.id, self.clock, self.step, self.instance, self.boot, self.sees, &self.instances);
+        let driver =
+            (writes, self.active, self.is_transferring, self.ended, self.asleep, self.wait_until, &self.guardians);
+        let history_variables = (self.acknowledged_epoch, &self.granted);
+        let place = (self.id, self.clock, self.step, self.instance, self.boot, self.alive_mask, &self.instances);
         hash64(&(&self.machine, &self.disk, changes, place, driver, history_variables))
     }
 }

@@ -97,13 +97,13 @@ pub(crate) enum Fact {
         instance: Instance,
         boot: u8,
     },
-    Stamped {
-        stamp: WriteVersion,
+    WriteSent {
+        version: WriteVersion,
         content: u64,
     },
     Proposed {
         value: u8,
-        stamp: WriteVersion,
+        version: WriteVersion,
     },
     Acknowledged {
         value: u8,
@@ -115,7 +115,7 @@ pub(crate) enum Fact {
         created: Vec<u8>,
     },
     VotersSent {
-        stamp: WriteVersion,
+        version: WriteVersion,
         voters: Voters,
     },
     Formed(ClusterId),
@@ -124,9 +124,9 @@ pub(crate) enum Fact {
         epoch: Epoch,
     },
     /// A run's journal entry is committed.
-    Entered,
-    HandedOver,
-    Broken(&'static str),
+    Journaled,
+    LeadershipTransferred,
+    Violation(&'static str),
 }
 
 /// The result of a step.
@@ -136,5 +136,5 @@ pub(crate) struct Step {
     pub(crate) sent: Vec<Arc<Envelope>>,
     pub(crate) facts: Vec<Fact>,
     /// The requests to the external register.
-    pub(crate) asked: Vec<PendingRequest>,
+    pub(crate) requests: Vec<PendingRequest>,
 }

@@ -12,8 +12,8 @@ use crate::input::Fact;
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct Invariants {
-    leads: BTreeMap<Epoch, (usize, Instance, u8)>,
-    stamps: BTreeMap<WriteVersion, u64>,
+    leader_by_epoch: BTreeMap<Epoch, (usize, Instance, u8)>,
+    write_hashes: BTreeMap<WriteVersion, u64>,
     origins: BTreeMap<u8, WriteVersion>,
     /// Every leader above this epoch must have at least this origin. `true`: the value was acknowledged (I4); `false`:
     /// it was only served (I5).
@@ -21,8 +21,8 @@ pub(crate) struct Invariants {
     /// The data of each leader when it became active.
     active: BTreeMap<Epoch, Option<WriteVersion>>,
     cluster: Option<ClusterId>,
-    sets: BTreeMap<WriteVersion, Voters>,
-    pub(crate) handed_over: bool,
+    voter_sets: BTreeMap<WriteVersion, Voters>,
+    pub(crate) has_transferred: bool,
     pub(crate) runs: u8,
     pub(crate) broken: BTreeSet<&'static str>,
 }
@@ -44,93 +44,96 @@ impl Invariants {
         self.required.iter().any(|(_, _, acknowledged)| *acknowledged)
     }
 
-    pub(crate) fn is_founded(&self) -> bool {
+    pub(crate) fn is_bootstrapped(&self) -> bool {
         self.cluster.is_some()
     }
 
     /// Number of different voter sets that were sent.
     pub(crate) fn distinct_sets(&self) -> usize {
-        self.sets.values().map(|set| &set.0).collect::<BTreeSet<_>>().len()
+        self.voter_sets.values().map(|set| &set.0).collect::<BTreeSet<_>>().len()
     }
 
     /// Number of different sizes among the voter sets that were sent.
-    pub(crate) fn sets(&self) -> usize {
-        self.sets.values().map(|set| set.0.len()).collect::<BTreeSet<_>>().len()
+    pub(crate) fn distinct_set_sizes(&self) -> usize {
+        self.voter_sets.values().map(|set| set.0.len()).collect::<BTreeSet<_>>().len()
     }
 
-    pub(crate) fn note(&mut self, host: usize, fact: &Fact, on_disk: &dyn Fn() -> BTreeMap<Voter, WriteVersion>) {
+    pub(crate) fn observe(&mut self, host: usize, fact: &Fact, on_disk: &dyn Fn() -> BTreeMap<Voter, WriteVersion>) {
         match fact {
             Fact::Leads { epoch, instance, boot } => {
-                let who = (host, *instance, *boot);
-                if *self.leads.entry(*epoch).or_insert(who) != who {
+                let leader = (host, *instance, *boot);
+                if *self.leader_by_epoch.entry(*epoch).or_insert(leader) != leader {
                     self.broken.insert("I1");
                 }
             }
-            Fact::Stamped { stamp, content } => {
-                if self.stamps.entry(*stamp).or_insert(*content) != content {
+            Fact::WriteSent { version, content } => {
+                if self.write_hashes.entry(*version).or_insert(*content) != content {
                     self.broken.insert("I3");
                 }
             }
-            Fact::Proposed { value, stamp } => {
-                self.origins.insert(*value, *stamp);
+            Fact::Proposed { value, version } => {
+                self.origins.insert(*value, *version);
             }
             Fact::Acknowledged { value } => {
                 let Some(origin) = self.origins.get(value).copied() else { return };
                 self.require_value(origin.epoch, origin, true);
             }
             Fact::Active { epoch, value, created } => {
-                let has = value.and_then(|value| self.origins.get(&value).copied());
+                let leader_version = value.and_then(|value| self.origins.get(&value).copied());
                 let lacks_second_key = value.is_some_and(|value| !created.contains(&value));
-                let lacks_first_key = created.iter().any(|value| has < self.origins.get(value).copied());
+                let lacks_first_key = created.iter().any(|value| leader_version < self.origins.get(value).copied());
                 if lacks_first_key || lacks_second_key {
                     self.broken.insert("I16");
                 }
-                for (under, origin, acknowledged) in &self.required {
-                    if under < epoch && has.is_none_or(|has| has < *origin) {
+                for (required_after, origin, acknowledged) in &self.required {
+                    if required_after < epoch && leader_version.is_none_or(|leader_version| leader_version < *origin) {
                         self.broken.insert(if *acknowledged { "I4" } else { "I5" });
                     }
                 }
-                self.active.insert(*epoch, has);
+                self.active.insert(*epoch, leader_version);
                 // The leader serves its value immediately.
-                if let Some(origin) = has {
+                if let Some(origin) = leader_version {
                     self.require_value(*epoch, origin, false);
                 }
             }
-            Fact::VotersSent { stamp, voters } => self.note_voters(*stamp, voters, &on_disk()),
+            Fact::VotersSent { version, voters } => self.note_voters(*version, voters, &on_disk()),
             Fact::Formed(cluster) => {
                 if self.cluster.get_or_insert(*cluster) != cluster {
                     self.broken.insert("I11");
                 }
             }
-            Fact::Entered => self.runs = (self.runs + 1).min(2),
-            Fact::HandedOver => self.handed_over = true,
-            Fact::Broken(invariant) => {
+            Fact::Journaled => self.runs = (self.runs + 1).min(2),
+            Fact::LeadershipTransferred => self.has_transferred = true,
+            Fact::Violation(invariant) => {
                 self.broken.insert(invariant);
             }
             Fact::Promised { .. } => {}
         }
     }
 
-    fn require_value(&mut self, under: Epoch, origin: WriteVersion, acknowledged: bool) {
-        self.required.insert((under, origin, acknowledged));
+    fn require_value(&mut self, required_after: Epoch, origin: WriteVersion, acknowledged: bool) {
+        self.required.insert((required_after, origin, acknowledged));
         // A previous leader may acknowledge a write late. Every later leader must already have had the value.
-        let lacks =
-            |(epoch, has): (&Epoch, &Option<WriteVersion>)| *epoch > under && has.is_none_or(|has| has < origin);
+        let lacks = |(epoch, leader_version): (&Epoch, &Option<WriteVersion>)| {
+            *epoch > required_after && leader_version.is_none_or(|leader_version| leader_version < origin)
+        };
         if self.active.iter().any(lacks) {
             self.broken.insert(if acknowledged { "I4" } else { "I5" });
         }
     }
 
     /// Checks that quorums of consecutive voter sets intersect, as the simulator does (I10).
-    fn note_voters(&mut self, stamp: WriteVersion, voters: &Voters, on_disk: &BTreeMap<Voter, WriteVersion>) {
-        let before = self.sets.range(..stamp).next_back().map(|(s, v)| (*s, v.clone()));
-        self.sets.insert(stamp, voters.clone());
-        let Some((old_stamp, old)) = before else { return };
+    fn note_voters(&mut self, version: WriteVersion, voters: &Voters, on_disk: &BTreeMap<Voter, WriteVersion>) {
+        let before = self.voter_sets.range(..version).next_back().map(|(s, v)| (*s, v.clone()));
+        self.voter_sets.insert(version, voters.clone());
+        let Some((old_version, old)) = before else { return };
         let all: BTreeSet<&Voter> = old.0.iter().chain(&voters.0).collect();
         let intersect = all.len() < majority(old.0.len()) + majority(voters.0.len());
-        let having = old.0.iter().filter(|voter| on_disk.get(voter).is_some_and(|had| *had >= old_stamp)).count();
-        let hasty = old_stamp.epoch == stamp.epoch && old != *voters && having < majority(old.0.len());
-        if !intersect || hasty {
+        let persisted_count =
+            old.0.iter().filter(|voter| on_disk.get(voter).is_some_and(|had| *had >= old_version)).count();
+        let is_premature =
+            old_version.epoch == version.epoch && old != *voters && persisted_count < majority(old.0.len());
+        if !intersect || is_premature {
             self.broken.insert("I10");
         }
     }

@@ -8,11 +8,11 @@ use crate::host::Host;
 use crate::input::{Input, Step};
 
 /// Steps keyed by the hashes of the agent and the input.
-type Known = BTreeMap<(u64, u64), Option<Arc<Step>>>;
+type StepCache = BTreeMap<(u64, u64), Option<Arc<Step>>>;
 
 /// A cache of computed steps, sharded to reduce lock contention.
 pub(crate) struct Memo {
-    shards: Vec<Mutex<Known>>,
+    shards: Vec<Mutex<StepCache>>,
 }
 
 impl Memo {
@@ -23,8 +23,8 @@ impl Memo {
     pub(crate) fn step(&self, host: &Host, input: &Input, config: &Config) -> Option<Arc<Step>> {
         let key = (host.hash, input.hash());
         let shard = &self.shards[usize::try_from((key.0 ^ key.1) % 64).unwrap()];
-        if let Some(known) = shard.lock().unwrap().get(&key) {
-            return known.clone();
+        if let Some(cached) = shard.lock().unwrap().get(&key) {
+            return cached.clone();
         }
         let step = host.step(input, config).map(Arc::new);
         shard.lock().unwrap().insert(key, step.clone());

@@ -10,13 +10,13 @@ mod voters;
 use quorate_proto::message::Body;
 
 pub(crate) use self::core::{
-    broken_recovery, contention, core, disks, given_up, hand_over, minority, network, restarts, stale, succession,
-    unseen, witness,
+    broken_recovery, contention, core, disks, given_up, leadership_transfer, minority, network, restarts, stale,
+    succession, unseen, witness,
 };
-pub(crate) use self::founding::{founding, founding_loss, founding_split, founding_twice};
+pub(crate) use self::founding::{bootstrap, bootstrap_disk_loss, founding_split, founding_twice};
 pub(crate) use self::lease::{lease, pauses, renewed, slow_election, take_over};
 pub(crate) use self::runs::{
-    competing_claims, runs, runs_handed_over, runs_late, runs_orphaned, runs_paused, runs_start, runs_told,
+    competing_claims, runs, runs_death_reported, runs_handed_over, runs_late, runs_orphaned, runs_paused, runs_start,
 };
 pub(crate) use self::tiebreaker::{
     pair, pair_again, pair_back, pair_free, pair_hasty, pair_late, pair_lost, pair_split, pair_unheard,
@@ -26,7 +26,7 @@ pub(crate) use self::voters::{
 };
 use crate::config::Config;
 use crate::input::Input;
-use crate::script::Play;
+use crate::script::ScriptStep;
 
 /// Excludes renewals, which only add states when clocks are unbounded.
 fn no_renewals(body: &Body) -> bool {
@@ -52,12 +52,12 @@ const N2: u8 = 2;
 const N3: u8 = 4;
 
 /// Delivers all pending messages, except to and from the agents in `but`.
-fn settled(but: u8) -> Play {
-    Play::Settle { but }
+fn settled(but: u8) -> ScriptStep {
+    ScriptStep::Settle { but }
 }
 
-fn advise(agent: usize, sees: u8, agents: usize) -> Play {
-    Play::Do(agent, Input::Advise { sees, instances: vec![0; agents] })
+fn advise(agent: usize, sees: u8, agents: usize) -> ScriptStep {
+    ScriptStep::Do(agent, Input::Advise { sees, instances: vec![0; agents] })
 }
 
 pub(crate) fn all() -> Vec<Config> {
@@ -73,16 +73,16 @@ pub(crate) fn all() -> Vec<Config> {
         witness(),
         minority(),
         broken_recovery(),
-        hand_over(),
+        leadership_transfer(),
         lease(),
         take_over(),
         slow_election(),
         renewed(),
         pauses(),
-        founding(),
+        bootstrap(),
         founding_split(),
         founding_twice(),
-        founding_loss(),
+        bootstrap_disk_loss(),
         removal(),
         growth(),
         growth_in_time(),
@@ -93,7 +93,7 @@ pub(crate) fn all() -> Vec<Config> {
         restarts(),
         runs(),
         runs_orphaned(),
-        runs_told(),
+        runs_death_reported(),
         runs_start(),
         runs_handed_over(),
         runs_paused(),

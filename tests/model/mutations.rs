@@ -12,17 +12,17 @@ use crate::runner::{Bounds, explore};
 use crate::world::R_ALONE as ALONE;
 
 /// Explores until one of the invariants in `breaks` is violated.
-fn must_break(what: &str, config: Config, breaks: &'static [&'static str]) {
+fn must_break(mutation: &str, config: Config, breaks: &'static [&'static str]) {
     let name = config.name;
-    let config = Config { rules_end: breaks.iter().any(|name| name.starts_with('R')), ..config };
+    let config = Config { stop_on_rule_violation: breaks.iter().any(|name| name.starts_with('R')), ..config };
     // Only the state count may end the search, because a busy machine leaves this test very little CPU time.
     let bounds = Bounds { time: Duration::from_hours(1), depth: None, states: 2_000_000, threads: 1 };
     let report = explore(config, bounds, Some(breaks));
-    let Some((invariant, trace)) = report.broke(breaks) else {
-        panic!("without {what}: nothing of {breaks:?} breaks\n{report}");
+    let Some((invariant, trace)) = report.shortest_violation(breaks) else {
+        panic!("without {mutation}: nothing of {breaks:?} breaks\n{report}");
     };
     println!(
-        "without {what}: {invariant} after {} steps of {name} ({} unique states, {:.1} s)",
+        "without {mutation}: {invariant} after {} steps of {name} ({} unique states, {:.1} s)",
         trace.len(),
         report.unique,
         report.took.as_secs_f64()
@@ -48,32 +48,32 @@ mutations! {
     boot_nonce: BootNonce in models::restarts() => ["R1"];
     promise_is_durable: PromiseIsDurable in models::disks() => ["I2", "I1"];
     write_is_durable: WriteIsDurable in models::succession() => ["I4"];
-    stale_epoch_is_refused: StaleEpochIsRefused in models::stale() => ["I4"];
-    a_fence_never_falls: StaleEpochIsRefused in models::runs_late() => ["I8"];
+    stale_epoch_is_refused: RejectStaleEpoch in models::stale() => ["I4"];
+    a_fence_never_falls: RejectStaleEpoch in models::runs_late() => ["I8"];
     own_promise_first: OwnPromiseFirst in models::disks() => ["I1", "I2"];
     pre_claim_first: PreClaimFirst in models::restarts() => ["R5"];
-    a_claim_given_up_is_over: GivenUpIsOver in models::given_up() => ["I6"];
+    a_claim_given_up_is_over: DropAbandonedClaim in models::given_up() => ["I6"];
     merge_over_quorum: MergeOverQuorum in models::unseen() => ["I4"];
     write_back: WriteBack in models::minority() => ["I5"];
     no_leftovers: NoLeftovers in models::broken_recovery() => ["I16"];
-    whole_recovery: WholeRecovery in models::broken_recovery() => ["I16"];
+    whole_recovery: AtomicRecovery in models::broken_recovery() => ["I16"];
     majority: Majority in models::disks() => ["I1", "I3", "I4"];
     quiet_period: QuietPeriod in models::renewed() => ["I6"];
-    count_from_sending: CountFromSending in models::slow_election() => ["I6"];
+    count_from_sending: LeaseFromSendTime in models::slow_election() => ["I6"];
     rate_margin: RateMargin in models::take_over() => ["I6"];
     highest_voter_set: HighestVoterSet in models::growth() => ["I4"];
     one_voter_at_a_time: OneVoterAtATime in models::removal() => ["I10", "I4"];
-    window_first: WindowFirst in models::window() => ["I6"];
+    window_first: LeaseBeforeVoterChange in models::window() => ["I6"];
     seeds_in_proposal: SeedsInProposal in models::founding_twice() => ["I11"];
     a_witness_never_leads: WitnessNeverLeads in models::witness() => [WITNESS];
-    a_witness_keeps: WitnessKeeps in models::witness() => ["I4"];
-    who_takes_the_register_waits_for_the_lease: TakeWaits in models::pair() => ["I6"];
-    only_who_is_named_takes_the_register: NamedTakes in models::pair_lost() => ["I4"];
-    who_was_alone_is_so_no_longer_when_both_are_named: AloneEnds in models::pair_again() => ["I4"];
-    both_are_named_when_both_have_everything: CopyFirst in models::pair_hasty() => ["I4"];
-    both_are_named_after_the_other_has_answered: ReadFirst in models::pair_late() => [ALONE];
+    a_witness_keeps: WitnessPersists in models::witness() => ["I4"];
+    who_takes_the_register_waits_for_the_lease: SoloWaitsForLease in models::pair() => ["I6"];
+    only_who_is_named_takes_the_register: SoloRequiresListing in models::pair_lost() => ["I4"];
+    who_was_alone_is_so_no_longer_when_both_are_named: ExitSoloMode in models::pair_again() => ["I4"];
+    both_are_named_when_both_have_everything: CatchUpBeforeListing in models::pair_hasty() => ["I4"];
+    both_are_named_after_the_other_has_answered: ResponseAfterRead in models::pair_late() => [ALONE];
     a_change_without_an_answer_does_not_count: OutcomeIsKnown in models::pair_unheard() => [ALONE];
-    all_founders: AllFounders in models::founding_split() => ["I11"];
+    all_founders: UnanimousBootstrap in models::founding_split() => ["I11"];
 }
 
 macro_rules! driver_bugs {

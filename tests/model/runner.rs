@@ -26,12 +26,12 @@ pub(crate) struct Bounds {
 }
 
 /// An exploration that was cut off too early is repeated with this many times the states.
-const FURTHER: usize = 4;
+const RETRY_FACTOR: usize = 4;
 
 /// The result of an exploration.
 pub(crate) struct Report {
     pub(crate) name: &'static str,
-    pub(crate) about: &'static str,
+    pub(crate) description: &'static str,
     pub(crate) states: usize,
     pub(crate) unique: usize,
     pub(crate) depth: usize,
@@ -41,7 +41,7 @@ pub(crate) struct Report {
     /// Whether every state within the bounds was visited.
     pub(crate) exhausted: bool,
     /// The violated invariants, each with its trace.
-    pub(crate) broken: Vec<(&'static str, Vec<String>)>,
+    pub(crate) violations: Vec<(&'static str, Vec<String>)>,
     /// The expected states that were reached, and how many states had been generated when each was first seen.
     pub(crate) reached: Vec<(&'static str, usize)>,
     /// The expected states that were not reached.
@@ -51,32 +51,32 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn broke(&self, invariants: &[&str]) -> Option<&(&'static str, Vec<String>)> {
-        self.broken.iter().filter(|(name, _)| invariants.contains(name)).min_by_key(|(_, trace)| trace.len())
+    pub(crate) fn shortest_violation(&self, invariants: &[&str]) -> Option<&(&'static str, Vec<String>)> {
+        self.violations.iter().filter(|(name, _)| invariants.contains(name)).min_by_key(|(_, trace)| trace.len())
     }
 }
 
 impl std::fmt::Display for Report {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let how = if self.exhausted { "exhausted" } else { "cut off" };
-        let held: Vec<&str> = INVARIANTS.into_iter().filter(|i| !self.broken.iter().any(|(b, _)| b == i)).collect();
-        let Self { name, about, states, unique, depth, steps, .. } = self;
+        let coverage = if self.exhausted { "exhausted" } else { "cut off" };
+        let held: Vec<&str> = INVARIANTS.into_iter().filter(|i| !self.violations.iter().any(|(b, _)| b == i)).collect();
+        let Self { name, description, states, unique, depth, steps, .. } = self;
         let seconds = self.took.as_secs_f64();
         write!(
             f,
             "{name:<14} {states:>11} states {unique:>10} unique, depth {depth:>3}, {steps:>8} steps of agents, \
-             {seconds:>6.1} s, {how}; held: {}",
+             {seconds:>6.1} s, {coverage}; held: {}",
             held.join(" ")
         )?;
-        write!(f, "\n{:14} {about}", "")?;
-        for (invariant, trace) in &self.broken {
+        write!(f, "\n{:14} {description}", "")?;
+        for (invariant, trace) in &self.violations {
             write!(f, "\n  {invariant} BROKEN after {} steps:", trace.len())?;
             for (number, step) in trace.iter().enumerate() {
                 write!(f, "\n    {:>2}. {step}", number + 1)?;
             }
         }
         if let Some(states) = self.cut_off_at {
-            write!(f, "\n  explored again, {FURTHER} times as far: something was missing after {states} states")?;
+            write!(f, "\n  explored again, {RETRY_FACTOR} times as far: something was missing after {states} states")?;
         }
         for (what, states) in &self.reached {
             write!(f, "\n  after {states} states: {what}")?;
@@ -90,12 +90,12 @@ impl std::fmt::Display for Report {
 
 /// Explores a model, and retries once with a higher limit if the search is cut off before reaching all expected states.
 /// A state machine change may move such a state beyond the limit without making it unreachable.
-pub(crate) fn explore_far_enough(config: Config, bounds: Bounds) -> Report {
+pub(crate) fn explore_with_retry(config: Config, bounds: Bounds) -> Report {
     let report = explore(config.clone(), bounds, None);
-    if report.missing.is_empty() || report.exhausted || !report.broken.is_empty() {
+    if report.missing.is_empty() || report.exhausted || !report.violations.is_empty() {
         return report;
     }
-    let further = Bounds { states: bounds.states.saturating_mul(FURTHER), ..bounds };
+    let further = Bounds { states: bounds.states.saturating_mul(RETRY_FACTOR), ..bounds };
     Report { cut_off_at: Some(report.states), ..explore(config, further, None) }
 }
 
@@ -103,8 +103,8 @@ pub(crate) fn explore_far_enough(config: Config, bounds: Bounds) -> Report {
 /// model order.
 pub(crate) fn explore_all(
     models: Vec<(Config, Bounds)>,
-    side_by_side: usize,
-    tell: impl Fn(&Report) + Sync,
+    parallelism: usize,
+    on_report: impl Fn(&Report) + Sync,
 ) -> Vec<Report> {
     let mut waiting: Vec<_> = models.into_iter().enumerate().collect();
     // Models are taken from the end.
@@ -113,12 +113,12 @@ pub(crate) fn explore_all(
     let reports = Mutex::new(BTreeMap::new());
     let next = || waiting.lock().unwrap().pop();
     std::thread::scope(|scope| {
-        for _ in 0..side_by_side {
+        for _ in 0..parallelism {
             scope.spawn(|| {
                 while let Some((number, (config, bounds))) = next() {
-                    let report = explore_far_enough(config, bounds);
+                    let report = explore_with_retry(config, bounds);
                     let mut reports = reports.lock().unwrap();
-                    tell(&report);
+                    on_report(&report);
                     reports.insert(number, report);
                 }
             });
@@ -129,8 +129,8 @@ pub(crate) fn explore_all(
 
 /// Explores breadth-first, so the first trace found is a shortest one (guaranteed only with one thread).
 pub(crate) fn explore(config: Config, bounds: Bounds, stop_at: Option<&[&'static str]>) -> Report {
-    let (name, about, sometimes) = (config.name, config.about, config.sometimes);
-    let began = Instant::now();
+    let (name, description, sometimes) = (config.name, config.description, config.sometimes);
+    let started_at = Instant::now();
     let mut builder = World::new(config).checker().threads(bounds.threads).timeout(bounds.time);
     builder = builder.target_state_count(bounds.states);
     if let Some(depth) = bounds.depth {
@@ -141,28 +141,28 @@ pub(crate) fn explore(config: Config, bounds: Bounds, stop_at: Option<&[&'static
         None => HasDiscoveries::AnyFailures,
     });
     let checker = builder.spawn_bfs().join();
-    let took = began.elapsed();
-    let mut broken = Vec::new();
+    let took = started_at.elapsed();
+    let mut violations = Vec::new();
     for (property, path) in checker.discoveries().into_iter().collect::<BTreeMap<_, _>>() {
         if INVARIANTS.contains(&property) {
             let trace = path.into_actions().iter().map(|action| format!("{action:?}")).collect();
-            broken.push((property, trace));
+            violations.push((property, trace));
         }
     }
-    broken.sort();
+    violations.sort();
     let reached = checker.model().reached();
     let is_missing = |name: &&str| !reached.iter().any(|(had, _)| had == name);
     let missing = sometimes.iter().copied().filter(is_missing).collect();
     Report {
         name,
-        about,
+        description,
         states: checker.state_count(),
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),
         steps: checker.model().memo.len(),
         took,
-        exhausted: took < bounds.time && checker.state_count() < bounds.states && broken.is_empty(),
-        broken,
+        exhausted: took < bounds.time && checker.state_count() < bounds.states && violations.is_empty(),
+        violations,
         reached,
         missing,
         cut_off_at: None,
@@ -173,7 +173,7 @@ pub(crate) fn explore(config: Config, bounds: Bounds, stop_at: Option<&[&'static
 mod tests {
     use super::*;
     use crate::models;
-    use crate::world::{HAND_OVER, SUCCESSION};
+    use crate::world::{SUCCESSION, TRANSFER};
 
     fn bounds(states: usize) -> Bounds {
         Bounds { time: Duration::from_hours(1), depth: None, states, threads: 1 }
@@ -186,17 +186,17 @@ mod tests {
         let (_, enough) = found.unwrap_or_else(|| panic!("{report}"));
         let short = explore(models::succession(), bounds(enough / 2), None);
         assert_eq!(short.missing, [SUCCESSION], "{short}");
-        let report = explore_far_enough(models::succession(), bounds(enough / 2));
+        let report = explore_with_retry(models::succession(), bounds(enough / 2));
         assert_eq!((report.cut_off_at, report.missing.len()), (Some(short.states), 0), "{report}");
     }
 
     #[test]
     fn an_unreachable_state_is_reported_as_missing() {
         // This model has no step-down requests.
-        let config = Config { sometimes: &[HAND_OVER], ..models::lease() };
-        let report = explore_far_enough(config, bounds(20_000));
-        assert_eq!(report.missing, [HAND_OVER], "{report}");
-        assert!(report.cut_off_at.is_some() && report.states >= FURTHER * 20_000, "{report}");
+        let config = Config { sometimes: &[TRANSFER], ..models::lease() };
+        let report = explore_with_retry(config, bounds(20_000));
+        assert_eq!(report.missing, [TRANSFER], "{report}");
+        assert!(report.cut_off_at.is_some() && report.states >= RETRY_FACTOR * 20_000, "{report}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::world::{State, World};
 
 /// One part of a prefix.
 #[derive(Debug, Clone)]
-pub(crate) enum Play {
+pub(crate) enum ScriptStep {
     /// Delivers every message once, in order, and persists every write, until nothing is pending. Messages to and from
     /// the agents in the `but` bitmask are lost.
     Settle { but: u8 },
@@ -28,38 +28,38 @@ pub(crate) enum Play {
 }
 
 /// Executes the oldest Consul request and delivers the response.
-fn ask(world: &World, state: &mut State, sent: &mut VecDeque<Arc<Envelope>>) -> bool {
-    if !state.consul.asked.is_empty() {
+fn serve_consul_request(world: &World, state: &mut State, sent: &mut VecDeque<Arc<Envelope>>) -> bool {
+    if !state.consul.requests.is_empty() {
         state.set_consul(state.consul.serve(0));
     }
     let mut consul = (*state.consul).clone();
-    let Some((agent, boot, id, answer)) = consul.answers.pop() else { return false };
+    let Some((agent, boot, id, answer)) = consul.responses.pop() else { return false };
     state.set_consul(consul);
     if let Some(step) = world.memo.step(&state.hosts[agent], &Input::Answer { boot, id, answer }, &world.config) {
         sent.extend(step.sent.iter().cloned());
-        world.take(state, agent, &step);
+        world.apply_step(state, agent, &step);
     }
     true
 }
 
 /// Runs `script`, starting from `state` and its sent messages.
-pub(crate) fn play(world: &World, mut state: State, script: &[Play]) -> State {
+pub(crate) fn play(world: &World, mut state: State, script: &[ScriptStep]) -> State {
     let mut sent: VecDeque<Arc<Envelope>> = state.net.iter().cloned().collect();
     let mut lost: Vec<Arc<Envelope>> = Vec::new();
-    let take = |state: &mut State, sent: &mut VecDeque<Arc<Envelope>>, agent: usize, step: Option<Arc<Step>>| {
+    let apply_step = |state: &mut State, sent: &mut VecDeque<Arc<Envelope>>, agent: usize, step: Option<Arc<Step>>| {
         let Some(step) = step else { return false };
         sent.extend(step.sent.iter().cloned());
-        world.take(state, agent, &step);
+        world.apply_step(state, agent, &step);
         true
     };
     for part in script {
         match part {
-            Play::Do(agent, input) => {
+            ScriptStep::Do(agent, input) => {
                 let step = world.memo.step(&state.hosts[*agent], input, &world.config);
-                assert!(take(&mut state, &mut sent, *agent, step), "{part:?} does nothing");
+                assert!(apply_step(&mut state, &mut sent, *agent, step), "{part:?} does nothing");
             }
-            Play::Consul => while ask(world, &mut state, &mut sent) {},
-            Play::Pass => {
+            ScriptStep::Consul => while serve_consul_request(world, &mut state, &mut sent) {},
+            ScriptStep::Pass => {
                 let lazy = match world.config.clocks {
                     Clocks::Bound { lazy } => lazy,
                     Clocks::Free { .. } => 0,
@@ -67,35 +67,35 @@ pub(crate) fn play(world: &World, mut state: State, script: &[Play]) -> State {
                 for agent in 0..state.hosts.len() {
                     let wakes = lazy >> agent & 1 == 0;
                     let step = world.memo.step(&state.hosts[agent], &Input::Pass { wakes }, &world.config);
-                    take(&mut state, &mut sent, agent, step);
+                    apply_step(&mut state, &mut sent, agent, step);
                 }
             }
-            Play::Deliver { from, to } | Play::LateWrites { from, to } => {
-                let late = matches!(part, Play::LateWrites { .. });
-                let way = |e: &Arc<Envelope>| {
+            ScriptStep::Deliver { from, to } | ScriptStep::LateWrites { from, to } => {
+                let late = matches!(part, ScriptStep::LateWrites { .. });
+                let is_on_route = |e: &Arc<Envelope>| {
                     let fits = !late || matches!(e.message.body, Body::Write { .. });
                     fits && e.to == *to && e.from == crate::config::address(*from)
                 };
                 let due: Vec<_> = if late {
-                    lost.iter().filter(|e| way(e)).cloned().collect()
+                    lost.iter().filter(|e| is_on_route(e)).cloned().collect()
                 } else {
-                    sent.iter().filter(|e| way(e)).cloned().collect()
+                    sent.iter().filter(|e| is_on_route(e)).cloned().collect()
                 };
-                sent.retain(|e| late || !way(e));
+                sent.retain(|e| late || !is_on_route(e));
                 for envelope in due {
                     let step = world.memo.step(&state.hosts[*to], &Input::Message(envelope), &world.config);
-                    take(&mut state, &mut sent, *to, step);
+                    apply_step(&mut state, &mut sent, *to, step);
                 }
             }
-            Play::Settle { but } => loop {
+            ScriptStep::Settle { but } => loop {
                 let busy = (0..state.hosts.len()).find(|agent| !state.hosts[*agent].pending.is_empty());
                 if let Some(agent) = busy {
                     let step = world.memo.step(&state.hosts[agent], &Input::Persisted, &world.config);
-                    take(&mut state, &mut sent, agent, step);
+                    apply_step(&mut state, &mut sent, agent, step);
                     continue;
                 }
                 let Some(envelope) = sent.pop_front() else {
-                    if ask(world, &mut state, &mut sent) {
+                    if serve_consul_request(world, &mut state, &mut sent) {
                         continue;
                     }
                     break;
@@ -107,16 +107,16 @@ pub(crate) fn play(world: &World, mut state: State, script: &[Play]) -> State {
                 }
                 let agent = envelope.to;
                 let step = world.memo.step(&state.hosts[agent], &Input::Message(envelope), &world.config);
-                take(&mut state, &mut sent, agent, step);
+                apply_step(&mut state, &mut sent, agent, step);
             },
         }
     }
-    if !world.config.keeps_old {
+    if !world.config.keeps_prefix_messages {
         let mut net: Vec<_> = sent.into_iter().collect();
         net.sort_unstable_by_key(|envelope| envelope.hash);
         net.dedup_by_key(|envelope| envelope.hash);
         state.net = Arc::new(net);
     }
-    state.spent = Default::default();
+    state.event_counts = Default::default();
     state
 }

@@ -29,7 +29,7 @@ pub(crate) struct State {
     invariants_hash: u64,
     pub(crate) consul: Arc<Consul>,
     consul_hash: u64,
-    pub(crate) spent: [u8; KINDS],
+    pub(crate) event_counts: [u8; KINDS],
 }
 
 impl Hash for State {
@@ -38,7 +38,7 @@ impl Hash for State {
             host.hash.hash(state);
         }
         let sum = self.net.iter().fold(0u64, |sum, envelope| sum.wrapping_add(envelope.hash));
-        (sum, self.invariants_hash, self.consul_hash, self.spent).hash(state);
+        (sum, self.invariants_hash, self.consul_hash, self.event_counts).hash(state);
     }
 }
 
@@ -113,16 +113,16 @@ pub(crate) const R_ALONE: &str = "R-alone";
 pub(crate) const LEADER: &str = "a leader is elected";
 pub(crate) const WRITE: &str = "a write is acknowledged";
 pub(crate) const SUCCESSION: &str = "another leader follows";
-pub(crate) const HAND_OVER: &str = "leadership is handed over";
+pub(crate) const TRANSFER: &str = "leadership is handed over";
 pub(crate) const PROMISED: &str = "a promise is on a disk";
 pub(crate) const ACCEPTED: &str = "founders are accepted";
-pub(crate) const FOUNDED: &str = "a cluster is founded";
+pub(crate) const BOOTSTRAPPED: &str = "a cluster is founded";
 pub(crate) const CHANGED: &str = "the voter set changes";
 pub(crate) const CHANGED_TWICE: &str = "the voter set changes twice";
 pub(crate) const ALONE: &str = "an agent decides alone";
 pub(crate) const RUN: &str = "a run is journalled, and another after it";
 
-fn holds(invariant: &'static str) -> Property<World> {
+fn always_property(invariant: &'static str) -> Property<World> {
     macro_rules! always {
         ($($name:literal)*) => {
             match invariant {
@@ -134,33 +134,37 @@ fn holds(invariant: &'static str) -> Property<World> {
     always!("I1" "I2" "I3" "I4" "I5" "I6" "I8" "I9" "I10" "I11" "I16" "I-witness" "R1" "R5" "R-alone")
 }
 
-fn happens(what: &'static str) -> Property<World> {
-    let condition: fn(&World, &State) -> bool = match what {
-        LEADER => |w, s| w.see(LEADER, s.invariants.has_leader()),
-        PROMISED => |w, s| w.see(PROMISED, s.hosts.iter().any(|host| host.disk.promised.is_some())),
-        ACCEPTED => |w, s| w.see(ACCEPTED, s.hosts.iter().any(|host| host.disk.founding.accepted.is_some())),
-        WRITE => |w, s| w.see(WRITE, s.invariants.has_acknowledged()),
-        SUCCESSION => |w, s| w.see(SUCCESSION, s.invariants.leaders() > 1),
-        HAND_OVER => |w, s| w.see(HAND_OVER, s.invariants.handed_over && s.invariants.leaders() > 1),
-        FOUNDED => |w, s| w.see(FOUNDED, s.invariants.is_founded()),
-        CHANGED => |w, s| w.see(CHANGED, s.invariants.sets() > 1),
-        CHANGED_TWICE => |w, s| w.see(CHANGED_TWICE, s.invariants.distinct_sets() > 2),
-        ALONE => |w, s| w.see(ALONE, s.hosts.iter().any(|host| host.machine.tiebreaker().is_some_and(|it| it.alone))),
-        RUN => |w, s| w.see(RUN, s.invariants.runs > 1),
-        _ => panic!("no property {what}"),
+fn sometimes_property(name: &'static str) -> Property<World> {
+    let condition: fn(&World, &State) -> bool = match name {
+        LEADER => |w, s| w.record_reached(LEADER, s.invariants.has_leader()),
+        PROMISED => |w, s| w.record_reached(PROMISED, s.hosts.iter().any(|host| host.disk.promised.is_some())),
+        ACCEPTED => {
+            |w, s| w.record_reached(ACCEPTED, s.hosts.iter().any(|host| host.disk.bootstrap.accepted.is_some()))
+        }
+        WRITE => |w, s| w.record_reached(WRITE, s.invariants.has_acknowledged()),
+        SUCCESSION => |w, s| w.record_reached(SUCCESSION, s.invariants.leaders() > 1),
+        TRANSFER => |w, s| w.record_reached(TRANSFER, s.invariants.has_transferred && s.invariants.leaders() > 1),
+        BOOTSTRAPPED => |w, s| w.record_reached(BOOTSTRAPPED, s.invariants.is_bootstrapped()),
+        CHANGED => |w, s| w.record_reached(CHANGED, s.invariants.distinct_set_sizes() > 1),
+        CHANGED_TWICE => |w, s| w.record_reached(CHANGED_TWICE, s.invariants.distinct_sets() > 2),
+        ALONE => |w, s| {
+            w.record_reached(ALONE, s.hosts.iter().any(|host| host.machine.tiebreaker().is_some_and(|it| it.is_solo)))
+        },
+        RUN => |w, s| w.record_reached(RUN, s.invariants.runs > 1),
+        _ => panic!("no property {name}"),
     };
-    Property::sometimes(what, condition)
+    Property::sometimes(name, condition)
 }
 
 impl World {
     pub(crate) fn new(config: Config) -> Self {
-        let first_seen = config.sometimes.iter().map(|what| (*what, OnceLock::new())).collect();
+        let first_seen = config.sometimes.iter().map(|name| (*name, OnceLock::new())).collect();
         Self { config, memo: Memo::new(), generated: AtomicUsize::new(0), first_seen }
     }
 
     /// Records when an expected state is first reached. Returns `holds`.
-    fn see(&self, what: &str, holds: bool) -> bool {
-        if holds && let Some(first) = self.first_seen.get(what) {
+    fn record_reached(&self, name: &str, holds: bool) -> bool {
+        if holds && let Some(first) = self.first_seen.get(name) {
             first.get_or_init(|| self.generated.load(Ordering::Relaxed));
         }
         holds
@@ -168,30 +172,31 @@ impl World {
 
     /// The expected states that were reached, and how many states had been generated by then.
     pub(crate) fn reached(&self) -> Vec<(&'static str, usize)> {
-        self.first_seen.iter().filter_map(|(what, first)| Some((*what, *first.get()?))).collect()
+        self.first_seen.iter().filter_map(|(name, first)| Some((*name, *first.get()?))).collect()
     }
 
     /// Applies the result of a step to the state.
-    pub(crate) fn take(&self, state: &mut State, agent: usize, step: &Step) {
+    pub(crate) fn apply_step(&self, state: &mut State, agent: usize, step: &Step) {
         if !step.sent.is_empty() {
-            let news = step.sent.iter().filter(|e| state.net.binary_search_by_key(&e.hash, |had| had.hash).is_err());
-            let news: Vec<_> = news.cloned().collect();
-            if !news.is_empty() {
+            let new_messages =
+                step.sent.iter().filter(|e| state.net.binary_search_by_key(&e.hash, |had| had.hash).is_err());
+            let new_messages: Vec<_> = new_messages.cloned().collect();
+            if !new_messages.is_empty() {
                 let mut net = (*state.net).clone();
-                net.extend(news);
+                net.extend(new_messages);
                 net.sort_unstable_by_key(|envelope| envelope.hash);
                 state.net = Arc::new(net);
             }
         }
-        if !step.asked.is_empty() {
-            state.set_consul(state.consul.with(agent, &step.asked));
+        if !step.requests.is_empty() {
+            state.set_consul(state.consul.with_requests(agent, &step.requests));
         }
         let mut invariants = None;
         if !step.facts.is_empty() {
             let mut next = (*state.invariants).clone();
             for fact in &step.facts {
                 let on_disk = || on_disk(&state.hosts);
-                next.note(agent, fact, &on_disk);
+                next.observe(agent, fact, &on_disk);
                 if let Fact::Promised { epoch } = fact
                     && !self.may_promise(state, agent, epoch.0)
                 {
@@ -201,7 +206,7 @@ impl World {
             invariants = Some(next);
         }
         state.hosts[agent] = Arc::clone(&step.host);
-        for broken in [self.broken_now(state), alone_unnamed(state)].into_iter().flatten() {
+        for broken in [self.overlap_violation(state), alone_violation(state)].into_iter().flatten() {
             invariants.get_or_insert_with(|| (*state.invariants).clone()).broken.insert(broken);
         }
         if let Some(invariants) = invariants {
@@ -212,18 +217,18 @@ impl World {
 
     /// Whether a majority has agreed to the pre-claim for this epoch (R5).
     fn may_promise(&self, state: &State, agent: usize, epoch: u64) -> bool {
-        if self.config.bare || self.config.voters != self.config.agents || !self.config.prefix.is_empty() {
+        if self.config.skips_pre_claims || self.config.voters != self.config.agents || !self.config.prefix.is_empty() {
             return true; // The voters change, or messages were discarded.
         }
-        let yes = state.net.iter().filter(|envelope| {
+        let pre_grants = state.net.iter().filter(|envelope| {
             envelope.to == agent && matches!(envelope.message.body, Body::PreGrant { epoch: e, .. } if e.0 == epoch)
         });
-        let yes: BTreeSet<_> = yes.map(|envelope| &envelope.message.header.from.id).collect();
-        yes.len() + 1 > self.config.voters / 2
+        let pre_grants: BTreeSet<_> = pre_grants.map(|envelope| &envelope.message.header.from.id).collect();
+        pre_grants.len() + 1 > self.config.voters / 2
     }
 
     /// Detects overlapping windows (I6) and overlapping runs (I9).
-    fn broken_now(&self, state: &State) -> Option<&'static str> {
+    fn overlap_violation(&self, state: &State) -> Option<&'static str> {
         if matches!(self.config.clocks, Clocks::Free { .. }) {
             return None;
         }
@@ -232,7 +237,7 @@ impl World {
         if !together {
             return None;
         }
-        let open = state.hosts.iter().filter(|host| host.open.is_some()).count();
+        let open = state.hosts.iter().filter(|host| host.lease_epoch.is_some()).count();
         let alive: usize = state.hosts.iter().map(|host| host.runs_alive()).sum();
         match (open > 1, alive > 1) {
             (true, _) => Some("I6"),
@@ -243,59 +248,59 @@ impl World {
 
     fn inputs(&self, state: &State, agent: usize, host: &Host, actions: &mut Vec<Action>) {
         let config = &self.config;
-        let mut can = |input: Input, kind: Option<Kind>| {
-            if kind.is_none_or(|kind| state.spent[kind as usize] < config.limits[kind as usize]) {
+        let mut add_action = |input: Input, kind: Option<Kind>| {
+            if kind.is_none_or(|kind| state.event_counts[kind as usize] < config.limits[kind as usize]) {
                 actions.push(Action::One(agent, input, kind));
             }
         };
         if !host.pending.is_empty() {
-            can(Input::Persisted, None);
+            add_action(Input::Persisted, None);
         }
         match config.clocks {
             Clocks::Free { each } if host.steps < each && config.ticks >> agent & 1 == 1 => {
-                can(Input::Pass { wakes: true }, Some(Kind::Tick));
+                add_action(Input::Pass { wakes: true }, Some(Kind::Tick));
             }
-            Clocks::Bound { .. } if host.asleep => can(Input::Wake, None),
+            Clocks::Bound { .. } if host.asleep => add_action(Input::Wake, None),
             _ => {}
         }
         if config.crashes >> agent & 1 == 1 {
-            can(Input::Crash, Some(Kind::Crash));
-            can(Input::LoseDisk, Some(Kind::LoseDisk));
+            add_action(Input::Crash, Some(Kind::Crash));
+            add_action(Input::LoseDisk, Some(Kind::LoseDisk));
         }
         if host.active.is_some() {
-            can(Input::Propose(state.spent[Kind::Propose as usize] + 1), Some(Kind::Propose));
-            can(Input::StepDown, Some(Kind::StepDown));
+            add_action(Input::Propose(state.event_counts[Kind::Propose as usize] + 1), Some(Kind::Propose));
+            add_action(Input::StepDown, Some(Kind::StepDown));
             for other in 0..config.agents {
-                can(Input::Remove(other), Some(Kind::Remove));
+                add_action(Input::Remove(other), Some(Kind::Remove));
             }
         }
-        if host.may_finish_hand_over(config.bug) {
-            can(Input::RunsStopped, None);
+        if host.may_finish_transfer(config.bug) {
+            add_action(Input::RunsStopped, None);
         }
-        for (who, sees) in &config.advices {
+        for (who, sees) in &config.later_views {
             if *who == agent {
                 let instances = state.hosts.iter().map(|host| host.instance).collect();
-                can(Input::Advise { sees: *sees, instances }, Some(Kind::Advise));
+                add_action(Input::Advise { sees: *sees, instances }, Some(Kind::Advise));
             }
         }
         if config.runs {
             if host.may_start() {
-                can(Input::StartRun, Some(Kind::Run));
+                add_action(Input::StartRun, Some(Kind::Run));
             }
-            for (number, guard) in host.guards.iter().enumerate() {
-                let interrupted = guard.run.as_ref().is_some_and(|run| run.kill_at.is_some());
+            for (number, guardian) in host.guardians.iter().enumerate() {
+                let interrupted = guardian.run.as_ref().is_some_and(|run| run.kill_at.is_some());
                 if interrupted {
-                    can(Input::RunDies(number), None);
-                } else if guard.run.is_some() {
-                    can(Input::RunEnds, None);
+                    add_action(Input::RunDies(number), None);
+                } else if guardian.run.is_some() {
+                    add_action(Input::RunEnds, None);
                 }
-                let may_release = guard.run.is_none() || config.bug == DriverBug::EarlyRelease;
-                if !guard.agent_lives && guard.release.is_some() && may_release {
-                    can(Input::SendRelease(number), None);
+                let may_release = guardian.run.is_none() || config.bug == DriverBug::EarlyRelease;
+                if !guardian.is_agent_alive && guardian.release.is_some() && may_release {
+                    add_action(Input::SendRelease(number), None);
                 }
-                let may_tell = !guard.agent_lives || config.bug == DriverBug::EarlyDeath;
-                if guard.run.is_some() && guard.lease_ended.is_some() && may_tell {
-                    can(Input::TellOfDeath(number), None);
+                let may_notify = !guardian.is_agent_alive || config.bug == DriverBug::EarlyDeath;
+                if guardian.run.is_some() && guardian.lease_ended.is_some() && may_notify {
+                    add_action(Input::TellOfDeath(number), None);
                 }
             }
         }
@@ -303,18 +308,18 @@ impl World {
 }
 
 /// See [`R_ALONE`].
-fn alone_unnamed(state: &State) -> Option<&'static str> {
-    let is_alone = |host: &&Arc<Host>| host.machine.tiebreaker().is_some_and(|it| it.alone);
+fn alone_violation(state: &State) -> Option<&'static str> {
+    let is_alone = |host: &&Arc<Host>| host.machine.tiebreaker().is_some_and(|it| it.is_solo);
     let alone: Vec<_> = state.hosts.iter().filter(is_alone).collect();
-    let unnamed = alone.iter().any(|host| !state.consul.names_only(host.id, &member(host.id)));
+    let unnamed = alone.iter().any(|host| !state.consul.lists_only(host.id, &member(host.id)));
     (unnamed || alone.len() > 1).then_some(R_ALONE)
 }
 
 /// Returns the version of the voter set on each disk.
 fn on_disk(hosts: &[Arc<Host>]) -> BTreeMap<Voter, WriteVersion> {
     let held = |host: &Arc<Host>| {
-        let (stamp, _) = host.disk.registers.get(VOTERS_KEY)?;
-        Some((Voter { id: member(host.id), instance: instance(host.id, host.instance) }, *stamp))
+        let (version, _) = host.disk.registers.get(VOTERS_KEY)?;
+        Some((Voter { id: member(host.id), instance: instance(host.id, host.instance) }, *version))
     };
     hosts.iter().filter_map(held).collect()
 }
@@ -335,10 +340,10 @@ impl Model for World {
                 invariants_hash: 0,
                 consul: Arc::new(Consul::new(config.split)),
                 consul_hash: 0,
-                spent: [0; KINDS],
+                event_counts: [0; KINDS],
             };
             for (agent, step) in steps.iter().enumerate() {
-                self.take(&mut state, agent, step);
+                self.apply_step(&mut state, agent, step);
             }
             if config.prefix.is_empty() { state } else { script::play(self, state, &config.prefix) }
         };
@@ -347,8 +352,8 @@ impl Model for World {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         // Violating a per-agent rule (R1, R5) does not stop the search, so that it can reach the invariant violation.
-        let ends = |broken: &&str| broken.starts_with('I') || self.config.rules_end;
-        if state.invariants.broken.iter().any(ends) {
+        let stops_search = |broken: &&str| broken.starts_with('I') || self.config.stop_on_rule_violation;
+        if state.invariants.broken.iter().any(stops_search) {
             return;
         }
         for (agent, host) in state.hosts.iter().enumerate() {
@@ -357,13 +362,13 @@ impl Model for World {
         for envelope in state.net.iter().filter(|envelope| self.config.dead >> envelope.to & 1 == 0) {
             actions.push(Action::One(envelope.to, Input::Message(Arc::clone(envelope)), None));
         }
-        actions.extend((0..state.consul.asked.len()).map(Action::Serve));
-        for (agent, boot, id, answer) in &state.consul.answers {
+        actions.extend((0..state.consul.requests.len()).map(Action::Serve));
+        for (agent, boot, id, answer) in &state.consul.responses {
             let answer = Input::Answer { boot: *boot, id: *id, answer: answer.clone() };
             actions.push(Action::One(*agent, answer, None));
         }
         let time = matches!(self.config.clocks, Clocks::Bound { .. });
-        if time && state.spent[Kind::Tick as usize] < self.config.limits[Kind::Tick as usize] {
+        if time && state.event_counts[Kind::Tick as usize] < self.config.limits[Kind::Tick as usize] {
             actions.push(Action::Pass);
         }
     }
@@ -376,14 +381,14 @@ impl Model for World {
                 if step.host.machine.epoch().0 > self.config.max_epoch {
                     return None;
                 }
-                self.take(&mut state, agent, &step);
+                self.apply_step(&mut state, agent, &step);
                 if let Some(kind) = kind {
-                    state.spent[kind as usize] += 1;
+                    state.event_counts[kind as usize] += 1;
                 }
             }
             Action::Serve(number) => {
                 state.set_consul(last.consul.serve(number));
-                if let Some(broken) = alone_unnamed(&state) {
+                if let Some(broken) = alone_violation(&state) {
                     let mut invariants = (*state.invariants).clone();
                     invariants.broken.insert(broken);
                     (state.invariants_hash, state.invariants) = (hash64(&invariants), Arc::new(invariants));
@@ -397,10 +402,10 @@ impl Model for World {
                         if step.host.machine.epoch().0 > self.config.max_epoch {
                             return None;
                         }
-                        self.take(&mut state, agent, &step);
+                        self.apply_step(&mut state, agent, &step);
                     }
                 }
-                state.spent[Kind::Tick as usize] += 1;
+                state.event_counts[Kind::Tick as usize] += 1;
             }
         }
         self.generated.fetch_add(1, Ordering::Relaxed);
@@ -408,7 +413,7 @@ impl Model for World {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let always = INVARIANTS.into_iter().map(holds);
-        always.chain(self.config.sometimes.iter().copied().map(happens)).collect()
+        let always = INVARIANTS.into_iter().map(always_property);
+        always.chain(self.config.sometimes.iter().copied().map(sometimes_property)).collect()
     }
 }

@@ -90,7 +90,7 @@ fn state_is_unreadable_on_disks_and_readable_by_any_leader_with_the_key() {
         module.display(),
         made.display(),
     );
-    site.found();
+    site.bootstrap();
     until("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
     for number in 0..3 {
         let (status, body) = state(&site, number);
@@ -110,7 +110,7 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();
     // Verify the search first: without `at_rest`, every disk contains all the strings.
-    site.found();
+    site.bootstrap();
     make_tasks(&site, 2);
     for number in 0..3 {
         for text in UNSEALED {
@@ -124,7 +124,7 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
         std::fs::remove_dir_all(site[number].data()).unwrap();
     }
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{}\" }}", keys.display());
-    site.found();
+    site.bootstrap();
     make_tasks(&site, 1);
     (0..3).for_each(|number| assert_sealed(&site, number));
     let answer = site[2].send("POST", "/v1/tasks/rests/run", None).expect("an answer");
@@ -149,7 +149,7 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
 fn keys_installed_at_run_time_seal_and_a_removed_one_is_not_needed_any_more() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     // First in plaintext, then encrypted with the configured key.
-    site.found();
+    site.bootstrap();
     make_tasks(&site, 0);
     site.shape.in_cluster = "at_rest {}".to_owned();
     for number in [2, 1, 0] {
@@ -204,7 +204,7 @@ fn an_agent_without_the_key_makes_way_for_one_that_has_it_and_says_so() {
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{}\" }}", keys.display());
-    site.found();
+    site.bootstrap();
     make_tasks(&site, 0);
     site[0].signal(rustix::process::Signal::TERM);
     site[0].wait_end();
@@ -245,7 +245,7 @@ fn a_wrong_key_is_reported_and_loses_nothing_and_keys_are_rotated_by_a_list() {
         made.display(),
     );
     // At first the values are stored in plain text.
-    site.found();
+    site.bootstrap();
     until("the task has run", || events(&site, 0).first().is_some_and(|event| event.0));
     assert!(!files_with(&site[0].data().join("blobs"), MARK).is_empty(), "it is there to be found");
 

@@ -64,7 +64,7 @@ resource "terraform_data" "x" {
         ("EVERY", "yes"),
         ("OTHER", "thing"),
     ];
-    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &env);
+    let agent = sandbox.start_with_env(&["start", "-config-file", "agent.hcl"], &env);
     agent.wait_leading();
     for task in ["plain", "more", "whole", "pattern", "net", "small"] {
         assert_eq!(agent.event(task)["success"], true, "{task}: {}", agent.log());

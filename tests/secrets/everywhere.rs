@@ -20,7 +20,7 @@ fn a_planted_secret_is_in_no_output() {
     let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port())
         + &planted::downloads(&sandbox, server.addr);
     sandbox.file("agent.hcl", &good);
-    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
+    let agent = sandbox.start_with_env(&["start", "-config-file", "agent.hcl"], &ENV);
     agent.wait_leading();
     let run = |words: &[&str]| command(&sandbox, &agent, words);
 
@@ -109,7 +109,7 @@ fn deployments_outputs_and_inventories_show_no_secret() {
     sandbox.file("instances.json", r#"[{"id": "web-1", "name": "web", "address": "10.0.0.1"}]"#);
     let settings = "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\nlog_level = \"TRACE\"\naudit { file = \"audit.log\" }";
     sandbox.file("agent.hcl", format!("{settings}{INVENTORIES}"));
-    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
+    let agent = sandbox.start_with_env(&["start", "-config-file", "agent.hcl"], &ENV);
     agent.wait_leading();
     let run = |line: &str| command(&sandbox, &agent, &line.split(' ').collect::<Vec<_>>());
     let says = |line: &str, expected: &str| {

@@ -77,7 +77,7 @@ task {{
             out.display()
         ),
     );
-    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &[("RUN_SECRET", FROM_ENV)]);
+    let agent = sandbox.start_with_env(&["start", "-config-file", "agent.hcl"], &[("RUN_SECRET", FROM_ENV)]);
     agent.wait_leading();
     assert_eq!(agent.event("net")["success"], true, "{}", agent.log());
     assert!(proves(&out, &[FROM_FILE, FROM_ENV, FROM_VAULT]), "the module was given other values");

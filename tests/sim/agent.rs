@@ -65,33 +65,40 @@ use quorate_core::rules::{Rule, Rules};
 
 use self::scenario::Scenario;
 use self::world::run;
-use crate::leadership::{fresh_seed, number, wanted};
-use crate::seeds::run_band;
+use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::seeds::run_seeds;
 
 #[test]
 fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
-    let from = number("SIM_SEED").or_else(|| number("SIM_FROM")).unwrap_or_else(fresh_seed);
-    let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
-    for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
+    let from = env_number("SIM_SEED").or_else(|| env_number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let (trace, keep_going) = (env_number("SIM_SEED").is_some(), env_number("SIM_KEEP_GOING").is_some());
+    for scenario in
+        Scenario::ALL.iter().filter(|scenario| requested_scenario().is_none_or(|name| name == scenario.name))
+    {
         // A run with outages is several times as long as the others.
-        let usual = if scenario.has_outages() || scenario.has_blips() || scenario.has_pools() { 4 } else { 12 };
-        let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(usual) };
+        let default_seeds = if scenario.has_outages() || scenario.has_blips() || scenario.has_pools() { 4 } else { 12 };
+        let seeds = if trace { 1 } else { env_number("SIM_SEEDS").unwrap_or(default_seeds) };
         let run = |seed| run(scenario, Rules::default(), seed, trace);
-        let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
+        let band = run_seeds(scenario.name, from..from + seeds, run, |_| !keep_going);
         println!("{}: {band}; {}", scenario.name, band.stats);
         for failure in &band.failures {
             println!("{failure}");
         }
         assert!(band.failures.is_empty(), "{}: {} of {} runs failed", scenario.name, band.failures.len(), band.runs);
         // A seed range in which nothing happened proves nothing.
-        let of_clients = ["ticks", "first runs", "changes acknowledged", "reads"];
-        let mut due = vec!["processes"];
-        due.extend((!scenario.has_pools()).then_some("states stored"));
-        due.extend(of_clients.iter().filter(|_| !scenario.has_blips() && !scenario.has_pools()));
-        assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
+        let client_stats = ["ticks", "first runs", "changes acknowledged", "reads"];
+        let mut required_stats = vec!["processes"];
+        required_stats.extend((!scenario.has_pools()).then_some("states stored"));
+        required_stats.extend(client_stats.iter().filter(|_| !scenario.has_blips() && !scenario.has_pools()));
+        assert!(
+            trace || required_stats.iter().all(|stat| band.stats.get(stat) > 0),
+            "{}: {}",
+            scenario.name,
+            band.stats
+        );
         // A few seeds can miss a rare event by chance, so search additional seeds.
-        let happens = |what: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(what) > 0);
-        let is_missing = |what: &&&str| band.runs >= usual && band.stats.get(what) == 0 && !happens(what);
+        let happens = |stat: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(stat) > 0);
+        let is_missing = |stat: &&&str| band.runs >= default_seeds && band.stats.get(stat) == 0 && !happens(stat);
         assert_eq!(scenario.due().iter().find(is_missing), None, "{}: this never happened", scenario.name);
     }
 }
@@ -201,41 +208,41 @@ fn a_leader_that_is_cut_off_as_a_delegated_run_starts_or_ends_delays_no_task() {
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
     let mutations: [(Rule, &Scenario, &[&str]); _] = [
-        (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
-        (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
+        (Rule::OrderedWrites, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
+        (Rule::RespondAfterCommit, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
-        (Rule::ShowAfterRecovery, &Scenario::SINGLE, &["linearizable", "in sync"]),
+        (Rule::ReportAfterRecovery, &Scenario::SINGLE, &["linearizable", "in sync"]),
         (Rule::FenceOutlivesTask, &Scenario::STALLS, &["overlap"]),
         (Rule::FirstRunSeesChanges, &Scenario::CALM, &["newest inputs"]),
         (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
         (Rule::PauseOutlivesLeader, &Scenario::PAUSES, &["pause"]),
         (Rule::HoldOutlivesLeader, &Scenario::HOLDS, &["hold"]),
-        (Rule::TellCommitted, &Scenario::CALM, &["events"]),
-        (Rule::SuccessWithinGrace, &Scenario::HAND_OVERS, &["tick"]),
+        (Rule::PublishAfterCommit, &Scenario::CALM, &["events"]),
+        (Rule::SuccessWithinGrace, &Scenario::TRANSFERS, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT_DELEGATED, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT_SINGLE, &["tick"]),
         (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
         (Rule::FilesAreReadTogether, &Scenario::REVISIONS, &["whole revision", "new revision"]),
-        (Rule::WholeRevision, &Scenario::REVISIONS, &["whole revision"]),
-        (Rule::FilesCountByChanging, &Scenario::REVISIONS, &["new revision"]),
+        (Rule::RunUsesOnlyRevision, &Scenario::REVISIONS, &["whole revision"]),
+        (Rule::AdoptOnlyChangedFiles, &Scenario::REVISIONS, &["new revision"]),
         (Rule::CandidateIsStored, &Scenario::REVISIONS, &["lost revision"]),
         (Rule::StoreBeforeWrite, &Scenario::REVISIONS, &["stored revision"]),
-        (Rule::NewTaskIsNew, &Scenario::REVISIONS, &["new task"]),
+        (Rule::NewTaskInheritsNothing, &Scenario::REVISIONS, &["new task"]),
         (Rule::OneDeploymentWins, &Scenario::REVISIONS, &["new revision"]),
         (Rule::DeploymentAppliesPlan, &Scenario::REVISIONS, &["deployed plan"]),
         (Rule::PinsFollowState, &Scenario::RENAMES, &["pins"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
-        (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
-        (Rule::PlanNamesInputs, &Scenario::OPERATED, &["outdated plan"]),
+        (Rule::StalePlanIsRejected, &Scenario::EDITS, &["outdated plan"]),
+        (Rule::PlanIsBoundToInputs, &Scenario::OPERATED, &["outdated plan"]),
         (Rule::CompareInputs, &Scenario::CALM, &["in sync"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
-        (Rule::RenameWaits, &Scenario::RENAMES, &["state"]),
-        (Rule::OtherTasksRun, &Scenario::RENAMES, &["rename"]),
+        (Rule::RenamedTaskIsHeld, &Scenario::RENAMES, &["state"]),
+        (Rule::UnrelatedTaskIsNotHeld, &Scenario::RENAMES, &["rename"]),
         (Rule::StateLocation, &Scenario::BACKENDS, &["state location"]),
         (Rule::RestoreKeepsHolds, &Scenario::RESTORES_SINGLE, &["restored holds"]),
-        (Rule::RestoreServesTicks, &Scenario::RESTORES_SINGLE, &["tick"]),
-        (Rule::RestoreEndsSkips, &Scenario::RESTORES_SINGLE, &["restored skip"]),
+        (Rule::RestoreSkipsMissedTicks, &Scenario::RESTORES_SINGLE, &["tick"]),
+        (Rule::NoSkipAfterRestore, &Scenario::RESTORES_SINGLE, &["restored skip"]),
         (Rule::ExitEndsWait, &Scenario::BLIPS, &["start bound"]),
         (Rule::StaleRunIsKilled, &Scenario::BLIPS, &["stale run"]),
         (Rule::StaleRunIsKilled, &Scenario::BLIPS_DELEGATED, &["stale run"]),
@@ -248,62 +255,67 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::AdditionsForward, &Scenario::POOLS, &["order"]),
         (Rule::RemovalsBackward, &Scenario::POOLS, &["order"]),
     ];
-    let mut unnoticed = Vec::new();
-    for (rule, scenario, breaks) in mutations.into_iter().filter(|it| wanted().is_none_or(|name| name == it.1.name)) {
+    let mut undetected = Vec::new();
+    for (rule, scenario, invariants) in
+        mutations.into_iter().filter(|it| requested_scenario().is_none_or(|name| name == it.1.name))
+    {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
         let from = first_seed_without(rule, scenario);
-        let band = run_band(scenario.name, from..from + 6_000, run_without, |found| breaks.contains(&found.invariant));
-        let Some(found) = band.failures.iter().find(|found| breaks.contains(&found.violation.invariant)) else {
-            unnoticed.push(rule);
+        let band =
+            run_seeds(scenario.name, from..from + 6_000, run_without, |found| invariants.contains(&found.invariant));
+        let Some(found) = band.failures.iter().find(|found| invariants.contains(&found.violation.invariant)) else {
+            undetected.push(rule);
             continue;
         };
         println!("without {rule:?}: {} (seed {} of {})", found.violation, found.seed, scenario.name);
-        let kept = run(scenario, Rules::default(), found.seed, false);
-        assert_eq!(kept.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
+        let baseline = run(scenario, Rules::default(), found.seed, false);
+        assert_eq!(baseline.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
     }
-    assert_eq!(unnoticed, [], "the rule is not in force, or no checker bites");
+    assert_eq!(undetected, [], "the rule is not in force, or no checker bites");
 }
 
 #[test]
 fn removing_any_rule_or_key_of_a_rollout_breaks_its_promise() {
     let (site, all) = (Scenario::DEVICES, Rules::default());
-    for (scenario, rules, promise) in [
+    for (scenario, rules, invariant) in [
         (site, Rules::without(Rule::AdditionsForward), "order"),
         (site, Rules::without(Rule::RemovalsBackward), "order"),
         (site, Rules::without(Rule::ProgressOutlivesLeader), "order"),
         (site, Rules::without(Rule::TargetOutlivesLeader), "interval"),
         (Scenario::DEVICES_DELEGATED, Rules::without(Rule::TargetOutlivesLeader), "target"),
-        (Scenario { weaken: |task| task.run.rollout.only_in.clear(), ..site }, all, "window"),
-        (Scenario { weaken: |task| task.inputs.clear(), ..site }, all, "outputs"),
-        (Scenario { weaken: devices::blind_name_server, ..site }, all, "wait"),
+        (Scenario { mutate_task: |task| task.run.rollout.only_in.clear(), ..site }, all, "window"),
+        (Scenario { mutate_task: |task| task.inputs.clear(), ..site }, all, "outputs"),
+        (Scenario { mutate_task: devices::hide_instances_from_dns, ..site }, all, "wait"),
     ] {
         let run = |seed| run(&scenario, rules, seed, false);
-        let band = run_band(scenario.name, 1..300, run, |found| found.invariant == promise);
-        println!("{promise}, {rules:?}: {band}");
-        assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
+        let band = run_seeds(scenario.name, 1..300, run, |found| found.invariant == invariant);
+        println!("{invariant}, {rules:?}: {band}");
+        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
     }
 }
 
 #[test]
 fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
-    let unguarded = Scenario { weaken: |task| task.guards = Guards::default(), ..Scenario::OPERATED };
+    let unguarded = Scenario { mutate_task: |task| task.guards = Guards::default(), ..Scenario::OPERATED };
     // After a fault the task usually runs anyway, which also corrects the drift.
-    let unchecked = Scenario { weaken: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
-    for (scenario, promise) in [(unguarded, "guard"), (unchecked, "drift")] {
+    let unchecked = Scenario { mutate_task: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
+    for (scenario, invariant) in [(unguarded, "guard"), (unchecked, "drift")] {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
-        let band = run_band(scenario.name, 1..200, run, |found| found.invariant == promise);
-        println!("{promise}: {band}");
-        assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
+        let band = run_seeds(scenario.name, 1..200, run, |found| found.invariant == invariant);
+        println!("{invariant}: {band}");
+        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
     }
 }
 
 #[test]
 fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects() {
-    let (from, trace) = (number("SIM_SEED").unwrap_or_else(fresh_seed), number("SIM_SEED").is_some());
+    let (from, trace) = (env_number("SIM_SEED").unwrap_or_else(fresh_seed), env_number("SIM_SEED").is_some());
     let mut failures = Vec::new();
     for seed in (from..).take(if trace { 1 } else { stories::ORDERS.len() }) {
         let all = stories::all(stories::ORDERS[usize::try_from(seed % 6).unwrap()]).into_iter();
-        for (name, steps, expected) in all.filter(|(name, ..)| wanted().is_none_or(|wanted| wanted == *name)) {
+        for (name, steps, expected) in
+            all.filter(|(name, ..)| requested_scenario().is_none_or(|wanted| wanted == *name))
+        {
             let broken = stories::play(&steps, expected, Rules::default(), seed, trace).err();
             failures.extend(broken.map(|it| format!("SIM_SCENARIO='{name}' SIM_SEED={seed}: {it}")));
         }
@@ -313,12 +325,12 @@ fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects()
 
 #[test]
 fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
-    use advice::{Trouble, Wait};
-    let from = number("SIM_SEED").unwrap_or_else(fresh_seed);
+    use advice::{Problem, Wait};
+    let from = env_number("SIM_SEED").unwrap_or_else(fresh_seed);
     let mut failures = Vec::new();
-    for seed in from..from + number("SIM_SEEDS").unwrap_or(1) {
-        for (place, first) in Trouble::ALL.into_iter().enumerate() {
-            for second in Trouble::ALL.into_iter().skip(place + 1) {
+    for seed in from..from + env_number("SIM_SEEDS").unwrap_or(1) {
+        for (index, first) in Problem::ALL.into_iter().enumerate() {
+            for second in Problem::ALL.into_iter().skip(index + 1) {
                 for wait in [Wait::Pause, Wait::Freeze] {
                     let broken = advice::play(wait, [first, second], Rules::default(), seed).err();
                     failures.extend(broken.map(|it| format!("SIM_SEED={seed} {wait:?} {first:?} {second:?}: {it}")));
@@ -331,21 +343,22 @@ fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
 
 #[test]
 fn the_advised_operator_is_misled_when_a_rule_is_removed() {
-    use advice::{Trouble, Wait};
-    for (rule, harm) in [(Rule::CompareRevision, "not in sync as it says"), (Rule::DecisionsAreAdmitted, "is refused")]
+    use advice::{Problem, Wait};
+    for (rule, expected_error) in
+        [(Rule::CompareRevision, "not in sync as it says"), (Rule::SuggestedCommandsAreAllowed, "is refused")]
     {
-        let played = advice::play(Wait::Freeze, [Trouble::NewFiles, Trouble::Loss], Rules::without(rule), 1);
-        assert!(played.as_ref().is_err_and(|it| it.text.contains(harm)), "{rule:?}: {played:?}");
+        let result = advice::play(Wait::Freeze, [Problem::NewFiles, Problem::Loss], Rules::without(rule), 1);
+        assert!(result.as_ref().is_err_and(|it| it.text.contains(expected_error)), "{rule:?}: {result:?}");
     }
 }
 
 #[test]
 fn a_story_ends_with_another_revision_when_its_rule_is_removed() {
     for (rule, story) in [
-        (Rule::FilesMayGoBack, "back"),
-        (Rule::RevisionEndsOffers, "an edit before a deployment"),
+        (Rule::AdoptRevertedFiles, "back"),
+        (Rule::RevisionClosesPendingChanges, "an edit before a deployment"),
         (Rule::RestoreComparesFiles, "files that are newer than the snapshot"),
-        (Rule::FilesCountByChanging, "the leader removes the task and dies"),
+        (Rule::AdoptOnlyChangedFiles, "the leader removes the task and dies"),
     ] {
         let (_, steps, expected) =
             stories::all(stories::ORDERS[1]).into_iter().find(|(name, ..)| *name == story).unwrap();

@@ -34,20 +34,20 @@ mod world;
 use quorate_core::cluster::leadership::Rules;
 
 use crate::leadership::stats::Stats;
-use crate::leadership::{fresh_seed, number, wanted};
-use crate::seeds::{Failure, run_band};
+use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::seeds::{Failure, run_seeds};
 use runner::run;
 use scenario::Scenario;
 
 /// Seeds that once found a defect, kept as regression tests.
-const OLD_SEEDS: &[(&str, u64)] = &[
+const REGRESSION_SEEDS: &[(&str, u64)] = &[
     // A losing claimant's release was mistaken for the winner's, so two runs of one task overlapped (I9).
     ("cluster-splits", 1_795_429_874_000_037),
 ];
 
-fn chosen() -> Vec<Scenario> {
+fn selected_scenarios() -> Vec<Scenario> {
     let all = Scenario::all();
-    match wanted() {
+    match requested_scenario() {
         Some(name) => all.into_iter().filter(|s| s.name == name).collect(),
         None => all,
     }
@@ -55,7 +55,7 @@ fn chosen() -> Vec<Scenario> {
 
 #[test]
 fn seeds_that_once_found_a_defect_pass() {
-    for (name, seed) in OLD_SEEDS {
+    for (name, seed) in REGRESSION_SEEDS {
         let scenario = Scenario::all().into_iter().find(|s| s.name == *name).unwrap();
         let outcome = run(&scenario, Rules::default(), *seed, false);
         if let Err(violation) = outcome.result {
@@ -76,16 +76,16 @@ fn a_run_is_a_function_of_its_seed() {
 
 #[test]
 fn a_band_of_seeds_keeps_every_invariant() {
-    if let Some(seed) = number("SIM_SEED") {
+    if let Some(seed) = env_number("SIM_SEED") {
         return replay(seed);
     }
-    let from = number("SIM_FROM").unwrap_or_else(fresh_seed);
-    let keep_going = number("SIM_KEEP_GOING").is_some();
+    let from = env_number("SIM_FROM").unwrap_or_else(fresh_seed);
+    let keep_going = env_number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");
-    for scenario in chosen() {
-        let seeds = number("SIM_SEEDS").unwrap_or(scenario.seeds_in_ci());
+    for scenario in selected_scenarios() {
+        let seeds = env_number("SIM_SEEDS").unwrap_or(scenario.seeds_in_ci());
         let run = |seed| run(&scenario, Rules::default(), seed, false);
-        let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
+        let band = run_seeds(scenario.name, from..from + seeds, run, |_| !keep_going);
         let gap = band.longest_gap / 1_000;
         println!("{}: {band}, longest avoidable time without a leader {gap} ms; {}", scenario.name, band.stats);
         for failure in &band.failures {
@@ -100,7 +100,7 @@ fn a_band_of_seeds_keeps_every_invariant() {
 
 /// Replays one seed with a full trace.
 fn replay(seed: u64) {
-    for scenario in chosen() {
+    for scenario in selected_scenarios() {
         let outcome = run(&scenario, Rules::default(), seed, true);
         println!("{}", outcome.stats);
         if let Err(violation) = outcome.result {
@@ -111,12 +111,18 @@ fn replay(seed: u64) {
 
 /// Returns the expected events that never occurred. A run whose faults had no effect proves nothing.
 fn idle(scenario: &Scenario, stats: &Stats) -> Vec<&'static str> {
-    let mut due: Vec<&'static str> = scenario.faults.iter().map(|(fault, _)| fault.name()).collect();
-    due.extend(["leaders", "lost datagrams", "runs", "members down"]);
+    let mut expected: Vec<&'static str> = scenario.faults.iter().map(|(fault, _)| fault.name()).collect();
+    expected.extend(["leaders", "lost datagrams", "runs", "members down"]);
     if scenario.mode == quorate_core::cluster::settings::LeadershipMode::Quorum {
-        due.extend(["writes acknowledged", "calls answered", "calls of unknown outcome", "histories", "runs stopped"]);
-        due.extend(["deaths heard", "waits for unfinished runs"]);
+        expected.extend([
+            "writes acknowledged",
+            "calls answered",
+            "calls of unknown outcome",
+            "histories",
+            "runs stopped",
+        ]);
+        expected.extend(["deaths heard", "waits for unfinished runs"]);
     }
-    due.retain(|what| stats.get(what) == 0);
-    due
+    expected.retain(|event| stats.get(event) == 0);
+    expected
 }

@@ -1,26 +1,26 @@
 //! A simulation's pending events, ordered by time. Simultaneous events keep their insertion order.
 
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 
 /// A sorted list with the next event last. Most new events are due soon, so this is faster than a heap.
-pub(crate) struct EventQueue<T>(Vec<(Real, T)>);
+pub(crate) struct EventQueue<T>(Vec<(SimTime, T)>);
 
 impl<T> EventQueue<T> {
     pub(crate) fn new() -> Self {
         Self(Vec::new())
     }
 
-    pub(crate) fn push(&mut self, at: Real, event: T) {
+    pub(crate) fn push(&mut self, at: SimTime, event: T) {
         let place = self.0.iter().rposition(|(other, _)| *other > at).map_or(0, |later| later + 1);
         self.0.insert(place, (at, event));
     }
 
-    pub(crate) fn next_time(&self) -> Option<Real> {
+    pub(crate) fn next_time(&self) -> Option<SimTime> {
         self.0.last().map(|(at, _)| *at)
     }
 
     /// Removes and returns the next event, if it is due by `end`.
-    pub(crate) fn pop_until(&mut self, end: Real) -> Option<(Real, T)> {
+    pub(crate) fn pop_until(&mut self, end: SimTime) -> Option<(SimTime, T)> {
         self.0.pop_if(|(at, _)| *at <= end)
     }
 }

@@ -16,7 +16,7 @@ pub(crate) use object::{Answer, Object, Op};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) op: Op,
-    pub(crate) asked: u64,
+    pub(crate) requested_at: u64,
     /// The response and its time, or `None` if the outcome is unknown.
-    pub(crate) answered: Option<(u64, Answer)>,
+    pub(crate) response: Option<(u64, Answer)>,
 }

@@ -32,22 +32,22 @@ use runner::run;
 use scenario::Scenario;
 use stats::Stats;
 
-use crate::seeds::{Failure, run_band};
+use crate::seeds::{Failure, run_seeds};
 
 #[expect(clippy::disallowed_methods, reason = "the simulator's switches come from scripts/sim")]
-pub(crate) fn number(name: &str) -> Option<u64> {
+pub(crate) fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 /// Returns the requested scenario.
 #[expect(clippy::disallowed_methods, reason = "the simulator's switches come from scripts/sim")]
-pub(crate) fn wanted() -> Option<String> {
+pub(crate) fn requested_scenario() -> Option<String> {
     std::env::var("SIM_SCENARIO").ok()
 }
 
 /// Returns the selected scenarios, or none if `SIM_SCENARIO` belongs to another simulator.
-fn chosen() -> Vec<Scenario> {
-    match wanted() {
+fn selected_scenarios() -> Vec<Scenario> {
+    match requested_scenario() {
         Some(name) => Scenario::by_name(&name).into_iter().collect(),
         None => Scenario::all(),
     }
@@ -60,7 +60,7 @@ pub(crate) fn fresh_seed() -> u64 {
 }
 
 /// Seeds that once found a defect, kept as regression tests.
-const OLD_SEEDS: &[(&str, u64)] = &[
+const REGRESSION_SEEDS: &[(&str, u64)] = &[
     // A voter that had promised an epoch to the losing claimant rejected the winner forever (healing).
     ("three", 47),
     ("three", 59),
@@ -82,7 +82,7 @@ const OLD_SEEDS: &[(&str, u64)] = &[
 
 #[test]
 fn seeds_that_once_found_a_defect_pass() {
-    for (name, seed) in OLD_SEEDS {
+    for (name, seed) in REGRESSION_SEEDS {
         let outcome = run(&Scenario::by_name(name).unwrap(), Rules::default(), *seed, false);
         if let Err(violation) = outcome.result {
             panic!("{}", Failure { scenario: name, seed: *seed, violation });
@@ -92,16 +92,16 @@ fn seeds_that_once_found_a_defect_pass() {
 
 #[test]
 fn a_band_of_seeds_keeps_every_invariant() {
-    if let Some(seed) = number("SIM_SEED") {
+    if let Some(seed) = env_number("SIM_SEED") {
         return replay(seed);
     }
-    let from = number("SIM_FROM").unwrap_or_else(fresh_seed);
-    let seeds = number("SIM_SEEDS").unwrap_or(100);
-    let keep_going = number("SIM_KEEP_GOING").is_some();
+    let from = env_number("SIM_FROM").unwrap_or_else(fresh_seed);
+    let seeds = env_number("SIM_SEEDS").unwrap_or(100);
+    let keep_going = env_number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");
-    for scenario in chosen() {
+    for scenario in selected_scenarios() {
         let run = |seed| run(&scenario, Rules::default(), seed, false);
-        let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
+        let band = run_seeds(scenario.name, from..from + seeds, run, |_| !keep_going);
         println!("{}: {band}; {}", scenario.name, band.stats);
         for failure in &band.failures {
             println!("{failure}");
@@ -115,7 +115,7 @@ fn a_band_of_seeds_keeps_every_invariant() {
 
 /// Replays one seed with a full trace.
 fn replay(seed: u64) {
-    for scenario in chosen() {
+    for scenario in selected_scenarios() {
         let outcome = run(&scenario, Rules::default(), seed, true);
         println!("{}", outcome.stats);
         if let Err(violation) = outcome.result {
@@ -127,20 +127,20 @@ fn replay(seed: u64) {
 /// Returns the expected events that never occurred. A run whose faults had no effect proves nothing.
 fn idle(scenario: &Scenario, stats: &Stats) -> Vec<&'static str> {
     let always = ["elections", "leaders", "claims failed", "writes acknowledged", "effects", "lost messages"];
-    let mut due: Vec<&'static str> = scenario.faults.iter().map(|(fault, _)| fault.name()).collect();
-    due.extend(always);
-    if scenario.excuse_windows {
-        due.extend(["moments of overlap", "fenced off"]);
+    let mut expected: Vec<&'static str> = scenario.faults.iter().map(|(fault, _)| fault.name()).collect();
+    expected.extend(always);
+    if scenario.allow_window_overlap {
+        expected.extend(["moments of overlap", "fenced off"]);
     }
     if scenario.hostile > 0 {
-        due.push("odd numbers refused");
+        expected.push("odd numbers refused");
     }
-    if scenario.small {
-        due.extend(["deletions", "deletions forgotten"]);
+    if scenario.small_limits {
+        expected.extend(["deletions", "deletions forgotten"]);
     }
-    if scenario.crowded {
-        due.push("relayed writes");
+    if scenario.uses_relays {
+        expected.push("relayed writes");
     }
-    due.retain(|what| stats.get(what) == 0);
-    due
+    expected.retain(|event| stats.get(event) == 0);
+    expected
 }

@@ -31,7 +31,7 @@ impl Link {
         Self { loss: 0.0, delay: Duration::from_micros(200), jitter: Duration::from_micros(600), duplicate: 0.0 };
 
     /// Returns this link with the specified loss rate.
-    pub(crate) fn losing(self, loss: f64) -> Self {
+    pub(crate) fn with_loss(self, loss: f64) -> Self {
         Self { loss, ..self }
     }
 }
@@ -130,9 +130,9 @@ impl Net {
     }
 
     /// Partitions two groups in both directions.
-    pub(crate) fn part(&mut self, here: &[SocketAddr], there: &[SocketAddr]) {
-        for one in here {
-            for other in there {
+    pub(crate) fn partition(&mut self, side_a: &[SocketAddr], side_b: &[SocketAddr]) {
+        for one in side_a {
+            for other in side_b {
                 self.cut(*one, *other);
                 self.cut(*other, *one);
             }
@@ -157,7 +157,7 @@ impl Net {
     }
 
     /// Discards a removed host's wakeup.
-    pub(crate) fn forget(&mut self, host: SocketAddr) {
+    pub(crate) fn remove_host(&mut self, host: SocketAddr) {
         self.wakes.remove(&host);
         self.paused.remove(&host);
     }
@@ -198,18 +198,18 @@ impl Net {
     /// Returns the next event up to `until`, or `None` once that time is reached.
     pub(crate) fn next(&mut self, until: Duration) -> Option<Arrival> {
         while let Some(entry) = self.queue.first_entry() {
-            let place = *entry.key();
-            if place.0 > until {
+            let key = *entry.key();
+            if key.0 > until {
                 break;
             }
             let queued = entry.remove();
-            self.now = place.0;
+            self.now = key.0;
             let host = match &queued {
                 Queued::Datagram { to, .. } => *to,
                 Queued::Wake { host, .. } => *host,
             };
             if let Some(resume) = self.paused.get(&host).copied().filter(|resume| *resume > self.now) {
-                self.queue.insert((resume, place.1, place.2), queued);
+                self.queue.insert((resume, key.1, key.2), queued);
                 continue;
             }
             match queued {

@@ -19,9 +19,9 @@ pub(crate) struct Outcome {
 
 /// The combined result of a seed range.
 #[derive(Default)]
-pub(crate) struct Band {
+pub(crate) struct SeedRangeReport {
     pub(crate) runs: u64,
-    took: Duration,
+    elapsed: Duration,
     pub(crate) simulated: u64,
     pub(crate) longest_gap: u64,
     pub(crate) stats: Stats,
@@ -44,16 +44,16 @@ impl std::fmt::Display for Failure {
 
 /// Calls `run` with each seed, on all cores, until `stops` returns `true` for a failure.
 #[expect(clippy::disallowed_methods, reason = "the speed is only printed")]
-pub(crate) fn run_band(
+pub(crate) fn run_seeds(
     scenario: &'static str,
     seeds: std::ops::Range<u64>,
     run: impl Fn(u64) -> Outcome + Sync,
-    stops: impl Fn(&Violation) -> bool + Sync,
-) -> Band {
-    let began = Instant::now();
+    should_stop: impl Fn(&Violation) -> bool + Sync,
+) -> SeedRangeReport {
+    let started_at = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let halt = AtomicBool::new(false);
-    let band = Mutex::new(Band::default());
+    let report = Mutex::new(SeedRangeReport::default());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     std::thread::scope(|scope| {
         for _ in 0..cores {
@@ -64,29 +64,29 @@ pub(crate) fn run_band(
                         break;
                     }
                     let outcome = run(seed);
-                    if outcome.result.as_ref().is_err_and(&stops) {
+                    if outcome.result.as_ref().is_err_and(&should_stop) {
                         halt.store(true, Ordering::Relaxed);
                     }
-                    band.lock().unwrap().add(scenario, seed, outcome);
+                    report.lock().unwrap().add(scenario, seed, outcome);
                 }
             });
         }
     });
-    let mut band = band.into_inner().unwrap();
-    band.took = began.elapsed();
-    band.failures.sort_by_key(|failure| failure.seed);
-    band
+    let mut report = report.into_inner().unwrap();
+    report.elapsed = started_at.elapsed();
+    report.failures.sort_by_key(|failure| failure.seed);
+    report
 }
 
-impl std::fmt::Display for Band {
+impl std::fmt::Display for SeedRangeReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (runs, seconds, simulated) = (self.runs, self.took.as_secs_f64(), self.simulated / 1_000_000);
-        let rate = u128::from(runs) * 1_000 / self.took.as_millis().max(1);
+        let (runs, seconds, simulated) = (self.runs, self.elapsed.as_secs_f64(), self.simulated / 1_000_000);
+        let rate = u128::from(runs) * 1_000 / self.elapsed.as_millis().max(1);
         write!(f, "{runs} runs in {seconds:.1} s ({rate} seeds/s), {simulated} s simulated")
     }
 }
 
-impl Band {
+impl SeedRangeReport {
     fn add(&mut self, scenario: &'static str, seed: u64, outcome: Outcome) {
         let Outcome { stats, result, simulated, gap } = outcome;
         self.runs += 1;

@@ -13,7 +13,7 @@ use quorate::agent::handle::{self, ApiRequest};
 use quorate::api::respond_to_state_call as answer;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::state::{
-    ALIVE_MODE, CONTENT_MAX, StateCaller, StateMetadata, StateRequest, StateResponse, UnsavedStateRecord,
+    ALIVE_MODE_ERROR, CONTENT_MAX, StateCaller, StateMetadata, StateRequest, StateResponse, UnsavedStateRecord,
 };
 use quorate::task::RunId;
 use quorate::terraform::backend_http;
@@ -147,11 +147,11 @@ fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
 
     let dir = module.path("");
     assert!(backend_http::collect_errored(&dir, "01", "", |_| true).unwrap());
-    let errored = backend_http::unreported(&dir).unwrap().remove(0);
+    let errored = backend_http::unreported_states(&dir).unwrap().remove(0);
     let content = StateMetadata::parse(&errored.content).unwrap();
     let file = errored.path.to_str().unwrap().to_owned();
     let aside = UnsavedStateRecord::new(&content, token(6, 1), id("a1"), file.clone(), 0);
-    assert_eq!(cluster.ask(StateCaller::Agent(id("a1")), StateRequest::SetAside(aside)), StateResponse::Done);
+    assert_eq!(cluster.ask(StateCaller::Agent(id("a1")), StateRequest::ReportUnsaved(aside)), StateResponse::Done);
     let shown = &cluster.summary().errored[0];
     assert_eq!((shown.lineage.as_str(), shown.serial, shown.epoch), (content.lineage.as_str(), content.serial, 6));
     assert!(shown.text.contains(&format!("quorate state push edge {file}")), "{}", shown.text);
@@ -263,7 +263,7 @@ fn only_the_run_itself_gets_in() {
     assert_eq!(status(&a1, Some(&run), "/v1/tasks", ""), 404);
     assert_eq!(call(a1.addr(), Some(&run), "PUT", PATH, "", b"{}").status, 405);
     assert_eq!(status(&a1, None, PATH, "Authorization: Bearer x\r\n"), 401);
-    a1.credentials.close(RunId::from_bytes([1; 16]));
+    a1.credentials.revoke(RunId::from_bytes([1; 16]));
     assert_eq!(status(&a1, Some(&run), PATH, ""), 401, "it is over");
 }
 
@@ -273,7 +273,7 @@ fn without_a_majority_nothing_is_kept_and_the_reason_is_reported() {
     let agent = StateListener::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));
     let refused = call(agent.addr(), Some(&run), "LOCK", PATH, "", br#"{"ID":"l"}"#);
-    assert_eq!((refused.status, refused.json()["error"]["message"].as_str()), (501, Some(ALIVE_MODE)));
+    assert_eq!((refused.status, refused.json()["error"]["message"].as_str()), (501, Some(ALIVE_MODE_ERROR)));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use quorate::api::{RunListener, serve_runs};
 use quorate::cluster::settings::LeadershipMode;
 use quorate::journal::JournalEntry;
-use quorate::peer::at_rest::Unreadable;
+use quorate::peer::at_rest::UnreadableValue;
 use quorate::peer::gossip::command::ProposeError;
 use quorate::run::state::{Registers, RunCredentials, StateHandler};
 use quorate::state::{
@@ -38,19 +38,19 @@ struct Inner {
 }
 
 impl Registers for Fake {
-    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, Unreadable>> {
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Vec<u8>>, UnreadableValue>> {
         let value = self.0.lock().unwrap().registers.get(key).cloned();
         Box::pin(async { Ok(value) })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<(String, Vec<u8>)>, Unreadable>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<(String, Vec<u8>)>, UnreadableValue>> {
         let inner = self.0.lock().unwrap();
         let found = inner.registers.iter().filter(|(key, _)| key.starts_with(prefix));
         let found = found.map(|(key, value)| (key.clone(), value.clone())).collect();
         Box::pin(async { Ok(found) })
     }
 
-    fn check<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), Unreadable>> {
+    fn check<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), UnreadableValue>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -99,8 +99,8 @@ impl Cluster {
             leader: id(leader),
             epoch: Epoch(epoch),
             cluster: ClusterId([7; 16]),
-            lists_orphans: true,
-            restored: Epoch(0),
+            supports_orphans: true,
+            restore_epoch: Epoch(0),
         };
         self.fake.0.lock().unwrap().leadership = Some(leadership);
     }
@@ -164,7 +164,7 @@ impl StateListener {
     pub(crate) fn begin(&self, cluster: &Cluster, token: Token) -> Credential {
         cluster.journal(token, false);
         let access = StateAccess { task: "edge".into(), token, retry_window: Duration::from_secs(20) };
-        self.credentials.open(access, [token.run.into_bytes()[0].wrapping_add(100); 16])
+        self.credentials.issue(access, [token.run.into_bytes()[0].wrapping_add(100); 16])
     }
 }
 

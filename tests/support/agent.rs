@@ -96,8 +96,8 @@ impl Agent {
         self.line_with(words).unwrap_or_default()
     }
 
-    fn line_with(&self, words: &str) -> Option<String> {
-        self.log().lines().find(|line| line.contains(words)).map(str::to_owned)
+    fn line_with(&self, pattern: &str) -> Option<String> {
+        self.log().lines().find(|line| line.contains(pattern)).map(str::to_owned)
     }
 
     /// Returns an API client for use on other threads.
@@ -127,9 +127,9 @@ impl Agent {
 
     /// `quorate start -config-file ..`, with its launcher and its variables.
     pub fn start_command(&self) -> Command {
-        let mut words = self.launcher.iter().map(Path::new).chain([self.program.as_path()]);
-        let mut command = isolated(words.next().expect("a program"));
-        command.args(words).args(["start", "-config-file"]).arg(self.config()).current_dir(&self.dir);
+        let mut argv = self.launcher.iter().map(Path::new).chain([self.program.as_path()]);
+        let mut command = isolated(argv.next().expect("a program"));
+        command.args(argv).args(["start", "-config-file"]).arg(self.config()).current_dir(&self.dir);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -156,7 +156,7 @@ impl Agent {
     /// Waits until the API responds and the guardian is known.
     pub fn wait_up(&self) {
         eventually(&format!("the API of {} answers", self.id), || {
-            self.assert_runs();
+            self.assert_running();
             self.get("/livez").is_some()
         });
         self.find_guardian();
@@ -168,7 +168,7 @@ impl Agent {
         let line = wait_for("the API listens", || {
             let line = self.line_with("the HTTP API listens");
             if line.is_none() {
-                self.assert_runs();
+                self.assert_running();
             }
             line
         });
@@ -189,9 +189,9 @@ impl Agent {
 
     pub fn find_guardian(&self) -> Option<Process> {
         let guardian = self.is_running().then(|| processes::guardian_of(self.pid()))??;
-        let mut known = self.guardians.lock().unwrap();
-        if !known.contains(&guardian) {
-            known.push(guardian);
+        let mut guardians = self.guardians.lock().unwrap();
+        if !guardians.contains(&guardian) {
+            guardians.push(guardian);
         }
         Some(guardian)
     }
@@ -206,7 +206,7 @@ impl Agent {
     }
 
     #[track_caller]
-    pub fn assert_runs(&self) {
+    pub fn assert_running(&self) {
         assert!(self.is_running(), "{} ended ({:?}): {}", self.id, self.process().ended(), tail(&self.log(), 20));
     }
 
@@ -220,21 +220,21 @@ impl Agent {
     /// Sends SIGTERM and returns the exit status.
     #[track_caller]
     pub fn stop(&self) -> ExitStatus {
-        self.end_by(Signal::TERM)
+        self.stop_with_signal(Signal::TERM)
     }
 
     /// Sends SIGINT and returns the exit status.
     #[track_caller]
     pub fn interrupt(&self) -> ExitStatus {
-        self.end_by(Signal::INT)
+        self.stop_with_signal(Signal::INT)
     }
 
     /// Signals the agent and waits for it to exit. The agent stops its runs first, so this can take as long as
     /// Terraform.
     #[track_caller]
-    fn end_by(&self, signal: Signal) -> ExitStatus {
+    fn stop_with_signal(&self, signal: Signal) -> ExitStatus {
         self.signal(signal);
-        self.wait_end_within(LONG_LIMIT)
+        self.wait_exit_within(LONG_LIMIT)
     }
 
     /// Sends SIGKILL and waits for the agent to exit.
@@ -255,23 +255,23 @@ impl Agent {
 
     #[track_caller]
     pub fn wait_end(&self) -> ExitStatus {
-        self.wait_end_within(LIMIT)
+        self.wait_exit_within(LIMIT)
     }
 
     #[track_caller]
-    fn wait_end_within(&self, limit: Duration) -> ExitStatus {
+    fn wait_exit_within(&self, limit: Duration) -> ExitStatus {
         within(limit, &format!("{} ends", self.id), || !self.is_running());
         self.is_stopped.store(true, Ordering::Relaxed);
         self.process().ended().expect("its status")
     }
 
     /// Kills the agent, if it runs. The guardians stay alive, because they end its runs.
-    pub(crate) fn clear_away(&self) {
+    pub(crate) fn clean_up(&self) {
         self.find_guardian();
         self.process.iter().for_each(Running::kill);
     }
 
-    pub(crate) fn living_guardians(&self) -> Vec<Process> {
+    pub(crate) fn live_guardians(&self) -> Vec<Process> {
         self.guardians.lock().unwrap().iter().copied().filter(|guardian| guardian.is_alive()).collect()
     }
 }
@@ -290,7 +290,7 @@ fn without_routine(log: String) -> String {
         return log;
     }
     let routine = ["running task", "task completed", "run succeeded", "DEBUG"];
-    let lines = log.lines().filter(|line| !routine.iter().any(|words| line.contains(words)));
+    let lines = log.lines().filter(|line| !routine.iter().any(|pattern| line.contains(pattern)));
     lines.collect::<Vec<_>>().join("\n")
 }
 

@@ -10,8 +10,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::agent::Agent;
-use crate::config::Shape;
-use crate::http::{Answer, ApiClient};
+use crate::config::SiteConfig;
+use crate::http::{ApiClient, Response};
 use crate::ports::free_port;
 use crate::programs::quorate;
 use crate::wait::{LONG_LIMIT, until};
@@ -46,18 +46,19 @@ impl ApiSite {
         };
         let agents: Vec<Agent> = (0..count).map(agent).collect();
         let join: Vec<String> = agents.iter().map(|agent| agent.gossip.to_string()).collect();
-        let shape = (count > 1).then(|| Shape::new("access", count, "lan", "3200ms"));
+        let config = (count > 1).then(|| SiteConfig::new("access", count, "lan", "3200ms"));
         for agent in &agents {
             let (id, addr) = (&agent.id, agent.addr);
             let head = format!("id = \"{id}\"\nhttp_addr = \"{addr}\"\ndata_dir = \"data\"\nlog_level = \"DEBUG\"\n");
-            let cluster = shape.as_ref().map(|shape| shape.high_availability(agent.gossip, &join)).unwrap_or_default();
+            let cluster =
+                config.as_ref().map(|config| config.high_availability(agent.gossip, &join)).unwrap_or_default();
             fs::write(agent.config(), format!("{head}{cluster}{text}")).unwrap();
         }
         Self { agents, dir }
     }
 
     /// Starts all agents and waits until the first one is the leader.
-    pub fn found(&mut self) {
+    pub fn bootstrap(&mut self) {
         self.agents.iter_mut().for_each(Agent::start);
         self.wait_leader(0);
     }
@@ -85,7 +86,7 @@ impl ApiSite {
     ) -> Option<(u16, Value)> {
         let bearer = token.map(|token| format!("Bearer {token}"));
         let headers: Vec<_> = bearer.iter().map(|bearer| ("authorization", bearer.as_str())).collect();
-        self.agents[agent].request(method, path, &headers, body.map(str::to_owned), LONG_LIMIT).map(Answer::parts)
+        self.agents[agent].request(method, path, &headers, body.map(str::to_owned), LONG_LIMIT).map(Response::parts)
     }
 
     /// Sends a request without a body. Panics if there is no response.
@@ -95,8 +96,8 @@ impl ApiSite {
     }
 
     /// Runs `quorate WORDS..` against the API of an agent, with this token in the environment.
-    pub fn quorate(&self, agent: usize, token: Option<&str>, words: &[&str]) -> Output {
-        let mut command = quorate(words);
+    pub fn quorate(&self, agent: usize, token: Option<&str>, args: &[&str]) -> Output {
+        let mut command = quorate(args);
         command.current_dir(self.dir.path());
         command.env("QUORATE_HTTP_ADDR", format!("http://{}", self.agents[agent].addr));
         if let Some(token) = token {
@@ -106,18 +107,18 @@ impl ApiSite {
     }
 
     /// Runs `quorate WORDS..` over the agent's `admin.sock`.
-    pub fn admin(&self, agent: usize, words: &[&str]) -> Output {
+    pub fn admin(&self, agent: usize, args: &[&str]) -> Output {
         let socket = format!("-http-addr=unix://{}", self[agent].data().join("admin.sock").display());
-        self.quorate(agent, None, &[words, &[socket.as_str()]].concat())
+        self.quorate(agent, None, &[args, &[socket.as_str()]].concat())
     }
 
     /// Runs `token create` and returns the secret and the accessor.
     #[track_caller]
-    pub fn create(&self, agent: usize, token: &str, words: &[&str]) -> (String, String) {
-        let output = self.quorate(agent, Some(token), &[&["token", "create", "-json"], words].concat());
+    pub fn create(&self, agent: usize, token: &str, args: &[&str]) -> (String, String) {
+        let output = self.quorate(agent, Some(token), &[&["token", "create", "-json"], args].concat());
         assert!(output.status.success(), "{output:?}");
-        let made: Value = serde_json::from_slice(&output.stdout).unwrap();
-        (text(&made["secret"]), text(&made["token"]["accessor"]))
+        let response: Value = serde_json::from_slice(&output.stdout).unwrap();
+        (text(&response["secret"]), text(&response["token"]["accessor"]))
     }
 
     /// Returns every file below the directory that contains this text.

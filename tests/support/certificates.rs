@@ -6,7 +6,7 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
 /// Signs certificates.
-pub type Authority = CertifiedIssuer<'static, KeyPair>;
+pub type Ca = CertifiedIssuer<'static, KeyPair>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Use {
@@ -14,7 +14,7 @@ pub enum Use {
     Client,
 }
 
-pub fn authority(name: &str) -> Authority {
+pub fn new_ca(name: &str) -> Ca {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -22,23 +22,23 @@ pub fn authority(name: &str) -> Authority {
 }
 
 /// Writes `<name>.pem` and `<name>.key` into a directory.
-pub fn issue(dir: &Path, authority: &Authority, name: &str, purpose: Use) {
+pub fn issue(dir: &Path, ca: &Ca, name: &str, purpose: Use) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.extended_key_usages = vec![match purpose {
         Use::Server => ExtendedKeyUsagePurpose::ServerAuth,
         Use::Client => ExtendedKeyUsagePurpose::ClientAuth,
     }];
-    fs::write(dir.join(format!("{name}.pem")), params.signed_by(&key, authority).unwrap().pem()).unwrap();
+    fs::write(dir.join(format!("{name}.pem")), params.signed_by(&key, ca).unwrap().pem()).unwrap();
     fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
 }
 
 /// Writes a self-signed certificate with `CA:TRUE`, as `openssl req -x509` makes it, and its key.
-pub fn own(dir: &Path, name: &str) {
+pub fn self_signed(dir: &Path, name: &str) {
     let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::CommonName, "own");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let own = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    fs::write(dir.join(format!("{name}.pem")), own.pem()).unwrap();
-    fs::write(dir.join(format!("{name}.key")), own.key().serialize_pem()).unwrap();
+    let certificate = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    fs::write(dir.join(format!("{name}.pem")), certificate.pem()).unwrap();
+    fs::write(dir.join(format!("{name}.key")), certificate.key().serialize_pem()).unwrap();
 }

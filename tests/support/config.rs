@@ -16,7 +16,7 @@ pub enum Mode {
 
 /// The settings that all agents of a site share.
 #[derive(Debug, Clone)]
-pub struct Shape {
+pub struct SiteConfig {
     pub name: String,
     pub key: Option<String>,
     pub profile: String,
@@ -59,7 +59,7 @@ impl Task {
     }
 }
 
-impl Shape {
+impl SiteConfig {
     /// A cluster with a new key, in the mode `quorum`, without tasks.
     pub fn new(name: &str, expect: usize, profile: &str, settle: &'static str) -> Self {
         Self {

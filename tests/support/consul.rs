@@ -48,8 +48,8 @@ impl Consul {
     }
 
     /// A server that keeps its data when it is stopped. Accepts extra configuration keys.
-    pub fn on_disk(more: &Value, token: Option<&str>) -> Self {
-        Self::on_disk_at(ApiClient::local(free_port()), more, token)
+    pub fn on_disk(extra_config: &Value, token: Option<&str>) -> Self {
+        Self::on_disk_at(ApiClient::local(free_port()), extra_config, token)
     }
 
     /// Starts a server on its own host.
@@ -58,12 +58,12 @@ impl Consul {
     }
 
     /// A server on a host of its own, with more configuration keys.
-    pub fn on_host_with(ip: &str, namespace: String, more: &Value) -> Self {
+    pub fn on_host_with(ip: &str, namespace: String, extra_config: &Value) -> Self {
         let addr = (ip.parse::<std::net::IpAddr>().unwrap(), free_port()).into();
-        Self::on_disk_at(ApiClient { addr, namespace: Some(namespace) }, more, None)
+        Self::on_disk_at(ApiClient { addr, namespace: Some(namespace) }, extra_config, None)
     }
 
-    fn on_disk_at(api_client: ApiClient, more: &Value, token: Option<&str>) -> Self {
+    fn on_disk_at(api_client: ApiClient, extra_config: &Value, token: Option<&str>) -> Self {
         let (dir, ip, http) = (tempfile::tempdir().unwrap(), api_client.addr.ip(), api_client.addr.port());
         let mut config = json!({
             "ports": {"http": http, "dns": -1, "serf_lan": free_port(), "serf_wan": -1, "server": free_port()},
@@ -71,7 +71,7 @@ impl Consul {
             "performance": {"raft_multiplier": 1}, "data_dir": dir.path().join("data"),
             "disable_update_check": true, "log_level": "WARN",
         });
-        config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        config.as_object_mut().unwrap().extend(extra_config.as_object().unwrap().clone());
         let file = dir.path().join("config.json");
         std::fs::write(&file, config.to_string()).unwrap();
         let mut command = isolated(binary());
@@ -89,7 +89,7 @@ impl Consul {
         let process = Running::logging(&mut command, api_client.namespace.as_deref(), &dir.path().join("log"));
         let token = token.unwrap_or_default().to_owned();
         let consul = Self { process, command, api_client, token, awaits_addresses, dir };
-        consul.await_leader();
+        consul.wait_leader();
         consul
     }
 
@@ -123,14 +123,14 @@ impl Consul {
     }
 
     /// Starts it again on the same ports. Returns when it has a leader.
-    pub fn start_again(&mut self) {
+    pub fn restart(&mut self) {
         let log = self.dir.path().join("log");
         self.process = Running::logging(&mut self.command, self.api_client.namespace.as_deref(), &log);
-        self.await_leader();
+        self.wait_leader();
     }
 
     /// Waits until it has a leader that has put its own node into the catalog.
-    fn await_leader(&self) {
+    fn wait_leader(&self) {
         until("Consul elects itself", || {
             let log = || std::fs::read_to_string(self.dir.path().join("log")).unwrap();
             assert!(self.process.ended().is_none(), "Consul does not start: {}", log());
@@ -144,30 +144,30 @@ impl Consul {
 
     /// Returns the body of a successful response.
     #[track_caller]
-    fn ask(&self, method: &str, path: &str, body: String) -> String {
+    fn request_ok(&self, method: &str, path: &str, body: String) -> String {
         self.send(method, path, Some(body)).unwrap_or_else(|| panic!("Consul refuses {method} {path}"))
     }
 
     /// Returns the response body for a path under `/v1/`, if the request succeeds.
     pub fn send(&self, method: &str, path: &str, body: Option<String>) -> Option<String> {
         let token = [("x-consul-token", self.token.as_str())];
-        let answer = self.api_client.request(method, &format!("/v1/{path}"), &token, body, Duration::from_mins(1))?;
-        (answer.status == 200).then_some(answer.body)
+        let response = self.api_client.request(method, &format!("/v1/{path}"), &token, body, Duration::from_mins(1))?;
+        (response.status == 200).then_some(response.body)
     }
 
     #[track_caller]
     pub fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.ask("GET", path, String::new())).unwrap()
+        serde_json::from_str(&self.request_ok("GET", path, String::new())).unwrap()
     }
 
     #[track_caller]
     pub fn put(&self, path: &str, body: &Value) -> Value {
-        serde_json::from_str(&self.ask("PUT", path, body.to_string())).unwrap_or_default()
+        serde_json::from_str(&self.request_ok("PUT", path, body.to_string())).unwrap_or_default()
     }
 
     #[track_caller]
     pub fn delete(&self, path: &str) {
-        self.ask("DELETE", path, String::new());
+        self.request_ok("DELETE", path, String::new());
     }
 
     /// All keys with this prefix.
@@ -179,7 +179,7 @@ impl Consul {
 
     #[track_caller]
     pub fn put_key(&self, key: &str, value: &str) {
-        self.ask("PUT", &format!("kv/{key}"), value.to_owned());
+        self.request_ok("PUT", &format!("kv/{key}"), value.to_owned());
     }
 
     #[track_caller]

@@ -17,16 +17,16 @@ pub fn text_of(path: &str) -> String {
 
 /// Searches all files under a directory for a string, like an attacker with disk access. Does not follow symlinks.
 pub fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
-    let (mut found, mut open) = (Vec::new(), vec![dir.to_owned()]);
-    while let Some(path) = open.pop() {
-        let Ok(about) = fs::symlink_metadata(&path) else { continue };
-        if about.is_dir() {
+    let (mut found, mut pending) = (Vec::new(), vec![dir.to_owned()]);
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        if metadata.is_dir() {
             match fs::read_dir(&path) {
                 // A running agent removed the directory.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                entries => open.extend(entries.unwrap().map(|entry| entry.unwrap().path())),
+                entries => pending.extend(entries.unwrap().map(|entry| entry.unwrap().path())),
             }
-        } else if about.is_file() {
+        } else if metadata.is_file() {
             let bytes = fs::read(&path).unwrap_or_default();
             if bytes.windows(text.len()).any(|part| part == text.as_bytes()) {
                 found.push(path);

@@ -10,7 +10,7 @@ use crate::wait::{until, wait_for};
 use crate::{client, net};
 
 /// The timeout for a request that may wait for a run.
-const SLOW: Duration = Duration::from_mins(1);
+const RUN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Access to an API. It is cheap to clone, for other threads.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub struct ApiClient {
 }
 
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub retry_after: Option<String>,
     /// For a response from a follower's copy: since when it has been stale.
@@ -29,7 +29,7 @@ pub struct Answer {
     pub body: String,
 }
 
-impl Answer {
+impl Response {
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> T {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error} in {}", self.body))
     }
@@ -53,57 +53,57 @@ impl ApiClient {
         path: &str,
         headers: &[(&str, &str)],
         body: Option<String>,
-        limit: Duration,
-    ) -> Option<Answer> {
+        timeout: Duration,
+    ) -> Option<Response> {
         let url = format!("http://{}{path}", self.addr);
         let (status, headers, body) =
-            net::on(self.namespace.as_deref(), || client::send(method, &url, headers, body, limit))?;
+            net::on(self.namespace.as_deref(), || client::send(method, &url, headers, body, timeout))?;
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let (retry_after, stale_since) = (header("retry-after"), header("x-quorate-stale-since"));
-        Some(Answer { status, retry_after, stale_since, body })
+        Some(Response { status, retry_after, stale_since, body })
     }
 
     /// Returns `None` if there was no response.
-    pub fn get(&self, path: &str) -> Option<Answer> {
+    pub fn get(&self, path: &str) -> Option<Response> {
         self.ask("GET", path, Duration::from_secs(5))
     }
 
     /// Returns `None` if there was no response within `limit`.
-    pub fn ask(&self, method: &str, path: &str, limit: Duration) -> Option<Answer> {
-        self.request(method, path, &[], None, limit)
+    pub fn ask(&self, method: &str, path: &str, timeout: Duration) -> Option<Response> {
+        self.request(method, path, &[], None, timeout)
     }
 
     /// Sends a request with an optional JSON body. Returns `None` if there was no response.
-    pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Option<Answer> {
-        self.request(method, path, &[], body.map(ToString::to_string), SLOW)
+    pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Option<Response> {
+        self.request(method, path, &[], body.map(ToString::to_string), RUN_TIMEOUT)
     }
 
     /// Sends a raw body, and returns the response status and body. Panics if there is no response.
     #[track_caller]
     pub fn call(&self, method: &str, path: &str, body: Option<&str>) -> (u16, String) {
-        let Answer { status, body, .. } = self.answer(method, path, body);
+        let Response { status, body, .. } = self.expect_response(method, path, body);
         (status, body)
     }
 
     /// Sends a `GET` request. The response must be JSON.
     #[track_caller]
     pub fn json(&self, path: &str) -> Value {
-        self.answer("GET", path, None).json()
+        self.expect_response("GET", path, None).json()
     }
 
     /// Sends a `POST` request. The response must be JSON.
     #[track_caller]
     pub fn post(&self, path: &str, body: &str) -> (u16, Value) {
-        let answer = self.answer("POST", path, Some(body));
-        (answer.status, answer.json())
+        let response = self.expect_response("POST", path, Some(body));
+        (response.status, response.json())
     }
 
     #[track_caller]
-    fn answer(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
-        let Some(answer) = self.request(method, path, &[], body.map(str::to_owned), SLOW) else {
+    fn expect_response(&self, method: &str, path: &str, body: Option<&str>) -> Response {
+        let Some(response) = self.request(method, path, &[], body.map(str::to_owned), RUN_TIMEOUT) else {
             panic!("no answer from {} to {method} {path}", self.addr)
         };
-        answer
+        response
     }
 
     /// Returns a task's events, latest first.
@@ -120,20 +120,20 @@ impl ApiClient {
 
     /// Returns `/status/cluster`, if the agent responds.
     pub fn cluster(&self) -> Option<Cluster> {
-        let answer = self.get("/status/cluster").filter(|answer| answer.status == 200)?;
-        Some(answer.json())
+        let response = self.get("/status/cluster").filter(|response| response.status == 200)?;
+        Some(response.json())
     }
 
     /// Returns `/v1/status/tasks?include=events`, if there is a leader.
     pub fn tasks(&self) -> Option<TaskStatuses> {
-        let answer = self.get("/v1/status/tasks?include=events")?;
-        let answer = Some(answer).filter(|answer| answer.status == 200 && answer.stale_since.is_none())?;
-        Some(answer.json())
+        let response = self.get("/v1/status/tasks?include=events")?;
+        let response = Some(response).filter(|response| response.status == 200 && response.stale_since.is_none())?;
+        Some(response.json())
     }
 
     /// Whether a load balancer would treat this agent as the leader.
     pub fn leads(&self) -> bool {
-        self.ask("GET", "/leader", Duration::from_secs(2)).is_some_and(|answer| answer.status == 200)
+        self.ask("GET", "/leader", Duration::from_secs(2)).is_some_and(|response| response.status == 200)
     }
 
     /// Waits until a running agent is the leader and lists its tasks.

@@ -34,7 +34,7 @@ pub mod wait;
 
 pub use agent::Agent;
 pub use api_site::ApiSite;
-pub use config::{Mode, Shape, Task};
+pub use config::{Mode, SiteConfig, Task};
 pub use consul::Consul;
 pub use http::ApiClient;
 pub use ports::free_port;

@@ -72,7 +72,7 @@ impl Net {
     }
 
     /// From now on `host` accepts no control connection from `from`. Its own connections and gossip still work.
-    pub fn shut_out(&self, host: usize, from: usize) {
+    pub fn block_control_connections(&self, host: usize, from: usize) {
         let rule = format!("add rule inet chaos in ip saddr {} tcp dport 8559 drop", Self::ip(from));
         nft(&self.host(host), &rule);
     }
@@ -95,14 +95,14 @@ impl Drop for Net {
 
 /// A namespace with only a loopback: all its ports are free, and all its traffic is ours. Removed when dropped.
 #[derive(Debug)]
-pub struct Island(String);
+pub struct LoopbackNamespace(String);
 
-impl Island {
+impl LoopbackNamespace {
     pub fn create() -> Self {
-        let island = Self(format!("{}-lo", unique_name()));
-        run("ip", &["netns", "add", &island.0]);
-        run("ip", &["-n", &island.0, "link", "set", "lo", "up"]);
-        island
+        let namespace = Self(format!("{}-lo", unique_name()));
+        run("ip", &["netns", "add", &namespace.0]);
+        run("ip", &["-n", &namespace.0, "link", "set", "lo", "up"]);
+        namespace
     }
 
     /// Returns the namespace name.
@@ -111,7 +111,7 @@ impl Island {
     }
 
     /// Bytes and packets that its loopback has carried, headers included, each counted once.
-    pub fn carried(&self) -> (u64, u64) {
+    pub fn traffic(&self) -> (u64, u64) {
         // The file shows the namespace of the thread that opens it.
         let text = inside(&self.0, || {
             std::fs::read_to_string("/proc/thread-self/net/dev").expect("read the counters of the loopback")
@@ -122,7 +122,7 @@ impl Island {
     }
 }
 
-impl Drop for Island {
+impl Drop for LoopbackNamespace {
     fn drop(&mut self) {
         drop(Command::new("ip").args(["netns", "del", &self.0]).output());
     }
@@ -148,7 +148,7 @@ pub fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
         work()
     };
     std::thread::scope(|scope| match scope.spawn(enter).join() {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(panic) => std::panic::resume_unwind(panic),
     })
 }

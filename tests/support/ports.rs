@@ -16,7 +16,7 @@ const BLOCKS: u16 = 40;
 struct Block {
     first: u16,
     next: u16,
-    _held: UnixListener,
+    _reservation: UnixListener,
 }
 
 impl Block {
@@ -26,8 +26,8 @@ impl Block {
         for number in (0..BLOCKS).map(|offset| (start + offset) % BLOCKS) {
             let name = format!("quorate-test-ports-{number}");
             let name = SocketAddr::from_abstract_name(name).expect("a short name");
-            if let Ok(held) = UnixListener::bind_addr(&name) {
-                return Self { first: FIRST + number * BLOCK, next: start / BLOCKS, _held: held };
+            if let Ok(reservation) = UnixListener::bind_addr(&name) {
+                return Self { first: FIRST + number * BLOCK, next: start / BLOCKS, _reservation: reservation };
             }
         }
         panic!("{BLOCKS} programs with tests run already");
@@ -36,8 +36,8 @@ impl Block {
 
 /// A port that is free for UDP and TCP, and that this program has not given out lately.
 pub fn free_port() -> u16 {
-    static BLOCK_OF_THIS_PROGRAM: Mutex<Option<Block>> = Mutex::new(None);
-    let mut block = BLOCK_OF_THIS_PROGRAM.lock().expect("the block of ports");
+    static RESERVED_BLOCK: Mutex<Option<Block>> = Mutex::new(None);
+    let mut block = RESERVED_BLOCK.lock().expect("the block of ports");
     let block = block.get_or_insert_with(Block::take);
     for _ in 0..BLOCK {
         let port = block.first + block.next;

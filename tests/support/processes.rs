@@ -38,26 +38,30 @@ pub fn state(pid: u32) -> Option<char> {
 
 /// Living processes with `mark` in their arguments.
 pub fn marked(mark: &str) -> Vec<Process> {
-    living(|pid| words(pid).contains(mark)).collect()
+    live_processes(|pid| command_line(pid).contains(mark)).collect()
 }
 
 /// Returns the agent's `guardian` child process.
 pub fn guardian_of(agent: u32) -> Option<Process> {
     let child = |pid: u32| stat(pid).and_then(|stat| stat.get(1)?.parse().ok()) == Some(agent);
-    living(|pid| words(pid).split(' ').any(|word| word == "guardian") && child(pid)).next()
+    live_processes(|pid| command_line(pid).split(' ').any(|arg| arg == "guardian") && child(pid)).next()
 }
 
 /// Returns a process's arguments, separated by spaces.
-pub fn words(pid: u32) -> String {
+pub fn command_line(pid: u32) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }
 
 /// Returns the live processes that match, highest PID first.
-fn living(wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = Process> {
+fn live_processes(predicate: impl Fn(u32) -> bool) -> impl Iterator<Item = Process> {
     let entries = std::fs::read_dir("/proc").expect("read /proc").flatten();
     let pids: Vec<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    pids.into_iter().rev().filter(move |pid| wanted(*pid)).filter_map(Process::of).filter(|process| process.is_alive())
+    pids.into_iter()
+        .rev()
+        .filter(move |pid| predicate(*pid))
+        .filter_map(Process::of)
+        .filter(|process| process.is_alive())
 }
 
 /// The fields of `/proc/PID/stat` after the name: the state is number 0, the parent 1, the start time 19.

@@ -23,8 +23,8 @@ const NOT_INHERITED: [&str; 9] = [
 /// test binary.
 pub fn binary() -> &'static Path {
     static PATH: LazyLock<PathBuf> = LazyLock::new(|| {
-        let above = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("quorate");
-        let path = std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(above, PathBuf::from);
+        let default_path = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("quorate");
+        let path = std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(default_path, PathBuf::from);
         assert!(path.is_file(), "{} is missing: set CARGO_BIN_EXE_quorate to the program", path.display());
         path
     });
@@ -50,12 +50,12 @@ pub fn quorate(args: &[&str]) -> Command {
 
 /// `quorate keygen`.
 pub fn new_key() -> String {
-    printed(&mut quorate(&["keygen"]))
+    capture_stdout(&mut quorate(&["keygen"]))
 }
 
 /// The path that `scripts/fetch/TOOL ARGS..` prints.
 pub fn fetch(tool: &str, args: &[&str]) -> PathBuf {
-    printed(Command::new(repository().join(format!("scripts/fetch/{tool}"))).args(args)).into()
+    capture_stdout(Command::new(repository().join(format!("scripts/fetch/{tool}"))).args(args)).into()
 }
 
 pub fn stdout(output: &Output) -> String {
@@ -67,7 +67,7 @@ pub fn stderr(output: &Output) -> String {
 }
 
 /// The line that a command prints. The command must succeed.
-fn printed(command: &mut Command) -> String {
+fn capture_stdout(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "this test needs {command:?}: {}", stderr(&output));
     stdout(&output).trim().to_owned()

@@ -120,15 +120,15 @@ impl Resource {
 /// The first violation in a record, if any.
 pub fn violation(lines: &[Line]) -> Option<String> {
     let mut last: BTreeMap<&str, &Line> = BTreeMap::new();
-    let mut over: BTreeSet<(&str, &str)> = BTreeSet::new();
+    let mut finished_runs: BTreeSet<(&str, &str)> = BTreeSet::new();
     for (n, line) in lines.iter().enumerate() {
         let around = || format!("{:#?}", &lines[n.saturating_sub(6)..(n + 3).min(lines.len())]);
-        if over.contains(&(&line.task, &line.run)) {
+        if finished_runs.contains(&(&line.task, &line.run)) {
             return Some(format!("two runs of {} at once: {}", line.task, around()));
         }
         if let Some(before) = last.insert(&line.task, line) {
             if before.run != line.run {
-                over.insert((&before.task, &before.run));
+                finished_runs.insert((&before.task, &before.run));
             }
             if before.epoch > line.epoch {
                 return Some(format!("the epoch of {} fell: {}", line.task, around()));
@@ -149,8 +149,8 @@ pub fn between(from: f64, to: f64) -> Duration {
 }
 
 fn parse(text: &str) -> Line {
-    let words: Vec<&str> = text.split(' ').collect();
-    let [at, task, epoch, run, agent, what] = words[..] else { panic!("not a line of the record: {text:?}") };
+    let fields: Vec<&str> = text.split(' ').collect();
+    let [at, task, epoch, run, agent, what] = fields[..] else { panic!("not a line of the record: {text:?}") };
     let owned = str::to_owned;
     let (at, epoch) = (at.parse().expect("a time"), epoch.parse().expect("an epoch"));
     Line { at, task: owned(task), epoch, run: owned(run), agent: owned(agent), what: owned(what) }

@@ -59,16 +59,16 @@ impl Sandbox {
     /// An agent with this configuration on a free port; waits until its API listens.
     pub fn start(&self, config: &str) -> Agent {
         self.file("agent.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{config}"));
-        self.begin(&["start", "-config-file", "agent.hcl"])
+        self.start_with_args(&["start", "-config-file", "agent.hcl"])
     }
 
     /// Starts an agent with these arguments, and waits until its API is listening.
-    pub fn begin(&self, args: &[&str]) -> Agent {
-        self.begin_with(args, &[])
+    pub fn start_with_args(&self, args: &[&str]) -> Agent {
+        self.start_with_env(args, &[])
     }
 
     /// Starts an agent with extra environment variables, and waits until its API is listening.
-    pub fn begin_with(&self, args: &[&str], env: &[(&str, &str)]) -> Agent {
+    pub fn start_with_env(&self, args: &[&str], env: &[(&str, &str)]) -> Agent {
         let mut agent = Agent::single("a1", self.0.path().to_owned(), ApiClient::local(0));
         // The log of an earlier agent has another address.
         fs::write(agent.log_file(), "").unwrap();

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::agent::{Agent, tail};
 use crate::bodies::Cluster;
-use crate::config::{Mode, Shape, Task};
+use crate::config::{Mode, SiteConfig, Task};
 use crate::http::ApiClient;
 use crate::net::Net;
 use crate::ports::free_port;
@@ -23,7 +23,7 @@ use crate::wait::{LIMIT, eventually, within};
 /// Agents `a1`, `a2`, .. as number 0, 1, ..
 #[derive(Debug)]
 pub struct Site {
-    pub shape: Shape,
+    pub shape: SiteConfig,
     pub resource: Resource,
     pub net: Option<Net>,
     /// The value of `join` in every file.
@@ -47,33 +47,33 @@ impl IndexMut<usize> for Site {
 
 impl Site {
     /// `founders` agents on loopback that know each other's addresses. No agent is started and no file is written yet.
-    pub fn new(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
-        Self::build(founders, profile, settle, tasks, None)
+    pub fn new(voters: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
+        Self::build(voters, profile, settle, tasks, None)
     }
 
     /// Each agent on a host of its own, with a network between them that can be cut.
-    pub fn on_hosts(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
-        Self::on_hosts_and(founders, 0, profile, settle, tasks)
+    pub fn on_hosts(voters: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
+        Self::with_extra_hosts(voters, 0, profile, settle, tasks)
     }
 
     /// Like `on_hosts`, with extra hosts for other programs.
-    pub fn on_hosts_and(
-        founders: usize,
-        more: usize,
+    pub fn with_extra_hosts(
+        voters: usize,
+        extra_hosts: usize,
         profile: &'static str,
         settle: &'static str,
         tasks: Vec<Task>,
     ) -> Self {
-        Self::build(founders, profile, settle, tasks, Some(Net::new(founders + more)))
+        Self::build(voters, profile, settle, tasks, Some(Net::new(voters + extra_hosts)))
     }
 
-    fn build(founders: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>, net: Option<Net>) -> Self {
+    fn build(voters: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>, net: Option<Net>) -> Self {
         let dir = tempfile::Builder::new().prefix("quorate-cluster-").tempdir().expect("make a directory");
         let name = dir.path().file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
         let resource = Resource::new(dir.path());
-        let shape = Shape { tasks, ..Shape::new(&name, founders, profile, settle) };
-        let mut site = Self { shape, resource, net, join: Vec::new(), agents: Vec::new(), dir };
-        for _ in 0..founders {
+        let config = SiteConfig { tasks, ..SiteConfig::new(&name, voters, profile, settle) };
+        let mut site = Self { shape: config, resource, net, join: Vec::new(), agents: Vec::new(), dir };
+        for _ in 0..voters {
             site.add();
         }
         site.join = site.agents.iter().map(|agent| agent.gossip.to_string()).collect();
@@ -106,14 +106,14 @@ impl Site {
     }
 
     pub fn configure(&self, number: usize) {
-        let shape = self.shape.clone();
-        self.configure_as(number, &shape);
+        let config = self.shape.clone();
+        self.configure_as(number, &config);
     }
 
     /// Writes the file of one agent, which differs from the others.
-    pub fn configure_as(&self, number: usize, shape: &Shape) {
+    pub fn configure_as(&self, number: usize, config: &SiteConfig) {
         let agent = &self.agents[number];
-        std::fs::write(agent.config(), shape.render(agent, &self.join, &self.resource)).expect("write the file");
+        std::fs::write(agent.config(), config.render(agent, &self.join, &self.resource)).expect("write the file");
     }
 
     /// Configures and starts one agent, and waits until it responds.
@@ -135,22 +135,22 @@ impl Site {
     }
 
     /// Starts all agents and waits until the first one is the leader and has run every task.
-    pub fn found(&mut self) -> Duration {
-        let begun = Instant::now();
+    pub fn bootstrap(&mut self) -> Duration {
+        let started_at = Instant::now();
         self.start_all();
         let all: Vec<usize> = (0..self.agents.len()).collect();
         self.wait_leader(0, &all);
-        let took = begun.elapsed();
+        let elapsed = started_at.elapsed();
         self.wait_all_ran(0);
-        took
+        elapsed
     }
 
     /// Waits until `leader` and the listed agents all report `leader` as the leader.
-    pub fn wait_leader(&self, leader: usize, among: &[usize]) -> Duration {
+    pub fn wait_leader(&self, leader: usize, members: &[usize]) -> Duration {
         let id = self.agents[leader].id.clone();
         eventually(&format!("{id} leads and everybody knows"), || {
             self.agents[leader].leads()
-                && among.iter().all(|n| self.view(*n).is_some_and(|view| view.leader.as_deref() == Some(&id)))
+                && members.iter().all(|n| self.view(*n).is_some_and(|view| view.leader.as_deref() == Some(&id)))
         })
     }
 
@@ -167,7 +167,7 @@ impl Site {
     }
 
     /// Waits until the leader reports that every task has succeeded. Later runs are not part of the failover.
-    pub fn wait_all_informed(&self, leader: usize) {
+    pub fn wait_all_succeeded(&self, leader: usize) {
         let id = &self.agents[leader].id;
         eventually(&format!("{id} tells that every task went well"), || {
             self.agents[leader].tasks().is_some_and(|tasks| tasks.values().all(|task| task.status == "successful"))
@@ -196,10 +196,9 @@ impl Site {
     }
 
     /// Runs `quorate WORDS.. -http-addr` against an agent.
-    pub fn command(&self, number: usize, words: &[&str]) -> std::process::Output {
+    pub fn command(&self, number: usize, args: &[&str]) -> std::process::Output {
         let api = self.agents[number].api_client();
-        let run =
-            || quorate(words).arg("-http-addr").arg(format!("http://{}", api.addr)).output().expect("run quorate");
+        let run = || quorate(args).arg("-http-addr").arg(format!("http://{}", api.addr)).output().expect("run quorate");
         api.namespace.as_ref().map_or_else(run, |namespace| crate::net::inside(namespace, run))
     }
 
@@ -222,7 +221,7 @@ impl Site {
 
     /// Ends the test: the record of the resource must be correct, and no process may be left.
     pub fn end(self) {
-        let left = self.clear_away();
+        let left = self.clean_up();
         // Mode `alive` promises nothing about two leaders that do not see each other.
         if self.shape.mode == Mode::Quorum {
             self.resource.check();
@@ -234,21 +233,21 @@ impl Site {
     }
 
     /// Kills all agents and waits for their guardians to terminate everything else. Returns the leftover processes.
-    fn clear_away(&self) -> Vec<String> {
+    fn clean_up(&self) -> Vec<String> {
         for agent in &self.agents {
-            agent.clear_away();
+            agent.clean_up();
         }
         let mark = self.dir.path().to_str().expect("a path").to_owned();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let guardians = self.agents.iter().flat_map(Agent::living_guardians);
-            let left: Vec<_> = processes::marked(&mark).into_iter().chain(guardians).collect();
-            if left.is_empty() {
+            let guardians = self.agents.iter().flat_map(Agent::live_guardians);
+            let leftovers: Vec<_> = processes::marked(&mark).into_iter().chain(guardians).collect();
+            if leftovers.is_empty() {
                 return Vec::new();
             }
-            if begun.elapsed() > LIMIT {
-                let names = left.iter().map(|process| processes::words(process.pid)).collect();
-                for process in left {
+            if started_at.elapsed() > LIMIT {
+                let names = leftovers.iter().map(|process| processes::command_line(process.pid)).collect();
+                for process in leftovers {
                     process.signal(Signal::KILL);
                 }
                 return names;
@@ -260,7 +259,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        let left = self.clear_away();
+        let left = self.clean_up();
         if std::thread::panicking() {
             let record = std::fs::read_to_string(&self.resource.record).unwrap_or_default();
             eprintln!("---- the end of the record\n{}", tail(&record, 20));
@@ -276,9 +275,9 @@ pub struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    pub fn start(site: &Site, among: &[usize]) -> Self {
+    pub fn start(site: &Site, members: &[usize]) -> Self {
         let api_clients: Vec<(String, ApiClient)> =
-            among.iter().map(|n| (site[*n].id.clone(), site[*n].api_client())).collect();
+            members.iter().map(|n| (site[*n].id.clone(), site[*n].api_client())).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let watch = move || {

@@ -21,10 +21,10 @@ pub fn until(what: &str, condition: impl FnMut() -> bool) {
 
 /// Waits until the closure returns `Some`. Panics after [`LONG_LIMIT`].
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let mut found = None;
     until(what, || {
-        found = look();
+        found = probe();
         found.is_some()
     });
     found.expect("the wait has ended")
@@ -32,8 +32,8 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 /// Like [`wait_for`], but identified only by the caller's line number.
 #[track_caller]
-pub fn poll<T>(look: impl FnMut() -> Option<T>) -> T {
-    wait_for("what this line waits for", look)
+pub fn poll<T>(probe: impl FnMut() -> Option<T>) -> T {
+    wait_for("what this line waits for", probe)
 }
 
 /// Waits until a condition holds, and returns how long that took. Panics after `limit`.

@@ -1,6 +1,6 @@
 //! Plans without applying, and the output of `apply -json`.
 
-use quorate::terraform::events::{self, Changes};
+use quorate::terraform::events::{self, ApplyProgress};
 
 use super::*;
 
@@ -14,14 +14,14 @@ fn two() -> Bench {
 fn an_inspection_says_what_would_change_and_changes_nothing() {
     let bench = two();
     let plan = bench.inspect(true).plan.unwrap();
-    assert!(plan.changes && plan.text.contains("Plan: 2 to add, 0 to change, 0 to destroy."), "{}", plan.text);
+    assert!(plan.has_changes && plan.text.contains("Plan: 2 to add, 0 to change, 0 to destroy."), "{}", plan.text);
     assert!(plan.text.contains("resource \"terraform_data\" \"other\""), "text for people: {}", plan.text);
     assert!(bench.terraform(&["state", "list"]).stdout.is_empty());
 
     let run = bench.run();
     assert_eq!((run.kinds(), run.result.clone()), (vec![StepKind::Apply], Ok(())), "the inspection has initialised");
     let plan = bench.inspect(false).plan.unwrap();
-    assert!(!plan.changes && plan.text.contains("No changes"), "{}", plan.text);
+    assert!(!plan.has_changes && plan.text.contains("No changes"), "{}", plan.text);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn progress_counts_changes_and_the_log_is_readable() {
     let run = two().run();
     let apply = &run.steps.last().unwrap().1;
     let output = String::from_utf8_lossy(&apply.stdout);
-    let mut changes = Changes::default();
+    let mut changes = ApplyProgress::default();
     for line in output.lines() {
         changes.handle_line(line.as_bytes());
     }

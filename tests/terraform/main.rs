@@ -17,7 +17,7 @@ use quorate::definition::{Data, Query};
 use quorate::task::MemberInput;
 use quorate::terraform::{
     Action, Binary, DefaultBackend, Exit, Inputs, Plan, Provider, Run, SelectedBackend, Settings, Step, StepKind,
-    Written, backend, binary, env, initialised, workspace,
+    WriteOutcome, backend, binary, env, initialized, workspace,
 };
 
 mod consul;
@@ -319,7 +319,7 @@ impl Bench {
         self.root.path().join("module")
     }
 
-    fn write(&self) -> Written {
+    fn write(&self) -> WriteOutcome {
         let task = TaskSpec {
             description: "a test".to_owned(),
             condition: self.condition.clone(),
@@ -337,7 +337,7 @@ impl Bench {
     }
 
     fn state(&self) -> SelectedBackend {
-        backend::choose(self.settings.backend.as_ref(), None, &self.default_backend)
+        backend::select(self.settings.backend.as_ref(), None, &self.default_backend)
     }
 
     /// Returns the workspace that is selected after initialization.
@@ -355,7 +355,7 @@ impl Bench {
     /// Like the runner: writes the files, runs `init` if needed, then the task.
     fn run(&self) -> Ran {
         self.write();
-        self.run_from(!initialised::is_initialized(&self.dir(), self.workspace(), &self.binary))
+        self.run_from(!initialized::is_initialized(&self.dir(), self.workspace(), &self.binary))
     }
 
     fn run_from(&self, init_needed: bool) -> Ran {
@@ -383,8 +383,8 @@ impl Bench {
                     run.handle_exit(exit, &output.stdout, &output.stderr);
                     steps.push((step.kind, output));
                 }
-                Action::MarkInitialized => initialised::mark_initialized(&self.dir(), &self.binary).unwrap(),
-                Action::Pushed(_) => {}
+                Action::MarkInitialized => initialized::mark_initialized(&self.dir(), &self.binary).unwrap(),
+                Action::StatePushed(_) => {}
                 Action::Wait(time) => std::thread::sleep(time),
                 Action::Review => run.apply_plan(),
                 Action::Done(result) => {

@@ -16,7 +16,7 @@ fn shared(head: &str) -> ApiSite {
         let own = own.replace("name = \"access\"", "name = \"access\"\n    executors = \"members\"");
         std::fs::write(file, format!("labels = {{ site = \"s{}\" }}\n{own}", agent + 1)).unwrap();
     }
-    site.found();
+    site.bootstrap();
     site
 }
 

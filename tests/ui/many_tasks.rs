@@ -17,7 +17,7 @@ fn site() -> ApiSite {
         format!("task {{\n name = \"{name}\"\n command = [\"sh\", \"-c\", \"{script}\"]\n}}\n")
     };
     let mut site = ApiSite::new(1, &(1..=200).map(task).collect::<String>());
-    site.found();
+    site.bootstrap();
     until("all have run", || site.call(0, "GET", "/v1/status", None).1["task_summary"]["status"]["unknown"] == 0);
     site
 }

@@ -54,7 +54,7 @@ fn the_graph_shows_every_source_of_a_pool_and_marks_the_stale_one() {
           condition "services" { inventory = "ams"  names = ["web"] }
         }"#;
     let mut site = ApiSite::new(1, &config.replace("DIR", dir.path().to_str().unwrap()));
-    site.found();
+    site.bootstrap();
     until("the pool is applied", || task(&site, "lb")["sync"]["state"] == "in-sync");
     fs::remove_file(dir.path().join("instances")).unwrap();
     let browser = Browser::start();
@@ -70,7 +70,7 @@ fn a_new_instance_is_followed_through_the_graph() {
     fs::write(dir.path().join("balancer/main.tf"), MODULE).unwrap();
     list(dir.path(), 6);
     let mut site = ApiSite::new(3, &CONFIG.replace("DIR", dir.path().to_str().unwrap()));
-    site.found();
+    site.bootstrap();
     let approve = || {
         until("the plan is approved", || {
             site.quorate(0, None, &["task", "approve", "-auto-approve", "balancer"]).status.success()

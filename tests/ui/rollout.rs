@@ -25,7 +25,7 @@ fn the_chain_says_where_it_is_stuck_and_no_secret_output_is_shown() {
     let module = tempfile::tempdir().unwrap();
     std::fs::write(module.path().join("main.tf"), MODULE).unwrap();
     let mut site = ApiSite::new(1, &TASKS.replace("MODULE", module.path().to_str().unwrap()));
-    site.found();
+    site.bootstrap();
     until("the outputs are stored", || site.call(0, "GET", "/v1/tasks/fw/outputs", None).0 == 200);
     let browser = Browser::start();
     browser.go(&page(&site, 0, "tasks/fw"));

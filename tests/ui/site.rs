@@ -31,7 +31,7 @@ pub(crate) fn site(count: usize, head: &str) -> ApiSite {
         let own = fs::read_to_string(&file).unwrap();
         fs::write(file, own + &tasks).unwrap();
     }
-    site.found();
+    site.bootstrap();
     site
 }
 

@@ -39,7 +39,7 @@ fn every_status_has_a_distinct_badge_on_every_page() {
     let main = "variable \"services\" {}\nresource \"terraform_data\" \"pool\" {}\n";
     std::fs::write(module.path().join("main.tf"), main).unwrap();
     let mut site = ApiSite::new(1, &TASKS.replace("MODULE", module.path().to_str().unwrap()));
-    site.found();
+    site.bootstrap();
     test_support::until("the plan is rejected", || {
         site.quorate(0, None, &["task", "reject", "-auto-approve", "firewall"]).status.success()
     });

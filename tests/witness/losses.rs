@@ -50,7 +50,7 @@ fn any_one_of_two_agents_and_a_consul_may_be_lost() {
     let lines = lines_after_runs(&site);
     std::thread::sleep(LONG);
     assert_eq!(site.resource.lines().len(), lines, "nothing runs");
-    consul.start_again();
+    consul.restart();
     site.wait_leader(1, &[1]);
     wait_switched(&site, 1, false);
     site.wait_view(1, "no alarm is left", |view| view.alarms.is_empty());

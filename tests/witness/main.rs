@@ -21,8 +21,8 @@ fn found(site: &mut Site, consul: &Consul) {
         "consul {{\n address = \"{}\"\n service_registration {{\n enabled = false\n }}\n}}\n",
         consul.address()
     );
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     wait_names(site, 0, &["a1", "a2"]);
 }
 

@@ -9,7 +9,7 @@ use crate::{LONG, found, lines_after_runs, switch, tasks, wait_names, wait_switc
 const CONSUL: usize = 2;
 
 fn site() -> (Site, Consul) {
-    let mut site = Site::on_hosts_and(2, 1, "lan", "3200ms", tasks());
+    let mut site = Site::with_extra_hosts(2, 1, "lan", "3200ms", tasks());
     let consul = Consul::on_host("10.77.0.3", site.net.as_ref().unwrap().host(CONSUL));
     found(&mut site, &consul);
     (site, consul)

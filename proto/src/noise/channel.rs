@@ -8,7 +8,7 @@ use crate::codec::FRAME_LIMIT;
 
 /// Largest Noise message, by its specification.
 const RECORD_MAX: usize = 65_535;
-const TAG: usize = 16;
+const TAG_LEN: usize = 16;
 
 /// An error from sending or reading a frame. Close the connection, because framing is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -62,10 +62,10 @@ impl Channel {
         let stream = [&size.to_be_bytes(), frame].concat();
         let Some(transport) = &mut self.transport else { return Ok(stream) };
 
-        let chunk = RECORD_MAX - TAG;
-        let mut wire = Vec::with_capacity(stream.len() + stream.len().div_ceil(chunk) * (2 + TAG));
-        let mut record = vec![0; stream.len().min(chunk) + TAG];
-        for part in stream.chunks(chunk) {
+        let chunk_size = RECORD_MAX - TAG_LEN;
+        let mut wire = Vec::with_capacity(stream.len() + stream.len().div_ceil(chunk_size) * (2 + TAG_LEN));
+        let mut record = vec![0; stream.len().min(chunk_size) + TAG_LEN];
+        for part in stream.chunks(chunk_size) {
             let size = transport.write_message(part, &mut record).map_err(|_| FrameError::BadSeal)?;
             let length = u16::try_from(size).map_err(|_| FrameError::TooLarge(size))?;
             wire.extend_from_slice(&length.to_be_bytes());
@@ -107,11 +107,11 @@ impl Channel {
             else {
                 return Ok(None);
             };
-            if record.len() <= TAG {
+            if record.len() <= TAG_LEN {
                 return Err(FrameError::Empty);
             }
             let start = self.decrypted.len();
-            self.decrypted.resize(start + record.len() - TAG, 0);
+            self.decrypted.resize(start + record.len() - TAG_LEN, 0);
             transport.read_message(&record, &mut self.decrypted[start..]).map_err(|_| FrameError::BadSeal)?;
         }
     }

@@ -17,9 +17,9 @@ pub struct Fingerprint([u8; 8]);
 impl Fingerprint {
     /// Returns the fingerprint of a key.
     pub fn from_key(key: &Key) -> Self {
-        let mut short = [0; 8];
-        short.copy_from_slice(&key.derive(FINGERPRINT_CONTEXT, &[])[..8]);
-        Self(short)
+        let mut truncated = [0; 8];
+        truncated.copy_from_slice(&key.derive(FINGERPRINT_CONTEXT, &[])[..8]);
+        Self(truncated)
     }
 
     /// Returns the key fingerprint as bytes.
@@ -61,7 +61,7 @@ pub enum RingError {
     TooMany(usize),
     /// A key is duplicated.
     #[error("key {0} is listed twice")]
-    Twice(Fingerprint),
+    Duplicate(Fingerprint),
 }
 
 /// A keyring: the primary key, which encrypts, followed by decrypt-only keys. Holds 1 to [`RING_MAX`] distinct keys.
@@ -78,12 +78,12 @@ impl Ring {
         if keys.len() > RING_MAX {
             return Err(RingError::TooMany(keys.len()));
         }
-        let twice = keys
+        let duplicate = keys
             .iter()
             .enumerate()
             .find(|(n, (fingerprint, _))| keys[..*n].iter().any(|(other, _)| other == fingerprint));
-        match twice {
-            Some((_, (fingerprint, _))) => Err(RingError::Twice(*fingerprint)),
+        match duplicate {
+            Some((_, (fingerprint, _))) => Err(RingError::Duplicate(*fingerprint)),
             None => Ok(Self(keys)),
         }
     }
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(ring.primary(), Fingerprint::from_key(&key(1)));
         assert!(ring.contains(Fingerprint::from_key(&key(2))) && !ring.contains(Fingerprint::from_key(&key(3))));
         assert_eq!(Ring::new([]), Err(RingError::Empty));
-        assert_eq!(Ring::new([key(1), key(2), key(1)]), Err(RingError::Twice(Fingerprint::from_key(&key(1)))));
+        assert_eq!(Ring::new([key(1), key(2), key(1)]), Err(RingError::Duplicate(Fingerprint::from_key(&key(1)))));
         assert_eq!(Ring::new((0..9).map(key)), Err(RingError::TooMany(9)));
     }
 

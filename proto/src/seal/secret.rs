@@ -5,13 +5,16 @@ use std::fmt;
 use chacha20poly1305::aead::AeadInPlace;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit, Nonce, Tag};
 
-use super::{CHECK, COUNTER, DropReason, Fingerprint, HEADER, HINT, MODE_PLAIN, MODE_SEALED, SealError, TAG};
+use super::{
+    CHECKSUM_LEN, COUNTER_RANGE, DropReason, Fingerprint, HEADER_LEN, HINT_OFFSET, MODE_PLAIN, MODE_SEALED, SealError,
+    TAG_LEN,
+};
 
 /// Domain separation: one string for each use of a hash, never reused, with the version inside.
 const NAME_CONTEXT: &str = "quorate 2026 v1 cluster name";
 const SESSION_CONTEXT: &str = "quorate 2026 v1 datagram session key";
 const HINT_CONTEXT: &str = "quorate 2026 v1 datagram session hint";
-const CHECK_CONTEXT: &str = "quorate 2026 v1 plain datagram check";
+const CHECKSUM_CONTEXT: &str = "quorate 2026 v1 plain datagram check";
 
 /// The secret that a cluster shares. Never printed.
 #[derive(Clone, PartialEq, Eq)]
@@ -48,9 +51,9 @@ impl fmt::Debug for Key {
 /// Returns the first 16 bytes of a hash of the cluster's name. They bind an envelope or a connection to the cluster.
 pub(crate) fn name_hash(cluster_name: &str) -> [u8; 16] {
     let hash = blake3::derive_key(NAME_CONTEXT, cluster_name.as_bytes());
-    let mut short = [0; 16];
-    short.copy_from_slice(&hash[..16]);
-    short
+    let mut truncated = [0; 16];
+    truncated.copy_from_slice(&hash[..16]);
+    truncated
 }
 
 /// The name and the key that all members share.
@@ -64,7 +67,7 @@ struct GroupKey {
     key: Key,
     fingerprint: Fingerprint,
     /// The key for computing session hints. Derived in advance, because every datagram of an unknown session needs it.
-    hint: [u8; 32],
+    hint_key: [u8; 32],
 }
 
 impl ClusterSecret {
@@ -72,7 +75,7 @@ impl ClusterSecret {
         let key = key.map(|key| GroupKey {
             key: key.clone(),
             fingerprint: Fingerprint::from_key(key),
-            hint: key.derive(HINT_CONTEXT, &[cluster_name.as_bytes()]),
+            hint_key: key.derive(HINT_CONTEXT, &[cluster_name.as_bytes()]),
         });
         Self { name: cluster_name.to_owned(), name_hash: name_hash(cluster_name), key }
     }
@@ -81,12 +84,12 @@ impl ClusterSecret {
     /// `None` if there is no key.
     pub(super) fn hint(&self, session: [u8; 8]) -> Option<u8> {
         let key = self.key.as_ref()?;
-        Some(blake3::keyed_hash(&key.hint, &session[..HINT]).as_bytes()[0])
+        Some(blake3::keyed_hash(&key.hint_key, &session[..HINT_OFFSET]).as_bytes()[0])
     }
 
     /// Returns the length of the tag or checksum after the payload.
     pub(super) fn trailer_len(&self) -> usize {
-        if self.key.is_some() { TAG } else { CHECK }
+        if self.key.is_some() { TAG_LEN } else { CHECKSUM_LEN }
     }
 
     /// Returns the header byte that indicates whether datagrams are encrypted.
@@ -98,12 +101,12 @@ impl ClusterSecret {
     /// unambiguous for any cluster name.
     pub(super) fn session_secret(&self, session: [u8; 8]) -> Secret {
         match &self.key {
-            Some(GroupKey { key, fingerprint: print, .. }) => {
+            Some(GroupKey { key, fingerprint, .. }) => {
                 let derived = key.derive(SESSION_CONTEXT, &[self.name.as_bytes(), &session]);
                 let cipher = ChaCha20Poly1305::new(&derived.into());
-                Secret::Sealed { cipher, name_hash: self.name_hash, by: *print }
+                Secret::Sealed { cipher, name_hash: self.name_hash, key_fingerprint: *fingerprint }
             }
-            None => Secret::Plain { check: blake3::derive_key(CHECK_CONTEXT, self.name.as_bytes()) },
+            None => Secret::Plain { checksum_key: blake3::derive_key(CHECKSUM_CONTEXT, self.name.as_bytes()) },
         }
     }
 }
@@ -111,8 +114,8 @@ impl ClusterSecret {
 /// The key material that encrypts and decrypts one session's datagrams.
 #[derive(Clone)]
 pub(super) enum Secret {
-    Sealed { cipher: ChaCha20Poly1305, name_hash: [u8; 16], by: Fingerprint },
-    Plain { check: [u8; 32] },
+    Sealed { cipher: ChaCha20Poly1305, name_hash: [u8; 16], key_fingerprint: Fingerprint },
+    Plain { checksum_key: [u8; 32] },
 }
 
 impl Secret {
@@ -126,7 +129,7 @@ impl Secret {
     /// Returns the fingerprint of the gossip encryption key from which this secret was derived.
     pub(super) fn key_fingerprint(&self) -> Option<Fingerprint> {
         match self {
-            Self::Sealed { by, .. } => Some(*by),
+            Self::Sealed { key_fingerprint, .. } => Some(*key_fingerprint),
             Self::Plain { .. } => None,
         }
     }
@@ -136,53 +139,57 @@ impl Secret {
     pub(super) fn encrypt_in_place(&self, datagram: &mut Vec<u8>) -> Result<(), SealError> {
         match self {
             Self::Sealed { cipher, name_hash, .. } => {
-                let (head, body) = datagram.split_at_mut(HEADER);
-                let (nonce, aad) = nonce_and_aad(head, name_hash);
+                let (header, body) = datagram.split_at_mut(HEADER_LEN);
+                let (nonce, aad) = nonce_and_aad(header, name_hash);
                 // Encryption fails only for a plaintext of 256 GiB.
                 let tag = cipher.encrypt_in_place_detached(&nonce, &aad, body).map_err(|_| SealError::Exhausted)?;
                 datagram.extend_from_slice(&tag);
             }
-            Self::Plain { check } => {
-                let value = blake3::keyed_hash(check, datagram);
-                datagram.extend_from_slice(&value.as_bytes()[..CHECK]);
+            Self::Plain { checksum_key } => {
+                let checksum = blake3::keyed_hash(checksum_key, datagram);
+                datagram.extend_from_slice(&checksum.as_bytes()[..CHECKSUM_LEN]);
             }
         }
         Ok(())
     }
 
     /// Verifies and decrypts the payload, returning the kind and body.
-    pub(super) fn decrypt(&self, header: &[u8; HEADER], rest: &[u8]) -> Result<Vec<u8>, DropReason> {
+    pub(super) fn decrypt(&self, header: &[u8; HEADER_LEN], payload: &[u8]) -> Result<Vec<u8>, DropReason> {
         let trailer_len = match self {
-            Self::Sealed { .. } => TAG,
-            Self::Plain { .. } => CHECK,
+            Self::Sealed { .. } => TAG_LEN,
+            Self::Plain { .. } => CHECKSUM_LEN,
         };
-        let length = rest.len().checked_sub(trailer_len).filter(|&length| length > 0).ok_or(DropReason::TooShort)?;
-        let (text, trailer) = rest.split_at(length);
+        let length = payload.len().checked_sub(trailer_len).filter(|&length| length > 0).ok_or(DropReason::TooShort)?;
+        let (body, trailer) = payload.split_at(length);
         match self {
             Self::Sealed { cipher, name_hash, .. } => {
                 let (nonce, aad) = nonce_and_aad(header, name_hash);
-                let mut plain = text.to_vec();
+                let mut plaintext = body.to_vec();
                 cipher
-                    .decrypt_in_place_detached(&nonce, &aad, &mut plain, Tag::from_slice(trailer))
+                    .decrypt_in_place_detached(&nonce, &aad, &mut plaintext, Tag::from_slice(trailer))
                     .map_err(|_| DropReason::BadSeal)?;
-                Ok(plain)
+                Ok(plaintext)
             }
-            Self::Plain { check } => {
-                let mut hasher = blake3::Hasher::new_keyed(check);
-                hasher.update(header).update(text);
-                let value = hasher.finalize();
-                if value.as_bytes()[..CHECK] == *trailer { Ok(text.to_vec()) } else { Err(DropReason::BadSeal) }
+            Self::Plain { checksum_key } => {
+                let mut hasher = blake3::Hasher::new_keyed(checksum_key);
+                hasher.update(header).update(body);
+                let checksum = hasher.finalize();
+                if checksum.as_bytes()[..CHECKSUM_LEN] == *trailer {
+                    Ok(body.to_vec())
+                } else {
+                    Err(DropReason::BadSeal)
+                }
             }
         }
     }
 }
 
 /// Returns the nonce (four zero bytes and the header's counter) and the associated data (header and name hash).
-fn nonce_and_aad(header: &[u8], name_hash: &[u8; 16]) -> (Nonce, [u8; HEADER + 16]) {
+fn nonce_and_aad(header: &[u8], name_hash: &[u8; 16]) -> (Nonce, [u8; HEADER_LEN + 16]) {
     let mut nonce = [0; 12];
-    nonce[4..].copy_from_slice(&header[COUNTER]);
-    let mut aad = [0; HEADER + 16];
-    aad[..HEADER].copy_from_slice(&header[..HEADER]);
-    aad[HEADER..].copy_from_slice(name_hash);
+    nonce[4..].copy_from_slice(&header[COUNTER_RANGE]);
+    let mut aad = [0; HEADER_LEN + 16];
+    aad[..HEADER_LEN].copy_from_slice(&header[..HEADER_LEN]);
+    aad[HEADER_LEN..].copy_from_slice(name_hash);
     (nonce.into(), aad)
 }

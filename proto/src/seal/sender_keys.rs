@@ -18,9 +18,9 @@ use super::{Fingerprint, Ring};
 /// Maximum number of tracked addresses, equal to the member limit. The least recently used is evicted first.
 const PEERS_MAX: usize = 1_024;
 /// A peer that uses another key gets our primary in one of this many datagrams.
-const PRIMARY_EACH: u32 = 8;
+const PRIMARY_KEY_INTERVAL: u32 = 8;
 /// A peer that has sent nothing yet gets a non-primary key in one of this many datagrams.
-const OTHER_EACH: u32 = 4;
+const SECONDARY_KEY_INTERVAL: u32 = 4;
 
 /// Which keys the peers use. Only authentic datagrams change it.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ struct Peer {
     /// The key that encrypted the peer's last datagram.
     last_key: Option<Fingerprint>,
     /// The number of datagrams sent to the peer while the keyring had several keys.
-    sent: u32,
+    sent_count: u32,
     last_used: u64,
 }
 
@@ -52,14 +52,16 @@ impl SenderKeys {
             return primary;
         }
         let peer = self.peer(to);
-        let turn = peer.sent;
-        peer.sent = turn.wrapping_add(1);
-        match peer.last_key.filter(|heard| ring.contains(*heard)) {
-            Some(heard) if heard == primary || turn % PRIMARY_EACH == PRIMARY_EACH - 1 => primary,
-            Some(heard) => heard,
-            None if turn % OTHER_EACH == OTHER_EACH - 1 => {
-                let other = turn / OTHER_EACH % u32::try_from(count - 1).unwrap_or(1);
-                ring.fingerprints().nth(1 + usize::try_from(other).unwrap_or(0)).unwrap_or(primary)
+        let sequence = peer.sent_count;
+        peer.sent_count = sequence.wrapping_add(1);
+        match peer.last_key.filter(|peer_key| ring.contains(*peer_key)) {
+            Some(peer_key) if peer_key == primary || sequence % PRIMARY_KEY_INTERVAL == PRIMARY_KEY_INTERVAL - 1 => {
+                primary
+            }
+            Some(peer_key) => peer_key,
+            None if sequence % SECONDARY_KEY_INTERVAL == SECONDARY_KEY_INTERVAL - 1 => {
+                let secondary_index = sequence / SECONDARY_KEY_INTERVAL % u32::try_from(count - 1).unwrap_or(1);
+                ring.fingerprints().nth(1 + usize::try_from(secondary_index).unwrap_or(0)).unwrap_or(primary)
             }
             None => primary,
         }
@@ -68,10 +70,10 @@ impl SenderKeys {
     /// Returns the keys for a connection to a peer, in the order to try them. A peer rejects an unknown key
     /// immediately.
     pub fn keys_to_try(&self, to: SocketAddr, ring: &Ring) -> Vec<Fingerprint> {
-        let heard = self.peers.get(&to).and_then(|peer| peer.last_key);
+        let peer_key = self.peers.get(&to).and_then(|peer| peer.last_key);
         let mut order: Vec<_> = ring.fingerprints().collect();
         // The sort is stable, so the remaining keys keep their order.
-        order.sort_by_key(|fingerprint| (*fingerprint != ring.primary(), Some(*fingerprint) != heard));
+        order.sort_by_key(|fingerprint| (*fingerprint != ring.primary(), Some(*fingerprint) != peer_key));
         order
     }
 

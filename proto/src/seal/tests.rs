@@ -22,7 +22,7 @@ fn a_sealed_datagram_opens_in_both_modes() {
             let by = key.as_ref().map(Fingerprint::from_key);
             assert_eq!(
                 decryptor.decrypt(&datagram),
-                Ok(DecryptedDatagram { kind, plain: b"hello".to_vec(), key_fingerprint: by })
+                Ok(DecryptedDatagram { kind, plaintext: b"hello".to_vec(), key_fingerprint: by })
             );
         }
         let datagram = encryptor.encrypt_tagged(&[KIND_GOSSIP, 7]).unwrap();
@@ -30,7 +30,7 @@ fn a_sealed_datagram_opens_in_both_modes() {
             decryptor.decrypt(&datagram),
             Ok(DecryptedDatagram {
                 kind: Kind::Gossip,
-                plain: vec![7],
+                plaintext: vec![7],
                 key_fingerprint: key.as_ref().map(Fingerprint::from_key)
             })
         );
@@ -46,10 +46,10 @@ fn the_envelope_costs_36_bytes_sealed_and_28_plain() {
 #[test]
 fn the_largest_body_fits_exactly_and_one_more_does_not() {
     let mut encryptor = Encryptor::new("edge", Some(&key(1)), SESSION_A);
-    let datagram = encryptor.encrypt(Kind::Gossip, &[0; PLAIN_MAX - 1]).unwrap();
+    let datagram = encryptor.encrypt(Kind::Gossip, &[0; PLAINTEXT_MAX - 1]).unwrap();
     assert_eq!(datagram.len(), DATAGRAM_MAX);
     assert!(Decryptor::new("edge", Some(&key(1))).decrypt(&datagram).is_ok());
-    assert_eq!(encryptor.encrypt(Kind::Gossip, &[0; PLAIN_MAX]), Err(SealError::TooLarge(PLAIN_MAX + 1)));
+    assert_eq!(encryptor.encrypt(Kind::Gossip, &[0; PLAINTEXT_MAX]), Err(SealError::TooLarge(PLAINTEXT_MAX + 1)));
 }
 
 #[test]
@@ -103,11 +103,11 @@ fn a_name_and_a_session_cannot_be_shifted_into_each_other() {
     let one = ClusterSecret::new("ab", Some(&key)).session_secret(*b"cdefghij");
     let two = ClusterSecret::new("abc", Some(&key)).session_secret(*b"defghij\0");
     let seal = |secret: &Secret| {
-        let mut datagram = vec![0; HEADER + 4];
+        let mut datagram = vec![0; HEADER_LEN + 4];
         secret.encrypt_in_place(&mut datagram).unwrap();
         datagram
     };
-    assert_ne!(seal(&one)[HEADER..HEADER + 4], seal(&two)[HEADER..HEADER + 4]);
+    assert_ne!(seal(&one)[HEADER_LEN..HEADER_LEN + 4], seal(&two)[HEADER_LEN..HEADER_LEN + 4]);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_removed_key_opens_nothing_any_more_and_a_new_one_does_at_once() {
 #[test]
 fn a_key_that_comes_back_gets_another_session() {
     let mut encryptors = Encryptors::new("edge", Some(&ring(&[1])), [9; 32]);
-    let session = |datagram: &[u8]| datagram[SESSION].to_vec();
+    let session = |datagram: &[u8]| datagram[SESSION_RANGE].to_vec();
     let first = encryptors.encrypt_tagged(&[KIND_GOSSIP], None).unwrap();
     encryptors.set_ring(&ring(&[2]));
     encryptors.set_ring(&ring(&[1]));
@@ -242,7 +242,7 @@ fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_attempts() {
 fn an_older_agent_opens_a_datagram_with_a_hint() {
     // An older agent does not interpret the session.
     let datagram = from(&[1, 2], 1);
-    let (header, rest) = datagram.split_first_chunk::<HEADER>().unwrap();
-    let session = header[SESSION].try_into().unwrap();
+    let (header, rest) = datagram.split_first_chunk::<HEADER_LEN>().unwrap();
+    let session = header[SESSION_RANGE].try_into().unwrap();
     assert!(ClusterSecret::new("edge", Some(&key(1))).session_secret(session).decrypt(header, rest).is_ok());
 }

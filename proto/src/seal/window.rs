@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::{Fingerprint, Secret};
 
 /// The number of counters tracked per session.
-const WINDOW: u64 = 1_024;
+const WINDOW_SIZE: u64 = 1_024;
 const WORDS: usize = 16;
 /// Maximum number of tracked sessions, about 400 bytes each: ten times the largest expected cluster. When another
 /// authenticates, the least recently used is evicted.
@@ -19,7 +19,7 @@ const SESSIONS_MAX: usize = 1_024;
 /// The replay windows of recently active sessions.
 #[derive(Default)]
 pub(super) struct Sessions {
-    known: BTreeMap<[u8; 8], Session>,
+    by_id: BTreeMap<[u8; 8], Session>,
     /// A logical clock for LRU ordering, advanced by each accepted datagram.
     tick: u64,
 }
@@ -33,34 +33,34 @@ struct Session {
 impl Sessions {
     /// The derived key of a known session.
     pub(super) fn secret(&self, session: [u8; 8]) -> Option<&Secret> {
-        self.known.get(&session).map(|known| &known.secret)
+        self.by_id.get(&session).map(|entry| &entry.secret)
     }
 
     /// Retains only the sessions whose key fingerprint satisfies the predicate.
     pub(super) fn retain(&mut self, predicate: impl Fn(Option<Fingerprint>) -> bool) {
-        self.known.retain(|_, known| predicate(known.secret.key_fingerprint()));
+        self.by_id.retain(|_, entry| predicate(entry.secret.key_fingerprint()));
     }
 
     /// Records an authenticated counter. Returns `false` if it is a duplicate or below the window.
     pub(super) fn accept(&mut self, session: [u8; 8], secret: Secret, counter: u64) -> bool {
         self.tick += 1;
         let tick = self.tick;
-        if let Some(known) = self.known.get_mut(&session) {
-            known.last_used = tick;
-            return known.window.accept(counter);
+        if let Some(entry) = self.by_id.get_mut(&session) {
+            entry.last_used = tick;
+            return entry.window.accept(counter);
         }
-        if self.known.len() >= SESSIONS_MAX {
-            let oldest = self.known.iter().min_by_key(|(_, known)| known.last_used).map(|(session, _)| *session);
-            oldest.map(|oldest| self.known.remove(&oldest));
+        if self.by_id.len() >= SESSIONS_MAX {
+            let oldest = self.by_id.iter().min_by_key(|(_, entry)| entry.last_used).map(|(session, _)| *session);
+            oldest.map(|oldest| self.by_id.remove(&oldest));
         }
         let mut window = Window::default();
-        let new = window.accept(counter);
-        self.known.insert(session, Session { secret, window, last_used: tick });
-        new
+        let is_new = window.accept(counter);
+        self.by_id.insert(session, Session { secret, window, last_used: tick });
+        is_new
     }
 }
 
-/// Tracks which of the last [`WINDOW`] counters were received.
+/// Tracks which of the last [`WINDOW_SIZE`] counters were received.
 #[derive(Default)]
 struct Window {
     highest: u64,
@@ -70,29 +70,29 @@ struct Window {
 impl Window {
     /// Marks a counter as received. Returns `false` if it is a duplicate or below the window. Counters start at 1.
     fn accept(&mut self, counter: u64) -> bool {
-        if counter == 0 || self.highest.saturating_sub(counter) >= WINDOW {
+        if counter == 0 || self.highest.saturating_sub(counter) >= WINDOW_SIZE {
             return false;
         }
         if counter > self.highest {
-            if counter - self.highest >= WINDOW {
+            if counter - self.highest >= WINDOW_SIZE {
                 self.received = [0; WORDS];
             } else {
-                for passed in self.highest + 1..=counter {
-                    let (word, bit) = bit_position(passed);
+                for new_counter in self.highest + 1..=counter {
+                    let (word, bit) = bit_position(new_counter);
                     self.received[word] &= !bit;
                 }
             }
             self.highest = counter;
         }
         let (word, bit) = bit_position(counter);
-        let new = self.received[word] & bit == 0;
+        let is_new = self.received[word] & bit == 0;
         self.received[word] |= bit;
-        new
+        is_new
     }
 }
 
 fn bit_position(counter: u64) -> (usize, u64) {
-    let index = counter % WINDOW;
+    let index = counter % WINDOW_SIZE;
     (usize::try_from(index / 64).unwrap_or(0), 1 << (index % 64))
 }
 
@@ -100,7 +100,7 @@ fn bit_position(counter: u64) -> (usize, u64) {
 mod tests {
     use super::*;
 
-    const PLAIN: Secret = Secret::Plain { check: [0; 32] };
+    const PLAIN: Secret = Secret::Plain { checksum_key: [0; 32] };
 
     #[test]
     fn a_counter_is_accepted_once_in_any_order() {
@@ -117,8 +117,8 @@ mod tests {
     fn a_counter_below_the_window_is_always_refused() {
         let mut window = Window::default();
         assert!(window.accept(2_000));
-        assert!(!window.accept(2_000 - WINDOW));
-        assert!(window.accept(2_000 - WINDOW + 1));
+        assert!(!window.accept(2_000 - WINDOW_SIZE));
+        assert!(window.accept(2_000 - WINDOW_SIZE + 1));
         assert!(!window.accept(0));
     }
 
@@ -131,7 +131,7 @@ mod tests {
         }
         assert!(window.accept(u64::MAX));
         assert!(!window.accept(u64::MAX));
-        assert!(window.accept(u64::MAX - WINDOW + 1));
+        assert!(window.accept(u64::MAX - WINDOW_SIZE + 1));
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
         }
         assert!(sessions.accept(name(0), PLAIN, 2), "session 0 is the freshest now");
         assert!(sessions.accept(name(SESSIONS_MAX), PLAIN, 1));
-        assert_eq!(sessions.known.len(), SESSIONS_MAX);
+        assert_eq!(sessions.by_id.len(), SESSIONS_MAX);
         assert!(!sessions.accept(name(0), PLAIN, 2), "session 0 is still known");
         assert!(sessions.secret(name(1)).is_none(), "session 1 was forgotten");
     }

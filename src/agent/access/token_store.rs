@@ -7,17 +7,17 @@ use quorate_base::clock;
 use quorate_cluster::Lease;
 use quorate_core::access::Caller;
 use quorate_core::access::{Identity, Role, Secret, TokenRecord};
-use quorate_peer::at_rest::Unreadable;
+use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use super::{Authorizer, Registers, TOKEN, decode_tokens, now};
+use super::{Authorizer, StoreHandles, TOKEN_PREFIX, decode_tokens, now};
 
 /// The store key that records the creation of the bootstrap token.
-const BOOTSTRAP: &str = "access/bootstrap";
+const BOOTSTRAP_KEY: &str = "access/bootstrap";
 /// Maximum number of tokens. Each request is compared against all of them.
 const TOKENS_MAX: usize = 1000;
 /// Maximum token TTL, in seconds (100 years).
@@ -52,13 +52,13 @@ pub struct CreatedToken {
 pub enum TokenStoreError {
     /// Access control is disabled. Nothing changed.
     #[error("access control is off: add an `access` block to the configuration of every agent")]
-    Off,
+    Disabled,
     /// Only the leader can change tokens. Nothing changed.
     #[error("this agent is not the leader")]
     NotLeader,
     /// No token has this accessor. Nothing changed.
     #[error("there is no token with the accessor {0}")]
-    Unknown(String),
+    NotFound(String),
     /// Nothing changed; the request is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -70,12 +70,12 @@ pub enum TokenStoreError {
         "leadership was lost before the change was acknowledged; whether it took effect is unknown: see \
          `quorate token list`"
     )]
-    Lost,
+    LeadershipLost,
 }
 
-impl From<Unreadable> for TokenStoreError {
-    fn from(why: Unreadable) -> Self {
-        Self::Conflict(why.to_string())
+impl From<UnreadableValue> for TokenStoreError {
+    fn from(error: UnreadableValue) -> Self {
+        Self::Conflict(error.to_string())
     }
 }
 
@@ -83,15 +83,15 @@ impl From<ProposeError> for TokenStoreError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader => Self::NotLeader,
-            ProposeError::Unknown => Self::Lost,
-            ProposeError::Refused(why) => Self::Conflict(why),
+            ProposeError::OutcomeUnknown => Self::LeadershipLost,
+            ProposeError::Rejected(reason) => Self::Conflict(reason),
         }
     }
 }
 
-/// The content of [`BOOTSTRAP`].
+/// The content of [`BOOTSTRAP_KEY`].
 #[derive(Debug, Serialize, Deserialize)]
-struct Bootstrap {
+struct BootstrapRecord {
     accessor: String,
     at: i64,
     by: String,
@@ -99,42 +99,42 @@ struct Bootstrap {
 
 impl Authorizer {
     /// Returns the store handles and the epoch, if this agent is the leader.
-    pub(super) fn leadership(&self) -> Option<(&Registers, Epoch)> {
-        let registers = self.registers.as_ref()?;
-        let lease = *registers.lease.borrow();
+    pub(super) fn leadership(&self) -> Option<(&StoreHandles, Epoch)> {
+        let store = self.store.as_ref()?;
+        let lease = *store.lease.borrow();
         let lease = lease.filter(|lease| lease.is_live(std::time::Duration::ZERO, clock::now()))?;
-        Some((registers, Lease::epoch(&lease)))
+        Some((store, Lease::epoch(&lease)))
     }
 
-    fn require_leader(&self) -> Result<(&Registers, Epoch), TokenStoreError> {
-        self.rules().ok_or(TokenStoreError::Off)?;
+    fn require_leader(&self) -> Result<(&StoreHandles, Epoch), TokenStoreError> {
+        self.rules().ok_or(TokenStoreError::Disabled)?;
         self.leadership().ok_or(TokenStoreError::NotLeader)
     }
 
     /// Creates a token.
-    pub async fn create(&self, requested: NewToken, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
-        self.create_token(requested, by, Vec::new()).await
+    pub async fn create(&self, new_token: NewToken, caller: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        self.create_token(new_token, caller, Vec::new()).await
     }
 
     /// Creates the very first token. This works only once.
-    pub async fn bootstrap(&self, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
-        if !matches!(by.identity, Identity::Socket { admin: true, .. }) {
-            let why = "the first token can only be created on the host of an agent, over the socket admin.sock in its \
+    pub async fn bootstrap(&self, caller: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        if !matches!(caller.identity, Identity::Socket { admin: true, .. }) {
+            let message = "the first token can only be created on the host of an agent, over the socket admin.sock in its \
                        data directory: quorate token bootstrap";
-            return Err(TokenStoreError::Invalid(why.to_owned()));
+            return Err(TokenStoreError::Invalid(message.to_owned()));
         }
         let (role, description) = (Role::Admin, "the first token (bootstrap)".to_owned());
-        let requested = NewToken { role, tasks: Vec::new(), description, ttl: None };
-        self.create_token(requested, by, vec![BOOTSTRAP]).await
+        let new_token = NewToken { role, tasks: Vec::new(), description, ttl: None };
+        self.create_token(new_token, caller, vec![BOOTSTRAP_KEY]).await
     }
 
     async fn create_token(
         &self,
-        requested: NewToken,
-        by: &Caller,
-        once: Vec<&str>,
+        new_token: NewToken,
+        caller: &Caller,
+        write_once_keys: Vec<&str>,
     ) -> Result<CreatedToken, TokenStoreError> {
-        let NewToken { role, tasks, description, ttl } = requested;
+        let NewToken { role, tasks, description, ttl } = new_token;
         let created = now();
         let expires = match ttl {
             Some(1..=TTL_MAX) => ttl.map(|ttl| created + ttl),
@@ -146,7 +146,7 @@ impl Authorizer {
             None => None,
         };
         let secret = Secret::new(random());
-        let created_by = truncate(&by.to_string());
+        let created_by = truncate(&caller.to_string());
         let record = TokenRecord {
             hash: secret.hash(),
             role,
@@ -159,86 +159,86 @@ impl Authorizer {
             rotated: None,
         };
         record.check().map_err(|error| TokenStoreError::Invalid(error.to_string()))?;
-        let (registers, epoch) = self.require_leader()?;
-        let mut known = registers.cached_versions.lock().await;
-        for key in &once {
-            let Some(done) = registers.replica.get(key).await? else { continue };
-            return Err(TokenStoreError::Conflict(already_bootstrapped_message(&done)));
+        let (store, epoch) = self.require_leader()?;
+        let mut cached_versions = store.cached_versions.lock().await;
+        for key in &write_once_keys {
+            let Some(bootstrap_record) = store.replica.get(key).await? else { continue };
+            return Err(TokenStoreError::Conflict(already_bootstrapped_message(&bootstrap_record)));
         }
-        let tokens = decode_tokens(registers.replica.list(TOKEN).await?);
+        let tokens = decode_tokens(store.replica.list(TOKEN_PREFIX).await?);
         if tokens.len() >= TOKENS_MAX {
-            let why = format!("the limit of {TOKENS_MAX} tokens is reached: revoke unused tokens");
-            return Err(TokenStoreError::Conflict(why));
+            let message = format!("the limit of {TOKENS_MAX} tokens is reached: revoke unused tokens");
+            return Err(TokenStoreError::Conflict(message));
         }
         let accessor = generate_accessor(&tokens);
         let mut entries = vec![entry(&accessor, Some(&record))];
-        for key in once {
-            let done = Bootstrap { accessor: accessor.clone(), at: created, by: created_by.clone() };
-            entries.push(Entry::new(key.to_owned(), serde_json::to_vec(&done).ok()));
+        for key in write_once_keys {
+            let bootstrap_record = BootstrapRecord { accessor: accessor.clone(), at: created, by: created_by.clone() };
+            entries.push(Entry::new(key.to_owned(), serde_json::to_vec(&bootstrap_record).ok()));
         }
-        registers.replica.propose(epoch, entries).await?;
-        info!(accessor, role = %record.role, tasks = record.tasks.join(","), by = %by, "token created");
+        store.replica.propose(epoch, entries).await?;
+        info!(accessor, role = %record.role, tasks = record.tasks.join(","), by = %caller, "token created");
         self.update_cached_token(tokens, &accessor, Some(record.clone()));
-        known.clear();
+        cached_versions.clear();
         Ok(CreatedToken { accessor, record, secret })
     }
 
     /// Deletes a token.
-    pub async fn revoke(&self, accessor: &str, by: &Caller) -> Result<(), TokenStoreError> {
-        let (registers, epoch) = self.require_leader()?;
-        let mut known = registers.cached_versions.lock().await;
-        let tokens = decode_tokens(registers.replica.list(TOKEN).await?);
+    pub async fn revoke(&self, accessor: &str, caller: &Caller) -> Result<(), TokenStoreError> {
+        let (store, epoch) = self.require_leader()?;
+        let mut cached_versions = store.cached_versions.lock().await;
+        let tokens = decode_tokens(store.replica.list(TOKEN_PREFIX).await?);
         if !tokens.contains_key(accessor) {
-            return Err(TokenStoreError::Unknown(accessor.to_owned()));
+            return Err(TokenStoreError::NotFound(accessor.to_owned()));
         }
         // Update the cache before the write commits, so that a revoked token stops working immediately.
         self.update_cached_token(tokens, accessor, None);
-        known.clear();
-        registers.replica.propose(epoch, vec![entry(accessor, None)]).await?;
-        info!(accessor, by = %by, "token revoked");
+        cached_versions.clear();
+        store.replica.propose(epoch, vec![entry(accessor, None)]).await?;
+        info!(accessor, by = %caller, "token revoked");
         Ok(())
     }
 
     /// Gives a token a new secret. The old one becomes invalid.
-    pub async fn rotate(&self, accessor: &str, by: &Caller) -> Result<CreatedToken, TokenStoreError> {
-        let (registers, epoch) = self.require_leader()?;
-        let mut known = registers.cached_versions.lock().await;
-        let tokens = decode_tokens(registers.replica.list(TOKEN).await?);
+    pub async fn rotate(&self, accessor: &str, caller: &Caller) -> Result<CreatedToken, TokenStoreError> {
+        let (store, epoch) = self.require_leader()?;
+        let mut cached_versions = store.cached_versions.lock().await;
+        let tokens = decode_tokens(store.replica.list(TOKEN_PREFIX).await?);
         let old = tokens.get(accessor).filter(|record| !record.is_expired(now()));
-        let old = old.ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+        let old = old.ok_or_else(|| TokenStoreError::NotFound(accessor.to_owned()))?;
         let secret = Secret::new(random());
         let record = TokenRecord { hash: secret.hash(), rotated: Some(now()), ..old.clone() };
-        registers.replica.propose(epoch, vec![entry(accessor, Some(&record))]).await?;
-        info!(accessor, by = %by, "token secret rotated");
+        store.replica.propose(epoch, vec![entry(accessor, Some(&record))]).await?;
+        info!(accessor, by = %caller, "token secret rotated");
         self.update_cached_token(tokens, accessor, Some(record.clone()));
-        known.clear();
+        cached_versions.clear();
         Ok(CreatedToken { accessor: accessor.to_owned(), record, secret })
     }
 
     /// Deletes expired tokens and persists last-used times. Returns the number of deleted tokens.
-    pub(super) async fn write_sweep(&self, used: BTreeMap<String, i64>) -> Result<usize, TokenStoreError> {
-        let (registers, epoch) = self.require_leader()?;
-        let mut known = registers.cached_versions.lock().await;
-        let mut tokens = decode_tokens(registers.replica.list(TOKEN).await?);
+    pub(super) async fn write_sweep(&self, usage: BTreeMap<String, i64>) -> Result<usize, TokenStoreError> {
+        let (store, epoch) = self.require_leader()?;
+        let mut cached_versions = store.cached_versions.lock().await;
+        let mut tokens = decode_tokens(store.replica.list(TOKEN_PREFIX).await?);
         let now = now();
         let mut entries = Vec::new();
-        for (accessor, hour) in used {
+        for (accessor, hour) in usage {
             if let Some(record) = tokens.get_mut(&accessor).filter(|it| !it.is_expired(now) && it.used < Some(hour)) {
                 record.used = Some(hour);
                 entries.push(entry(&accessor, Some(record)));
             }
         }
-        let over: Vec<String> =
+        let expired_accessors: Vec<String> =
             tokens.iter().filter(|(_, record)| record.is_expired(now)).map(|(accessor, _)| accessor.clone()).collect();
-        entries.extend(over.iter().map(|accessor| entry(accessor, None)));
+        entries.extend(expired_accessors.iter().map(|accessor| entry(accessor, None)));
         if entries.is_empty() {
             return Ok(0);
         }
-        registers.replica.propose(epoch, entries).await?;
+        store.replica.propose(epoch, entries).await?;
         tokens.retain(|_, record| !record.is_expired(now));
         self.set_token_table(tokens);
-        known.clear();
-        Ok(over.len())
+        cached_versions.clear();
+        Ok(expired_accessors.len())
     }
 
     fn update_cached_token(
@@ -256,17 +256,18 @@ impl Authorizer {
 }
 
 fn entry(accessor: &str, record: Option<&TokenRecord>) -> Entry {
-    Entry::new(format!("{TOKEN}{accessor}"), record.and_then(|record| serde_json::to_vec(record).ok()))
+    Entry::new(format!("{TOKEN_PREFIX}{accessor}"), record.and_then(|record| serde_json::to_vec(record).ok()))
 }
 
 fn already_bootstrapped_message(register: &[u8]) -> String {
-    let done: Option<Bootstrap> = serde_json::from_slice(register).ok();
-    let when = done.map_or_else(String::new, |done| {
-        let at = chrono::DateTime::from_timestamp(done.at, 0).map_or_else(String::new, |at| at.to_rfc3339());
-        format!(" at {at} by {} (accessor {})", done.by, done.accessor)
+    let bootstrap_record: Option<BootstrapRecord> = serde_json::from_slice(register).ok();
+    let details = bootstrap_record.map_or_else(String::new, |bootstrap_record| {
+        let time =
+            chrono::DateTime::from_timestamp(bootstrap_record.at, 0).map_or_else(String::new, |time| time.to_rfc3339());
+        format!(" at {time} by {} (accessor {})", bootstrap_record.by, bootstrap_record.accessor)
     });
     format!(
-        "the first token was already created{when}; users with access to admin.sock can create others: quorate token \
+        "the first token was already created{details}; users with access to admin.sock can create others: quorate token \
          create -http-addr unix://DATA_DIR/admin.sock -role admin"
     )
 }
@@ -274,7 +275,7 @@ fn already_bootstrapped_message(register: &[u8]) -> String {
 /// Generates an unused accessor of 12 hex digits.
 fn generate_accessor(tokens: &BTreeMap<String, TokenRecord>) -> String {
     loop {
-        let number = random().iter().take(6).fold(0_u64, |all, byte| (all << 8) | u64::from(*byte));
+        let number = random().iter().take(6).fold(0_u64, |acc, byte| (acc << 8) | u64::from(*byte));
         let accessor = format!("{number:012x}");
         if !tokens.contains_key(&accessor) {
             return accessor;
@@ -284,7 +285,7 @@ fn generate_accessor(tokens: &BTreeMap<String, TokenRecord>) -> String {
 
 /// Truncates a string to 200 bytes, so that a token record stays within the store's size limit.
 fn truncate(text: &str) -> String {
-    let end = text.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= 200).last();
+    let end = text.char_indices().map(|(offset, c)| offset + c.len_utf8()).take_while(|end| *end <= 200).last();
     text[..end.unwrap_or(0)].to_owned()
 }
 

@@ -11,7 +11,7 @@ use quorate_cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCH
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::access::Caller;
 use quorate_core::records::Pause;
-use quorate_core::restore::{self, Selection};
+use quorate_core::restore::{self, RestoreBuilder};
 use quorate_core::state::{INDEX_PREFIX, StateIndex};
 use quorate_peer::at_rest::AtRest;
 use quorate_peer::gossip::command::ProposeError;
@@ -21,11 +21,11 @@ use quorate_store::snapshot::{Header, Item, Reader};
 use tokio::sync::Mutex;
 use tracing::{debug, info, warn};
 
-use super::{BackupError, Cluster, IDLE_CHECK, IDLE_MAX, blocking, new_id};
+use super::{BackupError, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, blocking, new_id};
 
 /// Maximum number of entries per write. A later leader replicates them again as one batch, which must fit a small
 /// message.
-const BATCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 
 /// Operator-supplied options for a restore.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,11 +40,11 @@ pub struct RestoreOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Undecided: the leadership term that started the restore is still current.
-    Open,
+    Pending,
     /// The restore completed. Contains the number of registers and the current epoch.
     Restored(u64, Epoch),
     /// The restore will never take effect.
-    Dropped,
+    Aborted,
 }
 
 /// A snapshot upload in progress.
@@ -55,9 +55,9 @@ struct Staging {
     options: RestoreOptions,
     reader: Reader,
     /// `None` until its header has arrived.
-    source: Option<(Header, Selection)>,
-    staged: u64,
-    used_at: Duration,
+    source: Option<(Header, RestoreBuilder)>,
+    staged_count: u64,
+    last_used_at: Duration,
 }
 
 /// Receives a snapshot on the leader, and has the cluster restore it.
@@ -74,22 +74,24 @@ impl Restores {
 
     /// Checks that the cluster can restore a snapshot with this header. Returns warnings for the operator.
     pub async fn check(&self, header: &Header, options: RestoreOptions) -> Result<Vec<String>, BackupError> {
-        let (view, refuse) = (self.cluster.view(), |why: String| Err(BackupError::Conflict(why)));
+        let (view, reject) = (self.cluster.view(), |reason: String| Err(BackupError::Conflict(reason)));
         if view.mode == LeadershipMode::Alive {
-            return refuse(
+            return reject(
                 "a restore needs leadership = \"quorum\": \"alive\" mode cannot fence off agents of the lost cluster"
                     .into(),
             );
         }
-        view.version.require(Feature::Restore).map_err(|old| BackupError::Conflict(old.to_string()))?;
-        if let Some(needed) = header.cluster_version.filter(|needed| *needed > view.version.number) {
-            let own = view.version.number;
-            return refuse(format!(
-                "the snapshot has cluster version {needed}, but this cluster has version {own}: upgrade its agents"
+        view.version.require(Feature::Restore).map_err(|error| BackupError::Conflict(error.to_string()))?;
+        if let Some(required_version) =
+            header.cluster_version.filter(|required_version| *required_version > view.version.number)
+        {
+            let current_version = view.version.number;
+            return reject(format!(
+                "the snapshot has cluster version {required_version}, but this cluster has version {current_version}: upgrade its agents"
             ));
         }
         if let Some(id) = header.keys.iter().find(|id| !self.cluster.replica.at_rest().has_key(id)) {
-            return refuse(format!(
+            return reject(format!(
                 "the snapshot is encrypted with key {id}, which {} does not have: configure every agent with \
                  the original cluster's `at_rest` block and its `key_file` or, if it had none, its gossip \
                  encryption key",
@@ -97,18 +99,24 @@ impl Restores {
             ));
         }
         let mut warnings = header.warnings();
-        if let Some(missing) = header.missing_text().filter(|_| !options.force) {
-            return refuse(format!("{missing}; use the snapshot of another agent, or restore the rest with -force"));
+        if let Some(missing) = header.missing_values_warning().filter(|_| !options.force) {
+            return reject(format!("{missing}; use the snapshot of another agent, or restore the rest with -force"));
         }
-        let own = self.tasks_with_state().await?;
-        if !own.is_empty() {
-            let more = if own.len() > 5 { format!(" and {} more", own.len() - 5) } else { String::new() };
-            let own =
-                format!("this cluster already has Terraform state ({}{more})", own[..own.len().min(5)].join(", "));
+        let tasks_with_state = self.tasks_with_state().await?;
+        if !tasks_with_state.is_empty() {
+            let overflow_suffix = if tasks_with_state.len() > 5 {
+                format!(" and {} more", tasks_with_state.len() - 5)
+            } else {
+                String::new()
+            };
+            let message = format!(
+                "this cluster already has Terraform state ({}{overflow_suffix})",
+                tasks_with_state[..tasks_with_state.len().min(5)].join(", ")
+            );
             if !options.force {
-                return refuse(format!("{own}; save a snapshot of it first, then replace them with -force"));
+                return reject(format!("{message}; save a snapshot of it first, then replace them with -force"));
             }
-            warnings.push(format!("{own}, which the restore replaces or deletes"));
+            warnings.push(format!("{message}, which the restore replaces or deletes"));
         }
         self.first_epoch(header, options)?;
         if restore::is_clock_behind(Epoch(header.epoch), unix_ms()) {
@@ -133,15 +141,15 @@ impl Restores {
     /// Returns this cluster's state indexes by task, with `None` for those that fail to decode.
     async fn state_indexes(&self) -> Result<Vec<(String, Option<StateIndex>)>, BackupError> {
         let indexes = self.cluster.replica.list(INDEX_PREFIX).await;
-        let indexes = indexes.map_err(|why| BackupError::Unreadable(why.to_string()))?.into_iter();
+        let indexes = indexes.map_err(|error| BackupError::Unreadable(error.to_string()))?.into_iter();
         Ok(indexes
             .map(|(key, index)| (key[INDEX_PREFIX.len()..].to_owned(), StateIndex::decode(Some(&index)).ok()))
             .collect())
     }
 
     fn first_epoch(&self, header: &Header, options: RestoreOptions) -> Result<Epoch, BackupError> {
-        let at_least = self.cluster.leader_epoch()?.next().max(Epoch(options.min_epoch));
-        restore::first_epoch(Epoch(header.epoch), at_least, unix_ms()).ok_or_else(|| {
+        let min_epoch = self.cluster.leader_epoch()?.next().max(Epoch(options.min_epoch));
+        restore::first_epoch(Epoch(header.epoch), min_epoch, unix_ms()).ok_or_else(|| {
             let limit = RESTORED_EPOCHS.end;
             BackupError::Invalid(format!("the epoch after a restore must be below {limit}: check -min-epoch"))
         })
@@ -154,11 +162,11 @@ impl Restores {
         if staging.as_ref().is_some_and(|other| other.epoch == epoch) {
             return Err(BackupError::Conflict(format!(
                 "another restore is in progress; if its client has disconnected, it expires within {} seconds",
-                IDLE_MAX.as_secs()
+                IDLE_TIMEOUT.as_secs()
             )));
         }
-        let (reader, used_at) = (Reader::default(), clock::now().mono);
-        *staging = Some(Staging { id, epoch, options, reader, source: None, staged: 0, used_at });
+        let (reader, last_used_at) = (Reader::default(), clock::now().mono);
+        *staging = Some(Staging { id, epoch, options, reader, source: None, staged_count: 0, last_used_at });
         runtime::spawn(self.clone().abort_when_idle(id));
         Ok((id, epoch))
     }
@@ -168,13 +176,13 @@ impl Restores {
         let mut staging = self.staging.lock().await;
         let staging = staging.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
         let mut registers = Vec::new();
-        for item in staging.reader.push(bytes).map_err(|why| BackupError::Invalid(why.to_string()))? {
+        for item in staging.reader.push(bytes).map_err(|error| BackupError::Invalid(error.to_string()))? {
             match item {
                 Item::Header(header) => {
                     self.check(&header, staging.options).await?;
-                    let (own, source) =
+                    let (local_cluster, source_cluster) =
                         self.cluster.view().cluster.zip(header.cluster()).ok_or(BackupError::Interrupted)?;
-                    let mut selection = Selection::new(own, source, Epoch(header.epoch));
+                    let mut selection = RestoreBuilder::new(local_cluster, source_cluster, Epoch(header.epoch));
                     for (task, index) in self.state_indexes().await? {
                         selection.keep_unsaved(&task, index.unwrap_or_default());
                     }
@@ -186,11 +194,11 @@ impl Restores {
         if let Some((header, mut selection)) = staging.source.take() {
             let at_rest = self.cluster.replica.at_rest().clone();
             let (entries, selection) =
-                blocking(move || (select(registers, &mut selection, &at_rest), selection)).await?;
+                blocking(move || (select_entries(registers, &mut selection, &at_rest), selection)).await?;
             self.stage(staging, entries?).await?;
             staging.source = Some((header, selection));
         }
-        staging.used_at = clock::now().mono;
+        staging.last_used_at = clock::now().mono;
         Ok(())
     }
 
@@ -198,48 +206,50 @@ impl Restores {
     async fn stage(&self, staging: &mut Staging, entries: Vec<Entry>) -> Result<(), BackupError> {
         let (id, mut entries) = (staging.id, entries.into_iter().peekable());
         while entries.peek().is_some() {
-            let batch = entries.by_ref().take(BATCH).map(|it| Entry::new(staged_key(id, &it.key), it.value));
+            let batch = entries.by_ref().take(BATCH_SIZE).map(|it| Entry::new(staged_key(id, &it.key), it.value));
             let batch: Vec<Entry> = batch.collect();
-            staging.staged += batch.len() as u64;
+            staging.staged_count += batch.len() as u64;
             self.cluster.replica.propose(staging.epoch, batch).await?;
         }
         Ok(())
     }
 
     /// Commits a fully uploaded restore. This ends the leadership term, and the next term completes the restore.
-    pub async fn commit(&self, id: u64, by: &Caller) -> Result<(), BackupError> {
-        let mut slot = self.staging.lock().await;
-        let staging = slot.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
-        staging.reader.finish().map_err(|why| BackupError::Invalid(why.to_string()))?;
+    pub async fn commit(&self, id: u64, caller: &Caller) -> Result<(), BackupError> {
+        let mut staging_guard = self.staging.lock().await;
+        let staging = staging_guard.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
+        staging.reader.finish().map_err(|error| BackupError::Invalid(error.to_string()))?;
         let (header, mut selection) = staging.source.take().ok_or(BackupError::Interrupted)?;
         let reason = format!("restored the snapshot of {}; check the plans, then resume", header.time);
-        let first = self.first_epoch(&header, staging.options)?;
-        let additions = selection.additions(&Pause::new(by.to_string(), reason, clock::utc(), None), first);
+        let first_epoch = self.first_epoch(&header, staging.options)?;
+        let additions =
+            selection.extra_entries(&Pause::new(caller.to_string(), reason, clock::utc(), None), first_epoch);
         self.stage(staging, self.cluster.replica.at_rest().encrypt(additions).entries).await?;
         // A run may have stored a state meanwhile.
         self.check(&header, staging.options).await?;
-        let decision = codec::encode(&selection.decide(id, staging.staged, first, self.last_restore().await)).ok();
+        let decision =
+            codec::encode(&selection.build(id, staging.staged_count, first_epoch, self.last_restore().await)).ok();
         let decision = decision.filter(|it| it.len() <= INLINE_MAX).ok_or(BackupError::Interrupted)?;
         let outcome = self.cluster.replica.propose(staging.epoch, vec![Entry::new(PENDING_KEY, Some(decision))]).await;
         match outcome {
             Ok(()) => {
-                info!(time = header.time, cluster = header.cluster_name, epoch = %first, %by, "snapshot restore committed");
+                info!(time = header.time, cluster = header.cluster_name, epoch = %first_epoch, by = %caller, "snapshot restore committed");
             }
-            Err(ProposeError::Unknown) => {}
-            Err(refused) => return Err(refused.into()),
+            Err(ProposeError::OutcomeUnknown) => {}
+            Err(error) => return Err(error.into()),
         }
-        *slot = None;
-        outcome.map_err(|_| BackupError::Unknown)
+        *staging_guard = None;
+        outcome.map_err(|_| BackupError::OutcomeUnknown)
     }
 
     /// Returns the outcome of the restore that started in the given epoch.
-    pub async fn outcome(&self, id: u64, begun: Epoch) -> Result<Outcome, BackupError> {
+    pub async fn outcome(&self, id: u64, start_epoch: Epoch) -> Result<Outcome, BackupError> {
         let epoch = self.cluster.leader_epoch()?;
         Ok(match self.last_restore().await {
-            _ if self.cluster.leader_epoch()? != epoch => Outcome::Open,
-            Some(last) if last.id == id => Outcome::Restored(last.staged, epoch),
-            _ if epoch > begun => Outcome::Dropped,
-            _ => Outcome::Open,
+            _ if self.cluster.leader_epoch()? != epoch => Outcome::Pending,
+            Some(last) if last.id == id => Outcome::Restored(last.staged_count, epoch),
+            _ if epoch > start_epoch => Outcome::Aborted,
+            _ => Outcome::Pending,
         })
     }
 
@@ -250,9 +260,9 @@ impl Restores {
     /// Deletes the staged registers of an uncommitted restore. If that fails, the next leader deletes them.
     pub async fn abort(&self, id: u64) {
         let Some(Staging { epoch, .. }) = self.staging.lock().await.take_if(|it| it.id == id) else { return };
-        for batch in self.cluster.replica.list_versions(&staged_key(id, "")).await.chunks(BATCH) {
-            let deleted = batch.iter().map(|staged| Entry::new(&staged.key, None)).collect();
-            if let Err(error) = self.cluster.replica.propose(epoch, deleted).await {
+        for batch in self.cluster.replica.list_versions(&staged_key(id, "")).await.chunks(BATCH_SIZE) {
+            let deletions = batch.iter().map(|staged| Entry::new(&staged.key, None)).collect();
+            if let Err(error) = self.cluster.replica.propose(epoch, deletions).await {
                 return debug!(%error, "leaving staged restore registers for the next leader to delete");
             }
         }
@@ -260,10 +270,10 @@ impl Restores {
 
     async fn abort_when_idle(self: Arc<Self>, id: u64) {
         loop {
-            tokio::time::sleep(IDLE_CHECK).await;
-            let used_at = self.staging.lock().await.as_ref().filter(|it| it.id == id).map(|it| it.used_at);
-            let Some(used_at) = used_at else { return };
-            if clock::now().mono >= used_at + IDLE_MAX {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+            let last_used_at = self.staging.lock().await.as_ref().filter(|it| it.id == id).map(|it| it.last_used_at);
+            let Some(last_used_at) = last_used_at else { return };
+            if clock::now().mono >= last_used_at + IDLE_TIMEOUT {
                 warn!("restore aborted because the snapshot upload timed out; nothing has changed");
                 return self.abort(id).await;
             }
@@ -272,14 +282,14 @@ impl Restores {
 }
 
 /// Returns the snapshot entries to restore, re-encrypted with this cluster's key.
-fn select(
+fn select_entries(
     registers: Vec<(String, Vec<u8>)>,
-    selection: &mut Selection,
+    selection: &mut RestoreBuilder,
     at_rest: &AtRest,
 ) -> Result<Vec<Entry>, BackupError> {
     let mut entries = Vec::new();
     for (key, stored) in registers {
-        let value = at_rest.decrypt(&key, stored).map_err(|why| BackupError::Invalid(why.to_string()))?;
+        let value = at_rest.decrypt(&key, stored).map_err(|error| BackupError::Invalid(error.to_string()))?;
         let Some(value) = selection.select(&key, value) else { continue };
         let fits = value.len() + quorate_proto::at_rest::OVERHEAD <= VALUE_MAX;
         let entry = vec![Entry::new(key, Some(value))];

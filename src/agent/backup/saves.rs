@@ -10,7 +10,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_peer::gossip::command::RegisterSnapshot;
 use quorate_store::snapshot::{Origin, Source, Writer};
 
-use super::{BackupError, CHUNK_SIZE, Cluster, IDLE_CHECK, IDLE_MAX, blocking, new_id};
+use super::{BackupError, CHUNK_SIZE, Cluster, IDLE_CHECK_INTERVAL, IDLE_TIMEOUT, blocking, new_id};
 
 /// Maximum number of concurrent snapshots. Each has a copy of all small values in memory.
 const SAVES_MAX: usize = 8;
@@ -19,7 +19,7 @@ const SAVES_MAX: usize = 8;
 struct Save {
     /// `None` while a chunk is being read.
     writer: Option<Writer>,
-    used_at: Duration,
+    last_used_at: Duration,
 }
 
 /// The snapshots that this agent is sending.
@@ -55,11 +55,11 @@ impl Saves {
         };
         let (cluster_name, agent) = (view.name.clone(), view.observer.clone());
         let origin = Origin { cluster_name, cluster, epoch: view.epoch, agent, source };
-        let registers = registers.into_iter().map(|(key, stamp, value, _)| (key, (stamp, Some(value))));
+        let registers = registers.into_iter().map(|(key, version, value, _)| (key, (version, Some(value))));
         let writer = blocking(move || Writer::new(origin, registers.collect_map(), &files)).await?;
         let writer = writer.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         let (id, size) = (new_id(), writer.size());
-        self.lock_active().insert(id, Save { writer: Some(writer), used_at: clock::now().mono });
+        self.lock_active().insert(id, Save { writer: Some(writer), last_used_at: clock::now().mono });
         runtime::spawn(self.clone().end_when_idle(id));
         Ok((id, size))
     }
@@ -71,7 +71,7 @@ impl Saves {
         let (chunk, writer) = blocking(move || (writer.next_chunk(CHUNK_SIZE), writer)).await?;
         let chunk = chunk.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         if let Some(save) = self.lock_active().get_mut(&id) {
-            *save = Save { writer: Some(writer), used_at: clock::now().mono };
+            *save = Save { writer: Some(writer), last_used_at: clock::now().mono };
         }
         Ok(chunk)
     }
@@ -83,8 +83,8 @@ impl Saves {
     }
 
     async fn end_when_idle(self: Arc<Self>, id: u64) {
-        while self.lock_active().get(&id).is_some_and(|save| clock::now().mono < save.used_at + IDLE_MAX) {
-            tokio::time::sleep(IDLE_CHECK).await;
+        while self.lock_active().get(&id).is_some_and(|save| clock::now().mono < save.last_used_at + IDLE_TIMEOUT) {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         }
         self.end(id).await;
     }

@@ -10,18 +10,18 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
-use quorate_cluster::{Event, Success};
+use quorate_cluster::{Event, RunSuccess};
 use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, Time};
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
-use quorate_core::roster::{DefinitionDiff, ModuleScans};
+use quorate_core::registry::{DefinitionDiff, ModuleScans};
 use quorate_core::task::{MemberInput, RunId};
 use quorate_guardian::{Datagram, GuardianEvent, OnDeath};
 use quorate_peer::gossip::PeerEvent;
 use quorate_peer::gossip::command::{Command, ProposeError};
-use quorate_peer::gossip::death_notice::{Datagrams, DeathNotification};
+use quorate_peer::gossip::death_notification::{Datagrams, DeathNotification};
+use quorate_peer::gossip_keys;
 use quorate_peer::persist::ADDRESS_BOOK_PERIOD;
 use quorate_peer::replica::reencrypt_until_done;
-use quorate_peer::traffic_keys;
 use quorate_proto::{Epoch, MemberId};
 use quorate_run::delegation::LeaderCall;
 use quorate_run::runner::RunOutcome;
@@ -36,7 +36,7 @@ use super::execution::Execution;
 use super::files::{Files, ReloadReply};
 use super::peer_handle::PeerHandle;
 use super::probes::Probes;
-use super::publish::Published;
+use super::publish::Publisher;
 use super::requests::{self, Callers};
 use super::sources::Sources;
 use super::{Seeds, coordinator_settings, last_known};
@@ -44,16 +44,16 @@ use crate::access::Authorizer;
 use crate::event_log;
 use crate::event_stream::ClusterEvent;
 use crate::request::Message;
-use crate::settings::{Mode, Reloaded, Settings};
+use crate::settings::{Mode, ReloadedConfig, Settings};
 
 /// Interval at which a follower compares its configuration files with the leader's.
-const FILES_PERIOD: Duration = Duration::from_secs(5);
+const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval for checking whether a source has recovered. Responses and errors are handled immediately.
-const SOURCES_PERIOD: Duration = Duration::from_secs(1);
+const SOURCE_HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the progress of current runs is published.
-const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest sleep of the loop.
-const IDLE_WAKE: Duration = Duration::from_mins(1);
+const MAX_SLEEP: Duration = Duration::from_mins(1);
 /// How long the gossip thread keeps running to retransmit its final messages.
 const GOSSIP_LINGER: Duration = Duration::from_millis(250);
 
@@ -64,11 +64,11 @@ pub(super) struct Queues {
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) reload_signal: mpsc::Receiver<()>,
     pub(super) shutdown: CancellationToken,
-    pub(super) failed: mpsc::UnboundedReceiver<String>,
+    pub(super) store_failures: mpsc::UnboundedReceiver<String>,
     pub(super) guardian: mpsc::Receiver<GuardianEvent>,
     /// Successful runs recorded by the guardians of previous agent processes.
-    pub(super) successes: mpsc::UnboundedReceiver<Success>,
-    pub(super) death_notice: watch::Receiver<DeathNotification>,
+    pub(super) successes: mpsc::UnboundedReceiver<RunSuccess>,
+    pub(super) death_notification: watch::Receiver<DeathNotification>,
     pub(super) updates: mpsc::UnboundedReceiver<Update>,
     pub(super) probes: Probes,
 }
@@ -76,14 +76,14 @@ pub(super) struct Queues {
 /// The result of background work started by the loop.
 #[derive(Debug)]
 enum Completion {
-    Stored(Epoch, Result<Box<RecoveredData>, RecoverError>),
-    StatesRead(Epoch, coordinator::StatesRead),
+    Recovered(Epoch, Result<Box<RecoveredData>, RecoverError>),
+    StatesRead(Epoch, coordinator::StateReadResult),
     Written(Epoch, Result<(), ProposeError>),
     RunEnded(RunId, Box<RunOutcome>),
-    NotAssigned { run: RunId, attempt: u32, why: String },
+    NotAssigned { run: RunId, attempt: u32, reason: String },
     CancelUnanswered(RunId),
-    CallerGone(CallId),
-    Reloaded(Result<(Reloaded, ModuleScans), String>, ReloadReply),
+    CallerDisconnected(CallId),
+    Reloaded(Result<(ReloadedConfig, ModuleScans), String>, ReloadReply),
 }
 
 /// Why the loop exits.
@@ -97,7 +97,7 @@ enum ExitReason {
 
 /// Passes each input to the coordinator, and executes its outputs.
 pub(super) struct EventLoop {
-    me: MemberId,
+    local_id: MemberId,
     settings: coordinator::Settings,
     cluster_name: String,
     coordinator: Coordinator,
@@ -107,13 +107,13 @@ pub(super) struct EventLoop {
     sources: Sources,
     files: Files,
     /// The epoch of the leader that receives this agent's configuration reports.
-    reports_to: Option<Epoch>,
-    published: Published,
+    report_epoch: Option<Epoch>,
+    publisher: Publisher,
     callers: Callers,
     /// Reply channels for pending calls from runs.
-    calls: BTreeMap<CallId, oneshot::Sender<Reply>>,
-    completed: mpsc::UnboundedSender<Completion>,
-    completions: mpsc::UnboundedReceiver<Completion>,
+    pending_calls: BTreeMap<CallId, oneshot::Sender<Reply>>,
+    completion_tx: mpsc::UnboundedSender<Completion>,
+    completion_rx: mpsc::UnboundedReceiver<Completion>,
     /// The member list last passed to the tasks.
     members: Vec<MemberInput>,
     /// The addresses of the other agents, as they were last stored.
@@ -124,41 +124,41 @@ fn time() -> Time {
     Time { now: clock::now(), wall: clock::wall() }
 }
 
-fn datagrams(all: Datagrams) -> Vec<Datagram> {
-    all.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect()
+fn to_guardian_datagrams(packets: Datagrams) -> Vec<Datagram> {
+    packets.into_iter().map(|(to, bytes)| Datagram { to, bytes }).collect()
 }
 
 impl EventLoop {
     pub(super) fn new(
-        all: Settings,
-        seed: &Seeds,
+        agent_settings: Settings,
+        seeds: &Seeds,
         peer: PeerHandle,
         authorizer: Arc<Authorizer>,
         execution: Execution,
         sources: Sources,
-        published: Published,
+        publisher: Publisher,
     ) -> Self {
-        let settings = coordinator_settings(&all, execution.delegation_enabled);
+        let settings = coordinator_settings(&agent_settings, execution.delegation_enabled);
         let view = peer.views.borrow().clone();
-        let (completed, completions) = mpsc::unbounded_channel();
-        let mut coordinator = Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time());
-        coordinator.handle_blocks(all.tasks.blocks);
+        let (completion_tx, completion_rx) = mpsc::unbounded_channel();
+        let mut coordinator = Coordinator::new(settings.clone(), agent_settings.tasks.specs, view, seeds.tasks, time());
+        coordinator.set_rollout_blocks(agent_settings.tasks.blocks);
         let mut this = Self {
             coordinator,
-            files: Files::new(all.tasks.reload, &peer, &execution, settings.is_witness),
-            reports_to: None,
-            me: all.id,
+            files: Files::new(agent_settings.tasks.reload, &peer, &execution, settings.is_witness),
+            report_epoch: None,
+            local_id: agent_settings.id,
             settings,
-            cluster_name: all.cluster.name,
+            cluster_name: agent_settings.cluster.name,
             peer,
             authorizer,
             execution,
             sources,
-            published,
+            publisher,
             callers: Callers::default(),
-            calls: BTreeMap::new(),
-            completed,
-            completions,
+            pending_calls: BTreeMap::new(),
+            completion_tx,
+            completion_rx,
             members: Vec::new(),
             address_book: Vec::new(),
         };
@@ -168,91 +168,97 @@ impl EventLoop {
     }
 
     pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), FatalError> {
-        let mut address_book = tokio::time::interval(ADDRESS_BOOK_PERIOD);
-        let mut files = tokio::time::interval(FILES_PERIOD);
-        let mut sources = tokio::time::interval(SOURCES_PERIOD);
-        sources.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut progress = tokio::time::interval(PROGRESS_PERIOD);
-        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut unstored = self.execution.runner.processes.pending_successes.subscribe();
+        let mut address_book_timer = tokio::time::interval(ADDRESS_BOOK_PERIOD);
+        let mut config_timer = tokio::time::interval(CONFIG_CHECK_INTERVAL);
+        let mut source_health_timer = tokio::time::interval(SOURCE_HEALTH_INTERVAL);
+        source_health_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut progress_timer = tokio::time::interval(PROGRESS_INTERVAL);
+        progress_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pending_successes = self.execution.runner.processes.pending_successes.subscribe();
         self.handle_view(false);
         // Process these before any lease, which could immediately repeat their runs.
         while let Ok(success) = queues.successes.try_recv() {
             self.coordinator.handle_event(&Event::RunSucceeded(success), time());
         }
-        let end = loop {
-            if let Some(end) = self.execute_outputs().await {
-                break end;
+        let exit_reason = loop {
+            if let Some(exit) = self.execute_outputs().await {
+                break exit;
             }
-            let wake = self.coordinator.poll_timeout().map_or(IDLE_WAKE, |at| at.saturating_sub(clock::now().mono));
+            let timeout = self
+                .coordinator
+                .poll_timeout()
+                .map_or(MAX_SLEEP, |deadline| deadline.saturating_sub(clock::now().mono));
             tokio::select! {
-                notice = queues.peer_events.recv() => if let Some(end) = self.handle_peer_event(notice) { break end },
-                notice = queues.guardian.recv() => if let Some(end) = self.handle_guardian(notice) { break end },
-                why = queues.failed.recv() => {
-                    break ExitReason::Failed(why.unwrap_or_else(|| "the store thread exited unexpectedly".to_owned()));
+                event = queues.peer_events.recv() => if let Some(exit) = self.handle_peer_event(event) { break exit },
+                event = queues.guardian.recv() => if let Some(exit) = self.handle_guardian(event) { break exit },
+                reason = queues.store_failures.recv() => {
+                    break ExitReason::Failed(reason.unwrap_or_else(|| "the store thread exited unexpectedly".to_owned()));
                 }
                 Ok(()) = self.peer.views.changed() => self.handle_view(self.coordinator.leadership().epoch().is_some()),
-                Some(completion) = self.completions.recv() => self.handle_completion(completion),
+                Some(completion) = self.completion_rx.recv() => self.handle_completion(completion),
                 Some(success) = queues.successes.recv() => self.coordinator.handle_event(&Event::RunSucceeded(success), time()),
                 Some(message) = queues.requests.recv() => self.handle_message(message),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
-                Some(found) = self.execution.revisions.read_results.recv() => {
-                    self.execution.revisions.handle_read(found, &mut self.coordinator, time());
+                Some(result) = self.execution.revisions.read_results.recv() => {
+                    self.execution.revisions.handle_read(result, &mut self.coordinator, time());
                 }
                 Some(update) = queues.updates.recv() => self.handle_update(update),
                 Some(()) = queues.reload_signal.recv() => self.begin_reload(None),
-                Ok(()) = queues.death_notice.changed() => {
-                    let notice = queues.death_notice.borrow_and_update().clone();
-                    self.prepare_death_notice(notice);
+                Ok(()) = queues.death_notification.changed() => {
+                    let notification = queues.death_notification.borrow_and_update().clone();
+                    self.prepare_death_notification(notification);
                 }
-                Ok(()) = unstored.changed() => {
-                    let runs = unstored.borrow_and_update().clone();
-                    self.command(Command::Unstored(runs)).await;
+                Ok(()) = pending_successes.changed() => {
+                    let runs = pending_successes.borrow_and_update().clone();
+                    self.send_command(Command::UnpersistedRuns(runs)).await;
                 }
                 () = queues.shutdown.cancelled(), if !self.coordinator.leadership().is_stopping() => self.coordinator.stop(time()),
-                _ = address_book.tick() => self.persist_addresses(),
-                _ = files.tick() => {
+                _ = address_book_timer.tick() => self.persist_addresses(),
+                _ = config_timer.tick() => {
                     self.coordinator.retry_candidates(time());
                     self.files.check(&self.coordinator, false);
                     self.execution.revisions.refresh_health_report(&self.coordinator, false);
                     queues.probes.update_tasks(self.coordinator.registry());
                 }
                 Ok(()) = queues.probes.findings.changed() => {
-                    self.published.findings = queues.probes.findings.borrow_and_update().clone();
+                    self.publisher.findings = queues.probes.findings.borrow_and_update().clone();
                     self.publish();
                 }
                 Some(reports) = queues.probes.eligibility_reports.recv() => self.coordinator.handle_eligibility_reports(&reports, time()),
-                _ = sources.tick(), if self.sources.is_watching() => self.handle_update(Update::Health),
-                _ = progress.tick(), if self.coordinator.has_runs() => {
-                    if self.published.has_unpublished_progress(&self.execution.runner.progress) {
+                _ = source_health_timer.tick(), if self.sources.is_watching() => self.handle_update(Update::Health),
+                _ = progress_timer.tick(), if self.coordinator.has_runs() => {
+                    if self.publisher.has_unpublished_progress(&self.execution.runner.progress) {
                         self.publish();
                     }
                 }
-                () = tokio::time::sleep(wake.min(IDLE_WAKE)) => self.coordinator.handle_timeout(time()),
+                () = tokio::time::sleep(timeout.min(MAX_SLEEP)) => self.coordinator.handle_timeout(time()),
             }
         };
-        self.end(end).await
+        self.end(exit_reason).await
     }
 
     // Inputs.
 
-    fn handle_peer_event(&mut self, notice: Option<PeerEvent>) -> Option<ExitReason> {
-        match notice {
+    fn handle_peer_event(&mut self, peer_event: Option<PeerEvent>) -> Option<ExitReason> {
+        match peer_event {
             None => return Some(ExitReason::Failed("the gossip thread exited unexpectedly".to_owned())),
             Some(PeerEvent::Left) => return Some(ExitReason::Left),
-            Some(PeerEvent::OnSuccess(runs)) => {
-                self.execution.prepare_successes(runs.into_iter().map(|(success, all)| (success, datagrams(all))));
+            Some(PeerEvent::SuccessMessages(runs)) => {
+                self.execution.prepare_successes(
+                    runs.into_iter().map(|(success, packets)| (success, to_guardian_datagrams(packets))),
+                );
             }
-            Some(PeerEvent::BecameLeader { lease, keyring, released, leaderships }) => {
+            Some(PeerEvent::BecameLeader { lease, keyring, released, past_leaders }) => {
                 event_log::log(&Event::LeaseGained(lease));
                 // This must come before anything is read or written under this lease. If the register cannot be read,
                 // that is logged, and the agent keeps the keys that it knows.
-                if let Some(agreed) = keyring.map_or(Some(None), |value| traffic_keys::decode_keyring(&value).map(Some))
+                if let Some(cluster_keyring) =
+                    keyring.map_or(Some(None), |value| gossip_keys::decode_keyring(&value).map(Some))
                 {
-                    self.peer.replica.at_rest().update_keyring(agreed, true);
+                    self.peer.replica.at_rest().update_keyring(cluster_keyring, true);
                 }
                 self.handle_view(true);
-                self.coordinator.handle_lease(lease, released, leaderships, time());
+                self.coordinator.handle_lease(lease, released, past_leaders, time());
             }
             Some(PeerEvent::Event(event)) => {
                 let was_transferring = self.coordinator.leadership().is_transferring();
@@ -260,7 +266,7 @@ impl EventLoop {
                 let leadership = self.coordinator.leadership();
                 match &event {
                     // The coordinator has logged why the successor waits.
-                    Event::TransferLeadership { after_runs: true, .. }
+                    Event::TransferLeadership { wait_for_runs: true, .. }
                         if was_transferring == leadership.is_transferring() => {}
                     // A single agent that stops has no successor, so do not log a warning.
                     Event::LeaderChanged { leader: None, .. }
@@ -270,7 +276,7 @@ impl EventLoop {
                 if let Event::Fatal { text } = event {
                     return Some(ExitReason::Failed(text));
                 }
-                if self.published.observe(&event) {
+                if self.publisher.observe(&event) {
                     self.publish();
                 }
             }
@@ -281,33 +287,33 @@ impl EventLoop {
     /// Applies a new view. The member list is expensive in a large cluster, so it is built only on the leader.
     fn handle_view(&mut self, is_leader: bool) {
         let view = self.peer.views.borrow_and_update().clone();
-        let changed = is_leader.then(|| members::members(&view)).filter(|members| *members != self.members);
-        let votes = view.members.iter().any(|member| member.voter && member.id == self.me);
-        let reports_to = view.leader.as_ref().filter(|_| votes).map(|_| view.epoch);
-        if std::mem::replace(&mut self.reports_to, reports_to) != reports_to {
+        let changed_members = is_leader.then(|| members::members(&view)).filter(|members| *members != self.members);
+        let is_voter = view.members.iter().any(|member| member.voter && member.id == self.local_id);
+        let report_epoch = view.leader.as_ref().filter(|_| is_voter).map(|_| view.epoch);
+        if std::mem::replace(&mut self.report_epoch, report_epoch) != report_epoch {
             self.files.check(&self.coordinator, true);
         }
-        self.coordinator.handle_view(view, changed.as_deref(), time());
-        if let Some(members) = changed {
+        self.coordinator.handle_view(view, changed_members.as_deref(), time());
+        if let Some(members) = changed_members {
             self.members = members;
         }
         self.publish();
     }
 
-    fn handle_guardian(&mut self, notice: Option<GuardianEvent>) -> Option<ExitReason> {
+    fn handle_guardian(&mut self, event: Option<GuardianEvent>) -> Option<ExitReason> {
         let processes = &self.execution.runner.processes;
-        match notice {
+        match event {
             None => return Some(ExitReason::Failed("the guardian is gone".to_owned())),
             Some(GuardianEvent::Ready { cgroups }) => info!(cgroups, "guardian started"),
-            Some(GuardianEvent::Lost { why }) => {
+            Some(GuardianEvent::Lost { reason }) => {
                 processes.handle_guardian_lost();
                 return Some(ExitReason::GuardianLost(format!(
-                    "the guardian is gone ({why}): runs can no longer be supervised"
+                    "the guardian is gone ({reason}): runs can no longer be supervised"
                 )));
             }
-            Some(notice) => {
-                if let GuardianEvent::Output { run, .. } | GuardianEvent::Exited { run, .. } = &notice {
-                    processes.handle(&run.clone(), notice);
+            Some(run_event) => {
+                if let GuardianEvent::Output { run, .. } | GuardianEvent::Exited { run, .. } = &run_event {
+                    processes.handle(&run.clone(), run_event);
                 }
             }
         }
@@ -317,19 +323,23 @@ impl EventLoop {
     fn handle_completion(&mut self, completion: Completion) {
         let coordinator = &mut self.coordinator;
         match completion {
-            Completion::Stored(epoch, stored) => coordinator.handle_stored(epoch, stored.map(|stored| *stored), time()),
-            Completion::Written(epoch, outcome) => coordinator.handle_written(epoch, outcome, time()),
+            Completion::Recovered(epoch, recovered) => {
+                coordinator.handle_recovered_data(epoch, recovered.map(|recovered| *recovered), time())
+            }
+            Completion::Written(epoch, outcome) => coordinator.handle_write_outcome(epoch, outcome, time()),
             Completion::RunEnded(run, outcome) => {
                 self.execution.record_finished(run, &outcome);
                 // Without a result, a process may still be alive. The loss of the guardian then stops this agent.
-                if let RunOutcome { end: Some(end), result: found, .. } = *outcome {
-                    coordinator.handle_run_ended(run, end, found, time());
+                if let RunOutcome { end: Some(end), result, .. } = *outcome {
+                    coordinator.handle_run_ended(run, end, result, time());
                 }
             }
-            Completion::NotAssigned { run, attempt, why } => coordinator.handle_not_assigned(run, attempt, why, time()),
-            Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
+            Completion::NotAssigned { run, attempt, reason } => {
+                coordinator.handle_assign_failed(run, attempt, reason, time())
+            }
+            Completion::StatesRead(epoch, states) => coordinator.handle_states(epoch, &states, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
-            Completion::CallerGone(id) => coordinator.handle_caller_disconnected(id, time()),
+            Completion::CallerDisconnected(id) => coordinator.handle_caller_disconnected(id, time()),
             Completion::Reloaded(loaded, reply) => {
                 let inventories = loaded.as_ref().map(|(loaded, _)| loaded.inventories.clone()).unwrap_or_default();
                 let version = coordinator.registry().version();
@@ -350,8 +360,8 @@ impl EventLoop {
     fn handle_message(&mut self, message: Message) {
         match message {
             Message::Request(request, reply) if request.is_inspection() => {
-                let (id, is_gone) = self.callers.add_watched(reply);
-                self.spawn(async move { is_gone.await.then_some(Completion::CallerGone(id)) });
+                let (id, disconnected) = self.callers.add_cancelable(reply);
+                self.spawn(async move { disconnected.await.then_some(Completion::CallerDisconnected(id)) });
                 self.coordinator.handle_request(id, request, time());
             }
             Message::Request(request, reply) => {
@@ -359,15 +369,16 @@ impl EventLoop {
                 self.coordinator.handle_request(id, request, time());
             }
             Message::Reload(reply) => self.begin_reload(Some(reply)),
-            Message::Differences(agent, mut differs) => {
+            Message::ConfigDifferences(agent, mut differences) => {
                 // A record may remain after its task is removed from every agent's configuration.
                 let task_registry = self.coordinator.registry();
-                differs.retain(|task, how| {
-                    *how != DefinitionDiff::MissingHere
+                differences.retain(|task, diff| {
+                    *diff != DefinitionDiff::MissingHere
                         || task_registry.has(task)
                         || task_registry.local_config().spec(task).is_some()
                 });
-                if self.coordinator.leadership().lease().is_some() && self.published.record_differences(agent, differs)
+                if self.coordinator.leadership().lease().is_some()
+                    && self.publisher.record_differences(agent, differences)
                 {
                     self.publish();
                 }
@@ -376,14 +387,14 @@ impl EventLoop {
                 requests::show_plan(self.coordinator.snapshot(), &self.peer.replica, task, reply);
             }
             Message::ReadModule(revision, reply) => {
-                requests::read_module(self.execution.revisions.contents.clone(), revision, reply);
+                requests::read_module(self.execution.revisions.file_loader.clone(), revision, reply);
             }
             Message::LastKnown(reply) => {
                 let task_registry = (!self.settings.is_witness).then(|| self.coordinator.registry().clone());
-                last_known::respond(&self.peer.replica, task_registry, self.published.history.current_until(), reply);
+                last_known::respond(&self.peer.replica, task_registry, self.publisher.history.freshness(), reply);
             }
             // The reply proves that the loop is responsive.
-            Message::Pulse(reply) => drop(reply.send(Ok(()))),
+            Message::Ping(reply) => drop(reply.send(Ok(()))),
         }
     }
 
@@ -396,15 +407,15 @@ impl EventLoop {
             Call::Revision { .. } | Call::RevisionContent { .. } => {
                 return self.execution.revisions.respond(&self.coordinator, &call, reply);
             }
-            Call::Ask { runs, .. } => {
-                for run in runs.iter().filter(|run| self.coordinator.is_open(run.run)) {
+            Call::Poll { runs, .. } => {
+                for run in runs.iter().filter(|run| self.coordinator.is_run_open(run.run)) {
                     self.execution.runner.progress.record_progress(&run.task, run.progress.as_ref());
                 }
             }
             _ => {}
         }
         let id = self.callers.next_id();
-        self.calls.insert(id, reply);
+        self.pending_calls.insert(id, reply);
         self.coordinator.handle_call(id, call, time());
     }
 
@@ -412,12 +423,12 @@ impl EventLoop {
         match update {
             // Stale update from a canceled watch. A new watch repeats the query.
             Update::Data { query, .. } if !self.sources.watches(&query) => {}
-            Update::Data { query, data, answered } => {
-                tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from {}", query.source());
+            Update::Data { query, data, received_at } => {
+                tracing::debug!(%query, took = ?received_at.elapsed(), "the tasks have new data from {}", query.source());
                 self.coordinator.handle_data(&query, &data, time());
             }
             Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
-            Update::Fresh { query, asked } => self.coordinator.handle_fresh(&query, asked),
+            Update::Refreshed { query, requested_at } => self.coordinator.handle_refreshed(&query, requested_at),
             Update::Health => {
                 if let Some(faults) = self.sources.changed_faults() {
                     self.coordinator.handle_faults(faults, time());
@@ -436,36 +447,38 @@ impl EventLoop {
 
     /// Executes all pending coordinator outputs.
     async fn execute_outputs(&mut self) -> Option<ExitReason> {
-        let mut end = None;
-        while let Some(output) = self.coordinator.poll_output(|| self.execution.load()) {
+        let mut exit_reason = None;
+        while let Some(output) = self.coordinator.poll_output(|| self.execution.pending_work()) {
             match output {
-                Output::Cluster(command) => self.command(Command::Cluster(command)).await,
+                Output::Cluster(command) => self.send_command(Command::Cluster(command)).await,
                 Output::Propose(epoch, entries) => {
                     let (command, outcome) = self.peer.replica.proposal(epoch, entries);
-                    self.command(command).await;
+                    self.send_command(command).await;
                     self.spawn(async move { Some(Completion::Written(epoch, outcome.await)) });
                 }
-                Output::RequestRemoval(leader) => self.peer.control.request_removal(leader, self.me.clone()).await,
+                Output::RequestRemoval(leader) => {
+                    self.peer.control.request_removal(leader, self.local_id.clone()).await
+                }
                 Output::Finished(Ok(())) => self.coordinator.stop(time()),
-                Output::Finished(Err(why)) => end = Some(ExitReason::Failed(why.to_string())),
+                Output::Finished(Err(reason)) => exit_reason = Some(ExitReason::Failed(reason.to_string())),
                 output => self.execute_sync(output),
             }
         }
-        self.execution.close_runs(|run| self.coordinator.is_open(run));
-        end
+        self.execution.close_runs(|run| self.coordinator.is_run_open(run));
+        exit_reason
     }
 
     fn execute_sync(&mut self, output: Output) {
         match output {
             Output::Recover(epoch) => self.recover(epoch),
             Output::ReadStates(epoch, tasks) => {
-                let service = self.settings.keeps_states.then(|| self.execution.runner.state.service.clone());
+                let service = self.settings.stores_terraform_state.then(|| self.execution.runner.state.service.clone());
                 self.spawn(async move {
                     Some(Completion::StatesRead(epoch, super::states_read::read(service, tasks).await))
                 });
             }
             Output::FailoverComplete { epoch, since, tasks, unfinished } => {
-                self.published.start_term(epoch, &self.peer);
+                self.publisher.start_term(epoch, &self.peer);
                 self.files.check(&self.coordinator, true);
                 self.execution.revisions.refresh_health_report(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
@@ -475,44 +488,45 @@ impl EventLoop {
             }
             Output::Lease(lease) => {
                 self.peer.lease.send_replace(lease);
-                self.peer.metrics.set_lease_end(lease.map(|lease| lease.expiry_boot()));
+                self.peer.metrics.set_lease_expiry(lease.map(|lease| lease.expiry_boot()));
                 if let Some(lease) = &lease {
                     self.execution.runner.processes.guardian.extend_deadline(lease);
                 }
             }
             Output::Publish => self.publish(),
-            Output::Recap(recap) => {
-                self.execution.start_term(&recap, |run| self.coordinator.is_open(run));
-                self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc());
+            Output::Replay(recap) => {
+                self.execution.start_term(&recap, |run| self.coordinator.is_run_open(run));
+                self.publisher.events.start_epoch(*recap, &self.publisher.cluster.borrow(), clock::utc());
             }
             Output::Event(event) => {
-                if let Some(took) = event.result().and_then(quorate_core::task::report::RunEvent::time_to_sync) {
-                    self.execution.runner.metrics.change_applied(took);
+                if let Some(time_to_sync) = event.result().and_then(quorate_core::task::report::RunEvent::time_to_sync)
+                {
+                    self.execution.runner.metrics.change_applied(time_to_sync);
                 }
-                if let Some(result) = event.result().filter(|result| !self.coordinator.is_open(result.id)) {
+                if let Some(result) = event.result().filter(|result| !self.coordinator.is_run_open(result.id)) {
                     self.execution.runner.logs.complete(result.id, Epoch(result.epoch));
                 }
-                self.published.events.add(ClusterEvent::Task(event), clock::utc());
+                self.publisher.events.add(ClusterEvent::Task(event), clock::utc());
             }
-            Output::MemberEvent(change) => self.published.events.add(ClusterEvent::Member(change), clock::utc()),
-            Output::Refresh(queries, asked) => self.sources.refresh(queries, asked),
-            Output::Expect(expected) => self.sources.expect(expected),
+            Output::MemberEvent(change) => self.publisher.events.add(ClusterEvent::Member(change), clock::utc()),
+            Output::Refresh(queries, requested_at) => self.sources.refresh(queries, requested_at),
+            Output::ExpectNames(expected) => self.sources.expect(expected),
             Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),
-            Output::WatchAlso(queries) => {
-                let new = self.coordinator.new_queries_among(&queries);
-                self.sources.watch_also(queries, new);
+            Output::AddWatches(queries) => {
+                let new_queries = self.coordinator.new_queries_among(&queries);
+                self.sources.add_watches(queries, new_queries);
             }
-            Output::Answer(id, result) => self.callers.respond(id, result),
-            Output::Reply(id, reply) => drop(self.calls.remove(&id).map(|caller| caller.send(reply))),
+            Output::Response(id, result) => self.callers.respond(id, result),
+            Output::Reply(id, reply) => drop(self.pending_calls.remove(&id).map(|caller| caller.send(reply))),
             Output::Run(start) => {
                 let (runner, run) = (self.execution.runner.clone(), start.run);
-                let refusal = self.execution.delegated_run_conflict(&start.slot).map(RunEnd::not_started);
+                let rejection = self.execution.delegated_run_conflict(&start.run_name).map(RunEnd::not_started);
                 self.spawn(async move {
-                    if let Err(why) = runner.accept(&start).await {
-                        let why = format!("{} rejected the run: {why}", runner.me);
-                        return Some(Completion::NotAssigned { run, attempt: start.attempt, why });
+                    if let Err(reason) = runner.accept(&start).await {
+                        let reason = format!("{} rejected the run: {reason}", runner.me);
+                        return Some(Completion::NotAssigned { run, attempt: start.attempt, reason });
                     }
-                    let outcome = match refusal {
+                    let outcome = match rejection {
                         Some(end) => RunOutcome { end: Some(end), result: None },
                         None => runner.execute(&start).await,
                     };
@@ -522,14 +536,15 @@ impl EventLoop {
             Output::Assign(start, member) => {
                 let transport = self.execution.transport.clone();
                 self.spawn(async move {
-                    let why = transport.assign(&start, &member).await.err()?.to_string();
-                    Some(Completion::NotAssigned { run: start.run, attempt: start.attempt, why })
+                    let reason = transport.assign(&start, &member).await.err()?.to_string();
+                    Some(Completion::NotAssigned { run: start.run, attempt: start.attempt, reason })
                 });
             }
-            Output::CancelAt { member, run, by, grace } => {
+            Output::CancelRemote { member, run, cancelled_by, grace } => {
                 let transport = self.execution.transport.clone();
                 self.spawn(async move {
-                    (!transport.cancel(&member, run, by, grace).await).then_some(Completion::CancelUnanswered(run))
+                    (!transport.cancel(&member, run, cancelled_by, grace).await)
+                        .then_some(Completion::CancelUnanswered(run))
                 });
             }
             output => self.execution.execute(output),
@@ -537,37 +552,44 @@ impl EventLoop {
     }
 
     fn spawn(&self, work: impl Future<Output = Option<Completion>> + Send + 'static) {
-        let completed = self.completed.clone();
+        let completion_tx = self.completion_tx.clone();
         runtime::spawn(async move {
             if let Some(completion) = work.await {
-                completed.send(completion).ok();
+                completion_tx.send(completion).ok();
             }
         });
     }
 
     /// Sends a command to the gossip thread. Commands arrive in order.
-    async fn command(&mut self, command: Command) {
+    async fn send_command(&mut self, command: Command) {
         // This fails only if the thread has exited, after leaving or after `Command::Halt`.
         drop(self.peer.commands.send(command).await);
     }
 
     fn recover(&self, epoch: Epoch) {
-        let (read, authorizer) = (self.files.recover(&self.coordinator), self.authorizer.clone());
+        let (recovery, authorizer) = (self.files.recover(&self.coordinator), self.authorizer.clone());
         self.spawn(async move {
             // This leader must not accept tokens that were revoked under the previous leader.
             authorizer.refresh().await;
-            Some(Completion::Stored(epoch, read.await.map_err(|why| RecoverError(why.to_string())).transpose()?))
+            Some(Completion::Recovered(
+                epoch,
+                recovery.await.map_err(|reason| RecoverError(reason.to_string())).transpose()?,
+            ))
         });
     }
 
     fn publish(&mut self) {
         let (view, sources) = (self.peer.views.borrow().clone(), self.sources.reports());
-        self.published.publish(&view, &self.coordinator, sources, &self.execution.runner.progress);
+        self.publisher.publish(&view, &self.coordinator, sources, &self.execution.runner.progress);
     }
 
-    fn prepare_death_notice(&self, notice: DeathNotification) {
-        let from: Option<IpAddr> = Some(self.peer.bound.ip()).filter(|ip| !ip.is_unspecified());
-        let on_death = OnDeath { from, lease_ended: datagrams(notice.lease_ended), release: datagrams(notice.release) };
+    fn prepare_death_notification(&self, notification: DeathNotification) {
+        let from: Option<IpAddr> = Some(self.peer.bound_addr.ip()).filter(|ip| !ip.is_unspecified());
+        let on_death = OnDeath {
+            from,
+            lease_ended: to_guardian_datagrams(notification.lease_ended),
+            release: to_guardian_datagrams(notification.release),
+        };
         self.execution.runner.processes.guardian.on_death(on_death);
     }
 
@@ -575,7 +597,7 @@ impl EventLoop {
     fn persist_addresses(&mut self) {
         let view = self.peer.views.borrow().clone();
         let should_persist =
-            |m: &&MemberView| m.id != self.me && m.state != MemberState::Left && m.gossip_addr.port() != 0;
+            |m: &&MemberView| m.id != self.local_id && m.state != MemberState::Left && m.gossip_addr.port() != 0;
         let peers: Vec<_> = view.members.iter().filter(should_persist).map(|m| (m.id.clone(), m.gossip_addr)).collect();
         if peers != self.address_book {
             self.address_book.clone_from(&peers);
@@ -592,29 +614,29 @@ impl EventLoop {
                 guardian.shutdown().await;
                 Ok(())
             }
-            ExitReason::Failed(why) => {
-                error!(reason = why, why, "stopping agent");
+            ExitReason::Failed(reason) => {
+                error!(reason = reason, why = reason, "stopping agent");
                 // An exiting agent must not vote or renew its lease, even if its runs are slow to terminate.
-                self.command(Command::Halt).await;
-                self.drop_leadership(&why);
+                self.send_command(Command::Halt).await;
+                self.drop_leadership(&reason);
                 guardian.shutdown().await;
-                Err(FatalError::Failed(why))
+                Err(FatalError::Failed(reason))
             }
             // Give up the lease first. Then terminate the runs, and notify peers once they have all exited.
-            ExitReason::GuardianLost(why) => {
-                error!(reason = why, why, "stopping agent");
+            ExitReason::GuardianLost(reason) => {
+                error!(reason = reason, why = reason, "stopping agent");
                 let epoch = self.coordinator.leadership().epoch();
-                self.drop_leadership(&why);
-                self.command(Command::Cluster(ClusterCommand::EndLease(why.clone()))).await;
+                self.drop_leadership(&reason);
+                self.send_command(Command::Cluster(ClusterCommand::EndLease(reason.clone()))).await;
                 if self.execution.kill_orphans().await {
                     if let Some(epoch) = epoch {
-                        self.command(Command::Cluster(ClusterCommand::RunsEnded(epoch))).await;
+                        self.send_command(Command::Cluster(ClusterCommand::RunsEnded(epoch))).await;
                     }
-                    self.command(Command::NothingRuns).await;
+                    self.send_command(Command::AllRunsEnded).await;
                 }
                 tokio::time::sleep(GOSSIP_LINGER).await;
-                self.command(Command::Halt).await;
-                Err(FatalError::GuardianLost(why))
+                self.send_command(Command::Halt).await;
+                Err(FatalError::GuardianLost(reason))
             }
         };
         self.execution.runner.traces.flush().await;
@@ -622,9 +644,9 @@ impl EventLoop {
     }
 
     /// Drops leadership locally without notifying the cluster, because run processes may still be alive.
-    fn drop_leadership(&mut self, why: &str) {
-        self.coordinator.handle_lease_lost(why, time());
-        while let Some(output) = self.coordinator.poll_output(|| self.execution.load()) {
+    fn drop_leadership(&mut self, reason: &str) {
+        self.coordinator.handle_lease_lost(reason, time());
+        while let Some(output) = self.coordinator.poll_output(|| self.execution.pending_work()) {
             self.execute_sync(output);
         }
     }

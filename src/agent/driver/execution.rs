@@ -9,28 +9,28 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use quorate_base::runtime;
-use quorate_cluster::Success;
+use quorate_cluster::RunSuccess;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_core::coordinator::{LogEnd, Output, PendingWork, Recap, RunReport};
+use quorate_core::coordinator::{EventReplay, LogAction, Output, PendingWork, RunReport};
 use quorate_core::definition::spec::Executors;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::task::RunId;
 use quorate_guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
-use quorate_peer::api_request::Forwarded;
+use quorate_peer::api_request::ForwardedRequest;
 use quorate_proto::identity::AgentRole;
 use quorate_run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use quorate_run::logs::{self, LogWriter};
 use quorate_run::revisions::{ConfigOnDisk, LocalModuleReader, RevisionFileLoader};
 use quorate_run::runner::{
-    Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
+    Environment, Processes, ProgressTable, RunAuthority, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
 };
 use quorate_run::traces::{Span, Traces};
-use quorate_terraform::revision::Sources;
+use quorate_terraform::revision::LocalModules;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
 
 use super::peer_handle::PeerHandle;
-use super::publish::Published;
+use super::publish::Publisher;
 use super::revisions::Revisions;
 use super::services::Services;
 use super::start::{Seeds, StartError};
@@ -52,7 +52,7 @@ pub(super) struct Execution {
 /// Channels and handles that the execution components expose to the rest of the agent.
 pub(super) struct RunChannels {
     pub(super) guardian: mpsc::Receiver<GuardianEvent>,
-    pub(super) successes: mpsc::UnboundedReceiver<Success>,
+    pub(super) successes: mpsc::UnboundedReceiver<RunSuccess>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) log_reader: logs::LogReader,
     /// The address of the Terraform state listener, once it is ready.
@@ -65,18 +65,18 @@ impl Execution {
     /// Starts the execution components. The channel delivers run-related requests from other members.
     pub(super) fn start(
         settings: &Settings,
-        seed: &Seeds,
+        seeds: &Seeds,
         peer: &PeerHandle,
-        published: &Published,
+        publisher: &Publisher,
         services: &Services,
-        runs: mpsc::Receiver<Forwarded>,
+        run_requests: mpsc::Receiver<ForwardedRequest>,
     ) -> Result<(Self, RunChannels), StartError> {
         // If this fails, the listener retries and reports the error.
         let is_agent = settings.cluster.role == AgentRole::Agent;
         let state_socket = is_agent.then(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()).flatten();
         let data_dir = settings.storage.data_dir.clone();
         let successes = successes::follow(&data_dir);
-        let (guardian, guardian_notices) = match settings.cluster.role {
+        let (guardian, guardian_events) = match settings.cluster.role {
             AgentRole::Agent => Guardian::start_recorded(&settings.runs.exe, &data_dir, state_socket.as_ref())
                 .map_err(|source| StartError::Guardian { exe: settings.runs.exe.clone(), source })?,
             AgentRole::Witness => Guardian::none(),
@@ -85,58 +85,62 @@ impl Execution {
         let traces = Traces::start(settings.reporting.telemetry.as_ref(), &settings.id, name, peer.metrics.clone());
         let traces = traces.map_err(StartError::Telemetry)?;
         // Without replicated registers, logs stay on the agent that ran the task. One-shot modes store no logs.
-        let keeps_logs = settings.mode == Mode::Daemon && settings.cluster.mode == LeadershipMode::Quorum;
-        let kept_by = keeps_logs.then(|| peer.replica.clone());
-        let logs = LogWriter::start(settings.runs.logs, kept_by, peer.lease.subscribe(), published.tasks.subscribe());
+        let stores_logs = settings.mode == Mode::Daemon && settings.cluster.mode == LeadershipMode::Quorum;
+        let log_replica = stores_logs.then(|| peer.replica.clone());
+        let logs =
+            LogWriter::start(settings.runs.logs, log_replica, peer.lease.subscribe(), publisher.tasks.subscribe());
         let log_reader = logs::LogReader::new(logs.clone(), peer.replica.committed());
         let timing = DelegationTiming::from_lease_timing(&settings.cluster.timing.lease);
         let progress = Arc::<ProgressTable>::default();
         let (coordinator, calls) = mpsc::unbounded_channel();
         let (views, control) = (peer.views.clone(), peer.control.clone());
         let transport = Transport { me: settings.id.clone(), views, control, coordinator };
-        let leases = Arc::new(DelegatedLeases::new(seed.boot, timing, transport.clone()));
+        let leases = Arc::new(DelegatedLeases::new(seeds.boot, timing, transport.clone()));
         let (state_listener_addr, address) = watch::channel(None);
         let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
-        let sources = Sources::new(&data_dir, &settings.runs.working_dir, variable_files);
+        let sources = LocalModules::new(&data_dir, &settings.runs.working_dir, variable_files);
         let config = settings.tasks.reload.clone().map(|files| files as Arc<dyn ConfigOnDisk>);
-        let copies = Arc::new(LocalModuleReader::new(sources, config, &settings.runs.terraform));
-        let contents = Arc::new(RevisionFileLoader::new(copies.clone(), peer.replica.clone(), transport.clone()));
+        let module_reader = Arc::new(LocalModuleReader::new(sources, config, &settings.runs.terraform));
+        let file_loader =
+            Arc::new(RevisionFileLoader::new(module_reader.clone(), peer.replica.clone(), transport.clone()));
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
             working_dir: settings.runs.working_dir.clone(),
             processes: Processes::new(guardian),
-            authority: Authority {
-                own: peer.lease.subscribe(),
-                delegated: leases.clone(),
+            authority: RunAuthority {
+                leader_lease: peer.lease.subscribe(),
+                delegated_leases: leases.clone(),
                 start_margin: settings.cluster.timing.lease.start_margin,
             },
             environment: Environment {
                 agent_env: settings.runs.environment.inherited.clone(),
-                agent_secrets: settings.runs.environment.own_secrets.clone(),
+                agent_secrets: settings.runs.environment.agent_secrets.clone(),
                 run_env: settings.runs.environment.run_env.clone(),
                 resolver: settings.runs.environment.secrets.clone(),
             },
             terraform: TerraformTools::new(
                 settings.runs.terraform.clone(),
-                RunRevisions::new(copies.clone(), leases.clone(), peer.replica.clone()),
+                RunRevisions::new(module_reader.clone(), leases.clone(), peer.replica.clone()),
             ),
             metrics: peer.metrics.clone(),
             logs,
             progress,
             traces,
-            state: state_of_runs(settings, services, address),
+            state: build_state_access(settings, services, address),
         });
-        let revisions = Revisions::new(contents, peer.replica.clone(), runner.clone(), services.health_report.clone());
+        let revisions =
+            Revisions::new(file_loader, peer.replica.clone(), runner.clone(), services.health_report.clone());
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),
-            copies: copies.clone(),
+            module_reader: module_reader.clone(),
             settings: settings.runs.executor.clone(),
             working_dir: settings.runs.working_dir.clone(),
             stopping: AtomicBool::new(false),
         });
-        let is_shared = settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
-        delegation::start(is_shared, &executor, copies, runs);
+        let delegation_enabled =
+            settings.runs.executors == Executors::Members && settings.cluster.role != AgentRole::Witness;
+        delegation::start(delegation_enabled, &executor, module_reader, run_requests);
         let execution = Self {
             runner,
             executor,
@@ -144,31 +148,35 @@ impl Execution {
             revisions,
             result_spans: BTreeMap::new(),
             data_dir,
-            delegation_enabled: is_shared,
+            delegation_enabled,
         };
         Ok((
             execution,
-            RunChannels { guardian: guardian_notices, successes, calls, log_reader, state_listener_addr, state_socket },
+            RunChannels { guardian: guardian_events, successes, calls, log_reader, state_listener_addr, state_socket },
         ))
     }
 
     /// Gives the guardian the datagrams to send and the file to write if a run succeeds and this agent cannot store the
     /// result.
-    pub(super) fn prepare_successes(&self, runs: impl Iterator<Item = (Success, Vec<Datagram>)>) {
-        let of = |(success, datagrams): (Success, _)| {
+    pub(super) fn prepare_successes(&self, runs: impl Iterator<Item = (RunSuccess, Vec<Datagram>)>) {
+        let to_instruction = |(success, datagrams): (RunSuccess, _)| {
             let file = successes::marker_path(&self.data_dir, success).into_os_string().into_vec();
             (success.run, OnSuccess { run: success.run.into_bytes(), datagrams, file })
         };
-        let (ids, instructions) = runs.map(of).unzip();
+        let (ids, instructions) = runs.map(to_instruction).unzip();
         self.runner.processes.guardian.on_success(instructions);
-        self.runner.processes.prepared.send_replace(ids);
+        self.runner.processes.prepared_successes.send_replace(ids);
     }
 
     /// Returns the pending work that delays a leadership transfer or shutdown.
-    pub(super) fn load(&self) -> PendingWork {
-        let writes_logs = !self.runner.logs.are_written();
-        let delivers_states = self.runner.processes.exits.is_delivering(|_| true);
-        PendingWork { writes_logs, executes_for_others: !self.executor.leases.is_idle(), delivers_states }
+    pub(super) fn pending_work(&self) -> PendingWork {
+        let has_unreplicated_logs = !self.runner.logs.is_flushed();
+        let has_undelivered_states = self.runner.processes.exits.is_delivering(|_| true);
+        PendingWork {
+            has_unreplicated_logs,
+            has_delegated_runs: !self.executor.leases.is_idle(),
+            has_undelivered_states,
+        }
     }
 
     /// Returns a reason not to start the task if this agent is still running it for a previous leader.
@@ -189,12 +197,12 @@ impl Execution {
     pub(super) fn execute(&mut self, output: Output) {
         let (runner, logs) = (&self.runner, &self.runner.logs);
         match output {
-            Output::Cancel { task, run, by, grace } => runner.cancel(&task, run, &by, grace),
-            Output::StopRuns { epoch, why } => {
-                runner.processes.guardian.stop_all_except(self.executor.leases.keys(), epoch, &why, None);
+            Output::Cancel { task, run, cancelled_by, grace } => runner.cancel(&task, run, &cancelled_by, grace),
+            Output::StopRuns { epoch, reason } => {
+                runner.processes.guardian.stop_all_except(self.executor.leases.keys(), epoch, &reason, None);
                 runner.processes.exits.update(|exits| exits.detach(|run| !self.executor.leases.contains(run)));
             }
-            Output::StopExecuting(why) => self.executor.stop(&why),
+            Output::StopExecuting(reason) => self.executor.stop(&reason),
             Output::Delegated { task, run, is_adopted } => {
                 logs.begin_as_leader(&task, run, is_adopted);
                 if !is_adopted {
@@ -203,8 +211,8 @@ impl Execution {
             }
             Output::Log(run, text) => {
                 // If this agent was executing the run before it became the leader, its log already has the text.
-                if let Some(live) = logs.get(run).filter(|_| !self.executor.leases.contains(run)) {
-                    live.push(&text);
+                if let Some(live_log) = logs.get(run).filter(|_| !self.executor.leases.contains(run)) {
+                    live_log.push(&text);
                 }
             }
             Output::RunEnded(report) => self.report_end(&report),
@@ -212,7 +220,7 @@ impl Execution {
                 runner.traces.record_interrupted(&task, run, &agent, epoch);
             }
             Output::CloseLog { epoch, task, run, line } => logs.close_interrupted(epoch, &task, run, &line),
-            Output::ForgetLogs(epoch, task) => logs.delete_task_logs(epoch, &task),
+            Output::DeleteLogs(epoch, task) => logs.delete_task_logs(epoch, &task),
             Output::PrepareDisabled(tasks) => {
                 let runner = runner.clone();
                 runtime::spawn(async move { runner.prepare_disabled(tasks).await });
@@ -233,18 +241,21 @@ impl Execution {
         }
         runner.report_end(&report.task, run, report.started_at, &report.outcome);
         match report.log {
-            LogEnd::Store { epoch, is_over } => runner.logs.queue_write(run, epoch, is_over),
-            LogEnd::Continue => {}
-            LogEnd::Close if self.executor.leases.contains(run) => runner.logs.release_as_leader(run),
-            LogEnd::Close => runner.logs.close(run),
-            LogEnd::Discard => runner.logs.discard(run),
+            LogAction::Store { epoch, is_last_attempt } => runner.logs.queue_write(run, epoch, is_last_attempt),
+            LogAction::Continue => {}
+            LogAction::Close if self.executor.leases.contains(run) => runner.logs.release_as_leader(run),
+            LogAction::Close => runner.logs.close(run),
+            LogAction::Discard => runner.logs.discard(run),
         }
     }
 
     /// Starts a leadership term. `is_open` reports whether the coordinator tracks a run.
-    pub(super) fn start_term(&self, recap: &Recap, is_open: impl Fn(RunId) -> bool) {
-        let ended = recap.end_events.iter().filter_map(|end| Some((end.task.clone(), end.result()?.id))).collect();
-        self.runner.logs.fail_over(recap.epoch, ended, |run| is_open(run) || self.executor.leases.contains(run));
+    pub(super) fn start_term(&self, recap: &EventReplay, is_open: impl Fn(RunId) -> bool) {
+        let finished_runs =
+            recap.end_events.iter().filter_map(|end| Some((end.task.clone(), end.result()?.id))).collect();
+        self.runner
+            .logs
+            .handle_failover(recap.epoch, finished_runs, |run| is_open(run) || self.executor.leases.contains(run));
     }
 
     /// See [`Runner::close`].
@@ -256,14 +267,14 @@ impl Execution {
     /// left.
     pub(super) async fn kill_orphans(&mut self) -> bool {
         let guardian = self.runner.processes.guardian.clone();
-        let swept = runtime::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
-        let swept = swept.await.unwrap_or_else(|error| Err(error.to_string()));
-        match &swept {
+        let sweep_result = runtime::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
+        let sweep_result = sweep_result.await.unwrap_or_else(|error| Err(error.to_string()));
+        match &sweep_result {
             Ok(0) => {}
             Ok(killed) => warn!(killed, "terminated the lost guardian's runs"),
             Err(error) => error!(%error, "failed to terminate the lost guardian's runs"),
         }
-        swept.is_ok()
+        sweep_result.is_ok()
     }
 }
 
@@ -272,14 +283,14 @@ pub(super) fn stores_states(settings: &Settings) -> bool {
     settings.network.is_some() && settings.cluster.mode == LeadershipMode::Quorum
 }
 
-fn state_of_runs(
+fn build_state_access(
     settings: &Settings,
     services: &Services,
     address: watch::Receiver<Option<SocketAddr>>,
 ) -> StateAccess {
     StateAccess {
         is_cluster_stored: stores_states(settings),
-        clustered: settings.network.is_some(),
+        is_clustered: settings.network.is_some(),
         credentials: services.credentials.clone(),
         address,
         service: services.state_service.clone(),

@@ -10,31 +10,31 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::RecoveredData;
 use quorate_core::journal::Journal;
 use quorate_core::records::{HOLDS, PAUSE, RUN, history, tasks};
-use quorate_core::roster::TaskRegistry;
+use quorate_core::registry::TaskRegistry;
 use quorate_core::task::report::{Activity, TaskReport};
 use quorate_core::task::{SavedHistory, TaskName, Tasks};
-use quorate_peer::at_rest::Unreadable;
+use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::replica::Replica;
 use quorate_report::tasks_snapshot::TasksSnapshot;
 
-use crate::request::{ChangeError, LastKnown, ReplyTo};
+use crate::request::{ChangeError, LastKnownTasks, ReplyTo};
 
 /// Responds without blocking the loop. `task_registry` is `None` on a witness. See [`last_known`] for the timestamps.
 pub(super) fn respond(
     replica: &Replica,
     task_registry: Option<TaskRegistry>,
-    until: (Option<DateTime<Utc>>, DateTime<Utc>),
-    reply: ReplyTo<LastKnown>,
+    freshness: (Option<DateTime<Utc>>, DateTime<Utc>),
+    reply: ReplyTo<LastKnownTasks>,
 ) {
     let Some(task_registry) = task_registry else {
         // A witness has never read the files of the other agents. Its list would be incomplete and look complete.
-        let why = "this agent is a witness and has no tasks; query an agent that has the task configuration";
-        return drop(reply.send(Err(ChangeError::Failed(why.to_owned()))));
+        let message = "this agent is a witness and has no tasks; query an agent that has the task configuration";
+        return drop(reply.send(Err(ChangeError::Failed(message.to_owned()))));
     };
-    let (replica, (current, began)) = (replica.committed(), until);
+    let (replica, (last_leader_at, started_at)) = (replica.committed(), freshness);
     runtime::spawn(async move {
-        let known = last_known(&replica, task_registry, current, began).await;
-        drop(reply.send(known.map_err(|why| ChangeError::Failed(why.to_string()))));
+        let result = last_known(&replica, task_registry, last_leader_at, started_at).await;
+        drop(reply.send(result.map_err(|error| ChangeError::Failed(error.to_string()))));
     });
 }
 
@@ -43,32 +43,33 @@ pub(super) fn respond(
 async fn last_known(
     replica: &Replica,
     task_registry: TaskRegistry,
-    current: Option<DateTime<Utc>>,
-    began: DateTime<Utc>,
-) -> Result<LastKnown, Unreadable> {
+    last_leader_at: Option<DateTime<Utc>>,
+    started_at: DateTime<Utc>,
+) -> Result<LastKnownTasks, UnreadableValue> {
     let values = replica
         .values(&[history::REGISTERS, tasks::REGISTERS, &[RUN.register, PAUSE.register, HOLDS.register]].concat())
         .await?;
-    let RecoveredData { tasks: stored, histories: kept, journal, holds, .. } = RecoveredData::decode(&values);
+    let RecoveredData { tasks: stored, histories, journal, holds, .. } = RecoveredData::decode(&values);
     let task_registry = stored.registry(&task_registry);
     let revisions = task_registry.stored_tasks().clone();
-    let since = current.unwrap_or_else(|| latest_run_end(&kept).map_or(began, |newest| newest.min(began)));
+    let stale_since = last_leader_at
+        .unwrap_or_else(|| latest_run_end(&histories).map_or(started_at, |newest| newest.min(started_at)));
     let active_runs = active_runs(journal);
     let specs = task_registry.expected_tasks();
-    let reports = Tasks::last_known_reports(specs.clone(), kept, &holds);
+    let reports = Tasks::last_known_reports(specs.clone(), histories, &holds);
     let reports =
         reports.iter().map(|report| Arc::new(leaderless_report(TaskReport::clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     let pause = PAUSE.get(&values, "").map(Arc::new);
-    Ok(LastKnown {
+    Ok(LastKnownTasks {
         tasks: TasksSnapshot { tasks: reports, specs, revisions, pause, ..TasksSnapshot::default() },
-        since,
+        stale_since,
     })
 }
 
 /// Returns when the latest known run finished. The local replica was up to date at that time.
-fn latest_run_end(stored: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
-    stored.values().filter_map(|stored| stored.events.front()).map(|event| event.end_time.to_utc()).max()
+fn latest_run_end(histories: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
+    histories.values().filter_map(|history| history.events.front()).map(|event| event.end_time.to_utc()).max()
 }
 
 /// Returns the agent ID of each unfinished run in the journal, by task.
@@ -81,9 +82,9 @@ fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
 fn leaderless_report(report: TaskReport, active_runs: &BTreeMap<TaskName, String>) -> TaskReport {
     let activity = match active_runs.get(&report.name) {
         Some(agent) => {
-            Activity::Waiting { why: format!("for a leader; a run on {agent} was in progress"), until: None }
+            Activity::Waiting { reason: format!("for a leader; a run on {agent} was in progress"), until: None }
         }
-        None if report.enabled => Activity::Waiting { why: "for a leader".to_owned(), until: None },
+        None if report.enabled => Activity::Waiting { reason: "for a leader".to_owned(), until: None },
         None => Activity::Idle,
     };
     TaskReport { activity, obstacles: Vec::new(), ..report }

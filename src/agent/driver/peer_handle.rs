@@ -11,22 +11,22 @@ use quorate_cluster::membership::{Routes, Stats};
 use quorate_cluster::{Cluster, Lease, View};
 use quorate_core::definition::spec::Executors;
 use quorate_peer::address::{self, Listener};
-use quorate_peer::api_request::Forwarded;
+use quorate_peer::api_request::ForwardedRequest;
 use quorate_peer::at_rest::AtRest;
-use quorate_peer::control::{self, Control, Outgoing};
+use quorate_peer::control::{self, Control, OutgoingMessage};
 use quorate_peer::gossip::addresses::Addresses;
 use quorate_peer::gossip::command::Command;
-use quorate_peer::gossip::death_notice::{DeathNotification, DeathNotifications};
+use quorate_peer::gossip::death_notification::{DeathNotification, DeathNotifications};
 use quorate_peer::gossip::encryption::Encryption;
-use quorate_peer::gossip::{Core, KeyRegister, LargeValues, Network, PeerEvent, Storage};
+use quorate_peer::gossip::{Core, KeyringRegister, LargeValues, Network, PeerEvent, Storage};
+use quorate_peer::gossip_keys::GossipKeys;
 use quorate_peer::replica::Replica;
-use quorate_peer::traffic_keys::TrafficKeys;
 use quorate_peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
 use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
 use quorate_proto::{Identity, WriteVersion};
 use quorate_report::metrics::Metrics;
-use quorate_store::{Opened, Store};
+use quorate_store::{StartupState, Store};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
@@ -36,14 +36,14 @@ use crate::keyring;
 use crate::settings::Settings;
 
 /// Capacity of the gossip thread's command queue. Each command takes microseconds. Senders wait when the queue is full.
-const COMMAND_QUEUE: usize = 1024;
+const COMMAND_QUEUE_CAPACITY: usize = 1024;
 /// Capacity of the queues for messages and requests to and from other agents.
-const CONTROL_QUEUE: usize = 64;
+const CONTROL_QUEUE_CAPACITY: usize = 64;
 
 /// Shared handles that the agent's other components are built from.
 pub(super) struct PeerHandle {
     pub(super) metrics: Arc<Metrics>,
-    pub(super) keys: TrafficKeys,
+    pub(super) keys: GossipKeys,
     pub(super) control: Control,
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) store: persist::Store,
@@ -53,24 +53,24 @@ pub(super) struct PeerHandle {
     /// This agent's lease, shared with all components.
     pub(super) lease: watch::Sender<Option<Lease>>,
     /// The address on which gossip listens.
-    pub(super) bound: SocketAddr,
+    pub(super) bound_addr: SocketAddr,
 }
 
 /// The output channels of the cluster components.
 pub(super) struct PeerChannels {
     pub(super) peer_events: mpsc::UnboundedReceiver<PeerEvent>,
-    pub(super) failed: mpsc::UnboundedReceiver<String>,
-    pub(super) death_notice: watch::Receiver<DeathNotification>,
-    pub(super) forwarded: mpsc::Receiver<Forwarded>,
-    pub(super) runs: mpsc::Receiver<Forwarded>,
+    pub(super) store_failures: mpsc::UnboundedReceiver<String>,
+    pub(super) death_notification: watch::Receiver<DeathNotification>,
+    pub(super) forwarded: mpsc::Receiver<ForwardedRequest>,
+    pub(super) run_requests: mpsc::Receiver<ForwardedRequest>,
 }
 
 /// The resources on this machine: the store, the keys and the gossip socket.
 struct LocalResources {
     metrics: Arc<Metrics>,
     store: Store,
-    opened: Opened,
-    keys: TrafficKeys,
+    opened: StartupState,
+    keys: GossipKeys,
     at_rest: AtRest,
     /// The version of the stored keyring register.
     keyring_version: Option<WriteVersion>,
@@ -86,33 +86,33 @@ struct Links {
     control: Control,
     commands: mpsc::Sender<Command>,
     command_queue: mpsc::Receiver<Command>,
-    outgoing: mpsc::Sender<Outgoing>,
+    outgoing: mpsc::Sender<OutgoingMessage>,
     known_ips: watch::Sender<Arc<BTreeSet<IpAddr>>>,
-    forwarded: mpsc::Receiver<Forwarded>,
-    runs: mpsc::Receiver<Forwarded>,
+    forwarded: mpsc::Receiver<ForwardedRequest>,
+    run_requests: mpsc::Receiver<ForwardedRequest>,
 }
 
 impl PeerHandle {
     /// Opens local resources and connections, and starts the cluster core.
-    pub(super) async fn start(settings: &Settings, seed: &Seeds) -> Result<(Self, PeerChannels), StartError> {
-        let local = LocalResources::open(settings, seed).await?;
+    pub(super) async fn start(settings: &Settings, rng_seeds: &Seeds) -> Result<(Self, PeerChannels), StartError> {
+        let local = LocalResources::open(settings, rng_seeds).await?;
         let links = Links::open(settings, &local)?;
-        start_core(settings, seed, local, links)
+        start_core(settings, rng_seeds, local, links)
     }
 }
 
 impl LocalResources {
-    async fn open(settings: &Settings, seed: &Seeds) -> Result<Self, StartError> {
+    async fn open(settings: &Settings, rng_seeds: &Seeds) -> Result<Self, StartError> {
         let metrics = Arc::new(Metrics::new());
         let unix_ms = u64::try_from(clock::utc().timestamp_millis()).unwrap_or(0);
-        let open = Store::open(&settings.storage.data_dir, &settings.id, seed.instance, unix_ms);
+        let open_result = Store::open(&settings.storage.data_dir, &settings.id, rng_seeds.instance, unix_ms);
         let (store, mut opened) =
-            open.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
+            open_result.map_err(|source| StartError::Store { path: settings.storage.data_dir.clone(), source })?;
         kill_orphaned_runs(settings).await?;
         if settings.network.is_none() && opened.peers.is_empty() {
-            opened.durable.end_own_lease();
+            opened.durable.expire_previous_lease();
         }
-        let (bind, advertise, configured) = match &settings.network {
+        let (bind, advertise, configured_ring) = match &settings.network {
             Some(network) => (network.bind, network.advertise, network.ring.clone()),
             None => (SocketAddr::from(([127, 0, 0, 1], 0)), None, None),
         };
@@ -123,25 +123,32 @@ impl LocalResources {
             Vec::new()
         };
         let bind = address::bind_address(bind, advertise, &seeds);
-        let stored = opened.durable.registers.get(quorate_core::keyring::REGISTER);
-        let told_ring = stored.map(|(stamp, _)| *stamp);
-        let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
-        let keys = TrafficKeys::open(configured, stored, &settings.storage.data_dir);
-        let at_rest = AtRest::new(settings.storage.at_rest.clone(), keys.clone(), stored);
+        let keyring_register = opened.durable.registers.get(quorate_core::keyring::REGISTER);
+        let keyring_version = keyring_register.map(|(version, _)| *version);
+        let stored_keyring = keyring_register.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
+        let keys = GossipKeys::open(configured_ring, stored_keyring, &settings.storage.data_dir);
+        let at_rest = AtRest::new(settings.storage.at_rest.clone(), keys.clone(), stored_keyring);
         let socket = gossip::bind(bind);
         let socket = socket.map_err(|source| StartError::Bind { addr: bind, what: "gossip (UDP)", source })?;
-        let bound = socket.local_addr().unwrap_or(bind);
-        metrics.set_gossip(bound);
-        let listener = Listener { bound, advertise, api_follows: settings.api.addr.ip().is_unspecified() };
+        let bound_addr = socket.local_addr().unwrap_or(bind);
+        metrics.set_gossip_addr(bound_addr);
+        let listener = Listener {
+            bind_addr: bound_addr,
+            advertise,
+            api_on_all_addresses: settings.api.addr.ip().is_unspecified(),
+        };
         let routes = listener.routes(&seeds, &[]);
-        let own = listener.first_address(&routes);
+        let advertise_addr = listener.initial_address(&routes);
         info!(
-            member = %settings.id, id = %settings.id, role = settings.cluster.role.as_str(), gossip = %own,
+            member = %settings.id, id = %settings.id, role = settings.cluster.role.as_str(), gossip = %advertise_addr,
             data_dir = %settings.storage.data_dir.display(),
-            fresh = opened.fresh, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
+            fresh = opened.is_new, generation = %opened.generation, sealed = keys.ring().is_some(), "agent starts"
         );
-        if opened.damaged > 0 {
-            warn!(opened.damaged, "large values are missing or damaged on this disk: fetching them from other agents");
+        if opened.damaged_blobs > 0 {
+            warn!(
+                opened.damaged = opened.damaged_blobs,
+                "large values are missing or damaged on this disk: fetching them from other agents"
+            );
         }
         Ok(Self {
             metrics,
@@ -149,18 +156,18 @@ impl LocalResources {
             opened,
             keys,
             at_rest,
-            keyring_version: told_ring,
+            keyring_version,
             socket,
             listener,
             routes,
-            advertise_addr: watch::Sender::new(own),
+            advertise_addr: watch::Sender::new(advertise_addr),
         })
     }
 
     fn identity(&self, settings: &Settings) -> Identity {
-        let own = *self.advertise_addr.borrow();
+        let advertise_addr = *self.advertise_addr.borrow();
         let api_addr = match settings.api.addr {
-            addr if addr.ip().is_unspecified() => SocketAddr::new(own.ip(), addr.port()),
+            addr if addr.ip().is_unspecified() => SocketAddr::new(advertise_addr.ip(), addr.port()),
             addr => addr,
         };
         Identity {
@@ -168,10 +175,10 @@ impl LocalResources {
             instance: self.opened.durable.instance,
             generation: self.opened.generation,
             bump: 0,
-            gossip_addr: own,
+            gossip_addr: advertise_addr,
             api_addr,
             address: settings.api.host.clone(),
-            versions: Versions::OURS,
+            versions: Versions::SUPPORTED,
             software: binary_version(),
             role: settings.cluster.role,
         }
@@ -180,24 +187,24 @@ impl LocalResources {
 
 impl Links {
     fn open(settings: &Settings, local: &LocalResources) -> Result<Self, StartError> {
-        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE);
-        let (outgoing, outgoing_queue) = mpsc::channel(CONTROL_QUEUE);
-        let (forwarded, forwarded_queue) = mpsc::channel(CONTROL_QUEUE);
-        let (runs, runs_queue) = mpsc::channel(CONTROL_QUEUE);
-        let (known, known_addresses) = watch::channel(Arc::default());
+        let (commands, command_queue) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
+        let (outgoing, outgoing_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+        let (api_requests, forwarded_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+        let (run_requests, runs_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+        let (known_ips, member_ips) = watch::channel(Arc::default());
         let control = Control::new(control::Dependencies {
-            name: settings.cluster.name.clone(),
+            cluster_name: settings.cluster.name.clone(),
             keys: local.keys.clone(),
             advertise_addr: local.advertise_addr.subscribe(),
             commands: commands.clone(),
-            forwarded,
-            runs,
+            api_requests,
+            run_requests,
             blobs: local.store.blobs().clone(),
-            member_ips: known_addresses,
+            member_ips,
             metrics: local.metrics.clone(),
         });
         if settings.network.is_some() {
-            let addr = local.listener.bound;
+            let addr = local.listener.bind_addr;
             let listener = address::listen(addr);
             let listener = listener.map_err(|source| StartError::Bind { addr, what: "control (TCP)", source })?;
             runtime::spawn(control.clone().accept(listener));
@@ -208,9 +215,9 @@ impl Links {
             commands,
             command_queue,
             outgoing,
-            known_ips: known,
+            known_ips,
             forwarded: forwarded_queue,
-            runs: runs_queue,
+            run_requests: runs_queue,
         })
     }
 }
@@ -219,8 +226,8 @@ impl Links {
 /// then.
 async fn kill_orphaned_runs(settings: &Settings) -> Result<(), StartError> {
     let data_dir = settings.storage.data_dir.clone();
-    let ended = runtime::spawn_blocking(move || quorate_guardian::kill_leftovers(&data_dir)).await;
-    let killed = ended.map_err(std::io::Error::other).flatten().map_err(StartError::Leftovers)?;
+    let kill_result = runtime::spawn_blocking(move || quorate_guardian::kill_leftovers(&data_dir)).await;
+    let killed = kill_result.map_err(std::io::Error::other).flatten().map_err(StartError::OrphanedRuns)?;
     if killed > 0 {
         warn!(killed, "killed orphaned run processes left by the previous agent in this data directory");
     }
@@ -230,7 +237,7 @@ async fn kill_orphaned_runs(settings: &Settings) -> Result<(), StartError> {
 /// Starts the storage threads and the thread that owns the core.
 fn start_core(
     settings: &Settings,
-    seed: &Seeds,
+    rng_seeds: &Seeds,
     local: LocalResources,
     links: Links,
 ) -> Result<(PeerHandle, PeerChannels), StartError> {
@@ -241,60 +248,61 @@ fn start_core(
         opened,
         keys,
         at_rest,
-        keyring_version: told_ring,
+        keyring_version,
         socket,
         listener,
         routes,
-        advertise_addr: own,
+        advertise_addr,
     } = local;
-    let Links { control, commands, command_queue, outgoing, known_ips: known, forwarded, runs } = links;
-    let (failed, failed_queue) = mpsc::unbounded_channel();
-    let files = store.blobs().clone();
-    let store = persist::start(store, commands.clone(), failed.clone(), metrics.clone()).map_err(StartError::Thread)?;
-    let blobs = blobs::start(files, store.clone(), commands.clone(), failed).map_err(StartError::Thread)?;
+    let Links { control, commands, command_queue, outgoing, known_ips, forwarded, run_requests } = links;
+    let (failure_tx, store_failures) = mpsc::unbounded_channel();
+    let blob_files = store.blobs().clone();
+    let store =
+        persist::start(store, commands.clone(), failure_tx.clone(), metrics.clone()).map_err(StartError::Thread)?;
+    let blobs = blobs::start(blob_files, store.clone(), commands.clone(), failure_tx).map_err(StartError::Thread)?;
     let (fetch, fetch_queue) = mpsc::unbounded_channel();
     runtime::spawn(fetch::run(fetch_queue, control.clone(), blobs.clone(), store.clone(), commands.clone()));
-    let (asks, asked) = mpsc::unbounded_channel();
+    let (witness_tx, witness_rx) = mpsc::unbounded_channel();
     if let Some(register) = settings.tiebreaker.clone() {
-        runtime::spawn(tiebreaker::run(register, asked, commands.clone()));
+        runtime::spawn(tiebreaker::run(register, witness_rx, commands.clone()));
     }
     let (now, rules) = (clock::now(), Rules::default());
     let mut cluster =
-        Cluster::new(settings.cluster.clone(), opened.durable, identity, seed.boot, rules, seed.core, now);
+        Cluster::new(settings.cluster.clone(), opened.durable, identity, rng_seeds.boot, rules, rng_seeds.core, now);
     cluster.handle_routes(routes, now);
     cluster.handle_address_book(opened.peers, now);
     let (view, views) = watch::channel(Arc::new(cluster.view().clone()));
     at_rest.track_cluster_version(views.clone());
-    let (death_notice, newest_death_notices) = watch::channel(DeathNotification::default());
-    let (agreed, newest_agreed) = watch::channel(None);
-    runtime::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));
+    let (death_notification_tx, death_notification_rx) = watch::channel(DeathNotification::default());
+    let (keyring_tx, keyring_rx) = watch::channel(None);
+    runtime::spawn(keyring::watch_register(keys.clone(), at_rest.clone(), keyring_rx, commands.clone()));
     let replica = Replica::new(commands.clone(), at_rest);
-    let (notices, notice_queue) = mpsc::unbounded_channel();
+    let (event_tx, peer_events) = mpsc::unbounded_channel();
     let (name, ring) = (&settings.cluster.name, keys.ring());
-    let makes_runs = settings.runs.executors == Executors::Members;
+    let delegation_enabled = settings.runs.executors == Executors::Members;
     let core = Core {
         cluster,
         death_notifications: DeathNotifications::new(
-            death_notice,
+            death_notification_tx,
             name,
             ring.as_ref(),
-            seed.death_notices_sealing,
-            makes_runs,
+            rng_seeds.guardian_encryption,
+            delegation_enabled,
         ),
         network: Network {
             socket,
-            encryption: Encryption::new(name, ring, seed.sealing, now.mono),
-            addresses: Addresses::new(known, own),
+            encryption: Encryption::new(name, ring, rng_seeds.encryption, now.mono),
+            addresses: Addresses::new(known_ips, advertise_addr),
             control: outgoing,
         },
         storage: Storage {
             store: store.clone(),
-            large_values: LargeValues { blobs, fetch, installs: 0 },
-            key_register: KeyRegister::new(told_ring, agreed),
+            large_values: LargeValues { blobs, fetch, install_sequence: 0 },
+            key_register: KeyringRegister::new(keyring_version, keyring_tx),
         },
         commands: command_queue,
-        notifications: notices,
-        witness_requests: asks,
+        notifications: event_tx,
+        witness_requests: witness_tx,
         view,
         metrics: metrics.clone(),
         exported_stats: Stats::default(),
@@ -303,7 +311,7 @@ fn start_core(
     if settings.network.is_some() {
         runtime::spawn(resolve::run(settings.cluster.join_addresses(), listener, views.clone(), commands.clone()));
     }
-    let bound = listener.bound;
+    let bound_addr = listener.bind_addr;
     let peer = PeerHandle {
         metrics,
         keys,
@@ -314,14 +322,14 @@ fn start_core(
         replica,
         views,
         lease: watch::Sender::new(None),
-        bound,
+        bound_addr,
     };
-    let queues = PeerChannels {
-        peer_events: notice_queue,
-        failed: failed_queue,
-        death_notice: newest_death_notices,
+    let channels = PeerChannels {
+        peer_events,
+        store_failures,
+        death_notification: death_notification_rx,
         forwarded,
-        runs,
+        run_requests,
     };
-    Ok((peer, queues))
+    Ok((peer, channels))
 }

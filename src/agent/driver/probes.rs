@@ -5,8 +5,8 @@
 
 mod dependencies;
 mod machine;
-mod needs;
 mod repoll;
+mod requirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use quorate_base::runtime;
 use quorate_cluster::Lease;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::{BlockedTasks, EligibilityReport};
-use quorate_core::roster::TaskRegistry;
+use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
-use quorate_report::health::{Dependency, Finding, Findings};
+use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
 use quorate_run::runner::Standby;
 use quorate_source::Registry;
 use tokio::sync::{mpsc, watch};
@@ -28,7 +28,7 @@ use tracing::{info, warn};
 
 use self::dependencies::{SourceProbe, TerraformProbe, VaultProbe};
 use self::machine::MachineProbe;
-use self::needs::{Requirements, RequirementsTracker};
+use self::requirements::{Requirements, RequirementsTracker};
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
 use crate::member_health::MemberHealthService;
@@ -36,14 +36,14 @@ use crate::settings::Settings;
 
 /// Check interval and timeout. `coordinator::ability` relies on all agents detecting an outage within this time of each
 /// other.
-const PERIOD: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which the leader polls for results.
-const REPORT_PERIOD: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This agent's dependency checks, which run until it stops.
 pub(super) struct Probes {
     task_registry: watch::Sender<Option<TaskRegistry>>,
-    pub(super) findings: watch::Receiver<Findings>,
+    pub(super) findings: watch::Receiver<DependencyChecks>,
     /// The reports of the members, while this agent is the leader.
     pub(super) eligibility_reports: mpsc::Receiver<BTreeMap<MemberId, EligibilityReport>>,
 }
@@ -55,37 +55,40 @@ impl Probes {
         peer: &PeerHandle,
         execution: &Execution,
         registry: &Arc<Registry>,
-        members: Option<Arc<MemberHealthService>>,
+        member_health: Option<Arc<MemberHealthService>>,
     ) -> Self {
-        let (roster, task_registries) = watch::channel(None);
-        let (found, findings) =
-            watch::channel(Findings { delegates: execution.delegation_enabled, ..Findings::default() });
-        let (reports, abilities) = mpsc::channel(1);
-        if let Some(members) = members {
+        let (task_registry_tx, task_registry_rx) = watch::channel(None);
+        let (findings_tx, findings) = watch::channel(DependencyChecks {
+            delegates_runs: execution.delegation_enabled,
+            ..DependencyChecks::default()
+        });
+        let (reports_tx, eligibility_reports) = mpsc::channel(1);
+        if let Some(member_health) = member_health {
             let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
             let executor = execution.delegation_enabled.then(|| settings.runs.executor.clone());
             if settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby {
                 // Several agents on one machine may share a `working_dir`.
                 let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
-                let contents = execution.revisions.contents.clone();
-                let standby = Standby { runner: runner.clone(), contents, dir, executor: executor.clone() };
-                runtime::spawn(standby.run(found.clone()));
+                let file_loader = execution.revisions.file_loader.clone();
+                let standby = Standby { runner: runner.clone(), file_loader, dir, executor: executor.clone() };
+                runtime::spawn(standby.run(findings_tx.clone()));
             }
-            let (sender, needs) = watch::channel(Arc::default());
-            let finder = RequirementsTracker { runner: runner.clone(), reader: peer.task_reader.clone(), executor };
-            runtime::spawn(finder.run(task_registries, sender, found.clone()));
-            for of in Dependency::SOURCES {
-                let probe = SourceProbe { dependency: of, registry: registry.clone(), replica: replica.clone() };
-                runtime::spawn(repeat(probe, needs.clone(), found.clone()));
+            let (requirements_tx, requirements) = watch::channel(Arc::default());
+            let tracker = RequirementsTracker { runner: runner.clone(), reader: peer.task_reader.clone(), executor };
+            runtime::spawn(tracker.run(task_registry_rx, requirements_tx, findings_tx.clone()));
+            for dependency in Dependency::SOURCES {
+                let probe = SourceProbe { dependency, registry: registry.clone(), replica: replica.clone() };
+                runtime::spawn(run_probe(probe, requirements.clone(), findings_tx.clone()));
             }
-            runtime::spawn(repoll::run(registry.clone(), needs.clone(), peer.views.clone()));
-            let of_machine = MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), found.clone());
-            runtime::spawn(repeat(of_machine, needs.clone(), found.clone()));
-            runtime::spawn(repeat(VaultProbe::new(runner.clone()), needs.clone(), found.clone()));
-            runtime::spawn(repeat(TerraformProbe::new(runner), needs, found));
-            runtime::spawn(collect(members, peer.lease.subscribe(), reports));
+            runtime::spawn(repoll::run(registry.clone(), requirements.clone(), peer.views.clone()));
+            let machine_probe =
+                MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), findings_tx.clone());
+            runtime::spawn(run_probe(machine_probe, requirements.clone(), findings_tx.clone()));
+            runtime::spawn(run_probe(VaultProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
+            runtime::spawn(run_probe(TerraformProbe::new(runner), requirements, findings_tx));
+            runtime::spawn(collect_eligibility_reports(member_health, peer.lease.subscribe(), reports_tx));
         }
-        Self { task_registry: roster, findings, eligibility_reports: abilities }
+        Self { task_registry: task_registry_tx, findings, eligibility_reports }
     }
 
     /// Updates the tasks to check. Call this periodically.
@@ -106,8 +109,8 @@ struct ProbeResult {
 
 impl ProbeResult {
     /// Returns a failure that keeps this agent from executing these tasks.
-    fn stops_runs(why: String, tasks: BTreeSet<TaskName>) -> Self {
-        Self { failure: Some(why), blocked: BlockedTasks { as_executor: tasks, ..BlockedTasks::default() } }
+    fn blocking_runs(reason: String, tasks: BTreeSet<TaskName>) -> Self {
+        Self { failure: Some(reason), blocked: BlockedTasks { as_executor: tasks, ..BlockedTasks::default() } }
     }
 }
 
@@ -115,52 +118,56 @@ impl ProbeResult {
 trait Probe {
     fn dependency(&self) -> Dependency;
 
-    fn check(&mut self, needs: &Arc<Requirements>) -> impl Future<Output = ProbeResult> + Send;
+    fn check(&mut self, requirements: &Arc<Requirements>) -> impl Future<Output = ProbeResult> + Send;
 }
 
 /// Repeats a check while a task needs it, and publishes its results.
-async fn repeat<P: Probe>(mut probe: P, mut needs: watch::Receiver<Arc<Requirements>>, found: watch::Sender<Findings>) {
-    let of = probe.dependency();
-    while needs.wait_for(|needs| needs.has(of)).await.is_ok() {
-        let next = Instant::now() + PERIOD;
-        let present = needs.borrow_and_update().clone();
-        let ProbeResult { failure, blocked } = probe.check(&present).await;
-        let finding = failure.map_or(Finding::Passed, Finding::Failed);
+async fn run_probe<P: Probe>(
+    mut probe: P,
+    mut requirements: watch::Receiver<Arc<Requirements>>,
+    findings_tx: watch::Sender<DependencyChecks>,
+) {
+    let dependency = probe.dependency();
+    while requirements.wait_for(|requirements| requirements.has(dependency)).await.is_ok() {
+        let next_check_at = Instant::now() + PROBE_INTERVAL;
+        let current_requirements = requirements.borrow_and_update().clone();
+        let ProbeResult { failure, blocked } = probe.check(&current_requirements).await;
+        let finding = failure.map_or(CheckResult::Passed, CheckResult::Failed);
         let blocked = Arc::new(blocked);
-        found.send_if_modified(|findings| {
-            let Some(known) = findings.all.get_mut(&of) else { return false };
-            if findings.blocked_by.insert(of, blocked.clone()) == Some(blocked) && *known == finding {
+        findings_tx.send_if_modified(|findings| {
+            let Some(last_finding) = findings.by_dependency.get_mut(&dependency) else { return false };
+            if findings.blocked_by.insert(dependency, blocked.clone()) == Some(blocked) && *last_finding == finding {
                 return false;
             }
-            let check = of.as_str();
-            match (&*known, &finding) {
-                (Finding::Failed(_), Finding::Failed(_)) => {}
-                (_, Finding::Failed(why)) => warn!(check, "task dependency check failed: {why}"),
-                (Finding::Failed(_), _) => info!(check, "this agent can use {} again", of.name()),
+            let check = dependency.as_str();
+            match (&*last_finding, &finding) {
+                (CheckResult::Failed(_), CheckResult::Failed(_)) => {}
+                (_, CheckResult::Failed(reason)) => warn!(check, "task dependency check failed: {reason}"),
+                (CheckResult::Failed(_), _) => info!(check, "this agent can use {} again", dependency.name()),
                 _ => {}
             }
-            *known = finding;
+            *last_finding = finding;
             true
         });
         tokio::select! {
-            () = sleep_until(next) => {}
-            _ = needs.changed() => {}
+            () = sleep_until(next_check_at) => {}
+            _ = requirements.changed() => {}
         }
     }
 }
 
 /// Forwards the members' eligibility reports while this agent is the leader.
-async fn collect(
-    members: Arc<MemberHealthService>,
+async fn collect_eligibility_reports(
+    member_health: Arc<MemberHealthService>,
     mut lease: watch::Receiver<Option<Lease>>,
-    reports: mpsc::Sender<BTreeMap<MemberId, EligibilityReport>>,
+    reports_tx: mpsc::Sender<BTreeMap<MemberId, EligibilityReport>>,
 ) {
-    let mut period = tokio::time::interval(REPORT_PERIOD);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(REPORT_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        period.tick().await;
+        ticker.tick().await;
         let is_leader = lease.wait_for(Option::is_some).await.is_ok();
-        if !is_leader || reports.send(members.eligibility_reports().await).await.is_err() {
+        if !is_leader || reports_tx.send(member_health.eligibility_reports().await).await.is_err() {
             return;
         }
     }

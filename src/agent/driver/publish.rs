@@ -9,10 +9,10 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
 use quorate_core::definition::spec::Executors;
-use quorate_core::roster::DefinitionDiff;
+use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
 use quorate_proto::{Epoch, MemberId};
-use quorate_report::health::{Findings, Health};
+use quorate_report::health::{DependencyChecks, Health};
 use quorate_report::metrics::Metrics;
 use quorate_report::tasks_snapshot::{SourceReport, TasksSnapshot};
 use quorate_run::runner::ProgressTable;
@@ -28,13 +28,13 @@ use crate::settings::Settings;
 use crate::snapshot::{ClusterHistory, ClusterSnapshot};
 
 /// The channels that publish the agent's state, and the data needed to build that state.
-pub(super) struct Published {
+pub(super) struct Publisher {
     pub(super) history: ClusterHistory,
     pub(super) cluster: watch::Sender<Arc<ClusterSnapshot>>,
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
     pub(super) events: Arc<EventStream>,
-    pub(super) findings: Findings,
+    pub(super) findings: DependencyChecks,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
     differences: BTreeMap<MemberId, BTreeMap<TaskName, DefinitionDiff>>,
@@ -43,27 +43,27 @@ pub(super) struct Published {
     /// The progress update counter at the last publication.
     progress_version: u64,
     /// Whether runs are delegated to members (`executors = "members"`).
-    delegates: bool,
+    delegation_enabled: bool,
 }
 
-impl Published {
+impl Publisher {
     /// Creates the initial state, which contains only the members.
     pub(super) fn new(settings: &Settings, peer: &PeerHandle) -> Self {
-        let sealed = settings.network.is_some().then(|| settings.storage.at_rest.encrypts());
-        let mut history = ClusterHistory::new(settings.network.is_some(), sealed);
-        let first = history.snapshot(&peer.views.borrow(), false);
+        let encrypts_at_rest = settings.network.is_some().then(|| settings.storage.at_rest.encrypts());
+        let mut history = ClusterHistory::new(settings.network.is_some(), encrypts_at_rest);
+        let initial_snapshot = history.snapshot(&peer.views.borrow(), false);
         Self {
             history,
-            cluster: watch::Sender::new(first),
+            cluster: watch::Sender::new(initial_snapshot),
             tasks: watch::Sender::new(Arc::new(TasksSnapshot::default())),
             health: watch::Sender::new(Health::default()),
             events: Arc::default(),
-            findings: Findings::default(),
+            findings: DependencyChecks::default(),
             metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
             disk_full: None,
             progress_version: 0,
-            delegates: settings.runs.executors == Executors::Members,
+            delegation_enabled: settings.runs.executors == Executors::Members,
         }
     }
 
@@ -75,35 +75,35 @@ impl Published {
         sources: BTreeMap<quorate_core::definition::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
-        let (mut view, shown) = (Self::view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
-        let too_old = view.version.require(Feature::Delegation).err();
-        if let Some(why) = too_old.filter(|why| self.delegates && !why.agents.is_empty()) {
-            Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {why}"));
+        let (mut view, snapshot) = (Self::view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
+        let version_error = view.version.require(Feature::Delegation).err();
+        if let Some(reason) = version_error.filter(|reason| self.delegation_enabled && !reason.agents.is_empty()) {
+            Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {reason}"));
         }
-        let leading = shown.is_some();
+        let is_leader = snapshot.is_some();
         self.progress_version = progress.update_count();
-        let tasks = shown.map(|shown| {
+        let tasks = snapshot.map(|snapshot| {
             let Snapshot {
                 tasks,
                 specs,
-                one_off_runs: trials,
+                one_off_runs,
                 deleted,
-                config_differences: differs,
+                config_differences,
                 pause,
                 plans,
                 revisions,
                 executors,
-            } = Snapshot::clone(shown);
+            } = Snapshot::clone(snapshot);
             let progress = progress.all();
             let mut differences = self.differences.clone();
-            differences.extend((!differs.is_empty()).then(|| (view.observer.clone(), differs)));
+            differences.extend((!config_differences.is_empty()).then(|| (view.observer.clone(), config_differences)));
             TasksSnapshot {
-                is_leader: leading,
+                is_leader,
                 tasks,
                 specs,
                 differences,
                 sources,
-                unlisted_runs: trials,
+                unlisted_runs: one_off_runs,
                 progress,
                 deleted,
                 pause,
@@ -112,23 +112,23 @@ impl Published {
                 executors,
             }
         });
-        self.metrics.observe_view(&view, leading);
+        self.metrics.observe_view(&view, is_leader);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
-        self.cluster.send_replace(self.history.snapshot(&view, leading));
+        self.cluster.send_replace(self.history.snapshot(&view, is_leader));
         self.events.observe(&self.cluster.borrow());
-        let health = readiness::health(&view, coordinator.leadership(), leading, self.disk_full.as_deref());
-        self.health.send_replace(Health { findings: self.findings.clone(), ..health });
+        let health = readiness::health(&view, coordinator.leadership(), is_leader, self.disk_full.as_deref());
+        self.health.send_replace(Health { dependency_checks: self.findings.clone(), ..health });
     }
 
     /// Returns the view to publish, including the reason if this agent cannot become the leader.
     fn view_to_publish(view: &Arc<View>, leadership: &LeadershipState) -> Arc<View> {
-        let Some(why) = leadership.unreadable_reason() else { return view.clone() };
-        let mut shown = View::clone(view);
-        if shown.leader.is_none() {
-            why.clone_into(&mut shown.reason);
+        let Some(reason) = leadership.unreadable_reason() else { return view.clone() };
+        let mut annotated_view = View::clone(view);
+        if annotated_view.leader.is_none() {
+            reason.clone_into(&mut annotated_view.reason);
         }
-        shown.alarms.push(why.to_owned());
-        Arc::new(shown)
+        annotated_view.alarms.push(reason.to_owned());
+        Arc::new(annotated_view)
     }
 
     /// Whether a run has made progress since the last publication.
@@ -139,7 +139,7 @@ impl Published {
     /// Updates metrics and disk status from a cluster event. Returns whether the state must be published again.
     pub(super) fn observe(&mut self, event: &Event) -> bool {
         match event {
-            Event::DiskFull { why } => self.disk_full = Some(why.clone()),
+            Event::DiskFull { reason } => self.disk_full = Some(reason.clone()),
             Event::DiskOk => self.disk_full = None,
             Event::Claiming { .. } => self.metrics.record_election(),
             Event::MemberSuspect { .. } => self.metrics.record_suspicion(),
@@ -157,25 +157,41 @@ impl Published {
             return;
         }
         self.cluster.send_replace(self.history.snapshot(&view, false));
-        let (me, seen) = (view.observer.clone(), self.history.leaderships());
-        let newest = seen.last().filter(|of| of.leader == me && of.until.is_none());
-        let (from, why) = newest.map_or((clock::utc(), String::new()), |of| (of.from, of.why.clone()));
-        let own = PastLeader { leader: me, epoch, from, until: None, why, end: String::new() };
-        runtime::spawn(epochs::record_term(peer.replica.clone(), own, seen));
+        let (local_id, observed_terms) = (view.observer.clone(), self.history.past_leaders());
+        let current_term = observed_terms.last().filter(|term| term.leader == local_id && term.ended_at.is_none());
+        let (started_at, reason) =
+            current_term.map_or((clock::utc(), String::new()), |term| (term.started_at, term.election_reason.clone()));
+        let new_term = PastLeader {
+            leader: local_id,
+            epoch,
+            started_at,
+            ended_at: None,
+            election_reason: reason,
+            end_reason: String::new(),
+        };
+        runtime::spawn(epochs::record_term(peer.replica.clone(), new_term, observed_terms));
     }
 
     /// Records how another agent's configuration differs from the leader's. Returns whether anything changed.
-    pub(super) fn record_differences(&mut self, agent: MemberId, differs: BTreeMap<TaskName, DefinitionDiff>) -> bool {
-        if self.differences.get(&agent).map_or(differs.is_empty(), |known| *known == differs) {
+    pub(super) fn record_differences(
+        &mut self,
+        agent: MemberId,
+        config_differences: BTreeMap<TaskName, DefinitionDiff>,
+    ) -> bool {
+        if self
+            .differences
+            .get(&agent)
+            .map_or(config_differences.is_empty(), |previous| *previous == config_differences)
+        {
             return false;
         }
-        if differs.is_empty() {
+        if config_differences.is_empty() {
             info!(member = %agent, %agent, "member's task configuration matches the leader's again");
             self.differences.remove(&agent);
         } else {
-            let tasks: Vec<&str> = differs.keys().map(TaskName::as_str).collect();
+            let tasks: Vec<&str> = config_differences.keys().map(TaskName::as_str).collect();
             warn!(member = %agent, %agent, tasks = tasks.join(","), "member's configuration files define tasks differently from the leader's");
-            self.differences.insert(agent, differs);
+            self.differences.insert(agent, config_differences);
         }
         true
     }

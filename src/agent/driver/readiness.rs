@@ -13,76 +13,84 @@ fn check(name: &'static str, failure: Option<String>, success: impl Into<String>
 }
 
 /// Computes this process's health. `tasks_loaded` means that it is the leader and has loaded the stored tasks.
-pub(super) fn health(view: &View, leadership: &LeadershipState, shows_tasks: bool, disk_full: Option<&str>) -> Health {
+pub(super) fn health(view: &View, leadership: &LeadershipState, tasks_loaded: bool, disk_full: Option<&str>) -> Health {
     let stopping = leadership.is_stopping().then_some("stopping");
-    let ending = stopping.or(leadership.is_leaving().then_some("leaving the cluster permanently"));
+    let shutdown_reason = stopping.or(leadership.is_leaving().then_some("leaving the cluster permanently"));
     let bootstrapping = (!view.formed).then(|| view.reason.clone());
     let is_stranded = view.has_stranded_learners && !view.members.iter().any(|it| it.id == view.observer && it.voter);
-    let no_vote = if is_stranded {
+    let vote_failure = if is_stranded {
         Some(format!("this agent {STRANDED_LEARNER_ADVICE}"))
     } else {
-        view.readiness_obstacle.as_ref().map(|why| format!("{why}; wait before you stop another agent"))
+        view.readiness_obstacle.as_ref().map(|reason| format!("{reason}; wait before you stop another agent"))
     };
-    let no_data =
-        replication_failure(view).or_else(|| catch_up_reason(view, leadership, shows_tasks).map(str::to_owned));
+    let catch_up_failure =
+        replication_failure(view).or_else(|| catch_up_reason(view, leadership, tasks_loaded).map(str::to_owned));
     let checks = vec![
         quorum_check(view, bootstrapping.clone()),
-        check("leader", no_leader_reason(view, leadership), leader(view)),
-        check("caught-up", no_data, "this agent has the leader's data"),
-        check("vote", no_vote, "this agent is a voter, or does not need to be one"),
+        check("leader", no_leader_reason(view, leadership), describe_leader(view)),
+        check("caught-up", catch_up_failure, "this agent has the leader's data"),
+        check("vote", vote_failure, "this agent is a voter, or does not need to be one"),
         check("disk", disk_full.map(str::to_owned), "the disk is writable"),
-        check("stopping", ending.map(str::to_owned), "not stopping"),
+        check("stopping", shutdown_reason.map(str::to_owned), "not stopping"),
     ];
     Health {
-        not_ready: stopping.or(disk_full).or(leadership.unreadable_reason()).map(str::to_owned).or(bootstrapping),
+        not_ready_reason: stopping
+            .or(disk_full)
+            .or(leadership.unreadable_reason())
+            .map(str::to_owned)
+            .or(bootstrapping),
         checks,
         ..Health::default()
     }
 }
 
 /// Returns why no leader would accept a change from clients of this agent.
-fn no_leader_reason(view: &View, tenure: &LeadershipState) -> Option<String> {
+fn no_leader_reason(view: &View, leadership: &LeadershipState) -> Option<String> {
     let Some(leader) = &view.leader else {
-        let why = if view.reason.is_empty() { "an election is in progress" } else { &view.reason };
-        return Some(format!("no leader is known: {why}"));
+        let reason = if view.reason.is_empty() { "an election is in progress" } else { &view.reason };
+        return Some(format!("no leader is known: {reason}"));
     };
     if *leader != view.observer {
         return None;
     }
-    if tenure.is_transferring() {
+    if leadership.is_transferring() {
         return Some("this leader is transferring leadership".to_owned());
     }
-    if tenure.lease().is_none() {
+    if leadership.lease().is_none() {
         return Some("this leader's lease is suspended".to_owned());
     }
     (!view.reason.is_empty()).then(|| view.reason.clone())
 }
 
 /// Returns why this agent's data is not complete yet.
-fn catch_up_reason(view: &View, leadership: &LeadershipState, shows_tasks: bool) -> Option<&'static str> {
+fn catch_up_reason(view: &View, leadership: &LeadershipState, tasks_loaded: bool) -> Option<&'static str> {
     if leadership.lease().is_some() {
-        return (!shows_tasks).then_some("this new leader is still reading the stored tasks");
+        return (!tasks_loaded).then_some("this new leader is still reading the stored tasks");
     }
-    let follows = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
-    (follows && !view.caught_up).then_some("this agent is still fetching data from the leader")
+    let is_follower = view.leader.is_some() && view.mode == LeadershipMode::Quorum;
+    (is_follower && !view.caught_up).then_some("this agent is still fetching data from the leader")
 }
 
 /// Returns why this follower cannot replicate with the leader. Other faults do not keep it from processing a change.
 fn replication_failure(view: &View) -> Option<String> {
     let leader = view.leader.as_ref().filter(|leader| **leader != view.observer)?;
     let fault = view.replication_faults.iter().find(|it| it.involves(leader) && it.involves(&view.observer))?;
-    let mut described = faults::describe(view).into_iter();
-    described.find(|(member, cause, _)| (*member, *cause) == (&fault.member, fault.cause)).map(|(.., text)| text)
+    let mut descriptions = faults::describe(view).into_iter();
+    descriptions.find(|(member, cause, _)| (*member, *cause) == (&fault.member, fault.cause)).map(|(.., text)| text)
 }
 
-fn leader(view: &View) -> String {
+fn describe_leader(view: &View) -> String {
     view.leader.as_ref().map_or_else(String::new, |leader| format!("{leader} is the leader in epoch {}", view.epoch))
 }
 
 fn quorum_check(view: &View, bootstrapping: Option<String>) -> Check {
-    let count = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.quorum_size);
+    let voter_summary = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.quorum_size);
     // Only the leader of a pair knows that it has the vote of the Consul witness.
     let has_witness_vote = view.tiebreaker.is_some() && view.leader.as_ref().is_some_and(|it| *it != view.observer);
-    let few = view.mode == LeadershipMode::Quorum && view.voters_alive < view.quorum_size && !has_witness_vote;
-    check("majority", bootstrapping.or_else(|| few.then(|| format!("no quorum: {count}"))), count)
+    let below_quorum = view.mode == LeadershipMode::Quorum && view.voters_alive < view.quorum_size && !has_witness_vote;
+    check(
+        "majority",
+        bootstrapping.or_else(|| below_quorum.then(|| format!("no quorum: {voter_summary}"))),
+        voter_summary,
+    )
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_base::runtime;
 use quorate_core::coordinator::{ApprovedPlan, CallId, ChangeResponse, Snapshot};
 use quorate_core::delegation::calls::Reply;
+use quorate_core::registry::TaskRevision;
 use quorate_core::revision::RevisionContent;
-use quorate_core::roster::TaskRevision;
 use quorate_core::task::TaskName;
 use quorate_peer::replica::Replica;
 use quorate_proto::codec;
@@ -23,52 +23,57 @@ pub(super) type Responder = Box<dyn FnOnce(Result<ChangeResponse, ChangeError>) 
 /// The callers that wait for the coordinator.
 #[derive(Default)]
 pub(super) struct Callers {
-    last: u64,
-    waiting: BTreeMap<CallId, Responder>,
+    last_id: u64,
+    responders: BTreeMap<CallId, Responder>,
 }
 
 impl Callers {
     pub(super) fn next_id(&mut self) -> CallId {
-        self.last += 1;
-        CallId(self.last)
+        self.last_id += 1;
+        CallId(self.last_id)
     }
 
     pub(super) fn add(&mut self, responder: Responder) -> CallId {
         let id = self.next_id();
-        self.waiting.insert(id, responder);
+        self.responders.insert(id, responder);
         id
     }
 
     /// Adds a caller that may stop waiting. The future delivers its response, and returns whether the caller left
     /// first.
-    pub(super) fn add_watched(
+    pub(super) fn add_cancelable(
         &mut self,
         mut reply: ReplyTo<ChangeResponse>,
     ) -> (CallId, impl Future<Output = bool> + use<>) {
         let (relay, response) = oneshot::channel();
         let id = self.add(Box::new(|result| drop(relay.send(result))));
-        let is_gone = async move {
+        let disconnected = async move {
             tokio::select! {
                 result = response => drop(result.map(|result| reply.send(result).is_ok())),
                 () = reply.closed() => return true,
             }
             false
         };
-        (id, is_gone)
+        (id, disconnected)
     }
 
     pub(super) fn respond(&mut self, id: CallId, result: Result<ChangeResponse, ChangeError>) {
-        if let Some(responder) = self.waiting.remove(&id) {
+        if let Some(responder) = self.responders.remove(&id) {
             responder(result);
         }
     }
 }
 
 /// Responds with a task's plan and its text. `snapshot` holds the committed tasks if this agent is the leader.
-pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: TaskName, reply: ReplyTo<PlanDetail>) {
-    match shown {
+pub(super) fn show_plan(
+    snapshot: Option<&Arc<Snapshot>>,
+    replica: &Replica,
+    task: TaskName,
+    reply: ReplyTo<PlanDetail>,
+) {
+    match snapshot {
         None => return drop(reply.send(Err(ChangeError::NotLeader))),
-        Some(shown) if !shown.tasks.iter().any(|it| it.name == task && !it.deleted) => {
+        Some(snapshot) if !snapshot.tasks.iter().any(|it| it.name == task && !it.deleted) => {
             return drop(reply.send(Err(ChangeError::Unknown(task))));
         }
         Some(_) => {}
@@ -80,19 +85,19 @@ pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: 
                 Ok(PlanDetail { view: record.view(decision), text: record.text, changes: record.changes })
             }
             Ok(None) => Err(ChangeError::no_plan(&task)),
-            Err(why) => Err(ChangeError::Failed(why.to_string())),
+            Err(error) => Err(ChangeError::Failed(error.to_string())),
         }));
     });
 }
 
 /// Responds with the stored files of a revision's module.
 pub(super) fn read_module(
-    contents: Arc<RevisionFileLoader>,
+    file_loader: Arc<RevisionFileLoader>,
     revision: Arc<TaskRevision>,
     reply: ReplyTo<RevisionContent>,
 ) {
     runtime::spawn(async move {
-        drop(reply.send(contents.load(&revision).await.map_err(|why| ChangeError::Failed(why.to_string()))));
+        drop(reply.send(file_loader.load(&revision).await.map_err(|error| ChangeError::Failed(error.to_string()))));
     });
 }
 
@@ -105,19 +110,19 @@ pub(super) fn send_approved_plan(
     let approved = match approved {
         Ok(Some(approved)) => approved,
         Ok(None) => return drop(reply.send(Reply::Plan(None))),
-        Err(refusal) => return drop(reply.send(refusal)),
+        Err(rejection) => return drop(reply.send(rejection)),
     };
     let replica = replica.clone();
     runtime::spawn(async move {
         drop(reply.send(match plans::read(&replica, &approved.task).await {
-            Ok(found) => {
-                let record = found
+            Ok(stored_plan) => {
+                let record = stored_plan
                     .filter(|(record, _)| record.run == approved.plan.id)
                     .map(|(record, _)| approved.for_run(record));
-                let by = approved.plan.decision.as_ref().map(|decision| decision.by.clone());
-                Reply::Plan(record.and_then(|record| codec::encode(&record).ok()).zip(by))
+                let approver = approved.plan.decision.as_ref().map(|decision| decision.by.clone());
+                Reply::Plan(record.and_then(|record| codec::encode(&record).ok()).zip(approver))
             }
-            Err(why) => Reply::Refused(why.to_string()),
+            Err(error) => Reply::Rejected(error.to_string()),
         }));
     });
 }

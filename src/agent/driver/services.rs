@@ -14,13 +14,13 @@ use quorate_run::state::{ChangeHolds, ReplaceState, RunCredentials};
 use tokio::sync::{mpsc, watch};
 
 use super::peer_handle::PeerHandle;
-use super::publish::Published;
+use super::publish::Publisher;
 use crate::access::Authorizer;
 use crate::backup::Backup;
 use crate::handle::{Handle, Snapshots};
 use crate::keyring::KeyringService;
 use crate::member_health::MemberHealthService;
-use crate::notices::{self, Notifier};
+use crate::notifications::{self, Notifier};
 use crate::request::{self, AgentRequestError, ChangeError, FromResponse, Message, Request};
 use crate::settings::Settings;
 
@@ -39,23 +39,24 @@ impl Services {
     pub(super) fn start(
         settings: &Settings,
         peer: &PeerHandle,
-        published: &Published,
+        publisher: &Publisher,
         requests: mpsc::Sender<Message>,
     ) -> Self {
         let (replica, views, control) = (&peer.replica, &peer.views, &peer.control);
         let authorizer =
             Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), peer.lease.subscribe()));
         runtime::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
-        peer.metrics.read_from(Sources {
+        peer.metrics.set_sources(Sources {
             data_dir: settings.storage.data_dir.clone(),
             role: settings.cluster.role,
-            tasks: published.tasks.subscribe(),
-            health: published.health.subscribe(),
+            tasks: publisher.tasks.subscribe(),
+            health: publisher.health.subscribe(),
             tokens: authorizer.watch_token_table(),
         });
         let lease = || peer.lease.subscribe();
-        let (holds, plans) = (holds_callback(requests.clone()), replace_state_callback(requests));
-        let state_service = ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), holds, plans);
+        let (change_holds, replace_state) = (holds_callback(requests.clone()), replace_state_callback(requests));
+        let state_service =
+            ClusterState::new(replica.clone(), lease(), views.clone(), control.clone(), change_holds, replace_state);
         let keyring = KeyringService::new(peer.keys.clone(), replica.clone(), lease(), views.clone(), control.clone());
         Self {
             authorizer,
@@ -67,19 +68,19 @@ impl Services {
     }
 
     /// Builds the API's handle and starts a notifier for each of `senders`.
-    pub(super) fn handle(
+    pub(super) fn into_handle(
         self,
         settings: &Settings,
         peer: &PeerHandle,
-        published: &Published,
+        publisher: &Publisher,
         log_reader: LogReader,
         requests: mpsc::Sender<Message>,
         senders: Vec<Sender>,
     ) -> Handle {
-        let (cluster, tasks) = (published.cluster.subscribe(), published.tasks.subscribe());
-        let event_stream = published.events.clone();
+        let (cluster, tasks) = (publisher.cluster.subscribe(), publisher.tasks.subscribe());
+        let event_stream = publisher.events.clone();
 
-        notices::start(senders, |sender| Notifier {
+        notifications::start(senders, |sender| Notifier {
             sender,
             cluster_name: settings.cluster.name.clone(),
             events: event_stream.clone(),
@@ -90,9 +91,9 @@ impl Services {
             metrics: peer.metrics.clone(),
         });
         let metrics: Arc<dyn MetricsText> = peer.metrics.clone();
-        let health = published.health.subscribe();
+        let health = publisher.health.subscribe();
         let (views, control, replica) = (peer.views.clone(), peer.control.clone(), peer.replica.clone());
-        let vitals = MemberHealthService::new(
+        let member_health = MemberHealthService::new(
             views,
             health.clone(),
             metrics.clone(),
@@ -110,8 +111,8 @@ impl Services {
             event_stream,
             logs: Some(Arc::new(log_reader)),
             keyring: Some(Arc::new(self.keyring)),
-            member_health: Some(Arc::new(vitals)),
-            objects: settings.api.objects.clone(),
+            member_health: Some(Arc::new(member_health)),
+            task_objects: settings.api.task_objects.clone(),
             metrics,
             authorizer: self.authorizer,
         }
@@ -131,7 +132,7 @@ fn replace_state_callback(requests: mpsc::Sender<Message>) -> ReplaceState {
 /// Sends a coordinator request. An agent whose loop has exited is treated as not being the leader.
 async fn request<T: FromResponse>(requests: mpsc::Sender<Message>, request: Request) -> Result<T, ChangeError> {
     request::request(&requests, request).await.map_err(|error| match error {
-        AgentRequestError::Refused(error) => error,
-        AgentRequestError::Stopping | AgentRequestError::NoAnswer => ChangeError::NotLeader,
+        AgentRequestError::Rejected(error) => error,
+        AgentRequestError::Stopping | AgentRequestError::NoResponse => ChangeError::NotLeader,
     })
 }

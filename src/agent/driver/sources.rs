@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::NewQueries;
-use quorate_core::definition::{Fault, Query, SourceId};
-use quorate_core::task::Seen;
+use quorate_core::definition::{Query, QueryFault, SourceId};
+use quorate_core::task::SeenNames;
 use quorate_report::tasks_snapshot::{SourceFault, SourceReport};
 use quorate_run::runner::{Runner, lister};
 use quorate_source::inventory;
@@ -18,7 +18,7 @@ use quorate_source::{Health, Registry, Resources, Update};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use self::resources::EarlierStates;
+use self::resources::ExistingStates;
 use super::Seeds;
 use crate::settings::Settings;
 
@@ -33,18 +33,18 @@ pub(super) struct Sources {
     /// The watched queries for which no task has created resources. Shared with the sources.
     new_queries: Arc<Mutex<NewQueries>>,
     reports: BTreeMap<SourceId, SourceReport>,
-    is_reported: bool,
+    faults_reported: bool,
 }
 
 impl Sources {
     /// Sets up the sources without querying them. An update holds only an [`Arc`], so the channel is unbounded.
     pub(super) async fn start(
         settings: &Settings,
-        seed: &Seeds,
+        seeds: &Seeds,
         runner: Arc<Runner>,
     ) -> (Self, mpsc::UnboundedReceiver<Update>) {
         let (updates, receiver) = mpsc::unbounded_channel();
-        let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seed.session), &updates).await;
+        let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seeds.session), &updates).await;
         let sources = Self {
             registry: Arc::new(registry),
             runner,
@@ -53,22 +53,22 @@ impl Sources {
             watched: BTreeMap::new(),
             new_queries: Arc::default(),
             reports: BTreeMap::new(),
-            is_reported: false,
+            faults_reported: false,
         };
         sources.set_inventories(&settings.tasks.inventories);
         (sources, receiver)
     }
 
     /// Applies reloaded inventories. Tasks may already be waiting for a new one.
-    pub(super) fn reload(&mut self, inventories: &[inventory::Settings], new: NewQueries) {
+    pub(super) fn reload(&mut self, inventories: &[inventory::Settings], new_queries: NewQueries) {
         self.set_inventories(inventories);
-        self.watch(self.watched.values().flatten().cloned().collect_set(), new);
+        self.watch(self.watched.values().flatten().cloned().collect_set(), new_queries);
     }
 
-    fn set_inventories(&self, all: &[inventory::Settings]) {
+    fn set_inventories(&self, inventories: &[inventory::Settings]) {
         let lister =
             |settings: &inventory::Settings| lister(settings, self.runner.environment.clone(), self.exe.clone());
-        self.registry.set_inventories(all, lister, &self.updates);
+        self.registry.set_inventories(inventories, lister, &self.updates);
     }
 
     /// Returns the state of each source that a task uses.
@@ -77,8 +77,8 @@ impl Sources {
     }
 
     /// Watches exactly these queries.
-    pub(super) fn watch(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
-        self.new_queries = Arc::new(Mutex::new(new));
+    pub(super) fn watch(&mut self, queries: BTreeSet<Query>, new_queries: NewQueries) {
+        self.new_queries = Arc::new(Mutex::new(new_queries));
         let resources = self.resources();
         let mut watched = by_source(queries);
         for id in self.watched.keys() {
@@ -91,38 +91,38 @@ impl Sources {
         }
         watched.retain(|_, queries| !queries.is_empty());
         self.watched = watched;
-        self.renew_reports();
+        self.sync_reports();
     }
 
     /// Adds watches for these queries and keeps the existing ones. `new_queries` covers only the added queries.
-    pub(super) fn watch_also(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
-        let mut all_new = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn add_watches(&mut self, queries: BTreeSet<Query>, new_queries: NewQueries) {
+        let mut all_new_queries = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner);
         for query in &queries {
-            all_new.remove(query);
+            all_new_queries.remove(query);
         }
-        all_new.extend(new);
-        drop(all_new);
+        all_new_queries.extend(new_queries);
+        drop(all_new_queries);
         let resources = self.resources();
         for (id, added) in by_source(queries) {
-            let all = self.watched.entry(id.clone()).or_default();
-            all.extend(added.iter().cloned());
+            let watched_queries = self.watched.entry(id.clone()).or_default();
+            watched_queries.extend(added.iter().cloned());
             if let Ok(source) = self.registry.get(&id) {
-                source.watch_also(&added, all, &resources);
+                source.add_watches(&added, watched_queries, &resources);
             }
         }
-        self.renew_reports();
+        self.sync_reports();
     }
 
     fn resources(&self) -> Arc<dyn Resources> {
-        Arc::new(EarlierStates {
-            new: self.new_queries.clone(),
+        Arc::new(ExistingStates {
+            new_queries: self.new_queries.clone(),
             runner: self.runner.clone(),
             consul: self.registry.consul_client(),
         })
     }
 
     /// Adds and removes status reports so that there is one per watched source.
-    fn renew_reports(&mut self) {
+    fn sync_reports(&mut self) {
         self.reports.retain(|id, _| self.watched.contains_key(id));
         for id in self.watched.keys() {
             let address = || self.registry.get(id).map(|source| source.health().address).unwrap_or_default();
@@ -131,23 +131,23 @@ impl Sources {
                 .or_insert_with(|| SourceReport { address: address(), ..SourceReport::default() });
         }
         // Report the faults again, in case a task has just started using one of these queries.
-        self.is_reported = false;
+        self.faults_reported = false;
     }
 
     /// See [`quorate_source::Source::expect`].
-    pub(super) fn expect(&self, expected: BTreeMap<Query, Seen>) {
-        for (query, seen) in expected {
+    pub(super) fn expect(&self, expected: BTreeMap<Query, SeenNames>) {
+        for (query, last_observed) in expected {
             if let Ok(source) = self.registry.get(&query.source()) {
-                source.expect(&query, seen);
+                source.set_baseline(&query, last_observed);
             }
         }
     }
 
     /// Reruns the queries against their sources.
-    pub(super) fn refresh(&self, queries: BTreeSet<Query>, asked: std::time::Duration) {
+    pub(super) fn refresh(&self, queries: BTreeSet<Query>, requested_at: std::time::Duration) {
         for (id, queries) in by_source(queries) {
             if let Ok(source) = self.registry.get(&id) {
-                source.refresh_queries(queries, asked);
+                source.refresh_queries(queries, requested_at);
             }
         }
     }
@@ -161,73 +161,84 @@ impl Sources {
     }
 
     /// Returns the queries that fail and why, if a report has changed.
-    pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, Fault>> {
-        let mut all = BTreeMap::new();
+    pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, QueryFault>> {
+        let mut all_faults = BTreeMap::new();
         for (id, queries) in &self.watched {
-            let Health { address, faults, waiting, warnings, quote } = match self.registry.get(id) {
+            let Health { address, faults, waiting, warnings, excerpt: error_detail } = match self.registry.get(id) {
                 Ok(source) => source.health(),
                 Err(fault) => Health {
                     faults: queries.iter().map(|query| (query.clone(), fault.clone())).collect_map(),
                     ..Health::default()
                 },
             };
-            let before = self.reports.entry(id.clone()).or_default();
+            let previous = self.reports.entry(id.clone()).or_default();
             let report = SourceReport {
                 address,
                 watched: queries.len(),
                 waiting,
-                faults: group_by_message(&faults, &quote, &before.faults),
+                faults: group_by_message(&faults, &error_detail, &previous.faults),
                 warnings,
             };
-            if report != *before {
-                log_changes(id, before, &report);
-                (*before, self.is_reported) = (report, false);
+            if report != *previous {
+                log_changes(id, previous, &report);
+                (*previous, self.faults_reported) = (report, false);
             }
-            all.extend(faults);
+            all_faults.extend(faults);
         }
-        (!std::mem::replace(&mut self.is_reported, true)).then_some(all)
+        (!std::mem::replace(&mut self.faults_reported, true)).then_some(all_faults)
     }
 }
 
 pub(super) fn by_source(queries: impl IntoIterator<Item = Query>) -> BTreeMap<SourceId, BTreeSet<Query>> {
-    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
     for query in queries {
-        all.entry(query.source()).or_default().insert(query);
+        groups.entry(query.source()).or_default().insert(query);
     }
-    all
+    groups
 }
 
-fn log_changes(source: &SourceId, before: &SourceReport, now: &SourceReport) {
-    let (address, reported) = (&now.address, before.faults.iter().map(|fault| &fault.error).collect_set());
-    for SourceFault { error, queries, .. } in now.faults.iter().filter(|fault| !reported.contains(&fault.error)) {
-        let (first, others) = queries.split_at(queries.len().min(3));
-        let (queries, more) = (first.join(", "), others.len());
-        warn!(address, queries, more, "{source} cannot be read; retrying and using the last known data: {error}");
+fn log_changes(source: &SourceId, previous: &SourceReport, current: &SourceReport) {
+    let (address, previous_errors) = (&current.address, previous.faults.iter().map(|fault| &fault.error).collect_set());
+    for SourceFault { error, queries, .. } in
+        current.faults.iter().filter(|fault| !previous_errors.contains(&fault.error))
+    {
+        let (listed_queries, omitted_queries) = queries.split_at(queries.len().min(3));
+        let (queries, omitted_count) = (listed_queries.join(", "), omitted_queries.len());
+        warn!(
+            address,
+            queries,
+            more = omitted_count,
+            "{source} cannot be read; retrying and using the last known data: {error}"
+        );
     }
-    if now.faults.is_empty() && !before.faults.is_empty() {
+    if current.faults.is_empty() && !previous.faults.is_empty() {
         info!(address, "{source} is responding again");
     }
-    for warning in now.warnings.iter().filter(|warning| !before.warnings.contains(warning)) {
+    for warning in current.warnings.iter().filter(|warning| !previous.warnings.contains(warning)) {
         warn!(address, "{warning}");
     }
 }
 
 /// Groups faults by message, because all queries fail the same way when their source is unavailable.
-fn group_by_message(faults: &BTreeMap<Query, Fault>, quote: &str, before: &[SourceFault]) -> Vec<SourceFault> {
-    let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+fn group_by_message(
+    faults: &BTreeMap<Query, QueryFault>,
+    error_detail: &str,
+    previous: &[SourceFault],
+) -> Vec<SourceFault> {
+    let mut queries_by_message: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (query, fault) in faults {
-        all.entry(fault.text.clone()).or_default().push(query.to_string());
+        queries_by_message.entry(fault.message.clone()).or_default().push(query.to_string());
     }
     // The message may change while the queries keep failing.
-    let since = |error: &str, queries: &[String]| {
-        before
+    let failing_since = |error: &str, queries: &[String]| {
+        previous
             .iter()
             .find(|fault| fault.error == error || fault.queries == queries)
             .map_or_else(clock::utc, |fault| fault.since)
     };
-    let fault = |(summary, queries): (String, Vec<String>)| {
-        let error = if quote.is_empty() { summary.clone() } else { format!("{summary}: {quote}") };
-        SourceFault { since: since(&error, &queries), error, summary, queries }
+    let to_fault = |(summary, queries): (String, Vec<String>)| {
+        let error = if error_detail.is_empty() { summary.clone() } else { format!("{summary}: {error_detail}") };
+        SourceFault { since: failing_since(&error, &queries), error, summary, queries }
     };
-    all.into_iter().map(fault).collect()
+    queries_by_message.into_iter().map(to_fault).collect()
 }

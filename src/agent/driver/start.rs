@@ -35,7 +35,7 @@ pub enum StartError {
     },
     /// Processes of an earlier agent's runs may still be alive.
     #[error("terminate runs left by the previous agent in this data directory")]
-    Leftovers(#[source] std::io::Error),
+    OrphanedRuns(#[source] std::io::Error),
     /// The guardian cannot be started.
     #[error("start the guardian from {}", exe.display())]
     Guardian {
@@ -74,9 +74,9 @@ pub struct Seeds {
     /// Seed for minor randomness, such as retry jitter.
     pub session: [u8; 8],
     /// Seed for this process's datagram sessions.
-    pub sealing: [u8; 32],
+    pub encryption: [u8; 32],
     /// Seed for the guardian's datagram sessions.
-    pub death_notices_sealing: [u8; 32],
+    pub guardian_encryption: [u8; 32],
     /// Seed for the cluster core.
     pub core: [u8; 32],
     /// Seed for the `task` module.
@@ -85,8 +85,8 @@ pub struct Seeds {
 
 /// Returns the version of the agent binary.
 pub(super) fn binary_version() -> (u16, u16, u16) {
-    let part = |text: &str| text.parse().unwrap_or(0);
-    let mut parts = env!("CARGO_PKG_VERSION").split('.').map(part);
+    let parse_part = |text: &str| text.parse().unwrap_or(0);
+    let mut parts = env!("CARGO_PKG_VERSION").split('.').map(parse_part);
     let mut next = || parts.next().unwrap_or(0);
     (next(), next(), next())
 }

@@ -20,12 +20,12 @@ fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> ClusterSnapshot {
     let view = View { leader: Some(id("a1")), ..quorate_cluster::samples::view(epoch, members) };
     ClusterSnapshot {
         view,
-        since: BTreeMap::new(),
+        member_state_since: BTreeMap::new(),
         leader_since: None,
         leader_reason: "lowest id alive".to_owned(),
-        leaderships: Arc::default(),
+        past_leaders: Arc::default(),
         high_availability: true,
-        state_at_rest: None,
+        encrypted_at_rest: None,
         is_leader: true,
     }
 }
@@ -42,16 +42,16 @@ fn a2(state: Option<MemberState>) -> MemberChange {
     MemberChange { id: id("a2"), state, voter: true, gossip_version: (1, 0, 0) }
 }
 
-fn begun(recap: Recap) -> EventStream {
+fn begun(recap: EventReplay) -> EventStream {
     let stream = EventStream::default();
-    stream.begin(Recap { epoch: Epoch(9), ..recap }, &cluster(9, TWO), NOW);
+    stream.start_epoch(EventReplay { epoch: Epoch(9), ..recap }, &cluster(9, TWO), NOW);
     stream
 }
 
 fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
     let batch = stream.entries_after(after, 1000).unwrap();
-    assert!(!batch.gap);
-    let words = |entry: &Entry| match &entry.happened {
+    assert!(!batch.has_gap);
+    let words = |entry: &Entry| match &entry.event {
         ClusterEvent::LeaderElected { leader, .. } => format!("{leader} leads"),
         ClusterEvent::Member(MemberChange { id, state, .. }) => {
             format!("{id} {}", state.map_or("gone", MemberState::as_str))
@@ -64,7 +64,7 @@ fn told(stream: &EventStream, after: Option<(u64, u64)>) -> Vec<String> {
 #[test]
 fn events_are_sent_in_order_and_once() {
     assert_eq!(EventStream::default().entries_after(None, 9), None);
-    let stream = begun(Recap::default());
+    let stream = begun(EventReplay::default());
     for state in [Some(MemberState::Down), None] {
         for happened in [of_task("web"), of_task("db"), ClusterEvent::Member(a2(state))] {
             stream.add(happened, NOW);
@@ -79,29 +79,30 @@ fn events_are_sent_in_order_and_once() {
 #[test]
 fn a_new_leader_tells_the_former_ends_first_and_which_members_are_not_well() {
     let absent = vec![a2(Some(MemberState::Down))];
-    let recap = Recap {
+    let recap = EventReplay {
         end_events: vec![event("ended")],
         absent_members: absent,
         holds_and_plans: vec![event("standing")],
-        ..Recap::default()
+        ..EventReplay::default()
     };
     assert_eq!(told(&begun(recap), Some((7, 44))), ["ended", "a1 leads", "a2 down", "standing"]);
 }
 
 #[test]
 fn a_client_that_may_have_missed_the_end_of_a_run_is_notified() {
-    let after = |stream: &EventStream, of: u64, number: u64| stream.entries_after(Some((of, number)), 99).unwrap().gap;
-    let stream = begun(Recap { previous_epoch: Some(7), ..Recap::default() });
+    let after =
+        |stream: &EventStream, of: u64, number: u64| stream.entries_after(Some((of, number)), 99).unwrap().has_gap;
+    let stream = begun(EventReplay { previous_epoch: Some(7), ..EventReplay::default() });
     assert!(!after(&stream, 7, 3) && !after(&stream, 8, 1), "all that ended under epoch 7 is here");
     assert!(after(&stream, 5, 3), "something may have ended between");
     assert!(after(&stream, 9, 400) && !after(&stream, 9, 1), "no such number was told");
-    let stream = begun(Recap { previous_epoch: Some(7), is_truncated: true, ..Recap::default() });
+    let stream = begun(EventReplay { previous_epoch: Some(7), is_truncated: true, ..EventReplay::default() });
     assert!(after(&stream, 7, 3) && !after(&stream, 8, 3));
 }
 
 #[test]
 fn a_lease_that_is_away_for_a_moment_loses_no_event_and_does_not_change_the_numbers() {
-    let stream = begun(Recap::default());
+    let stream = begun(EventReplay::default());
     stream.observe(&ClusterSnapshot { is_leader: false, ..cluster(9, TWO) });
     stream.add(of_task("web"), NOW);
     assert_eq!(stream.entries_after(Some((9, 0)), 9), None);
@@ -113,11 +114,11 @@ fn a_lease_that_is_away_for_a_moment_loses_no_event_and_does_not_change_the_numb
 
 #[test]
 fn a_client_that_was_away_too_long_is_notified() {
-    let stream = begun(Recap::default());
+    let stream = begun(EventReplay::default());
     for _ in 0..2_500 {
         stream.add(of_task("web"), NOW);
     }
     let batch = stream.entries_after(Some((9, 5)), 10).unwrap();
-    assert!(batch.gap && batch.entries.len() == 10);
-    assert!(!stream.entries_after(Some((9, batch.last_number)), 10).unwrap().gap);
+    assert!(batch.has_gap && batch.entries.len() == 10);
+    assert!(!stream.entries_after(Some((9, batch.last_number)), 10).unwrap().has_gap);
 }

@@ -18,38 +18,38 @@ const HEALTH_SCORE_NORMAL: u8 = 2;
 
 pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
-    let mut found: Vec<_> = alarms.chain(no_leader(cluster)).chain(down_members(cluster)).collect();
-    let Some(details) = &cluster.details else { return found };
+    let mut problems: Vec<_> = alarms.chain(no_leader(cluster)).chain(down_members(cluster)).collect();
+    let Some(details) = &cluster.details else { return problems };
     if let Some(error) = details.witness.as_ref().and_then(|witness| witness.error.as_ref()) {
         let text = format!("Consul is not responding, so losing one agent would stop all tasks: {error}");
-        found.push(ProblemBody::warning("witness", Subject::cluster(), text));
+        problems.push(ProblemBody::warning("witness", Subject::cluster(), text));
     }
     for id in details.cluster_version.iter().flat_map(|version| &version.too_old) {
         let text =
             format!("{id} is older than the cluster, so it cannot become the leader or execute runs; upgrade it");
-        found.push(ProblemBody::warning("too-old", Subject::agent(id), text));
+        problems.push(ProblemBody::warning("too-old", Subject::agent(id), text));
     }
     for fault in &details.replication_faults {
-        found.push(ProblemBody::warning("cannot-replicate", Subject::agent(&fault.member), &fault.text));
+        problems.push(ProblemBody::warning("cannot-replicate", Subject::agent(&fault.member), &fault.text));
     }
-    found.extend(dead_voters(cluster));
-    found.extend(not_ready(cluster, details));
+    problems.extend(dead_voters(cluster));
+    problems.extend(not_ready(cluster, details));
     for (id, health) in &details.vitals {
-        found.extend(host_problems(id, health));
-        found.extend(standby_problems(id, health));
-        found.extend(certificate(id, health, now));
+        problems.extend(host_problems(id, health));
+        problems.extend(standby_problems(id, health));
+        problems.extend(certificate_problem(id, health, now));
     }
-    found
+    problems
 }
 
 /// Reports agents whose configured tasks differ from the cluster's definitions.
 pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
-    tasks.differences.iter().map(|(id, differs)| {
-        let names: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
+    tasks.differences.iter().map(|(id, diffs)| {
+        let names: Vec<String> = diffs.iter().map(|(task, diff)| format!("{task} {}", diff.as_str())).collect();
         let mut text =
             format!("the configuration files of {id} differ from the active configuration: {}", format_names(&names));
         if *id == tasks.answered_by
-            && let Some((task, _)) = differs.iter().find(|(_, how)| **how == DefinitionDiff::OnlyHere)
+            && let Some((task, _)) = diffs.iter().find(|(_, diff)| **diff == DefinitionDiff::OnlyHere)
         {
             text = format!(
                 "{text}. Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \
@@ -71,18 +71,20 @@ fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
     if cluster.leader.is_some() {
         return None;
     }
-    let is_formed = cluster.details.as_ref().is_none_or(|details| details.formed);
-    let state = if is_formed && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
-    let why = if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches("no quorum: ") };
-    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {why}")))
+    let is_bootstrapped = cluster.details.as_ref().is_none_or(|details| details.formed);
+    let state = if is_bootstrapped && quorum.alive < quorum.needed { "has lost quorum" } else { "has no known leader" };
+    let explanation =
+        if reason.is_empty() { "an election is in progress" } else { reason.trim_start_matches("no quorum: ") };
+    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {explanation}")))
 }
 
 fn down_members(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
-    let at = |address: &str| if address.is_empty() { String::new() } else { format!(" at {address}") };
-    let own = cluster.members.iter().find(|member| member.id == cluster.observed_by);
-    let own = own.map(|own| at(&own.gossip_address)).unwrap_or_default();
+    let address_suffix = |address: &str| if address.is_empty() { String::new() } else { format!(" at {address}") };
+    let local_member = cluster.members.iter().find(|member| member.id == cluster.observed_by);
+    let local = local_member.map(|local| address_suffix(&local.gossip_address)).unwrap_or_default();
     cluster.members.iter().filter(|member| member.state == "down").map(move |member| {
-        let text = format!("this agent{own} gets no response from {}{}", member.id, at(&member.gossip_address));
+        let text =
+            format!("this agent{local} gets no response from {}{}", member.id, address_suffix(&member.gossip_address));
         ProblemBody {
             since: member.state_since.clone(),
             ..ProblemBody::warning("down", Subject::agent(&member.id), text)
@@ -92,17 +94,17 @@ fn down_members(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
 
 /// Reports voters that are down or stopped, if removing them would improve failure tolerance.
 fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
-    let gone = cluster.members.iter().filter(|it| it.voter && matches!(it.state.as_str(), "down" | "left"));
-    let gone: Vec<&str> = gone.map(|member| member.id.as_str()).collect();
-    let rest = cluster.quorum.voters.saturating_sub(gone.len());
-    if cluster.leader.is_none() || gone.is_empty() || rest / 2 + 1 >= cluster.quorum.needed {
+    let stopped_voters = cluster.members.iter().filter(|it| it.voter && matches!(it.state.as_str(), "down" | "left"));
+    let stopped_voters: Vec<&str> = stopped_voters.map(|member| member.id.as_str()).collect();
+    let remaining_voters = cluster.quorum.voters.saturating_sub(stopped_voters.len());
+    if cluster.leader.is_none() || stopped_voters.is_empty() || remaining_voters / 2 + 1 >= cluster.quorum.needed {
         return None;
     }
     let text = format!(
         "voters that are not running lower the failure tolerance: {}. Start them, or remove them if they are gone for good",
-        format_names(&gone)
+        format_names(&stopped_voters)
     );
-    let commands: Vec<String> = gone.iter().map(|id| format!("quorate force-leave {id}")).collect();
+    let commands: Vec<String> = stopped_voters.iter().map(|id| format!("quorate force-leave {id}")).collect();
     Some(ProblemBody::warning("dead-voters", Subject::cluster(), text).with_command(commands.join(" && ")))
 }
 
@@ -114,49 +116,59 @@ fn not_ready(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
         }
     } else {
         // Without a leader no agent is ready, and `no-leader` reports why.
-        reasons.retain(|_, why| *why != Some(&cluster.reason));
+        reasons.retain(|_, reason| *reason != Some(&cluster.reason));
     }
-    let problem =
-        |id: &str, why| ProblemBody::warning("not-ready", Subject::agent(id), format!("{id} is not ready: {why}"));
-    reasons.into_iter().filter_map(|(id, why)| Some(problem(id, why?))).collect()
+    let problem = |id: &str, reason| {
+        ProblemBody::warning("not-ready", Subject::agent(id), format!("{id} is not ready: {reason}"))
+    };
+    reasons.into_iter().filter_map(|(id, reason)| Some(problem(id, reason?))).collect()
 }
 
 /// Returns the problems that must be fixed on an agent's host.
 fn host_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
-    let mut found = Vec::new();
-    for (check, why) in &health.cannot_work {
+    let mut problems = Vec::new();
+    for (check, error) in &health.cannot_work {
         // Consul's own errors, such as "Unexpected response code: 403", do not identify their source.
-        let source = if check == "consul" && !why.contains("Consul") { "Consul check failed: " } else { "" };
-        let why = format!("{source}{}", limit::with_advice(why));
-        found.push(if health.only_pool_sources_fail {
-            ProblemBody::warning("cannot-work", Subject::agent(id), format!("{id} cannot read a pool source: {why}"))
+        let source = if check == "consul" && !error.contains("Consul") { "Consul check failed: " } else { "" };
+        let message = format!("{source}{}", limit::with_advice(error));
+        problems.push(if health.only_pool_sources_fail {
+            ProblemBody::warning(
+                "cannot-work",
+                Subject::agent(id),
+                format!("{id} cannot read a pool source: {message}"),
+            )
         } else {
-            ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot run tasks: {why}"))
+            ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot run tasks: {message}"))
         });
     }
     if !health.terraform_too_old_for.is_empty() {
-        let program = health.terraform.as_deref().unwrap_or("Terraform");
+        let binary = health.terraform.as_deref().unwrap_or("Terraform");
         let tasks = format_names(&health.terraform_too_old_for);
-        let text = format!("{program} on {id} is too old for the stored state of: {tasks}; upgrade it on that agent");
-        found.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
+        let text = format!("{binary} on {id} is too old for the stored state of: {tasks}; upgrade it on that agent");
+        problems.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
     }
     if let Some(warning) = &health.registration_warning {
-        found.push(ProblemBody::warning("registration", Subject::agent(id), format!("{id} is healthy, but {warning}")));
+        problems.push(ProblemBody::warning(
+            "registration",
+            Subject::agent(id),
+            format!("{id} is healthy, but {warning}"),
+        ));
     }
     if health.health_score > HEALTH_SCORE_NORMAL {
         let text = format!("{id} is running slowly: its host or network is overloaded");
-        found.push(ProblemBody::warning("slow", Subject::agent(id), text));
+        problems.push(ProblemBody::warning("slow", Subject::agent(id), text));
     }
-    found
+    problems
 }
 
 /// Reports each reason why an agent could not download and initialize tasks in advance.
 fn standby_problems(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (task, why) in health.standby.iter().flat_map(|standby| &standby.reasons) {
-        by_reason.entry(why).or_default().push(task);
+    for (task, reason) in health.standby.iter().flat_map(|standby| &standby.reasons) {
+        by_reason.entry(reason).or_default().push(task);
     }
-    let texts = by_reason.iter().map(|(why, tasks)| format!("{id} is not ready for {}: {why}", format_names(tasks)));
+    let texts =
+        by_reason.iter().map(|(reason, tasks)| format!("{id} is not ready for {}: {reason}", format_names(tasks)));
     texts.map(|text| ProblemBody::warning("not-prepared", Subject::agent(id), text)).collect()
 }
 
@@ -169,36 +181,38 @@ fn module_mismatch(
     // These tasks already report why the files differ. `task deploy` would undo the rollback or be rejected.
     let needs_reload =
         |task: &ClusterTaskBody| task.obstacles.iter().any(|it| it.command.as_deref() == Some("quorate reload"));
-    let mut differing = health.differing_copies.clone();
+    let mut differing_tasks = health.differing_copies.clone();
     for task in tasks.iter().filter(|task| task.files_rolled_back || needs_reload(task)) {
-        differing.retain(|name| *name != task.name);
+        differing_tasks.retain(|name| *name != task.name);
     }
-    let task = match &differing[..] {
+    let task = match &differing_tasks[..] {
         [] => return None,
         [only] => only,
         _ => "NAME",
     };
-    let problem = |meaning| {
-        let text = format!("the files of {id} differ from the revision of: {}; {meaning}", format_names(&differing));
+    let problem = |explanation| {
+        let text =
+            format!("the files of {id} differ from the revision of: {}; {explanation}", format_names(&differing_tasks));
         ProblemBody::warning("copies-differ", Subject::agent(id), text)
     };
     if cluster.leader.as_deref() != Some(id) {
         return Some(problem("runs use the revision"));
     }
-    let meaning = "new module edits take effect on the next run, but older files only if you deploy them";
-    Some(problem(meaning).with_command(format!("quorate task deploy {task}")))
+    let explanation = "new module edits take effect on the next run, but older files only if you deploy them";
+    Some(problem(explanation).with_command(format!("quorate task deploy {task}")))
 }
 
-fn certificate(id: &str, health: &MemberHealthBody, now: DateTime<Utc>) -> Option<ProblemBody> {
-    let end = DateTime::parse_from_rfc3339(health.certificate_expiry.as_deref()?).ok()?.to_utc();
-    if end - now >= CERTIFICATE_WARNING_PERIOD {
+fn certificate_problem(id: &str, health: &MemberHealthBody, now: DateTime<Utc>) -> Option<ProblemBody> {
+    let expires_at = DateTime::parse_from_rfc3339(health.certificate_expiry.as_deref()?).ok()?.to_utc();
+    if expires_at - now >= CERTIFICATE_WARNING_PERIOD {
         return None;
     }
-    let (severity, verb) = if end <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
+    let (severity, verb) =
+        if expires_at <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
     let text = format!(
         "the certificate of {id} {verb} on {}. Issue a new one from your CA, or with the command below if \
          `config init` generated it. Then copy it to {id}; no restart is needed",
-        end.format("%Y-%m-%d at %H:%M UTC")
+        expires_at.format("%Y-%m-%d at %H:%M UTC")
     );
     let problem = ProblemBody { severity, ..ProblemBody::warning("certificate", Subject::agent(id), text) };
     Some(problem.with_command("quorate config init -out DIR -renew"))

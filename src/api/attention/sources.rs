@@ -12,27 +12,29 @@ pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
 
 fn source_problems(source: &SourceBody) -> Vec<ProblemBody> {
     let subject = || Subject::source(&source.name);
-    let place = match source.name.as_str() {
+    let source_label = match source.name.as_str() {
         "" => format!("Consul at {}", source.address),
         name => format!("{} {name:?}", source.kind),
     };
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for warning in &source.warnings {
-        found.push(ProblemBody::warning("source-warning", subject(), format!("{place}: {warning}")));
+        problems.push(ProblemBody::warning("source-warning", subject(), format!("{source_label}: {warning}")));
     }
     for fault in &source.faults {
         let queries = match &fault.queries[..] {
-            [one] => one.clone(),
-            all => format!("{} of {} queries", all.len(), source.watched),
+            [query] => query.clone(),
+            failed_queries => format!("{} of {} queries", failed_queries.len(), source.watched),
         };
-        let text = format!("{place}: {queries} failed, retrying: {}", limit::with_advice(&fault.error));
+        let text = format!("{source_label}: {queries} failed, retrying: {}", limit::with_advice(&fault.error));
         let since = Some(fault.since.clone());
-        found.push(ProblemBody { since, ..ProblemBody::critical("source-failing", subject(), text) });
+        problems.push(ProblemBody { since, ..ProblemBody::critical("source-failing", subject(), text) });
     }
     if source.faults.is_empty() && source.waiting > 0 {
-        let text =
-            format!("{place}: {} of {} queries are waiting for their first response", source.waiting, source.watched);
-        found.push(ProblemBody::warning("source-waiting", subject(), text));
+        let text = format!(
+            "{source_label}: {} of {} queries are waiting for their first response",
+            source.waiting, source.watched
+        );
+        problems.push(ProblemBody::warning("source-waiting", subject(), text));
     }
-    found
+    problems
 }

@@ -9,12 +9,12 @@ use quorate_core::state::{StateSummary, UnsavedStateSummary};
 use crate::bodies::{ClusterTasksBody, ProblemBody, Subject};
 
 pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for state in states {
         for unsaved in state.errored.iter().filter(|it| !is_lost_apply(&state.task, it, tasks)) {
             let text = unsaved.text.strip_suffix(&unsaved.command).unwrap_or(&unsaved.text).trim_end();
             let problem = ProblemBody::critical("state-not-saved", Subject::state(&state.task), text);
-            found.push(problem.with_command(&unsaved.command));
+            problems.push(problem.with_command(&unsaved.command));
         }
     }
     for name in orphaned_states(states, tasks) {
@@ -23,17 +23,17 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
              {name}`, or move it to a task"
         );
         let problem = ProblemBody::warning("unused-state", Subject::state(name), text);
-        found.push(problem.with_command(format!("quorate state move {name} TASK")));
+        problems.push(problem.with_command(format!("quorate state move {name} TASK")));
     }
-    found
+    problems
 }
 
 /// Whether the task already reports this file's run as a `lost-apply`, which is a separate problem with different
 /// advice.
 fn is_lost_apply(task: &str, unsaved: &UnsavedStateSummary, tasks: Option<&ClusterTasksBody>) -> bool {
-    let holds = tasks.iter().flat_map(|all| &all.tasks).filter(|it| it.name == task).flat_map(|it| &it.holds);
-    let of_run = holds.filter(|hold| hold.run.as_ref().is_some_and(|run| run.replace('-', "") == unsaved.run));
-    of_run.map(|hold| hold.reason.as_str()).eq([Reason::LostApply.as_str()])
+    let holds = tasks.iter().flat_map(|body| &body.tasks).filter(|it| it.name == task).flat_map(|it| &it.holds);
+    let run_holds = holds.filter(|hold| hold.run.as_ref().is_some_and(|run| run.replace('-', "") == unsaved.run));
+    run_holds.map(|hold| hold.reason.as_str()).eq([Reason::LostApply.as_str()])
 }
 
 /// The names of the states that belong to no task. Empty without a leader, because the tasks may then be incomplete.

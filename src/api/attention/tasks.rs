@@ -6,48 +6,48 @@ use quorate_report::error_summary;
 use crate::bodies::{ActiveRunBody, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
 
 /// Obstacles that result from, or wait for, an operator's decision. These are not faults.
-const DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
+const OPERATOR_DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
 /// The maximum number of resources listed for drift. `task show` lists more.
 const RESOURCES_MAX: usize = 5;
 
 pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
-    let mut found = Vec::from_iter(
+    let mut problems = Vec::from_iter(
         out_of_sync_problem(task).or_else(|| failure_problem(task)).or_else(|| pending_plan_problem(task)),
     );
     let holds = task.holds.iter().map(|it| hold(task, it));
-    let needs_person =
+    let needs_operator =
         |it: &&ObstacleBody| task.enabled && it.command.is_some() && !it.chosen && it.name != ObstacleKind::Held.name();
-    let obstacles = task.obstacles.iter().filter(needs_person).map(|it| obstacle_problem("obstacle", task, it));
+    let obstacles = task.obstacles.iter().filter(needs_operator).map(|it| obstacle_problem("obstacle", task, it));
     for problem in holds.chain(obstacles) {
         // This may be why the task is out of sync, or an already suggested command may fix both problems.
-        let covers = |known: &ProblemBody| {
-            known.text.contains(&problem.text) || problem.obstacle.is_some() && known.command == problem.command
+        let is_duplicate = |existing: &ProblemBody| {
+            existing.text.contains(&problem.text) || problem.obstacle.is_some() && existing.command == problem.command
         };
-        if !found.iter().any(covers) {
-            found.push(problem);
+        if !problems.iter().any(is_duplicate) {
+            problems.push(problem);
         }
     }
-    found.extend(drift(task));
+    problems.extend(drift_problem(task));
     if task.enabled {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
-        found.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
-        found.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
+        problems.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
+        problems.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
     }
     if task.files_rolled_back {
         let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \
              this task reapplies it";
-        found.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
     }
     if task.repository_rolled_back {
         let text = "it was rolled back, but its repository still has the change: revert or fix it there, and deploy \
                     that commit. Until then, -task-dir skips this task";
-        found.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
     }
     if task.revision.as_ref().is_some_and(|revision| !revision.stored) {
         let text = "its module is too large for the cluster, so only agents with the same files can run it";
-        found.push(ProblemBody::warning("module-not-stored", Subject::task(&task.name), text));
+        problems.push(ProblemBody::warning("module-not-stored", Subject::task(&task.name), text));
     }
-    found
+    problems
 }
 
 /// Reports an out-of-sync task, unless the delay is routine.
@@ -65,7 +65,7 @@ fn out_of_sync_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
 }
 
 fn obstacle_problem(kind: &str, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
-    let is_decision = obstacle.chosen || DECISIONS.iter().any(|kind| kind.name() == obstacle.name);
+    let is_decision = obstacle.chosen || OPERATOR_DECISIONS.iter().any(|kind| kind.name() == obstacle.name);
     ProblemBody {
         severity: if is_decision { Severity::Warning } else { Severity::Critical },
         command: obstacle.command.clone(),
@@ -114,10 +114,10 @@ fn hold(task: &ClusterTaskBody, hold: &HoldBody) -> ProblemBody {
     }
 }
 
-fn drift(task: &ClusterTaskBody) -> Option<ProblemBody> {
+fn drift_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
     let check = task.drift.as_ref()?;
     let subject = Subject::task(&task.name);
-    let Some(found) = &check.found else {
+    let Some(drift) = &check.found else {
         let error = Some(error_summary::summarize(check.error.as_deref()?));
         return Some(ProblemBody {
             error,
@@ -125,10 +125,10 @@ fn drift(task: &ClusterTaskBody) -> Option<ProblemBody> {
         });
     };
     Some(ProblemBody {
-        since: Some(found.since.clone()),
-        run: Some(found.run.clone()),
-        resources: found.resources.iter().take(RESOURCES_MAX).cloned().collect(),
-        ..ProblemBody::warning("drift", subject, &found.text)
+        since: Some(drift.since.clone()),
+        run: Some(drift.run.clone()),
+        resources: drift.resources.iter().take(RESOURCES_MAX).cloned().collect(),
+        ..ProblemBody::warning("drift", subject, &drift.text)
     })
 }
 

@@ -36,7 +36,7 @@ impl ErrorBody {
         self.code.unwrap_or_else(|| match status {
             503 if self.message.contains("no agent leads at the moment") => ErrorCode::NoLeader,
             409 if self.message.contains("is active and cannot be updated at this time") => ErrorCode::TaskActive,
-            _ => ErrorCode::of_status(status),
+            _ => ErrorCode::from_status(status),
         })
     }
 }
@@ -81,7 +81,7 @@ error_codes! {
 
 impl ErrorCode {
     /// Returns the default error code for an HTTP status.
-    pub fn of_status(status: u16) -> Self {
+    pub fn from_status(status: u16) -> Self {
         match status {
             401 => Self::Unauthenticated,
             403 => Self::Forbidden,

@@ -39,13 +39,13 @@ pub struct ExecutorBody {
 
 impl ExecutorBody {
     /// Formats the load, such as `3/8`, and the drain status.
-    pub fn load(&self) -> String {
+    pub fn format_load(&self) -> String {
         let drained = if self.drained { " drained" } else { "" };
         if self.here { format!("{}/{}{drained}", self.running, self.capacity) } else { "drained".to_owned() }
     }
 
     /// Formats the labels, such as `rack=7 site=fra`.
-    pub fn labels(&self) -> String {
+    pub fn format_labels(&self) -> String {
         let labels: Vec<String> = self.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
         labels.join(" ")
     }

@@ -77,8 +77,8 @@ pub struct StandbyBody {
 
 impl StandbyBody {
     /// Builds the body, with reasons only for the tasks that the caller may read.
-    pub fn from_report(report: &StandbyReport, sees: impl Fn(&String) -> bool) -> Self {
-        let reasons = report.failed.clone().into_iter().filter(|(task, _)| sees(task)).collect_map();
+    pub fn from_report(report: &StandbyReport, is_visible: impl Fn(&String) -> bool) -> Self {
+        let reasons = report.failed.clone().into_iter().filter(|(task, _)| is_visible(task)).collect_map();
         Self { ready: report.ready, pending: report.pending, failed: report.failed.len(), reasons }
     }
 

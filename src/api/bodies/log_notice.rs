@@ -18,7 +18,7 @@ impl fmt::Display for LogMarker<'_> {
         let text = match self {
             Self::Lost(bytes) => format!("the agent that ran it was lost: the last {bytes} bytes above are not stored"),
             Self::Omitted(bytes) => format!("{bytes} bytes omitted: the log was larger than runs.max_size"),
-            Self::Truncated(why) => format!("the log is truncated here: {why}"),
+            Self::Truncated(reason) => format!("the log is truncated here: {reason}"),
         };
         writeln!(f, "\n[... {text} ...]")
     }

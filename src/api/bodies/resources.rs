@@ -48,8 +48,8 @@ pub struct RunChangesBody {
 
 impl From<&ResourceChanges> for RunChangesBody {
     fn from(changes: &ResourceChanges) -> Self {
-        let resources = changes.named.iter().map(Into::into).collect();
-        Self { summary: changes.summary.into(), resources, more_resources: changes.more }
+        let resources = changes.changes.iter().map(Into::into).collect();
+        Self { summary: changes.summary.into(), resources, more_resources: changes.omitted }
     }
 }
 

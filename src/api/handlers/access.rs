@@ -15,7 +15,7 @@ use quorate_report::tasks_snapshot::SourceReport;
 use super::error::ApiError;
 
 /// Replaces the output of a run for callers who may not read it.
-pub(crate) const HIDDEN: &str = "(run output requires the operate role)";
+pub(crate) const REDACTED_OUTPUT: &str = "(run output requires the operate role)";
 
 /// Why a request is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) enum AccessDenied {
     /// The caller lacks the permission.
     Forbidden(String),
     /// Too many invalid tokens.
-    Locked(Duration),
+    LockedOut(Duration),
     /// The token is unknown locally, and the leader did not respond to the lookup.
     Unverified { error: ApiError, retry_after: Option<Duration> },
 }
@@ -34,24 +34,24 @@ impl AccessDenied {
     /// Returns how long the client should wait before retrying.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Locked(left) => Some(*left),
+            Self::LockedOut(remaining) => Some(*remaining),
             Self::Unverified { retry_after, .. } => *retry_after,
             Self::Unauthenticated(_) | Self::Forbidden(_) => None,
         }
     }
 
-    pub(crate) fn wrong_token(why: &str) -> Self {
-        Self::Unauthenticated(format!("the token was rejected: {why}"))
+    pub(crate) fn invalid_token(reason: &str) -> Self {
+        Self::Unauthenticated(format!("the token was rejected: {reason}"))
     }
 }
 
 impl From<AccessDenied> for ApiError {
-    fn from(refused: AccessDenied) -> Self {
-        match refused {
+    fn from(denial: AccessDenied) -> Self {
+        match denial {
             AccessDenied::Unauthenticated(text) => Self::new(StatusCode::UNAUTHORIZED, text),
             AccessDenied::Forbidden(text) => Self::new(StatusCode::FORBIDDEN, text),
-            AccessDenied::Locked(left) => {
-                let seconds = left.as_secs() + 1;
+            AccessDenied::LockedOut(remaining) => {
+                let seconds = remaining.as_secs() + 1;
                 let text =
                     format!("too many invalid tokens: tokens from this address are rejected for another {seconds} s");
                 Self::new(StatusCode::TOO_MANY_REQUESTS, text)
@@ -71,18 +71,18 @@ impl From<UnknownToken> for AccessDenied {
 pub(crate) fn authorize(
     identity: &Identity,
     roles: &ScopedRoles,
-    need: &RequiredPermission,
+    permission: &RequiredPermission,
 ) -> Result<(), AccessDenied> {
-    if roles.allow(need) {
+    if roles.allows(permission) {
         return Ok(());
     }
     if identity.is_anonymous() {
         return Err(AccessDenied::Unauthenticated(format!(
-            "this request requires {need}, and no token was sent: send one as `Authorization: Bearer ..`"
+            "this request requires {permission}, and no token was sent: send one as `Authorization: Bearer ..`"
         )));
     }
-    let named = if need.requires_identity { ", using a token, a certificate or admin.sock" } else { "" };
-    Err(AccessDenied::Forbidden(format!("this request requires {need}{named}; {identity} has {roles}")))
+    let identity_hint = if permission.requires_identity { ", using a token, a certificate or admin.sock" } else { "" };
+    Err(AccessDenied::Forbidden(format!("this request requires {permission}{identity_hint}; {identity} has {roles}")))
 }
 
 /// Returns the tasks that a caller may see, with run output redacted unless the caller may read it.
@@ -90,22 +90,25 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
     if roles.can_see_all() {
         return Cow::Borrowed(tasks);
     }
-    let sees = |task: &str| roles.allow_task(Role::Read, task);
-    let shown = |task: &Arc<TaskReport>| {
-        if roles.allow_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
+    let is_visible = |task: &str| roles.allows_task(Role::Read, task);
+    let redact = |task: &Arc<TaskReport>| {
+        if roles.allows_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
     };
-    let differences = tasks.differences.iter().map(|(agent, differs)| {
-        (agent.clone(), differs.iter().filter(|(task, _)| sees(task)).map(|(t, how)| (t.clone(), *how)).collect_map())
+    let differences = tasks.differences.iter().map(|(agent, diffs)| {
+        (
+            agent.clone(),
+            diffs.iter().filter(|(task, _)| is_visible(task)).map(|(t, diff)| (t.clone(), *diff)).collect_map(),
+        )
     });
     Cow::Owned(TasksSnapshot {
         is_leader: tasks.is_leader,
-        tasks: tasks.tasks.iter().filter(|task| sees(&task.name)).map(shown).collect(),
-        specs: tasks.specs.iter().filter(|spec| sees(&spec.name)).cloned().collect(),
+        tasks: tasks.tasks.iter().filter(|task| is_visible(&task.name)).map(redact).collect(),
+        specs: tasks.specs.iter().filter(|spec| is_visible(&spec.name)).cloned().collect(),
         differences: differences
-            .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
+            .filter(|(_, diffs): &(_, std::collections::BTreeMap<_, _>)| !diffs.is_empty())
             .collect_map(),
         // A source's status lists the queries of all tasks.
-        sources: if roles.allow(&RequiredPermission::new(Role::Read, Scope::Whole)) {
+        sources: if roles.allows(&RequiredPermission::new(Role::Read, Scope::Global)) {
             tasks.sources.iter().map(|(id, report)| (id.clone(), without_error_details(report))).collect_map()
         } else {
             [].into()
@@ -119,10 +122,10 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
         plans: tasks
             .plans
             .iter()
-            .filter(|(task, _)| sees(task))
+            .filter(|(task, _)| is_visible(task))
             .map(|(t, plan)| (t.clone(), plan.clone()))
             .collect_map(),
-        deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),
+        deleted: tasks.deleted.iter().filter(|task| is_visible(task)).cloned().collect(),
     })
 }
 
@@ -139,15 +142,15 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
     let mut task = task.clone();
     for event in &mut task.events {
         if let Some(error) = &mut event.error {
-            HIDDEN.clone_into(error);
+            REDACTED_OUTPUT.clone_into(error);
         }
         event.resources = event.resources.as_deref().map(without_addresses);
     }
     if let Some(error) = task.drift.as_mut().and_then(|drift| drift.error.as_mut()) {
-        HIDDEN.clone_into(error);
+        REDACTED_OUTPUT.clone_into(error);
     }
-    if let Some(found) = task.drift.as_mut().and_then(|drift| drift.found.as_mut()) {
-        found.resources = found.resources.as_deref().map(without_addresses);
+    if let Some(detected_drift) = task.drift.as_mut().and_then(|drift| drift.detected.as_mut()) {
+        detected_drift.resources = detected_drift.resources.as_deref().map(without_addresses);
     }
     task
 }
@@ -163,14 +166,14 @@ mod tests {
 
     #[test]
     fn a_refusal_says_what_is_missing_and_to_whom() {
-        let need = RequiredPermission::new(Role::Operate, Scope::Task("web".to_owned()));
-        let refused = |identity: &Identity| authorize(identity, &ScopedRoles::default(), &need).unwrap_err();
-        let AccessDenied::Unauthenticated(text) = refused(&Identity::Anonymous) else { panic!("401") };
+        let permission = RequiredPermission::new(Role::Operate, Scope::Task("web".to_owned()));
+        let denial = |identity: &Identity| authorize(identity, &ScopedRoles::default(), &permission).unwrap_err();
+        let AccessDenied::Unauthenticated(text) = denial(&Identity::Anonymous) else { panic!("401") };
         assert!(
             text.starts_with("this request requires the operate role for task web, and no token was sent"),
             "{text}"
         );
-        let AccessDenied::Forbidden(text) = refused(&Identity::Certificate(vec!["ci".to_owned()])) else {
+        let AccessDenied::Forbidden(text) = denial(&Identity::Certificate(vec!["ci".to_owned()])) else {
             panic!("403")
         };
         assert_eq!(text, "this request requires the operate role for task web; certificate ci has no role");

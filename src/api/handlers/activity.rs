@@ -6,14 +6,14 @@ use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::definition::duration;
 use quorate_core::hold::Hold;
-use quorate_core::roster::RuntimeChange;
+use quorate_core::registry::RuntimeChange;
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{Activity, RunEvent, TaskReport};
-use quorate_core::task::sync::Behind;
+use quorate_core::task::sync::OutOfSync;
 use quorate_core::task::{ClearsWhen, Obstacle};
 use quorate_report::error_summary;
 
-use super::time::{nanos, rfc3339};
+use super::time::{rfc3339, rfc3339_nanos};
 use super::{approve, upgrade};
 use crate::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, ObstacleBody,
@@ -22,15 +22,15 @@ use crate::bodies::{
 use crate::task_status;
 
 fn drift_body(drift: &DriftState) -> DriftBody {
-    let found = drift.found.as_ref();
+    let detected = drift.detected.as_ref();
     DriftBody {
-        checked: nanos(drift.checked),
-        found: found.map(|found| DriftSeen {
-            since: nanos(found.since),
-            run: found.run.to_string(),
-            text: found.text.clone(),
-            resources: found.resources.iter().flat_map(|it| &it.named).map(Into::into).collect(),
-            more_resources: found.resources.as_ref().map_or(0, |it| it.more),
+        checked: rfc3339_nanos(drift.checked_at),
+        found: detected.map(|detected| DriftSeen {
+            since: rfc3339_nanos(detected.since),
+            run: detected.run.to_string(),
+            text: detected.text.clone(),
+            resources: detected.resources.iter().flat_map(|it| &it.changes).map(Into::into).collect(),
+            more_resources: detected.resources.as_ref().map_or(0, |it| it.omitted),
         }),
         error: drift.error.clone(),
         error_summary: drift.error.as_deref().map(error_summary::summarize),
@@ -47,42 +47,43 @@ pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<Schedul
 
 /// Builds the full response body for a task.
 pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskBody {
-    let stored = tasks.revisions.get(&task.name);
-    let (changed, plan) = (stored.and_then(|it| it.record.changed.as_ref()), tasks.plans.get(&task.name));
-    let (mut since, mut until, mut why) = (None, None, None);
+    let stored_task = tasks.revisions.get(&task.name);
+    let (runtime_change, plan) =
+        (stored_task.and_then(|it| it.record.last_change.as_ref()), tasks.plans.get(&task.name));
+    let (mut since, mut until, mut reason) = (None, None, None);
     let state = match &task.activity {
         Activity::Idle => "idle",
-        Activity::Buffering(at) => {
-            until = Some(nanos(*at));
+        Activity::Buffering(deadline) => {
+            until = Some(rfc3339_nanos(*deadline));
             "buffering"
         }
-        Activity::Running(at) => {
-            since = Some(nanos(*at));
-            let cancelled = task.run.as_ref().and_then(|run| run.cancelled_by.as_ref());
-            let cancelled = cancelled.map(|by| format!("{by}: stopping within the grace period"));
-            why = cancelled
+        Activity::Running(started_at) => {
+            since = Some(rfc3339_nanos(*started_at));
+            let cancelled_by = task.run.as_ref().and_then(|run| run.cancelled_by.as_ref());
+            let cancel_note = cancelled_by.map(|caller| format!("{caller}: stopping within the grace period"));
+            reason = cancel_note
                 .or_else(|| task.deleted.then(|| "deleted: will be removed when this run finishes".to_owned()));
             "running"
         }
-        Activity::Retrying(at) => {
-            until = Some(nanos(*at));
+        Activity::Retrying(retry_at) => {
+            until = Some(rfc3339_nanos(*retry_at));
             "retrying"
         }
-        Activity::Waiting { why: text, until: end } => {
-            (why, until) = (Some(text.clone()), end.map(nanos));
+        Activity::Waiting { reason: text, until: deadline } => {
+            (reason, until) = (Some(text.clone()), deadline.map(rfc3339_nanos));
             "waiting"
         }
     };
     let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
-    let directory = stored.and_then(|task| task.record.directory.clone());
+    let directory = stored_task.and_then(|task| task.record.directory.clone());
     ClusterTaskBody {
         name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
-        activity: ActivityBody { state: state.to_owned(), since, until, progress, why },
-        next_run: task.next_run.map(nanos),
-        next_retry: task.next_retry.map(nanos),
+        activity: ActivityBody { state: state.to_owned(), since, until, progress, why: reason },
+        next_run: task.next_run.map(rfc3339_nanos),
+        next_retry: task.next_retry.map(rfc3339_nanos),
         schedule: None,
         rollout: None,
         unmatched_names: Vec::new(),
@@ -93,35 +94,35 @@ pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTask
         timeout: task.timeout.map(duration::show),
         grace: duration::show(task.grace),
         events: task.events.iter().map(run_body).collect(),
-        changed: changed.map(change_body),
+        changed: runtime_change.map(change_body),
         holds: task.holds.iter().map(hold_body).collect(),
         drift: task.drift.as_ref().map(drift_body),
-        candidate: stored.and_then(|it| Some(it.desired()?.number).filter(|number| *number != it.record.current)),
-        files_rolled_back: stored.is_some_and(|task| task.files_are_rolled_back()),
-        repository_rolled_back: stored.is_some_and(|task| task.repository_is_rolled_back()),
+        candidate: stored_task.and_then(|it| Some(it.desired()?.number).filter(|number| *number != it.record.current)),
+        files_rolled_back: stored_task.is_some_and(|task| task.files_are_rolled_back()),
+        repository_rolled_back: stored_task.is_some_and(|task| task.repository_is_rolled_back()),
         directory: directory.map(|it| TaskDirectoryBody { path: it.path, remote: it.remote }),
-        revision: stored.and_then(|task| upgrade::revision_body(task.current()?)),
+        revision: stored_task.and_then(|task| upgrade::revision_body(task.current()?)),
         plan: plan.map(|plan| approve::plan_body(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
         unplaced: task.no_executor_reason.clone(),
-        sync: tasks.is_leader.then(|| sync_body(task.behind.as_ref())),
+        sync: tasks.is_leader.then(|| sync_body(task.out_of_sync.as_ref())),
         obstacles: task.obstacles.iter().map(obstacle_body).collect(),
         summary: Some(task_status::summarize(task, tasks.is_leader)),
     }
 }
 
-pub(super) fn sync_body(behind: Option<&Behind>) -> SyncBody {
+pub(super) fn sync_body(behind: Option<&OutOfSync>) -> SyncBody {
     SyncBody {
         state: if behind.is_some() { "behind" } else { "in-sync" }.to_owned(),
-        since: behind.map(|it| nanos(it.since)),
+        since: behind.map(|it| rfc3339_nanos(it.since)),
         reason: behind.map(|it| obstacle_body(&it.reason)),
-        needs_person: behind.is_some_and(Behind::needs_attention),
+        needs_person: behind.is_some_and(OutOfSync::needs_attention),
         overdue: behind.is_some_and(|it| it.is_overdue),
     }
 }
 
 pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
-    let ends = match obstacle.clears_when {
+    let clears_when = match obstacle.clears_when {
         ClearsWhen::At(_) => "at",
         ClearsWhen::Automatic => "by-itself",
         ClearsWhen::OperatorAction { .. } => "by-person",
@@ -129,8 +130,8 @@ pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
     ObstacleBody {
         name: obstacle.kind.name().to_owned(),
         text: obstacle.text.clone(),
-        ends: ends.to_owned(),
-        until: obstacle.until().map(nanos),
+        ends: clears_when.to_owned(),
+        until: obstacle.until().map(rfc3339_nanos),
         command: obstacle.command().map(str::to_owned),
         chosen: obstacle.is_intentional(),
     }
@@ -141,13 +142,13 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         id: event.id.to_string(),
         success: event.is_success(),
         outcome: event.outcome().to_owned(),
-        start_time: nanos(event.start_time),
-        end_time: nanos(event.end_time),
+        start_time: rfc3339_nanos(event.start_time),
+        end_time: rfc3339_nanos(event.end_time),
         error: event.error.clone(),
         error_summary: event.error.as_deref().map(error_summary::summarize),
         epoch: event.epoch,
         trigger: event.trigger.clone(),
-        asked_by: event.asked_by.clone(),
+        asked_by: event.requested_by.clone(),
         changes: event.resources.as_deref().map(Into::into),
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
@@ -168,7 +169,7 @@ fn hold_body(hold: &Hold) -> HoldBody {
     }
 }
 
-fn change_body(changed: &RuntimeChange) -> TaskChange {
-    let at = DateTime::from_timestamp(changed.at, 0).unwrap_or_default();
-    TaskChange { what: changed.what.clone(), by: changed.by.clone(), at: rfc3339(at) }
+fn change_body(runtime_change: &RuntimeChange) -> TaskChange {
+    let changed_at = DateTime::from_timestamp(runtime_change.at, 0).unwrap_or_default();
+    TaskChange { what: runtime_change.action.clone(), by: runtime_change.author.clone(), at: rfc3339(changed_at) }
 }

@@ -7,7 +7,7 @@ use quorate_core::plan::TerraformPlan;
 use quorate_core::task::RunId;
 use quorate_run::plans::PlanView;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::time::rfc3339;
@@ -17,7 +17,7 @@ use crate::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
 pub(crate) fn plan_body(plan: &PlanView) -> PlanBody {
     PlanBody {
         id: plan.id.to_string(),
-        made: rfc3339(plan.made),
+        made: rfc3339(plan.created_at),
         agent: plan.agent.clone(),
         epoch: plan.epoch,
         trigger: plan.trigger.clone(),
@@ -31,10 +31,10 @@ pub(crate) fn plan_body(plan: &PlanView) -> PlanBody {
 }
 
 /// `GET /v1/tasks/{name}/plan`.
-pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let task = call.task()?;
-    let detail = match at.handle.send(|reply| Message::ShowPlan(task.clone(), reply)).await {
-        Err(AgentRequestError::Refused(ChangeError::Conflict(text))) => return Err(ApiError::not_found(text)),
+    let detail = match context.handle.send(|reply| Message::ShowPlan(task.clone(), reply)).await {
+        Err(AgentRequestError::Rejected(ChangeError::Conflict(text))) => return Err(ApiError::not_found(text)),
         response => response?,
     };
     // It was valid JSON when it was stored.
@@ -46,26 +46,30 @@ pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 }
 
 /// `GET /v1/tasks/{name}/inputs`.
-pub(crate) async fn inputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn inputs(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let task = call.task()?;
-    let InputsView { inputs, missing } = at.handle.request(Request::ShowInputs { task: task.clone() }).await?;
-    let (task, answered_by) = (task.to_string(), at.cluster.view.observer.to_string());
+    let InputsView { inputs, missing } = context.handle.request(Request::ShowInputs { task: task.clone() }).await?;
+    let (task, answered_by) = (task.to_string(), context.cluster.view.observer.to_string());
     Ok(json(StatusCode::OK, &InputsBody { request_id: call.id(), task, answered_by, inputs, missing }))
 }
 
 /// `POST /v1/tasks/{name}/approve?plan=ID`.
-pub(crate) async fn approve(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    decide(at.handle, call, true).await
+pub(crate) async fn approve(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    decide(context.handle, call, true).await
 }
 
 /// `POST /v1/tasks/{name}/reject?plan=ID`.
-pub(crate) async fn reject(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    decide(at.handle, call, false).await
+pub(crate) async fn reject(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    decide(context.handle, call, false).await
 }
 
 async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResult {
-    let request =
-        Request::Decide { by: call.to_caller(), task: call.task()?, plan: parse_plan_id(call.query)?, approved };
+    let request = Request::DecidePlan {
+        caller: call.to_caller(),
+        task: call.task()?,
+        plan: parse_plan_id(call.query)?,
+        approved,
+    };
     let (plan, ticket): (PlanView, Option<u64>) = handle.request(call.apply_force_flag(request)).await?;
     let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
     Ok(json(
@@ -76,8 +80,8 @@ async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResult {
 
 /// Parses the plan ID, which is required so that a plan cannot be approved unseen.
 fn parse_plan_id(query: &str) -> ApiResult<RunId> {
-    let missing = "the plan parameter is missing: pass the plan ID from GET /v1/tasks/NAME/plan";
-    let text = values(query, "plan").next().ok_or_else(|| ApiError::invalid(missing))?;
+    let missing_message = "the plan parameter is missing: pass the plan ID from GET /v1/tasks/NAME/plan";
+    let text = values(query, "plan").next().ok_or_else(|| ApiError::invalid(missing_message))?;
     text.parse::<RunId>().map_err(|_| ApiError::invalid(format!("'{text}' is not a valid plan ID")))
 }
 

@@ -5,7 +5,7 @@ use quorate_agent::handle::{AgentRequestError, ApiRequest};
 use quorate_base::clock;
 use serde::de::DeserializeOwned;
 
-use super::call::{AtAgent, Call};
+use super::call::{AgentContext, Call};
 use super::cluster;
 use super::error::{ApiError, ApiResult, json};
 use crate::attention::{self, AttentionInputs};
@@ -16,13 +16,13 @@ use crate::server::forward;
 use crate::{Endpoint, FollowerRequests, limits};
 
 /// Lists the problems. Each agent handles this locally, so it also works without a leader or with an older one.
-pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
-    let task = call.value("task");
-    let cluster = cluster::with_details(at.api, &at.api.handle.cluster(), call, task.is_none()).await;
+pub(crate) async fn list(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResult {
+    let task = call.query_param("task");
+    let cluster = cluster::detailed_status(context.api, &context.api.handle.cluster(), call, task.is_none()).await;
     let mut problems = if call.flag("local")? {
         attention::local_problems(&cluster, clock::utc())
     } else {
-        all_problems(at, call, &cluster, task.as_deref()).await
+        all_problems(context, call, &cluster, task.as_deref()).await
     };
     if let Some(name) = task {
         // Cluster-wide problems affect every task.
@@ -32,33 +32,42 @@ pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &AttentionBody { problems, request_id: call.id() }))
 }
 
-async fn all_problems(at: &AtAgent<'_>, call: &Call<'_>, cluster: &Cluster, task: Option<&str>) -> Vec<ProblemBody> {
-    let tasks = query_leader::<ClusterTasksBody>(at, call, GET_CLUSTER_TASKS.with_some("task", task));
-    let states = tokio::time::timeout(limits::READ_TIMEOUT, query_leader::<States>(at, call, GET_STATES));
+async fn all_problems(
+    context: &AgentContext<'_>,
+    call: &Call<'_>,
+    cluster: &Cluster,
+    task: Option<&str>,
+) -> Vec<ProblemBody> {
+    let tasks = query_leader::<ClusterTasksBody>(context, call, GET_CLUSTER_TASKS.with_optional("task", task));
+    let states = tokio::time::timeout(limits::READ_TIMEOUT, query_leader::<States>(context, call, GET_STATES));
     let (tasks, states) = tokio::join!(tasks, states);
     let tasks = tasks.map_err(|error| error.to_string());
-    let states = match states.unwrap_or_else(|_| Err(AgentRequestError::NoAnswer.into())) {
+    let states = match states.unwrap_or_else(|_| Err(AgentRequestError::NoResponse.into())) {
         Ok(response) => Ok(response.states),
         // This cluster stores no states.
         Err(error) if error.code() == ErrorCode::Unsupported => Ok(Vec::new()),
         Err(error) => Err(error.to_string()),
     };
-    let definitions = if attention::need_definitions(cluster) {
-        query_leader::<TasksResponse>(at, call, GET_TASKS).await.map(|response| response.tasks).unwrap_or_default()
+    let definitions = if attention::needs_definitions(cluster) {
+        query_leader::<TasksResponse>(context, call, GET_TASKS).await.map(|response| response.tasks).unwrap_or_default()
     } else {
         Vec::new()
     };
-    let responses = AttentionInputs {
+    let inputs = AttentionInputs {
         cluster,
         tasks: tasks.as_ref().map_err(String::as_str),
         states: states.as_deref().map_err(String::as_str),
         definitions: &definitions,
     };
-    attention::problems(responses, clock::utc())
+    attention::problems(inputs, clock::utc())
 }
 
 /// Queries a leader route on behalf of the caller, with the caller's permissions.
-async fn query_leader<T: DeserializeOwned>(at: &AtAgent<'_>, call: &Call<'_>, endpoint: Endpoint) -> ApiResult<T> {
+async fn query_leader<T: DeserializeOwned>(
+    context: &AgentContext<'_>,
+    call: &Call<'_>,
+    endpoint: Endpoint,
+) -> ApiResult<T> {
     let (method, target) = endpoint.into_parts();
     let request = ApiRequest {
         method: method.to_owned(),
@@ -68,10 +77,10 @@ async fn query_leader<T: DeserializeOwned>(at: &AtAgent<'_>, call: &Call<'_>, en
         caller: call.to_caller(),
     };
     let operation = Operation::from_forwarded(&request);
-    let answer = Box::pin(forward::resolve(&at.api.handle, FollowerRequests::Forward, &operation, request)).await;
-    serde_json::from_slice(&answer.response.body).map_err(|error| {
-        let unreadable =
+    let reply = Box::pin(forward::resolve(&context.api.handle, FollowerRequests::Forward, &operation, request)).await;
+    serde_json::from_slice(&reply.response.body).map_err(|error| {
+        let parse_error =
             || ApiError::new(StatusCode::BAD_GATEWAY, format!("failed to parse the leader's response: {error}"));
-        ApiError::from_response(&answer.response).unwrap_or_else(unreadable)
+        ApiError::from_response(&reply.response).unwrap_or_else(parse_error)
     })
 }

@@ -6,7 +6,7 @@ use quorate_agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnaps
 use quorate_core::access::ScopedRoles;
 use quorate_core::task::TaskName;
 
-use super::error::{ApiError, ApiResult, Shape};
+use super::error::{ApiError, ApiResult, ErrorFormat};
 use super::path::percent_decode;
 use super::query::{flag, values};
 use crate::ApiContext;
@@ -17,13 +17,13 @@ pub(crate) struct Call<'a> {
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
     /// The undecoded path parameter, or empty if there is none.
-    pub(crate) parameter: &'a str,
+    pub(crate) path_param: &'a str,
     pub(crate) query: &'a str,
     pub(crate) body: &'a [u8],
     pub(crate) request_id: &'a str,
     pub(crate) caller: &'a Caller,
     /// The error body format, which all methods of the path share.
-    pub(crate) shape: Shape,
+    pub(crate) error_format: ErrorFormat,
     /// Whether the API supports any method on this path.
     pub(crate) is_known_path: bool,
 }
@@ -31,14 +31,15 @@ pub(crate) struct Call<'a> {
 impl Call<'_> {
     /// Returns the task name from the path.
     pub(crate) fn task(&self) -> ApiResult<TaskName> {
-        let name = percent_decode(self.parameter).filter(|name| !name.contains('/')).map(|name| TaskName::from(&*name));
+        let name =
+            percent_decode(self.path_param).filter(|name| !name.contains('/')).map(|name| TaskName::from(&*name));
         name.ok_or_else(|| {
             ApiError::invalid(format!("unsupported path '{}': a task name cannot contain '/'", self.path))
         })
     }
 
     /// Returns the first value of a query parameter.
-    pub(crate) fn value(&self, name: &str) -> Option<String> {
+    pub(crate) fn query_param(&self, name: &str) -> Option<String> {
         values(self.query, name).next()
     }
 
@@ -65,19 +66,19 @@ impl Call<'_> {
 
 /// The context for handlers that run on the leader. Without a leader, it holds this agent's last known data.
 #[derive(Debug)]
-pub(crate) struct AtLeader<'a> {
+pub(crate) struct LeaderContext<'a> {
     pub(crate) handle: &'a Handle,
     pub(crate) cluster: &'a ClusterSnapshot,
     /// Only the tasks that the caller may see.
     pub(crate) tasks: &'a TasksSnapshot,
     pub(crate) roles: &'a ScopedRoles,
     /// Without a leader: the time until which the tasks were known to be current.
-    pub(crate) stale: Option<DateTime<Utc>>,
+    pub(crate) stale_since: Option<DateTime<Utc>>,
 }
 
 /// The context for handlers that run on the agent that received the request.
 #[derive(Debug)]
-pub(crate) struct AtAgent<'a> {
+pub(crate) struct AgentContext<'a> {
     pub(crate) api: &'a ApiContext,
     pub(crate) headers: &'a HeaderMap,
 }

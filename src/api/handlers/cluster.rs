@@ -23,9 +23,9 @@ use quorate_core::definition::duration;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
-use super::call::{AtAgent, AtLeader, Call};
+use super::call::{AgentContext, Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::query::{form_pairs, number};
+use super::query::{form_pairs, parse_number};
 use super::time::rfc3339;
 use crate::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum,
@@ -34,25 +34,25 @@ use crate::bodies::{
 use crate::{ApiContext, limits};
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
-pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
-    if !at.api.handle.snapshots.cluster.borrow().high_availability {
+pub(crate) async fn status(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResult {
+    if !context.api.handle.snapshots.cluster.borrow().high_availability {
         let text = "this endpoint is only available with high availability configured";
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, text));
     }
-    let snapshot = poll(at.api, call).await?;
-    let render = || json(StatusCode::OK, &body(&snapshot, &at.api.service_name, call.request_id));
-    Ok(at.api.cluster_status.respond(&snapshot, call.request_id, render))
+    let snapshot = poll(context.api, call).await?;
+    let render = || json(StatusCode::OK, &cluster_body(&snapshot, &context.api.service_name, call.request_id));
+    Ok(context.api.cluster_status.respond(&snapshot, call.request_id, render))
 }
 
 /// `GET /v1/cluster`: the cluster status with details. Also works on a standalone agent.
-pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
-    let snapshot = poll(at.api, call).await?;
+pub(crate) async fn overview(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResult {
+    let snapshot = poll(context.api, call).await?;
     let is_full = form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true");
-    Ok(json(StatusCode::OK, &with_details(at.api, &snapshot, call, is_full).await))
+    Ok(json(StatusCode::OK, &detailed_status(context.api, &snapshot, call, is_full).await))
 }
 
 /// Builds the detailed cluster status. With `is_full`, also queries the members' health.
-pub(super) async fn with_details(
+pub(super) async fn detailed_status(
     context: &ApiContext,
     snapshot: &ClusterSnapshot,
     call: &Call<'_>,
@@ -62,9 +62,10 @@ pub(super) async fn with_details(
     add_leader_record(context, snapshot, &mut details).await;
     details.leader_why = current_reason(&details.leader_why, &snapshot.view);
     if is_full {
-        add_full(context, snapshot, call, &mut details).await;
+        add_health_and_history(context, snapshot, call, &mut details).await;
     }
-    let mut response = Cluster { details: Some(details), ..body(snapshot, &context.service_name, call.request_id) };
+    let mut response =
+        Cluster { details: Some(details), ..cluster_body(snapshot, &context.service_name, call.request_id) };
     if context.insecure {
         response.alarms.push(format!(
             "anyone who can reach the API of {} can run and change everything: it is not restricted to \
@@ -98,7 +99,7 @@ impl LongPoll {
         let (mut index, mut wait) = (None, limits::WAIT_DEFAULT);
         for (key, value) in form_pairs(query) {
             match key.as_str() {
-                "index" => index = Some(number("index", &value)?),
+                "index" => index = Some(parse_number("index", &value)?),
                 "wait" => {
                     wait = duration::parse(&value).map_err(|_| {
                         ApiError::invalid(format!("wait must be a duration such as 30s or 1m30s, not {value:?}"))
@@ -113,30 +114,30 @@ impl LongPoll {
 
 fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
     let rules = context.handle.authorizer.rules();
-    let lease_left = context.handle.metrics.lease_left().filter(|_| snapshot.is_leader);
+    let lease_left = context.handle.metrics.lease_remaining().filter(|_| snapshot.is_leader);
     Details {
         high_availability: snapshot.high_availability,
         formed: snapshot.view.formed,
         leading: snapshot.is_leader,
         leader_since: snapshot.leader_since.map(rfc3339),
         leader_why: snapshot.leader_reason.clone(),
-        lease_left_ms: lease_left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
-        leaderships: snapshot.leaderships.iter().map(leadership).collect(),
+        lease_left_ms: lease_left.map(|remaining| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)),
+        leaderships: snapshot.past_leaders.iter().map(leadership_body).collect(),
         leaderships_kept: false,
         vitals: BTreeMap::new(),
         vitals_age_ms: None,
-        not_ready: context.handle.health().not_ready,
+        not_ready: context.handle.health().not_ready_reason,
         access: Some(AccessBody {
             enabled: rules.is_some(),
             anonymous: rules.map_or("write", |rules| rules.default.as_str()).to_owned(),
             insecure: context.insecure,
         }),
-        state_encrypted: snapshot.state_at_rest.map(|seals| seals && plain_text_alarm(snapshot).is_none()),
+        state_encrypted: snapshot.encrypted_at_rest.map(|encrypts| encrypts && plain_text_alarm(snapshot).is_none()),
         losses_survived: Tolerance::from_view(&snapshot.view).map(Tolerance::tolerated_failures),
         losses_survived_after_leave: Tolerance::after_leave(&snapshot.view, &snapshot.view.observer)
             .map(Tolerance::tolerated_failures),
         replication_faults: replication_faults(&snapshot.view),
-        witness: snapshot.view.tiebreaker.as_ref().map(witness),
+        witness: snapshot.view.tiebreaker.as_ref().map(witness_body),
         cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
     }
 }
@@ -151,80 +152,92 @@ fn replication_faults(view: &View) -> Vec<ReplicationFaultBody> {
     bodies.collect()
 }
 
-fn cluster_version(of: &ClusterVersion) -> ClusterVersionBody {
+fn cluster_version(version: &ClusterVersion) -> ClusterVersionBody {
     ClusterVersionBody {
-        version: of.number,
+        version: version.number,
         newest: NEWEST,
-        held_by: of.blocking_agents().filter(|_| of.number < NEWEST).map(ToString::to_string).collect(),
-        too_old: of.too_old().map(ToString::to_string).collect(),
+        held_by: version.blocking_agents().filter(|_| version.number < NEWEST).map(ToString::to_string).collect(),
+        too_old: version.outdated_agents().map(ToString::to_string).collect(),
     }
 }
 
 /// The alarm that `at_rest` is configured, but has no effect yet because of older agents.
 fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
     let version = &snapshot.view.version;
-    let waits = snapshot.state_at_rest == Some(true) && version.stored < Feature::AtRest.since();
-    let why = version.require(Feature::AtRest).err().filter(|why| waits && !why.agents.is_empty())?;
-    Some(format!("data is stored in plain text for now: {why}"))
+    let is_encryption_pending = snapshot.encrypted_at_rest == Some(true) && version.stored < Feature::AtRest.since();
+    let version_error = version
+        .require(Feature::AtRest)
+        .err()
+        .filter(|version_error| is_encryption_pending && !version_error.agents.is_empty())?;
+    Some(format!("data is stored in plain text for now: {version_error}"))
 }
 
-fn witness(of: &TiebreakerView) -> WitnessBody {
-    let names = of.listed_voters.iter().map(ToString::to_string).collect();
-    WitnessBody { names, alone: of.alone, error: of.last_error.clone() }
+fn witness_body(tiebreaker: &TiebreakerView) -> WitnessBody {
+    let names = tiebreaker.listed_voters.iter().map(ToString::to_string).collect();
+    WitnessBody { names, alone: tiebreaker.is_solo, error: tiebreaker.last_error.clone() }
 }
 
 /// Uses the leader's own record of when and why it was elected. This agent may have learned of the election later, for
 /// example after a partition.
 async fn add_leader_record(context: &ApiContext, snapshot: &ClusterSnapshot, details: &mut Details) {
     let (Some(service), Some(leader)) = (&context.handle.member_health, &snapshot.view.leader) else { return };
-    if let Some(own) = service.leadership(leader, snapshot.view.epoch).await {
-        details.leader_since = Some(rfc3339(own.from));
-        details.leader_why = own.why;
+    if let Some(term) = service.stored_term(leader, snapshot.view.epoch).await {
+        details.leader_since = Some(rfc3339(term.started_at));
+        details.leader_why = term.election_reason;
     }
 }
 
 /// Adds member health and the stored leadership history.
-async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<'_>, details: &mut Details) {
+async fn add_health_and_history(
+    context: &ApiContext,
+    snapshot: &ClusterSnapshot,
+    call: &Call<'_>,
+    details: &mut Details,
+) {
     let Some(service) = &context.handle.member_health else { return };
-    let millis = |of: Duration| u64::try_from(of.as_millis()).unwrap_or(u64::MAX);
-    let (all, leaderships) = tokio::join!(service.all(), service.leaderships(&snapshot.leaderships));
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let (member_health, past_leaders) = tokio::join!(service.all(), service.past_leaders(&snapshot.past_leaders));
     let roles = context.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
-    let sees = |task: &&String| roles.as_ref().is_some_and(|roles| roles.allow_task(Role::Read, task));
-    let shown = |vitals: &MemberHealth| MemberHealthBody {
-        health_score: vitals.health_score,
-        lease_left_ms: vitals.lease_left_ms,
-        not_ready: vitals.not_ready.clone(),
-        timezone: vitals.timezone.clone(),
-        utc_offsets: vitals.utc_offsets.clone(),
-        certificate_expiry: vitals.certificate_expiry.and_then(|end| DateTime::from_timestamp(end, 0)).map(rfc3339),
-        registration_warning: vitals.registration_warning.clone(),
-        commit: vitals.commit.clone(),
-        differing_copies: vitals.survey.differing.iter().filter(sees).cloned().collect(),
-        terraform: vitals.survey.terraform.clone(),
-        terraform_too_old_for: vitals.survey.too_old_for.iter().filter(sees).cloned().collect(),
-        cannot_work: vitals.cannot_work.clone(),
-        only_pool_sources_fail: vitals.blocked.as_ref().is_some_and(BlockedTasks::is_only_missing_sites),
-        standby: vitals.standby.as_ref().map(|report| StandbyBody::from_report(report, |task| sees(&task))),
+    let is_visible = |task: &&String| roles.as_ref().is_some_and(|roles| roles.allows_task(Role::Read, task));
+    let health_body = |health: &MemberHealth| MemberHealthBody {
+        health_score: health.health_score,
+        lease_left_ms: health.lease_left_ms,
+        not_ready: health.not_ready.clone(),
+        timezone: health.timezone.clone(),
+        utc_offsets: health.utc_offsets.clone(),
+        certificate_expiry: health
+            .certificate_expiry
+            .and_then(|expiry| DateTime::from_timestamp(expiry, 0))
+            .map(rfc3339),
+        registration_warning: health.registration_warning.clone(),
+        commit: health.commit.clone(),
+        differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),
+        terraform: health.health_report.terraform.clone(),
+        terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),
+        cannot_work: health.failed_checks.clone(),
+        only_pool_sources_fail: health.blocked.as_ref().is_some_and(BlockedTasks::is_only_missing_sites),
+        standby: health.standby.as_ref().map(|report| StandbyBody::from_report(report, |task| is_visible(&task))),
     };
-    details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect_map();
-    details.vitals_age_ms = Some(millis(all.age));
-    details.leaderships = leaderships.iter().map(leadership).collect();
+    details.vitals =
+        member_health.members.iter().map(|(id, health)| (id.to_string(), health_body(health))).collect_map();
+    details.vitals_age_ms = Some(millis(member_health.age));
+    details.leaderships = past_leaders.iter().map(leadership_body).collect();
     details.leaderships_kept = true;
 }
 
-fn leadership(of: &PastLeader) -> LeadershipBody {
+fn leadership_body(term: &PastLeader) -> LeadershipBody {
     LeadershipBody {
-        leader: of.leader.to_string(),
-        epoch: of.epoch.0,
-        from: rfc3339(of.from),
-        until: of.until.map(rfc3339),
-        why: of.why.clone(),
-        end: of.end.clone(),
+        leader: term.leader.to_string(),
+        epoch: term.epoch.0,
+        from: rfc3339(term.started_at),
+        until: term.ended_at.map(rfc3339),
+        why: term.election_reason.clone(),
+        end: term.end_reason.clone(),
     }
 }
 
 /// Builds the cluster status. All members are assumed to register in Consul under the same `service_name`.
-fn body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str) -> Cluster {
+fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str) -> Cluster {
     let view = &snapshot.view;
     Cluster {
         cluster_name: view.name.clone(),
@@ -252,7 +265,7 @@ fn body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str) -> Clu
 
 fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &str) -> Member {
     // Port 0 means a Unix socket, which only its own machine can reach, or that the address is unknown.
-    let reachable = |addr: SocketAddr| if addr.port() == 0 { String::new() } else { addr.to_string() };
+    let format_addr = |addr: SocketAddr| if addr.port() == 0 { String::new() } else { addr.to_string() };
     Member {
         id: member.id.to_string(),
         service_name: service_name.to_owned(),
@@ -262,13 +275,13 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
         state: member.state.as_str().to_owned(),
         voter: member.voter,
         incarnation: member.incarnation,
-        gossip_address: reachable(member.gossip_addr),
-        api_address: reachable(member.api_addr),
+        gossip_address: format_addr(member.gossip_addr),
+        api_address: format_addr(member.api_addr),
         version: match member.software {
             (0, 0, 0) => String::new(),
             (major, minor, patch) => format!("{major}.{minor}.{patch}"),
         },
-        state_since: snapshot.since.get(&member.id).copied().map(rfc3339),
+        state_since: snapshot.member_state_since.get(&member.id).copied().map(rfc3339),
         role: match member.role {
             AgentRole::Agent => String::new(),
             AgentRole::Witness => member.role.as_str().to_owned(),
@@ -277,11 +290,11 @@ fn member_body(snapshot: &ClusterSnapshot, member: &MemberView, service_name: &s
 }
 
 /// `POST /v1/cluster/step-down`.
-pub(crate) async fn step_down(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let successor = at.handle.request::<Option<MemberId>>(Request::StepDown).await;
-    let successor = successor.map_err(|error| ApiError::refused_with(StatusCode::CONFLICT, error))?;
-    let (former, successor) = (at.cluster.view.observer.to_string(), successor.map(|id| id.to_string()));
-    Ok(json(StatusCode::OK, &SteppedDown { former, successor, request_id: call.id() }))
+pub(crate) async fn step_down(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let successor = context.handle.request::<Option<MemberId>>(Request::StepDown).await;
+    let successor = successor.map_err(|error| ApiError::from_rejection(StatusCode::CONFLICT, error))?;
+    let (previous_leader, successor) = (context.cluster.view.observer.to_string(), successor.map(|id| id.to_string()));
+    Ok(json(StatusCode::OK, &SteppedDown { former: previous_leader, successor, request_id: call.id() }))
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_agent::handle::{Handle, Message};
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::registry::TaskRevision;
 use quorate_core::revision::RevisionContent;
-use quorate_core::roster::TaskRevision;
 use quorate_terraform::revision::packed_configuration;
 use similar::TextDiff;
 
@@ -17,13 +17,13 @@ use crate::bodies::FileDiff;
 /// Values up to this many bytes are shown in full.
 const VALUE_MAX: usize = 200;
 /// The characters that are shown on each side of a changed part.
-const CONTEXT: usize = 20;
+const CONTEXT_LEN: usize = 20;
 /// The maximum size in bytes of a line, or of a value's changed parts.
 const LINE_MAX: usize = 1000;
 /// The maximum number of diff lines per revision.
 const LINES_MAX: usize = 500;
 /// The timeout after which the diff algorithm accepts a non-minimal result.
-const SEARCH_MAX: Duration = Duration::from_millis(200);
+const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Diffs the Terraform files of two revisions. The diff may contain secrets, so it requires the `admin` role.
 pub(super) async fn diff_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &Arc<TaskRevision>) -> Vec<FileDiff> {
@@ -31,24 +31,24 @@ pub(super) async fn diff_modules(handle: &Handle, from: &Arc<TaskRevision>, to: 
     if before.code_digest() == after.code_digest() {
         return Vec::new();
     }
-    let read = |revision: &Arc<TaskRevision>| {
+    let read_module = |revision: &Arc<TaskRevision>| {
         let revision = revision.clone();
         handle.send(|reply| Message::ReadModule(revision, reply))
     };
     let task = to.spec.name.clone();
-    match tokio::try_join!(read(from), read(to)) {
+    match tokio::try_join!(read_module(from), read_module(to)) {
         Ok((from, to)) => runtime::spawn_blocking(move || diff_contents(&task, &from, &to)).await.unwrap_or_default(),
-        Err(why) => vec![FileDiff { file: "module".to_owned(), lines: vec![format!("(not compared: {why})")] }],
+        Err(error) => vec![FileDiff { file: "module".to_owned(), lines: vec![format!("(not compared: {error})")] }],
     }
 }
 
 fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Vec<FileDiff> {
-    let [from, to] = [(from, to), (to, from)].map(|(own, other)| changed_packages(task, own, other));
+    let [from, to] = [(from, to), (to, from)].map(|(content, other)| changed_packages(task, content, other));
     let files: BTreeSet<&String> = from.keys().chain(to.keys()).collect_set();
-    let mut room = LINES_MAX;
+    let mut line_budget = LINES_MAX;
     let mut diffs = Vec::new();
     for file in files.into_iter().filter(|file| from.get(*file) != to.get(*file)) {
-        if room == 0 {
+        if line_budget == 0 {
             diffs.push(FileDiff {
                 file: file.clone(),
                 lines: vec!["(this and the remaining files are omitted)".to_owned()],
@@ -56,13 +56,17 @@ fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Ve
             break;
         }
         let [old, new] = [&from, &to].map(|texts| texts.get(file).map_or("", String::as_str));
-        let text =
-            TextDiff::configure().timeout(SEARCH_MAX).diff_lines(old, new).unified_diff().context_radius(2).to_string();
-        let mut lines: Vec<String> = text.lines().take(room).map(|line| truncate(line, LINE_MAX)).collect();
-        room -= lines.len();
-        let left_out = text.lines().count() - lines.len();
-        if left_out > 0 {
-            lines.push(format!("(and {left_out} more lines)"));
+        let text = TextDiff::configure()
+            .timeout(DIFF_TIMEOUT)
+            .diff_lines(old, new)
+            .unified_diff()
+            .context_radius(2)
+            .to_string();
+        let mut lines: Vec<String> = text.lines().take(line_budget).map(|line| truncate(line, LINE_MAX)).collect();
+        line_budget -= lines.len();
+        let omitted_lines = text.lines().count() - lines.len();
+        if omitted_lines > 0 {
+            lines.push(format!("(and {omitted_lines} more lines)"));
         }
         diffs.push(FileDiff { file: file.clone(), lines });
     }
@@ -70,9 +74,9 @@ fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Ve
 }
 
 /// Returns the Terraform files of the packages in `content` that differ in `other`, keyed by display name.
-fn changed_packages(task: &str, own: &RevisionContent, other: &RevisionContent) -> BTreeMap<String, String> {
+fn changed_packages(task: &str, content: &RevisionContent, other: &RevisionContent) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
-    for (key, packed) in &own.packages {
+    for (key, packed) in &content.packages {
         if other.packages.get(key).is_some_and(|other| other != packed) {
             let package = if key == task { "module".to_owned() } else { format!("module {key}") };
             let files = packed_configuration(packed).unwrap_or_default();
@@ -94,40 +98,40 @@ pub(super) fn diff_values(from: Option<&String>, to: Option<&String>) -> [Option
 fn changed_parts(from: &str, to: &str) -> [String; 2] {
     let [old, new] = [from, to].map(|text| {
         let words = text.split_inclusive([',', ' ', '\n']);
-        words.flat_map(|word| split_chunks(word, 2 * CONTEXT)).collect::<Vec<&str>>()
+        words.flat_map(|word| split_chunks(word, 2 * CONTEXT_LEN)).collect::<Vec<&str>>()
     });
-    let diff = TextDiff::configure().timeout(SEARCH_MAX).diff_slices(&old, &new);
-    let mut shown = [String::new(), String::new()];
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(&old, &new);
+    let mut excerpts = [String::new(), String::new()];
     for operation in diff.ops() {
         let parts = [old[operation.old_range()].concat(), new[operation.new_range()].concat()];
-        let is_shared = parts[0] == parts[1];
-        for (shown, part) in shown.iter_mut().zip(parts) {
-            if is_shared && part.len() > 3 * CONTEXT {
-                let head = &part[..part.floor_char_boundary(CONTEXT)];
-                let tail = &part[part.floor_char_boundary(part.len() - CONTEXT)..];
-                shown.extend([head, "...", tail]);
+        let is_unchanged = parts[0] == parts[1];
+        for (excerpt, part) in excerpts.iter_mut().zip(parts) {
+            if is_unchanged && part.len() > 3 * CONTEXT_LEN {
+                let head = &part[..part.floor_char_boundary(CONTEXT_LEN)];
+                let tail = &part[part.floor_char_boundary(part.len() - CONTEXT_LEN)..];
+                excerpt.extend([head, "...", tail]);
             } else {
-                shown.push_str(&truncate(&part, LINE_MAX / 2));
+                excerpt.push_str(&truncate(&part, LINE_MAX / 2));
             }
         }
     }
-    shown.map(|text| truncate(&text, LINE_MAX))
+    excerpts.map(|text| truncate(&text, LINE_MAX))
 }
 
 /// Splits a string into chunks of at most `max_bytes` bytes.
-fn split_chunks(mut text: &str, bytes_max: usize) -> impl Iterator<Item = &str> {
+fn split_chunks(mut text: &str, max_bytes: usize) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
-        let (chunk, rest) = text.split_at(text.floor_char_boundary(bytes_max));
+        let (chunk, rest) = text.split_at(text.floor_char_boundary(max_bytes));
         text = rest;
         (!chunk.is_empty()).then_some(chunk)
     })
 }
 
-fn truncate(text: &str, bytes_max: usize) -> String {
-    if text.len() <= bytes_max {
+fn truncate(text: &str, max_bytes: usize) -> String {
+    if text.len() <= max_bytes {
         text.to_owned()
     } else {
-        format!("{}...", &text[..text.floor_char_boundary(bytes_max)])
+        format!("{}...", &text[..text.floor_char_boundary(max_bytes)])
     }
 }
 

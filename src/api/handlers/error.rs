@@ -30,7 +30,7 @@ pub(crate) enum ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Display) -> Self {
-        Self::with_code(status, ErrorCode::of_status(status.as_u16()), message)
+        Self::with_code(status, ErrorCode::from_status(status.as_u16()), message)
     }
 
     /// Creates an error with a code that is more specific than its status.
@@ -64,9 +64,9 @@ impl ApiError {
     }
 
     /// Maps every rejection by the agent to a single status.
-    pub(crate) fn refused_with(status: StatusCode, error: AgentRequestError) -> Self {
-        if let AgentRequestError::Refused(why) = error {
-            Self::with_code(status, code_of(&why), why)
+    pub(crate) fn from_rejection(status: StatusCode, error: AgentRequestError) -> Self {
+        if let AgentRequestError::Rejected(rejection) = error {
+            Self::with_code(status, error_code(&rejection), rejection)
         } else {
             error.into()
         }
@@ -75,15 +75,15 @@ impl ApiError {
     /// Converts an error for requests with the `run` parameter. CTS returns 400 if an inspection fails.
     pub(crate) fn from_run_error(run: RunMode, error: AgentRequestError) -> Self {
         match error {
-            AgentRequestError::Refused(ChangeError::Failed(why)) if run == RunMode::Inspect => {
-                Self::with_code(StatusCode::BAD_REQUEST, ErrorCode::Failed, why)
+            AgentRequestError::Rejected(ChangeError::Failed(reason)) if run == RunMode::Inspect => {
+                Self::with_code(StatusCode::BAD_REQUEST, ErrorCode::Failed, reason)
             }
             error => error.into(),
         }
     }
 
     /// See [`Self::Plain`].
-    pub(crate) fn plain(self) -> Self {
+    pub(crate) fn into_plain(self) -> Self {
         Self::Plain(self.status(), self.to_string())
     }
 
@@ -98,23 +98,23 @@ impl ApiError {
         match self {
             Self::NotLeader => ErrorCode::NoLeader,
             Self::Status(_, code, _) => *code,
-            Self::Plain(status, _) => ErrorCode::of_status(status.as_u16()),
+            Self::Plain(status, _) => ErrorCode::from_status(status.as_u16()),
         }
     }
 
     pub(crate) fn response(&self, call: &Call<'_>) -> ApiResponse {
-        let shape = if matches!(self, Self::Plain(..)) { Shape::Plain } else { call.shape };
-        self.to_response(shape, call.request_id)
+        let error_format = if matches!(self, Self::Plain(..)) { ErrorFormat::Plain } else { call.error_format };
+        self.to_response(error_format, call.request_id)
     }
 
-    pub(crate) fn to_response(&self, shape: Shape, request_id: &str) -> ApiResponse {
-        let is_full = shape == Shape::WithId;
-        let error = ErrorBody { message: self.to_string(), code: is_full.then(|| self.code()) };
-        json(self.status(), &Failure { error, request_id: is_full.then(|| request_id.to_owned()), change: None })
+    pub(crate) fn to_response(&self, error_format: ErrorFormat, request_id: &str) -> ApiResponse {
+        let has_request_id = error_format == ErrorFormat::WithRequestId;
+        let error = ErrorBody { message: self.to_string(), code: has_request_id.then(|| self.code()) };
+        json(self.status(), &Failure { error, request_id: has_request_id.then(|| request_id.to_owned()), change: None })
     }
 }
 
-fn code_of(error: &ChangeError) -> ErrorCode {
+fn error_code(error: &ChangeError) -> ErrorCode {
     match error {
         ChangeError::NotLeader => ErrorCode::NoLeader,
         ChangeError::Exists(_) => ErrorCode::TaskExists,
@@ -124,7 +124,7 @@ fn code_of(error: &ChangeError) -> ErrorCode {
         ChangeError::Conflict(_) => ErrorCode::Conflict,
         ChangeError::Cancelled(_) => ErrorCode::Cancelled,
         ChangeError::Failed(_) => ErrorCode::Failed,
-        ChangeError::Lost => ErrorCode::OutcomeUnknown,
+        ChangeError::LeadershipLost => ErrorCode::OutcomeUnknown,
     }
 }
 
@@ -136,18 +136,18 @@ impl From<ChangeError> for ApiError {
             ChangeError::Unknown(_) => StatusCode::NOT_FOUND,
             ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
             ChangeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
-            ChangeError::Lost => StatusCode::GATEWAY_TIMEOUT,
+            ChangeError::LeadershipLost => StatusCode::GATEWAY_TIMEOUT,
         };
-        Self::with_code(status, code_of(&error), error)
+        Self::with_code(status, error_code(&error), error)
     }
 }
 
 impl From<AgentRequestError> for ApiError {
     fn from(error: AgentRequestError) -> Self {
         match error {
-            AgentRequestError::Refused(error) => error.into(),
+            AgentRequestError::Rejected(error) => error.into(),
             AgentRequestError::Stopping => Self::new(StatusCode::SERVICE_UNAVAILABLE, error),
-            AgentRequestError::NoAnswer => Self::new(StatusCode::GATEWAY_TIMEOUT, error),
+            AgentRequestError::NoResponse => Self::new(StatusCode::GATEWAY_TIMEOUT, error),
         }
     }
 }
@@ -171,11 +171,11 @@ impl HandlerOutput for ApiResponse {
 
 /// The format of an error response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ErrorFormat {
     /// `{"error":{"message":"..."}}`, for the paths of CTS's first API.
     Plain,
     /// The plain format plus `error.code` and `request_id`.
-    WithId,
+    WithRequestId,
 }
 
 /// A response with a JSON body.
@@ -196,8 +196,8 @@ pub(crate) fn text(status: StatusCode, body: &str) -> ApiResponse {
 }
 
 /// Builds an error response in the given format.
-pub(crate) fn error(status: StatusCode, shape: Shape, message: &str, request_id: &str) -> ApiResponse {
-    ApiError::new(status, message).to_response(shape, request_id)
+pub(crate) fn error(status: StatusCode, error_format: ErrorFormat, message: &str, request_id: &str) -> ApiResponse {
+    ApiError::new(status, message).to_response(error_format, request_id)
 }
 
 /// Extracts the message from an error response body.

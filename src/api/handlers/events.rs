@@ -8,7 +8,7 @@ use quorate_core::access::Role;
 use quorate_core::coordinator::{TaskEvent, TaskEventKind};
 
 use super::approve;
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::runs;
@@ -16,7 +16,7 @@ use super::time::rfc3339;
 use crate::bodies::{EventBody, EventsBody, RunBody};
 
 /// Maximum number of events in one response.
-const BATCH: usize = 500;
+const BATCH_SIZE: usize = 500;
 /// All kinds of events.
 const KINDS: [&str; 7] = ["run", "member", "leadership", "approval", "drift", "hold", "sync"];
 
@@ -49,9 +49,9 @@ impl Filter {
                     }
                 }
                 "after" => {
-                    let place = value.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+                    let cursor = value.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
                     filter.after =
-                        Some(place.ok_or_else(|| ApiError::invalid(format!("'{value}' is not a valid event ID")))?);
+                        Some(cursor.ok_or_else(|| ApiError::invalid(format!("'{value}' is not a valid event ID")))?);
                 }
                 _ => {}
             }
@@ -59,89 +59,95 @@ impl Filter {
         Ok(filter)
     }
 
-    fn matches(&self, shown: &EventBody) -> bool {
-        let kind = self.kinds.is_empty() || self.kinds.contains(&shown.kind);
+    fn matches(&self, event: &EventBody) -> bool {
+        let kind_matches = self.kinds.is_empty() || self.kinds.contains(&event.kind);
         // Cluster events have no task. A client that filters by task only gets them if it specifies their kind.
-        let task = match &shown.task {
+        let task_matches = match &event.task {
             Some(task) => self.tasks.is_empty() || self.tasks.contains(task),
             None => self.tasks.is_empty() || !self.kinds.is_empty(),
         };
-        kind && task
+        kind_matches && task_matches
     }
 }
 
 /// Returns the events after a given one. Runs on the leader.
-pub(crate) fn respond(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) fn respond(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let filter = Filter::parse(call.query)?;
-    let batch = context.handle.event_stream.entries_after(filter.after, BATCH).ok_or(ApiError::NotLeader)?;
-    let Batch { epoch, entries, gap, last_number: upto } = batch;
-    let may_see = |shown: &EventBody| {
-        shown.task.as_ref().is_none_or(|task| context.roles.allow_task(Role::Read, task)) && filter.matches(shown)
+    let batch = context.handle.event_stream.entries_after(filter.after, BATCH_SIZE).ok_or(ApiError::NotLeader)?;
+    let Batch { epoch, entries, has_gap, last_number } = batch;
+    let is_visible = |event: &EventBody| {
+        event.task.as_ref().is_none_or(|task| context.roles.allows_task(Role::Read, task)) && filter.matches(event)
     };
     let body = EventsBody {
-        events: entries.iter().map(|entry| event_body(context, epoch, entry)).filter(may_see).collect(),
-        gap,
-        next: format!("{epoch}-{upto}"),
+        events: entries.iter().map(|entry| event_body(context, epoch, entry)).filter(is_visible).collect(),
+        gap: has_gap,
+        next: format!("{epoch}-{last_number}"),
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))
 }
 
-fn event_body(context: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
-    let head = EventBody {
+fn event_body(context: &LeaderContext<'_>, epoch: u64, entry: &Entry) -> EventBody {
+    let base = EventBody {
         id: Some(format!("{epoch}-{}", entry.number)),
-        at: rfc3339(entry.at),
+        at: rfc3339(entry.observed_at),
         epoch: Some(epoch),
         ..EventBody::default()
     };
-    match &entry.happened {
-        ClusterEvent::Task(event) => task_event_body(context, event, head),
-        ClusterEvent::LeaderElected { leader, why } => EventBody {
+    match &entry.event {
+        ClusterEvent::Task(event) => task_event_body(context, event, base),
+        ClusterEvent::LeaderElected { leader, reason } => EventBody {
             kind: "leadership".to_owned(),
             what: "gained".to_owned(),
             agent: Some(leader.to_string()),
-            why: Some(why.clone()),
-            ..head
+            why: Some(reason.clone()),
+            ..base
         },
         ClusterEvent::Member(MemberChange { id, state, voter, .. }) => EventBody {
             kind: "member".to_owned(),
             what: state.map_or("removed", quorate_cluster::member::MemberState::as_str).to_owned(),
             agent: Some(id.to_string()),
             voter: Some(*voter),
-            ..head
+            ..base
         },
     }
 }
 
-fn task_event_body(context: &AtLeader<'_>, TaskEvent { task, kind: what }: &TaskEvent, head: EventBody) -> EventBody {
-    let body = |kind: &str, what: &str| EventBody {
+fn task_event_body(
+    context: &LeaderContext<'_>,
+    TaskEvent { task, kind: event_kind }: &TaskEvent,
+    base: EventBody,
+) -> EventBody {
+    let body = |kind: &str, action: &str| EventBody {
         kind: kind.to_owned(),
-        what: what.to_owned(),
+        what: action.to_owned(),
         task: Some(task.to_string()),
-        ..head
+        ..base
     };
-    let of_run = |run: RunBody, body: EventBody| EventBody { run: Some(run), ..body };
-    match what {
-        TaskEventKind::Started(run) => of_run(runs::active_run_body(task, run, context), body("run", "started")),
-        TaskEventKind::Cancelled(run) => of_run(runs::active_run_body(task, run, context), body("run", "cancelled")),
+    let with_run = |run: RunBody, body: EventBody| EventBody { run: Some(run), ..body };
+    match event_kind {
+        TaskEventKind::Started(run) => with_run(runs::active_run_body(task, run, context), body("run", "started")),
+        TaskEventKind::Cancelled(run) => with_run(runs::active_run_body(task, run, context), body("run", "cancelled")),
         TaskEventKind::Ended { event, .. } => {
-            of_run(runs::finished_run_body(task, event, context.roles), body("run", "ended"))
+            with_run(runs::finished_run_body(task, event, context.roles), body("run", "ended"))
         }
         TaskEventKind::Drift(state) => EventBody {
-            why: state.found.as_ref().map(|found| found.text.clone()),
-            ..body("drift", if state.found.is_some() { "found" } else { "gone" })
+            why: state.detected.as_ref().map(|drift| drift.text.clone()),
+            ..body("drift", if state.detected.is_some() { "found" } else { "gone" })
         },
         TaskEventKind::Held(hold) => {
-            EventBody { why: Some(hold.line()), ..body("hold", if hold.blocks { "held" } else { "marked" }) }
+            EventBody { why: Some(hold.summary()), ..body("hold", if hold.blocks { "held" } else { "marked" }) }
         }
-        TaskEventKind::Released(hold) => EventBody { why: Some(hold.line()), ..body("hold", "released") },
+        TaskEventKind::Released(hold) => EventBody { why: Some(hold.summary()), ..body("hold", "released") },
         TaskEventKind::Plan(plan) => {
-            let what = plan.decision.as_ref().map_or("waits", |it| if it.approved { "approved" } else { "rejected" });
-            EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", what) }
+            let action = plan.decision.as_ref().map_or("waits", |it| if it.approved { "approved" } else { "rejected" });
+            EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", action) }
         }
         TaskEventKind::Behind(behind) => EventBody { why: Some(behind.reason.to_string()), ..body("sync", "behind") },
         TaskEventKind::InSync => body("sync", "in-sync"),
-        TaskEventKind::PlanGone(plan) => EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", "gone") },
+        TaskEventKind::PlanRemoved(plan) => {
+            EventBody { plan: Some(approve::plan_body(plan)), ..body("approval", "gone") }
+        }
     }
 }
 

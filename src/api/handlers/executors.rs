@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, ExecutorView, Request};
 use quorate_proto::MemberId;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use crate::bodies::{DrainWanted, Drained, ExecutorBody, Executors};
 
@@ -21,8 +21,8 @@ pub(crate) fn executor_body(executor: &ExecutorView) -> ExecutorBody {
 }
 
 /// `GET /v1/cluster/executors`, as the leader.
-pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let AtLeader { cluster, tasks, .. } = *at;
+pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let LeaderContext { cluster, tasks, .. } = *context;
     let body = Executors {
         answered_by: cluster.view.observer.to_string(),
         shared: !tasks.executors.is_empty(),
@@ -33,21 +33,21 @@ pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
 }
 
 /// `PUT /v1/cluster/drain`, as the leader.
-pub(crate) async fn drain(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn drain(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let (member, drained) = parse_request(call.body)?;
-    at.handle.request::<()>(Request::Drain { by: call.to_caller(), member: member.clone(), drained }).await?;
-    let running = at.handle.tasks().executors.iter().find(|it| it.id == member).map_or(0, |it| it.running);
+    context.handle.request::<()>(Request::Drain { caller: call.to_caller(), member: member.clone(), drained }).await?;
+    let running = context.handle.tasks().executors.iter().find(|it| it.id == member).map_or(0, |it| it.running);
     Ok(json(StatusCode::OK, &Drained { member: member.to_string(), drained, running, request_id: call.id() }))
 }
 
 /// Parses a drain request into the member ID and the desired drain state.
 pub(crate) fn parse_request(body: &[u8]) -> ApiResult<(MemberId, bool)> {
-    let requested: DrainWanted = serde_json::from_slice(body).map_err(|error| {
+    let request: DrainWanted = serde_json::from_slice(body).map_err(|error| {
         ApiError::invalid(format!(
             "the request body must be a JSON object such as {{\"member\": \"a2\", \"drained\": true}}: {error}"
         ))
     })?;
-    Ok((super::members::member_id(&requested.member)?, requested.drained))
+    Ok((super::members::member_id(&request.member)?, request.drained))
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
     fn a_drain_request_needs_exactly_member_and_drained() {
         let a2 = MemberId::new("a2").unwrap();
         assert_eq!(parse_request(br#"{"member": "a2", "drained": false}"#), Ok((a2, false)));
-        for (body, why) in [
+        for (body, reason) in [
             ("", "must be a JSON object"),
             (r#"{"member": "a2"}"#, "missing field `drained`"),
             (r#"{"drained": true}"#, "missing field `member`"),
@@ -66,7 +66,7 @@ mod tests {
             (r#"{"member": "a 2", "drained": true}"#, "is not a valid member ID"),
         ] {
             let declared = parse_request(body.as_bytes()).unwrap_err().to_string();
-            assert!(declared.contains(why), "{body}: {declared}");
+            assert!(declared.contains(reason), "{body}: {declared}");
         }
     }
 
@@ -80,11 +80,11 @@ mod tests {
             drained,
             here,
         };
-        assert_eq!(executor(false, true).load(), "3/8");
+        assert_eq!(executor(false, true).format_load(), "3/8");
         assert_eq!(
-            (executor(true, true).load(), executor(true, false).load()),
+            (executor(true, true).format_load(), executor(true, false).format_load()),
             ("3/8 drained".into(), "drained".into())
         );
-        assert_eq!(executor(false, true).labels(), "rack=7 site=fra");
+        assert_eq!(executor(false, true).format_labels(), "rack=7 site=fra");
     }
 }

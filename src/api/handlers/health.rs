@@ -7,7 +7,7 @@ use quorate_cluster::autopilot::faults;
 use quorate_core::access::Role;
 use quorate_report::health::{Dependency, StandbyReport};
 
-use super::call::{AtAgent, Call};
+use super::call::{AgentContext, Call};
 use super::error::{ApiError, ApiResult, json, text};
 use super::query::form_pairs;
 use crate::bodies::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
@@ -21,45 +21,57 @@ fn check(name: &str, passed: bool, text: &str) -> Check {
 }
 
 /// Whether a change can be served now: 200, or 503 with the reasons. `?verbose` lists every check.
-pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
-    let health = at.api.handle.health();
+pub(crate) fn ready(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let health = context.api.handle.health();
     let reasons: Vec<_> =
         health.failed_checks().map(|it| Reason { check: it.name.to_owned(), reason: it.text.clone() }).collect();
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let checks = is_verbose(call.query).then(|| {
-        let own = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
-        let has_failed_check = health.findings.results().any(|(_, failure)| failure.is_some());
-        let standby = health.findings.standby.as_ref().and_then(|report| standby(report, has_failed_check, at, call));
+        let required_checks = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
+        let has_failed_check = health.dependency_checks.results().any(|(_, failure)| failure.is_some());
+        let standby = health
+            .dependency_checks
+            .standby
+            .as_ref()
+            .and_then(|report| standby_check(report, has_failed_check, context, call));
         // The `disk` check covers the working directory unless that fails.
-        let results = health.findings.results().filter(|result| *result != (Dependency::WorkingDir, None));
-        let cluster = placement(&at.api.handle.tasks()).into_iter().chain(peers(&at.api.handle.cluster().view));
-        own.chain(results.map(dependency)).chain(standby).chain(cluster).collect()
+        let results = health.dependency_checks.results().filter(|result| *result != (Dependency::WorkingDir, None));
+        let cluster_checks = placement_check(&context.api.handle.tasks())
+            .into_iter()
+            .chain(peers_check(&context.api.handle.cluster().view));
+        required_checks.chain(results.map(dependency_check)).chain(standby).chain(cluster_checks).collect()
     });
     json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
 }
 
 /// Builds the advisory check for a task dependency. The reason is omitted, because it mentions services and secrets
 /// that not all callers may see.
-fn dependency((of, failure): (Dependency, Option<&str>)) -> Check {
+fn dependency_check((dependency, failure): (Dependency, Option<&str>)) -> Check {
     let text = match failure {
-        None => format!("this agent can use {}", of.name()),
-        Some(_) => format!("this agent failed its check of {}: see `quorate status`", of.name()),
+        None => format!("this agent can use {}", dependency.name()),
+        Some(_) => format!("this agent failed its check of {}: see `quorate status`", dependency.name()),
     };
-    Check { advisory: true, ..check(of.as_str(), failure.is_none(), &text) }
+    Check { advisory: true, ..check(dependency.as_str(), failure.is_none(), &text) }
 }
 
 /// An advisory check that this agent has prepared all tasks. Lists failure reasons only for tasks the caller may read.
-fn standby(report: &StandbyReport, has_failed_check: bool, at: &AtAgent<'_>, call: &Call<'_>) -> Option<Check> {
-    let roles = at.api.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
-    let body =
-        StandbyBody::from_report(report, |task| roles.as_ref().is_some_and(|roles| roles.allow_task(Role::Read, task)));
+fn standby_check(
+    report: &StandbyReport,
+    has_failed_check: bool,
+    context: &AgentContext<'_>,
+    call: &Call<'_>,
+) -> Option<Check> {
+    let roles = context.api.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
+    let body = StandbyBody::from_report(report, |task| {
+        roles.as_ref().is_some_and(|roles| roles.allows_task(Role::Read, task))
+    });
     let summary = if has_failed_check && body.ready > 0 {
         format!("{} of {} prepared, but a dependency check failed", body.ready, body.total())
     } else {
         format!("this agent is {}", body.summary())
     };
     let mut parts = vec![summary];
-    parts.extend(body.reasons.iter().map(|(task, why)| format!("{task}: {why}")));
+    parts.extend(body.reasons.iter().map(|(task, reason)| format!("{task}: {reason}")));
     parts.extend((body.reasons.len() < body.failed).then(|| "see `quorate status` for details".to_owned()));
     let passed = body.ready == body.total();
     (body.total() > 0).then(|| Check { advisory: true, ..check("standby", passed, &parts.join("; ")) })
@@ -68,7 +80,7 @@ fn standby(report: &StandbyReport, has_failed_check: bool, at: &AtAgent<'_>, cal
 /// An advisory check: whether every task that could run has a member that may run it. It does not make the agent
 /// unready, because other tasks run. Only the leader knows the result. It has no task names, because not all
 /// callers may see them.
-fn placement(tasks: &TasksSnapshot) -> Option<Check> {
+fn placement_check(tasks: &TasksSnapshot) -> Option<Check> {
     if !tasks.is_leader || tasks.executors.is_empty() {
         return None;
     }
@@ -82,43 +94,43 @@ fn placement(tasks: &TasksSnapshot) -> Option<Check> {
 }
 
 /// An advisory check that appears while any two members cannot replicate.
-fn peers(view: &View) -> Option<Check> {
+fn peers_check(view: &View) -> Option<Check> {
     let texts: Vec<String> = faults::describe(view).into_iter().map(|(.., text)| text).collect();
     (!texts.is_empty()).then(|| Check { advisory: true, ..check("peers", false, &texts.join("; ")) })
 }
 
 /// Reports that the process is alive. Other problems are ignored, because a restart would not fix them.
-pub(crate) fn live(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
+pub(crate) fn live(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResponse {
     if !is_verbose(call.query) {
         return text(StatusCode::OK, "alive");
     }
-    let loop_runs = !at.api.handle.requests.is_closed();
+    let is_running = !context.api.handle.requests.is_closed();
     let checks = vec![
         check("api", true, "the API is responding"),
-        check("agent", loop_runs, if loop_runs { "the agent is running" } else { "the agent is stopping" }),
+        check("agent", is_running, if is_running { "the agent is running" } else { "the agent is stopping" }),
     ];
     json(StatusCode::OK, &Liveness { alive: true, checks })
 }
 
 /// `GET /v1/health`, as in CTS.
-pub(crate) fn healthy(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResult {
-    match at.api.handle.health().not_ready {
+pub(crate) fn healthy(context: &AgentContext<'_>, _: &Call<'_>) -> ApiResult {
+    match context.api.handle.health().not_ready_reason {
         None => Ok(json(StatusCode::OK, &Health {})),
-        Some(why) => Err(ApiError::Plain(StatusCode::SERVICE_UNAVAILABLE, why)),
+        Some(reason) => Err(ApiError::Plain(StatusCode::SERVICE_UNAVAILABLE, reason)),
     }
 }
 
 /// For load balancers: 200 on the agent whose own lease is live.
-pub(crate) fn leader(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
-    let snapshot = at.api.handle.cluster();
+pub(crate) fn leader(context: &AgentContext<'_>, _: &Call<'_>) -> ApiResponse {
+    let snapshot = context.api.handle.cluster();
     let view = &snapshot.view;
     if snapshot.is_leader {
         return text(StatusCode::OK, &format!("{} leads with epoch {}", view.observer, view.epoch));
     }
-    let why = match (&view.leader, view.reason.as_str()) {
+    let message = match (&view.leader, view.reason.as_str()) {
         (Some(leader), _) if *leader != view.observer => format!("{} follows {leader}", view.observer),
         (_, "") => format!("{} is not the leader", view.observer),
         (_, reason) => format!("{} is not the leader: {reason}", view.observer),
     };
-    text(StatusCode::SERVICE_UNAVAILABLE, &why)
+    text(StatusCode::SERVICE_UNAVAILABLE, &message)
 }

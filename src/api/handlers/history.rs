@@ -7,48 +7,48 @@ use actix_web::http::StatusCode;
 use chrono::DateTime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::Role;
-use quorate_core::roster::{RevisionOutcome, TaskRevision};
+use quorate_core::registry::{RevisionOutcome, TaskRevision};
 use serde_json::Value;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::diff;
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
 use crate::bodies::{DefinitionChange, ListedRevision, TaskHistory};
 
 /// Keys with a path, which may differ between two machines without being a change.
-const WITH_PATHS: [&str; 2] = ["module", "command"];
+const PATH_KEYS: [&str; 2] = ["module", "command"];
 /// Changes that the task object exposes under different keys.
-const SHOWN_OTHERWISE: [&str; 5] = ["retry", "park", "retry_later", "lost_apply", "rollout"];
+const ALIASED_KEYS: [&str; 5] = ["retry", "park", "retry_later", "lost_apply", "rollout"];
 
-pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
-    let known = at.tasks.revisions.get(&name).and_then(|task| Some((task, task.current()?.number)));
-    let (task, current) = known.ok_or_else(|| ApiError::unknown_task(&name))?;
-    let all = &task.revisions;
-    let shows_lines = call.flag("diff")? && at.roles.allow_task(Role::Admin, &name);
+    let task_and_current = context.tasks.revisions.get(&name).and_then(|task| Some((task, task.current()?.number)));
+    let (task, current) = task_and_current.ok_or_else(|| ApiError::unknown_task(&name))?;
+    let history = &task.revisions;
+    let include_diffs = call.flag("diff")? && context.roles.allows_task(Role::Admin, &name);
     let mut revisions = Vec::new();
-    for (place, revision) in all.iter().enumerate().rev() {
-        let before = all[..place].iter().rfind(|before| before.last_rejection().is_none());
+    for (index, revision) in history.iter().enumerate().rev() {
+        let previous = history[..index].iter().rfind(|previous| previous.last_rejection().is_none());
         let status = match revision.number.cmp(&current) {
             Ordering::Equal => "current",
             _ if revision.last_rejection().is_some() => "rejected",
             Ordering::Greater => "candidate",
             Ordering::Less => "replaced",
         };
-        let diffs = match before {
-            Some(before) if shows_lines => diff::diff_modules(at.handle, before, revision).await,
+        let diffs = match previous {
+            Some(previous) if include_diffs => diff::diff_modules(context.handle, previous, revision).await,
             _ => Vec::new(),
         };
         revisions.push(ListedRevision {
             number: revision.number,
             status: status.to_owned(),
             outcome: task.outcome(revision.number).map_or("unknown", RevisionOutcome::as_str).to_owned(),
-            by: revision.by.clone(),
-            at: rfc3339(DateTime::from_timestamp(revision.at, 0).unwrap_or_default()),
+            by: revision.author.clone(),
+            at: rfc3339(DateTime::from_timestamp(revision.created_at, 0).unwrap_or_default()),
             cause: revision.cause.as_str().to_owned(),
-            changes: before.map(|before| changes(at, before, revision)).unwrap_or_default(),
-            error: revision.last_rejection().map(|rejection| rejection.why.clone()),
+            changes: previous.map(|previous| changes(context, previous, revision)).unwrap_or_default(),
+            error: revision.last_rejection().map(|rejection| rejection.reason.clone()),
             message: revision.message.clone(),
             commit: revision.commit.clone(),
             change_id: revision.change_id.clone(),
@@ -59,13 +59,13 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 }
 
 /// Returns the differences between two revisions, with values as they appear in the API's task object.
-pub(super) fn changes(at: &AtLeader<'_>, from: &TaskRevision, to: &TaskRevision) -> Vec<DefinitionChange> {
+pub(super) fn changes(context: &LeaderContext<'_>, from: &TaskRevision, to: &TaskRevision) -> Vec<DefinitionChange> {
     // A variable that has become sensitive may still have the value that the earlier revision shows.
-    let mut before = from.spec.clone();
-    before.run.sensitive.extend(to.spec.run.sensitive.iter().cloned());
-    let mut before = at.handle.objects.show(&before);
-    before["sensitive_variables"] = from.spec.run.sensitive.iter().cloned().collect();
-    describe_changes(&to.changes_from(from), &before, &at.handle.objects.show(&to.spec))
+    let mut old_spec = from.spec.clone();
+    old_spec.run.sensitive.extend(to.spec.run.sensitive.iter().cloned());
+    let mut old_object = context.handle.task_objects.to_json(&old_spec);
+    old_object["sensitive_variables"] = from.spec.run.sensitive.iter().cloned().collect();
+    describe_changes(&to.changes_from(from), &old_object, &context.handle.task_objects.to_json(&to.spec))
 }
 
 /// Describes the changes. `names` lists every difference, including files and keys missing from the objects.
@@ -75,23 +75,24 @@ fn describe_changes(names: &[String], from: &Value, to: &Value) -> Vec<Definitio
     let keys: BTreeSet<&String> =
         from.keys().chain(to.keys()).filter(|key| from.get(*key) != to.get(*key)).collect_set();
     let has_key = |name: &str| keys.iter().any(|key| *key == name || key.split(['.', '[']).next() == Some(name));
-    let shown = keys.iter().filter(|key| !WITH_PATHS.contains(&key.as_str()) || names.contains(key)).map(|key| {
-        let [from, to] = diff::diff_values(from.get(*key), to.get(*key));
-        DefinitionChange { name: (*key).clone(), from, to }
-    });
-    let others = names.iter().filter(|name| !has_key(name) && !SHOWN_OTHERWISE.contains(&name.as_str()));
-    shown.chain(others.map(|name| DefinitionChange { name: name.clone(), from: None, to: None })).collect()
+    let value_changes =
+        keys.iter().filter(|key| !PATH_KEYS.contains(&key.as_str()) || names.contains(key)).map(|key| {
+            let [from, to] = diff::diff_values(from.get(*key), to.get(*key));
+            DefinitionChange { name: (*key).clone(), from, to }
+        });
+    let other_names = names.iter().filter(|name| !has_key(name) && !ALIASED_KEYS.contains(&name.as_str()));
+    value_changes.chain(other_names.map(|name| DefinitionChange { name: name.clone(), from: None, to: None })).collect()
 }
 
 /// Flattens a task like [`flatten_values`], but indexes its `condition` blocks, as in `condition[1].services.names`.
 fn values_per_block(task: &Value) -> BTreeMap<String, String> {
     let blocks = task["conditions"].as_array().map_or(std::slice::from_ref(&task["condition"]), Vec::as_slice);
-    let mut all = flatten_values("", task);
-    all.retain(|key, _| !matches!(key.split('.').next(), Some("condition" | "conditions")));
+    let mut values = flatten_values("", task);
+    values.retain(|key, _| !matches!(key.split('.').next(), Some("condition" | "conditions")));
     for (index, block) in blocks.iter().enumerate() {
-        all.extend(flatten_values(&format!("condition[{index}]"), block));
+        values.extend(flatten_values(&format!("condition[{index}]"), block));
     }
-    all
+    values
 }
 
 /// Flattens an object into its non-empty values, keyed by dotted path.

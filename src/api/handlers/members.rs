@@ -6,23 +6,26 @@ use quorate_cluster::View;
 use quorate_cluster::tolerance::Tolerance;
 use quorate_proto::MemberId;
 
-use super::call::{AtAgent, AtLeader, Call};
+use super::call::{AgentContext, Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use crate::bodies::{ForceLeaveWanted, Left};
 
 /// Removes this agent from the cluster.
-pub(crate) async fn leave(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
-    let handle = &at.api.handle;
-    let before = handle.cluster();
-    handle.request::<()>(Request::Leave).await.map_err(|error| ApiError::refused_with(StatusCode::CONFLICT, error))?;
-    Ok(leave_response(&before.view.observer, &before.view, handle, call))
+pub(crate) async fn leave(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResult {
+    let handle = &context.api.handle;
+    let old_snapshot = handle.cluster();
+    handle
+        .request::<()>(Request::Leave)
+        .await
+        .map_err(|error| ApiError::from_rejection(StatusCode::CONFLICT, error))?;
+    Ok(leave_response(&old_snapshot.view.observer, &old_snapshot.view, handle, call))
 }
 
 /// Removes a member that is down. Runs on the leader.
-pub(crate) async fn force_leave(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn force_leave(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let member = parse_request(call.body)?;
-    at.handle.request::<()>(Request::ForceLeave { by: call.to_caller(), member: member.clone() }).await?;
-    Ok(leave_response(&member, &at.cluster.view, at.handle, call))
+    context.handle.request::<()>(Request::ForceLeave { caller: call.to_caller(), member: member.clone() }).await?;
+    Ok(leave_response(&member, &context.cluster.view, context.handle, call))
 }
 
 /// Parses the member ID from a force-leave request.
@@ -38,15 +41,19 @@ pub(super) fn member_id(member: &str) -> ApiResult<MemberId> {
         .map_err(|error| ApiError::invalid(format!("'{}' is not a valid member ID: {error}", member.escape_debug())))
 }
 
-fn leave_response(member: &MemberId, before: &View, handle: &Handle, call: &Call<'_>) -> ApiResponse {
+fn leave_response(member: &MemberId, old_view: &View, handle: &Handle, call: &Call<'_>) -> ApiResponse {
     let view = &handle.cluster().view;
-    let [was, is] = [before, view].map(|view| Tolerance::from_view(view).map(Tolerance::tolerated_failures));
-    let warning = was.zip(is).and_then(|(was, is)| match is {
-        0 if was > 0 => Some(format!("the cluster's failure tolerance dropped from {was} to 0. Add an agent")),
+    let [old_tolerance, new_tolerance] =
+        [old_view, view].map(|view| Tolerance::from_view(view).map(Tolerance::tolerated_failures));
+    let warning = old_tolerance.zip(new_tolerance).and_then(|(old_tolerance, new_tolerance)| match new_tolerance {
+        0 if old_tolerance > 0 => {
+            Some(format!("the cluster's failure tolerance dropped from {old_tolerance} to 0. Add an agent"))
+        }
         0 => Some("the cluster cannot tolerate a voter failure. Add an agent".to_owned()),
-        _ => (is < was).then(|| format!("the cluster's failure tolerance dropped from {was} to {is}")),
+        _ => (new_tolerance < old_tolerance)
+            .then(|| format!("the cluster's failure tolerance dropped from {old_tolerance} to {new_tolerance}")),
     });
     let voters = view.voter_set.iter().map(|voter| voter.id.to_string()).collect();
-    let (left, request_id) = (member.to_string(), call.id());
-    json(StatusCode::OK, &Left { left, voters, losses_survived: is, warning, request_id })
+    let (removed_member, request_id) = (member.to_string(), call.id());
+    json(StatusCode::OK, &Left { left: removed_member, voters, losses_survived: new_tolerance, warning, request_id })
 }

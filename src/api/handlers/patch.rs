@@ -8,27 +8,29 @@ use quorate_cluster::collections::Sort as _;
 use quorate_core::task::TaskName;
 use serde_json::Value;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::cancel;
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use crate::bodies::{PatchResponse, TrialPlan};
 
-pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let PatchParams { name, run, cancels, enabled } = PatchParams::parse(call).map_err(ApiError::plain)?;
-    if !at.tasks.tasks.iter().any(|task| task.name == name) {
+pub(crate) async fn patch(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let PatchParams { name, run, should_cancel, enabled } = PatchParams::parse(call).map_err(ApiError::into_plain)?;
+    if !context.tasks.tasks.iter().any(|task| task.name == name) {
         return Err(ApiError::unknown_task(&name));
     }
     if serde_json::from_slice::<BTreeMap<String, bool>>(call.body).is_err() {
         tracing::warn!(task = %name, "'enabled' in the request is not a boolean and was interpreted as {enabled}; use true or false");
     }
-    let request = call.apply_force_flag(Request::SetEnabled { by: call.to_caller(), task: name.clone(), enabled, run });
-    let plan: Option<Plan> = at.handle.request_without_timeout(request).await.map_err(|error| failure(&name, error))?;
+    let request =
+        call.apply_force_flag(Request::SetEnabled { caller: call.to_caller(), task: name.clone(), enabled, run });
+    let plan: Option<Plan> =
+        context.handle.request_without_timeout(request).await.map_err(|error| update_error(&name, error))?;
     if let Some(Plan { changes_present, text }) = plan {
         let inspect = Some(TrialPlan { plan: text, changes_present });
         return Ok(json(StatusCode::OK, &PatchResponse { inspect, ..PatchResponse::default() }));
     }
-    let runs = cancel::cancel_if_requested(at.handle, call, &name, cancels && !enabled).await?;
+    let runs = cancel::cancel_if_requested(context.handle, call, &name, should_cancel && !enabled).await?;
     Ok(json(StatusCode::OK, &PatchResponse { inspect: None, runs }))
 }
 
@@ -36,7 +38,7 @@ pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 struct PatchParams {
     name: TaskName,
     run: RunMode,
-    cancels: bool,
+    should_cancel: bool,
     enabled: bool,
 }
 
@@ -47,17 +49,17 @@ impl PatchParams {
             return Err(ApiError::invalid("a task name is required: PATCH /v1/tasks/{name}"));
         }
         let run = run_mode(values(call.query, "run"))?;
-        Ok(Self { name, run, cancels: call.flag("cancel")?, enabled: parse_enabled(call.body)? })
+        Ok(Self { name, run, should_cancel: call.flag("cancel")?, enabled: parse_enabled(call.body)? })
     }
 }
 
 /// Converts a failed update to the error message and status that CTS returns.
-fn failure(name: &str, error: AgentRequestError) -> ApiError {
+fn update_error(name: &str, error: AgentRequestError) -> ApiError {
     let status = match error {
-        AgentRequestError::Refused(ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => {
+        AgentRequestError::Rejected(ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => {
             StatusCode::CONFLICT
         }
-        AgentRequestError::Refused(ChangeError::Exists(_) | ChangeError::Invalid(_) | ChangeError::Failed(_)) => {
+        AgentRequestError::Rejected(ChangeError::Exists(_) | ChangeError::Invalid(_) | ChangeError::Failed(_)) => {
             StatusCode::INTERNAL_SERVER_ERROR
         }
         _ => return error.into(),
@@ -89,15 +91,15 @@ pub(crate) fn parse_enabled(body: &[u8]) -> ApiResult<bool> {
     let Value::Object(fields) = body else {
         return Err(ApiError::invalid("the request body must be a JSON object such as {\"enabled\": true}"));
     };
-    let known =
+    let enabled_field =
         fields.get_key_value("enabled").or_else(|| fields.iter().find(|(key, _)| key.eq_ignore_ascii_case("enabled")));
-    let (known, value) = known.unzip();
-    let mut unknown: Vec<_> = fields.keys().filter(|key| Some(*key) != known).map(String::as_str).collect();
-    if !unknown.is_empty() {
-        unknown.order();
+    let (enabled_key, value) = enabled_field.unzip();
+    let mut unknown_keys: Vec<_> = fields.keys().filter(|key| Some(*key) != enabled_key).map(String::as_str).collect();
+    if !unknown_keys.is_empty() {
+        unknown_keys.order();
         return Err(ApiError::invalid(format!(
             "request body's JSON contains unsupported keys: {}",
-            unknown.join(", ")
+            unknown_keys.join(", ")
         )));
     }
     let value = value.ok_or_else(|| ApiError::invalid("the request body is missing 'enabled'"))?;

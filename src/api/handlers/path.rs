@@ -8,16 +8,16 @@ pub(crate) fn percent_decode(raw: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(raw));
     }
     let mut bytes = Vec::with_capacity(raw.len());
-    let mut rest = raw.as_bytes();
-    while let [first, tail @ ..] = rest {
+    let mut remaining = raw.as_bytes();
+    while let [first, tail @ ..] = remaining {
         if *first == b'%' {
             let [high, low, tail @ ..] = tail else { return None };
             let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
             bytes.push(digit(*high)? * 16 + digit(*low)?);
-            rest = tail;
+            remaining = tail;
         } else {
             bytes.push(*first);
-            rest = tail;
+            remaining = tail;
         }
     }
     String::from_utf8(bytes).ok().map(Cow::Owned)

@@ -9,7 +9,7 @@ use quorate_core::definition::duration;
 use quorate_core::records::Pause;
 use quorate_core::task::report::Activity;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
 use crate::bodies::{PauseBody, PauseStatus, PauseWanted};
@@ -19,34 +19,34 @@ const REASON_MAX: usize = 500;
 
 /// Converts a pause to its response body.
 pub(crate) fn pause_body(pause: &Pause) -> PauseBody {
-    let (by, reason) = (pause.by.clone(), pause.reason.clone());
-    PauseBody { by, reason, since: rfc3339(pause.since()), until: pause.until().map(rfc3339) }
+    let (paused_by, reason) = (pause.by.clone(), pause.reason.clone());
+    PauseBody { by: paused_by, reason, since: rfc3339(pause.since()), until: pause.until().map(rfc3339) }
 }
 
 /// `GET /v1/cluster/pause`.
-pub(crate) fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    respond(at.tasks, None, call)
+pub(crate) fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+    respond(context.tasks, None, call)
 }
 
 /// `POST /v1/cluster/pause`.
-pub(crate) async fn pause(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn pause(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let (reason, duration) = parse_request(call.body)?;
-    let pause = at.handle.request(Request::Pause { by: call.to_caller(), reason, duration }).await?;
-    Ok(respond(&TasksSnapshot { pause, ..TasksSnapshot::clone(&at.handle.tasks()) }, None, call))
+    let pause = context.handle.request(Request::Pause { caller: call.to_caller(), reason, duration }).await?;
+    Ok(respond(&TasksSnapshot { pause, ..TasksSnapshot::clone(&context.handle.tasks()) }, None, call))
 }
 
 /// `POST /v1/cluster/resume`.
-pub(crate) async fn resume(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let ended: Option<Arc<Pause>> = at.handle.request(Request::Resume { by: call.to_caller() }).await?;
-    Ok(respond(&at.handle.tasks(), ended.as_deref(), call))
+pub(crate) async fn resume(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let lifted_pause: Option<Arc<Pause>> = context.handle.request(Request::Resume { caller: call.to_caller() }).await?;
+    Ok(respond(&context.handle.tasks(), lifted_pause.as_deref(), call))
 }
 
-fn respond(tasks: &TasksSnapshot, ended: Option<&Pause>, call: &Call<'_>) -> ApiResponse {
+fn respond(tasks: &TasksSnapshot, lifted_pause: Option<&Pause>, call: &Call<'_>) -> ApiResponse {
     let running = tasks.tasks.iter().filter(|task| matches!(task.activity, Activity::Running(_)));
     let body = PauseStatus {
         paused: tasks.pause.is_some(),
         pause: tasks.pause.as_deref().map(pause_body),
-        ended: ended.map(pause_body),
+        ended: lifted_pause.map(pause_body),
         running: running.map(|task| task.name.to_string()).collect(),
         request_id: call.id(),
     };
@@ -67,8 +67,8 @@ pub(crate) fn parse_request(body: &[u8]) -> ApiResult<(String, Option<Duration>)
     let parse = |text: String| match duration::parse(&text) {
         Ok(Duration::ZERO) => Err(ApiError::invalid("the pause duration cannot be 0: omit it to pause indefinitely")),
         Ok(duration) => Ok(duration),
-        Err(why) => {
-            Err(ApiError::invalid(format!("the duration '{}' {why}: write it as 90m or 2h", text.escape_debug())))
+        Err(error) => {
+            Err(ApiError::invalid(format!("the duration '{}' {error}: write it as 90m or 2h", text.escape_debug())))
         }
     };
     Ok((reason, duration.map(parse).transpose()?))
@@ -85,7 +85,7 @@ mod tests {
             parse_request(br#"{"reason": "a", "duration": "2m"}"#),
             Ok(("a".to_owned(), Some(Duration::from_mins(2))))
         );
-        for (body, why) in [
+        for (body, error) in [
             (r#"{"duration": "0s"}"#, "cannot be 0"),
             (r#"{"duration": "-1h"}"#, "cannot be negative"),
             (r#"{"duration": "5"}"#, "has no unit"),
@@ -93,7 +93,7 @@ mod tests {
             (&format!(r#"{{"reason": "{}"}}"#, "é".repeat(501)), "more than 500"),
         ] {
             let declared = parse_request(body.as_bytes()).unwrap_err().to_string();
-            assert!(declared.contains(why), "{body}: {declared}");
+            assert!(declared.contains(error), "{body}: {declared}");
         }
     }
 }

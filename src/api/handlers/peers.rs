@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, Handle, Message};
-use quorate_core::roster::DefinitionDiff;
+use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
 use quorate_run::state::service::FORWARD_QUERY;
@@ -47,12 +47,12 @@ pub(crate) async fn differences(handle: &Handle, call: &Call<'_>) -> ApiResult {
     if cluster.high_availability && !handle.tasks().is_leader {
         return Err(no_leader(&cluster));
     }
-    let agent = call.value("agent").and_then(|agent| MemberId::new(agent).ok());
-    let differs = serde_json::from_slice::<BTreeMap<TaskName, DefinitionDiff>>(call.body).ok();
-    let (Some(agent), Some(differs)) = (agent, differs) else {
+    let agent = call.query_param("agent").and_then(|agent| MemberId::new(agent).ok());
+    let diffs = serde_json::from_slice::<BTreeMap<TaskName, DefinitionDiff>>(call.body).ok();
+    let (Some(agent), Some(diffs)) = (agent, diffs) else {
         return Err(ApiError::invalid("expected an agent ID and its configuration differences"));
     };
-    let sent = handle.requests.send(Message::Differences(agent, differs)).await;
-    let status = if sent.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let send_result = handle.requests.send(Message::ConfigDifferences(agent, diffs)).await;
+    let status = if send_result.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok(json(status, &serde_json::json!({})))
 }

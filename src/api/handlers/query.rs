@@ -16,7 +16,7 @@ pub(crate) fn values(query: &str, name: &str) -> impl Iterator<Item = String> {
 }
 
 /// Parses the value of a parameter that is a number.
-pub(crate) fn number<T: FromStr>(name: &str, value: &str) -> ApiResult<T> {
+pub(crate) fn parse_number<T: FromStr>(name: &str, value: &str) -> ApiResult<T> {
     value.parse().map_err(|_| ApiError::invalid(format!("{name} must be a number, not {value:?}")))
 }
 

@@ -15,7 +15,7 @@ struct CachedResponse<T> {
     snapshot: Arc<T>,
     response: ApiResponse,
     /// The position of the request ID in the body.
-    id: Range<usize>,
+    id_range: Range<usize>,
 }
 
 impl<T> ResponseCache<T> {
@@ -31,21 +31,21 @@ impl<T> ResponseCache<T> {
         request_id: &str,
         render: impl FnOnce() -> ApiResponse,
     ) -> ApiResponse {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let id = request_id.as_bytes();
-        if let Some(last) =
-            last.as_ref().filter(|last| Arc::ptr_eq(&last.snapshot, snapshot) && last.id.len() == id.len())
+        if let Some(cached) =
+            cache.as_ref().filter(|cached| Arc::ptr_eq(&cached.snapshot, snapshot) && cached.id_range.len() == id.len())
         {
-            let mut response = last.response.clone();
-            response.body[last.id.clone()].copy_from_slice(id);
+            let mut response = cached.response.clone();
+            response.body[cached.id_range.clone()].copy_from_slice(id);
             return response;
         }
         let response = render();
         let start = std::str::from_utf8(&response.body).ok().and_then(|body| body.rfind(request_id));
-        *last = start.map(|start| CachedResponse {
+        *cache = start.map(|start| CachedResponse {
             snapshot: snapshot.clone(),
             response: response.clone(),
-            id: start..start + id.len(),
+            id_range: start..start + id.len(),
         });
         response
     }

@@ -2,22 +2,26 @@
 
 use quorate_agent::handle::{AgentRequestError, Message};
 use quorate_base::runtime;
+use quorate_core::registry::Source;
 use quorate_core::revision::RevisionId;
-use quorate_core::roster::Source;
 use quorate_terraform::revision::have_same_code;
 
-use super::call::AtLeader;
+use super::call::LeaderContext;
 use super::error::ApiResult;
 
 /// The ID of the task's rolled-back revision, if the sent module differs from its module only in unused files.
-pub(super) async fn find_matching_revision(at: &AtLeader<'_>, source: &Source) -> ApiResult<Option<RevisionId>> {
-    let Source::Sent { spec, module: Some(sent) } = source else { return Ok(None) };
-    let Some(revision) = at.tasks.revisions.get(&spec.name).and_then(|task| task.rolled_back_revision()) else {
+pub(super) async fn find_matching_revision(
+    context: &LeaderContext<'_>,
+    source: &Source,
+) -> ApiResult<Option<RevisionId>> {
+    let Source::Uploaded { spec, module: Some(uploaded_module) } = source else { return Ok(None) };
+    let Some(revision) = context.tasks.revisions.get(&spec.name).and_then(|task| task.rolled_back_revision()) else {
         return Ok(None);
     };
-    let stored = at.handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await?;
-    let (key, sent) = (spec.name.to_string(), sent.clone());
-    let compare = move || have_same_code(stored.packages.get(&key)?, sent.content.packages.get(&key)?).ok();
+    let stored_content = context.handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await?;
+    let (key, uploaded_module) = (spec.name.to_string(), uploaded_module.clone());
+    let compare =
+        move || have_same_code(stored_content.packages.get(&key)?, uploaded_module.content.packages.get(&key)?).ok();
     let is_same = runtime::spawn_blocking(compare).await.map_err(|_| AgentRequestError::Stopping)?;
     Ok(revision.id().filter(|_| is_same == Some(true)))
 }

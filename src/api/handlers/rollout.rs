@@ -11,20 +11,20 @@ use serde_json::Value;
 
 use super::access;
 use super::activity::sync_body;
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiResult, json};
 use crate::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 use crate::task_status;
 
 /// `GET /v1/tasks/{name}/outputs`.
-pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn outputs(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let task = call.task()?;
-    let Outputs { values, sensitive, .. } = at.handle.request(Request::ShowOutputs { task: task.clone() }).await?;
-    let shown = |(name, value)| {
+    let Outputs { values, sensitive, .. } = context.handle.request(Request::ShowOutputs { task: task.clone() }).await?;
+    let output_entry = |(name, value)| {
         let sensitive = sensitive.contains(&name);
         (name, OutputBody { value: if sensitive { Value::Null } else { value }, sensitive })
     };
-    let outputs = values.into_iter().map(shown).collect_map();
+    let outputs = values.into_iter().map(output_entry).collect_map();
     Ok(json(StatusCode::OK, &OutputsBody { request_id: call.id(), task: task.to_string(), outputs }))
 }
 
@@ -33,37 +33,50 @@ pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
     let spec: &TaskSpec = tasks.specs.iter().find(|spec| tasks.is_leader && spec.name == name)?;
     let chain = Chains::new(tasks.specs.iter().map(|spec| &**spec)).chain_of(spec);
-    let is_taken = chain.iter().any(|other| other.output_dependencies().any(|task| task == name));
+    let has_consumers = chain.iter().any(|other| other.output_dependencies().any(|task| task == name));
     let link = |spec: &TaskSpec| {
         let task = tasks.tasks.iter().find(|task| task.name == spec.name)?;
         Some(ChainLink {
             name: spec.name.to_string(),
             after: spec.run.rollout.after.iter().map(ToString::to_string).collect(),
             outputs_of: spec.output_dependencies().map(ToString::to_string).collect(),
-            sync: sync_body(task.behind.as_ref()),
+            sync: sync_body(task.out_of_sync.as_ref()),
             summary: Some(task_status::summarize(task, tasks.is_leader)),
         })
     };
-    let (keys, chain) = (&spec.run.rollout, chain.into_iter().filter_map(link).collect::<Vec<_>>());
-    let stores_outputs = keys.outputs || is_taken;
-    (!keys.is_default() || !chain.is_empty()).then(|| RolloutBody { text: keys.to_string(), stores_outputs, chain })
+    let (rollout, chain) = (&spec.run.rollout, chain.into_iter().filter_map(link).collect::<Vec<_>>());
+    let stores_outputs = rollout.outputs || has_consumers;
+    (!rollout.is_default() || !chain.is_empty()).then(|| RolloutBody {
+        text: rollout.to_string(),
+        stores_outputs,
+        chain,
+    })
 }
 
 /// Checks the caller's roles for tasks that a submitted definition newly references. A downstream task delays the
 /// removals of an upstream task, and its plan reveals the outputs that it consumes.
-pub(super) fn allow_references(at: &AtLeader<'_>, call: &Call<'_>, spec: &TaskSpec) -> ApiResult<()> {
-    let needs = |spec: &TaskSpec| -> Vec<RequiredPermission> {
-        let earlier = spec.run.rollout.after.iter().map(|task| (Role::Read, task));
-        let taken = spec.output_dependencies().map(|task| (Role::Operate, task));
-        earlier.chain(taken).map(|(role, task)| RequiredPermission::new(role, Scope::Task(task.to_string()))).collect()
+pub(super) fn authorize_references(context: &LeaderContext<'_>, call: &Call<'_>, spec: &TaskSpec) -> ApiResult<()> {
+    let required_permissions = |spec: &TaskSpec| -> Vec<RequiredPermission> {
+        let upstream_tasks = spec.run.rollout.after.iter().map(|task| (Role::Read, task));
+        let output_sources = spec.output_dependencies().map(|task| (Role::Operate, task));
+        upstream_tasks
+            .chain(output_sources)
+            .map(|(role, task)| RequiredPermission::new(role, Scope::Task(task.to_string())))
+            .collect()
     };
-    let requested = needs(spec);
-    if requested.is_empty() {
+    let new_permissions = required_permissions(spec);
+    if new_permissions.is_empty() {
         return Ok(());
     }
-    let stored = at.tasks.specs.iter().find(|it| it.name == spec.name).map(|it| needs(it)).unwrap_or_default();
-    for need in requested.iter().filter(|need| !stored.contains(need)) {
-        access::authorize(&call.caller.identity, at.roles, need)?;
+    let existing_permissions = context
+        .tasks
+        .specs
+        .iter()
+        .find(|it| it.name == spec.name)
+        .map(|it| required_permissions(it))
+        .unwrap_or_default();
+    for permission in new_permissions.iter().filter(|permission| !existing_permissions.contains(permission)) {
+        access::authorize(&call.caller.identity, context.roles, permission)?;
     }
     Ok(())
 }
@@ -72,6 +85,6 @@ pub(super) fn allow_references(at: &AtLeader<'_>, call: &Call<'_>, spec: &TaskSp
 pub(super) fn warnings(spec: &TaskSpec, tasks: &TasksSnapshot) -> Vec<String> {
     let chains = Chains::new(tasks.specs.iter().map(|it| &**it).chain([spec]));
     let gaps = chains.chain_of(spec).into_iter().flat_map(|task| chains.gaps(task));
-    let own = gaps.filter(|gap| [gap.earlier, gap.between, gap.later].contains(&&spec.name));
-    own.map(|gap| format!("{gap}: {}", gap.advice())).collect()
+    let relevant_gaps = gaps.filter(|gap| [gap.earlier, gap.between, gap.later].contains(&&spec.name));
+    relevant_gaps.map(|gap| format!("{gap}: {}", gap.advice())).collect()
 }

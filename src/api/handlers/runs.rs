@@ -11,20 +11,20 @@ use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::task::report::{ActiveRun, RunEvent};
 use quorate_core::task::resource_changes::{ChangeSummary, ResourceChanges};
 use quorate_core::task::{ChangeAction, ChangedItem, InputChange, InputChanges, RunId, TaskName};
-use quorate_peer::at_rest::Unreadable;
+use quorate_peer::at_rest::UnreadableValue;
 use quorate_report::error_summary;
-use quorate_run::logs::{LogReader, LogState, NoLog};
+use quorate_run::logs::{LogError, LogReader, LogState};
 
 use super::access;
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::query::{form_pairs, number};
-use super::time::{nanos, rfc3339};
+use super::query::{form_pairs, parse_number};
+use super::time::{rfc3339, rfc3339_nanos};
 use crate::bodies::{CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 
 /// Maximum and default number of runs in a response.
 const LIMIT_MAX: usize = 1000;
-const LIMIT: usize = 100;
+const LIMIT_DEFAULT: usize = 100;
 /// Approximate maximum of log bytes in one response.
 const LOG_BYTES_MAX: usize = 256 * 1024;
 
@@ -41,17 +41,17 @@ struct Filter {
 
 impl Filter {
     fn matches(&self, outcome: &str, trigger: &str, resources: Option<&ResourceChanges>) -> bool {
-        let has = |list: &[String], word: &str| list.is_empty() || list.iter().any(|it| it == word);
+        let allows = |list: &[String], value: &str| list.is_empty() || list.iter().any(|it| it == value);
         let has_changes = resources.is_some_and(|it| it.summary != ChangeSummary::default());
-        has(&self.outcomes, outcome) && has(&self.triggers, trigger) && (has_changes || !self.with_changes)
+        allows(&self.outcomes, outcome) && allows(&self.triggers, trigger) && (has_changes || !self.with_changes)
     }
 }
 
-pub(crate) async fn list(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let (mut wanted, mut limit, mut filter) = (None, LIMIT, Filter::default());
+pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let (mut task_filter, mut limit, mut filter) = (None, LIMIT_DEFAULT, Filter::default());
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
-            "task" => wanted = Some(value),
+            "task" => task_filter = Some(value),
             "trigger" => filter.triggers.push(value),
             "outcome" if OUTCOMES.contains(&value.as_str()) => filter.outcomes.push(value),
             "outcome" => {
@@ -65,44 +65,46 @@ pub(crate) async fn list(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
                 };
                 filter.with_changes = flag;
             }
-            "limit" => limit = LIMIT_MAX.min(number("limit", &value)?),
+            "limit" => limit = LIMIT_MAX.min(parse_number("limit", &value)?),
             _ => {}
         }
     }
-    let request = call.value("request").map(|text| text.parse::<u64>().ok().filter(|_| wanted.is_some()));
-    let wrong = || {
+    let request = call.query_param("request").map(|text| text.parse::<u64>().ok().filter(|_| task_filter.is_some()));
+    let invalid_request = || {
         ApiError::invalid(
             "the request parameter requires the task parameter, and must be the handle returned when the run was \
              requested",
         )
     };
-    let request = request.map(|handle| handle.ok_or_else(wrong)).transpose()?;
-    let sees = |task: &str| context.tasks.tasks.iter().any(|report| report.name == task);
+    let request = request.map(|handle| handle.ok_or_else(invalid_request)).transpose()?;
+    let is_visible = |task: &str| context.tasks.tasks.iter().any(|report| report.name == task);
     let mut runs: Vec<RunBody> = Vec::new();
-    for report in context.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| report.name == *task)) {
+    for report in
+        context.tasks.tasks.iter().filter(|report| task_filter.as_ref().is_none_or(|task| report.name == *task))
+    {
         let run = report.run.as_ref().filter(|run| filter.matches("running", run.trigger.as_str(), None));
         runs.extend(run.map(|run| active_run_body(&report.name, run, context)));
     }
     let reader = context.handle.logs.as_deref();
-    let ended: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
-        Some(reader) => reader.finished_runs(wanted.as_deref()).await?,
+    let finished_runs: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
+        Some(reader) => reader.finished_runs(task_filter.as_deref()).await?,
         None => BTreeMap::new(),
     };
-    let mut ended: Vec<(&str, &RunEvent)> = ended
+    let mut finished_runs: Vec<(&str, &RunEvent)> = finished_runs
         .iter()
-        .filter(|(task, _)| sees(task))
-        .flat_map(|(task, all)| all.iter().map(|it| (&**task, it)))
+        .filter(|(task, _)| is_visible(task))
+        .flat_map(|(task, events)| events.iter().map(|it| (&**task, it)))
         .collect();
     // The end of a run is stored shortly before the snapshot shows it.
-    let active: BTreeSet<RunId> =
+    let active_ids: BTreeSet<RunId> =
         context.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect_set();
-    ended.retain(|(_, event)| !active.contains(&event.id));
-    ended.retain(|(_, event)| filter.matches(event.outcome(), &event.trigger, event.resources.as_deref()));
-    ended.order_by_key(|(task, event)| (Reverse(event.start_time), *task));
+    finished_runs.retain(|(_, event)| !active_ids.contains(&event.id));
+    finished_runs.retain(|(_, event)| filter.matches(event.outcome(), &event.trigger, event.resources.as_deref()));
+    finished_runs.order_by_key(|(task, event)| (Reverse(event.start_time), *task));
     if request.is_none() {
-        ended.truncate(limit);
+        finished_runs.truncate(limit);
     }
-    runs.extend(ended.into_iter().map(|(task, event)| finished_run_body(task, event, context.roles)));
+    runs.extend(finished_runs.into_iter().map(|(task, event)| finished_run_body(task, event, context.roles)));
     if let Some(handle) = request {
         retain_for_request(handle, &mut runs);
     }
@@ -112,110 +114,112 @@ pub(crate) async fn list(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     }
     let body = Runs {
         answered_by: context.cluster.view.observer.to_string(),
-        stale_since: context.stale.map(rfc3339),
+        stale_since: context.stale_since.map(rfc3339),
         runs,
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))
 }
 
-impl From<Unreadable> for ApiError {
-    fn from(error: Unreadable) -> Self {
+impl From<UnreadableValue> for ApiError {
+    fn from(error: UnreadableValue) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, error)
     }
 }
 
-async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), Unreadable> {
-    let mut of_task: BTreeMap<TaskName, Vec<RunId>> = BTreeMap::new();
+async fn add_logs(reader: &LogReader, runs: &mut [RunBody]) -> Result<(), UnreadableValue> {
+    let mut ids_by_task: BTreeMap<TaskName, Vec<RunId>> = BTreeMap::new();
     for run in &*runs {
-        of_task.entry(run.task.as_str().into()).or_default().extend(run.id.parse::<RunId>());
+        ids_by_task.entry(run.task.as_str().into()).or_default().extend(run.id.parse::<RunId>());
     }
-    let mut found = BTreeMap::new();
-    for (task, ids) in &of_task {
-        found.extend(reader.logs(task, ids).await?.into_iter().map(|(run, log)| (run.to_string(), log)));
+    let mut logs = BTreeMap::new();
+    for (task, ids) in &ids_by_task {
+        logs.extend(reader.log_states(task, ids).await?.into_iter().map(|(run, log)| (run.to_string(), log)));
     }
     for run in runs {
-        run.log = found.get(&run.id).map(log_body);
+        run.log = logs.get(&run.id).map(log_body);
     }
     Ok(())
 }
 
 /// The task and the data of an active run, if the caller may see it.
-fn active_run<'a>(context: &'a AtLeader<'_>, id: RunId) -> Option<(&'a str, &'a ActiveRun)> {
+fn active_run<'a>(context: &'a LeaderContext<'_>, id: RunId) -> Option<(&'a str, &'a ActiveRun)> {
     let mut runs = context.tasks.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.run.as_ref()?)));
     runs.find(|(_, run)| run.id == id)
 }
 
-async fn find(context: &AtLeader<'_>, id: RunId) -> Result<Option<RunBody>, Unreadable> {
-    let now = active_run(context, id);
-    let found = match &context.handle.logs {
-        Some(reader) => reader.find(id, now.map(|(task, _)| task)).await?,
+async fn find(context: &LeaderContext<'_>, id: RunId) -> Result<Option<RunBody>, UnreadableValue> {
+    let active = active_run(context, id);
+    let stored_run = match &context.handle.logs {
+        Some(reader) => reader.find(id, active.map(|(task, _)| task)).await?,
         None => None,
     };
-    let log = found.as_ref().and_then(|run| run.log.as_ref()).map(log_body);
-    if let Some((task, run)) = now {
+    let log = stored_run.as_ref().and_then(|run| run.log.as_ref()).map(log_body);
+    if let Some((task, run)) = active {
         return Ok(Some(RunBody { log, ..active_run_body(task, run, context) }));
     }
-    let is_shown = |task: &str| context.tasks.tasks.iter().any(|report| report.name == task);
-    let Some(found) = found.filter(|run| is_shown(&run.task)) else { return Ok(None) };
-    let shown = match &found.event {
-        Some(event) => finished_run_body(&found.task, event, context.roles),
+    let is_visible = |task: &str| context.tasks.tasks.iter().any(|report| report.name == task);
+    let Some(stored_run) = stored_run.filter(|run| is_visible(&run.task)) else { return Ok(None) };
+    let body = match &stored_run.event {
+        Some(event) => finished_run_body(&stored_run.task, event, context.roles),
         // The run is a drift check, or its result is being stored.
-        None => RunBody { state: "ended".to_owned(), ..RunBody::new(&id.to_string(), &found.task) },
+        None => RunBody { state: "ended".to_owned(), ..RunBody::new(&id.to_string(), &stored_run.task) },
     };
-    Ok(Some(RunBody { log, ..shown }))
+    Ok(Some(RunBody { log, ..body }))
 }
 
-impl From<NoLog> for ApiError {
-    fn from(error: NoLog) -> Self {
+impl From<LogError> for ApiError {
+    fn from(error: LogError) -> Self {
         match error {
-            NoLog::NoRun(_) | NoLog::NotStored(_) => Self::not_found(error),
-            NoLog::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error),
+            LogError::RunNotFound(_) | LogError::NotStored(_) => Self::not_found(error),
+            LogError::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error),
         }
     }
 }
 
-fn run_in_path(call: &Call<'_>) -> ApiResult<RunId> {
-    let id = call.parameter;
+fn parse_run_id(call: &Call<'_>) -> ApiResult<RunId> {
+    let id = call.path_param;
     id.parse::<RunId>().map_err(|_| {
         let text = format!("{id:?} is not a valid run ID: expected a UUID from `/v1/runs` or an event");
         ApiError::invalid(text)
     })
 }
 
-pub(crate) async fn one(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let id = run_in_path(call)?;
-    let run = find(context, id).await?.ok_or(NoLog::NoRun(id))?;
-    let stale_since = context.stale.map(rfc3339);
+pub(crate) async fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let id = parse_run_id(call)?;
+    let run = find(context, id).await?.ok_or(LogError::RunNotFound(id))?;
+    let stale_since = context.stale_since.map(rfc3339);
     Ok(json(StatusCode::OK, &RunText { run, stale_since, request_id: call.id() }))
 }
 
-pub(crate) async fn log(context: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let id = run_in_path(call)?;
-    let offset = call.value("offset");
+pub(crate) async fn log(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let id = parse_run_id(call)?;
+    let offset = call.query_param("offset");
     let Ok(offset) = offset.as_deref().unwrap_or("0").parse::<u64>() else {
         let text = "offset must be a number of bytes: the `next` value of the previous chunk";
         return Err(ApiError::invalid(text));
     };
-    let found = find(context, id).await?;
-    let (Some(reader), Some(run)) = (&context.handle.logs, found) else { return Err(NoLog::NoRun(id).into()) };
-    if !context.roles.allow_task(Role::Operate, &run.task) {
+    let matching_run = find(context, id).await?;
+    let (Some(reader), Some(run)) = (&context.handle.logs, matching_run) else {
+        return Err(LogError::RunNotFound(id).into());
+    };
+    if !context.roles.allows_task(Role::Operate, &run.task) {
         let text = format!(
             "this request requires the operate role for task {}; {} has {}",
             run.task, call.caller.identity, context.roles
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, text));
     }
-    let (piece, over) = reader.read(&run.task, id, offset, LOG_BYTES_MAX).await?;
+    let (chunk, is_complete) = reader.read(&run.task, id, offset, LOG_BYTES_MAX).await?;
     let body = LogPiece {
         run: id.to_string(),
         task: run.task,
-        offset: piece.from,
-        left_out: piece.truncated_bytes,
-        text: piece.text,
-        next: piece.next,
-        bytes: piece.total_bytes,
-        over,
+        offset: chunk.offset,
+        left_out: chunk.truncated_bytes,
+        text: chunk.text,
+        next: chunk.next_offset,
+        bytes: chunk.total_bytes,
+        over: is_complete,
         request_id: call.id(),
     };
     Ok(json(StatusCode::OK, &body))
@@ -225,30 +229,30 @@ fn log_body(log: &LogState) -> LogBody {
     LogBody { bytes: log.bytes, left_out: log.truncated_bytes, open: log.open }
 }
 
-pub(crate) fn active_run_body(task: &str, run: &ActiveRun, context: &AtLeader<'_>) -> RunBody {
+pub(crate) fn active_run_body(task: &str, run: &ActiveRun, context: &LeaderContext<'_>) -> RunBody {
     let cluster = context.cluster;
     RunBody {
         state: "running".to_owned(),
-        start_time: Some(nanos(run.start_time)),
+        start_time: Some(rfc3339_nanos(run.start_time)),
         epoch: Some(cluster.view.epoch.0),
         trigger: Some(run.trigger.as_str().to_owned()),
         error: run.cancelled_by.clone(),
         revision_number: run.revision_number,
         // Without delegation, the leader executes the runs.
         agent: run.agent.as_ref().or(cluster.is_leader.then_some(&cluster.view.observer)).map(ToString::to_string),
-        ..with_reasons(run.id, task, &run.tickets, run.changed.as_deref(), context.roles)
+        ..base_run_body(run.id, task, &run.tickets, run.input_changes.as_deref(), context.roles)
     }
 }
 
 /// Builds a run body with the requests and changes that caused it. Addresses are inputs, which need the operate role.
-fn with_reasons(
+fn base_run_body(
     id: RunId,
     task: &str,
     tickets: &[u64],
     changes: Option<&InputChanges>,
     roles: &ScopedRoles,
 ) -> RunBody {
-    let shown = |cause: &ChangedItem| CauseBody {
+    let cause_body = |cause: &ChangedItem| CauseBody {
         change: match cause.change {
             ChangeAction::Added => "added",
             ChangeAction::Removed => "removed",
@@ -257,12 +261,12 @@ fn with_reasons(
         .to_owned(),
         kind: cause.kind.as_str().to_owned(),
         name: cause.name.clone(),
-        address: cause.address.clone().filter(|_| roles.allow_task(Role::Operate, task)),
+        address: cause.address.clone().filter(|_| roles.allows_task(Role::Operate, task)),
     };
     RunBody {
         requests: tickets.iter().map(u64::to_string).collect(),
-        causes: changes.iter().flat_map(|it| &it.causes).map(shown).collect(),
-        more_causes: changes.map_or(0, |it| it.more_causes),
+        causes: changes.iter().flat_map(|it| &it.causes).map(cause_body).collect(),
+        more_causes: changes.map_or(0, |it| it.omitted_causes),
         changed: changes.map(changed_inputs_body),
         ..RunBody::new(&id.to_string(), task)
     }
@@ -271,48 +275,49 @@ fn with_reasons(
 /// Retains the runs of a task that fulfilled a request. A run also fulfills all earlier requests, and a new leader only
 /// knows the last one.
 fn retain_for_request(handle: u64, runs: &mut Vec<RunBody>) {
-    let serves = |run: &RunBody| run.requests.iter().any(|it| it.parse::<u64>().is_ok_and(|it| it >= handle));
-    runs.retain(serves);
+    let fulfills_request = |run: &RunBody| run.requests.iter().any(|it| it.parse::<u64>().is_ok_and(|it| it >= handle));
+    runs.retain(fulfills_request);
     let last = runs.iter().rposition(|run| run.outcome.as_deref() != Some("interrupted"));
     runs.drain(..last.unwrap_or_default());
 }
 
-fn changed_inputs_body(all: &InputChanges) -> ChangedInputsBody {
-    let shown = |of: &InputChange| InputChanged {
-        kind: of.kind.as_str().to_owned(),
-        name: of.name.clone(),
-        added: of.added,
-        removed: of.removed,
-        changed: of.changed,
+fn changed_inputs_body(changes: &InputChanges) -> ChangedInputsBody {
+    let to_body = |change: &InputChange| InputChanged {
+        kind: change.kind.as_str().to_owned(),
+        name: change.name.clone(),
+        added: change.added,
+        removed: change.removed,
+        changed: change.changed,
     };
-    ChangedInputsBody { inputs: all.names.iter().map(shown).collect(), more: all.more }
+    ChangedInputsBody { inputs: changes.names.iter().map(to_body).collect(), more: changes.omitted_names }
 }
 
 /// Converts a run event to its body. Run output is redacted unless the caller may operate the task.
 pub(crate) fn finished_run_body(task: &str, event: &RunEvent, roles: &ScopedRoles) -> RunBody {
-    let took = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
-    let may_read = roles.allow_task(Role::Operate, task);
-    let error = event.error.as_ref().map(|error| if may_read { error.clone() } else { access::HIDDEN.to_owned() });
+    let elapsed_ms = |from: DateTime<Local>, to: DateTime<Local>| u64::try_from((to - from).num_milliseconds()).ok();
+    let may_read = roles.allows_task(Role::Operate, task);
+    let error =
+        event.error.as_ref().map(|error| if may_read { error.clone() } else { access::REDACTED_OUTPUT.to_owned() });
     let resources =
         event.resources.as_ref().map(|it| if may_read { it.clone() } else { access::without_addresses(it) });
     RunBody {
         state: "ended".to_owned(),
         changes: resources.as_deref().map(Into::into),
         outcome: Some(event.outcome().to_owned()),
-        start_time: Some(nanos(event.start_time)),
-        end_time: Some(nanos(event.end_time)),
-        behind_since: event.behind_since.map(|since| nanos(since.time())),
-        took_ms: took(event.start_time, event.end_time),
+        start_time: Some(rfc3339_nanos(event.start_time)),
+        end_time: Some(rfc3339_nanos(event.end_time)),
+        behind_since: event.out_of_sync_since.map(|since| rfc3339_nanos(since.time())),
+        took_ms: elapsed_ms(event.start_time, event.end_time),
         error_summary: error.as_deref().map(error_summary::summarize),
         error,
         epoch: Some(event.epoch),
         trigger: Some(event.trigger.clone()),
-        asked_by: event.asked_by.clone(),
+        asked_by: event.requested_by.clone(),
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),
         revision_number: event.revision_number,
         skipped: event.is_skipped,
-        ..with_reasons(event.id, task, &event.tickets, event.changed.as_deref(), roles)
+        ..base_run_body(event.id, task, &event.tickets, event.input_changes.as_deref(), roles)
     }
 }

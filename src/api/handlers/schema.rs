@@ -27,13 +27,13 @@ pub(crate) fn parse(body: &[u8]) -> ApiResult<Value> {
 /// Validates a body against the named schema in [`HAND_WRITTEN`]. The error lists every violation and its location.
 pub(crate) fn check(body: &Value, schema: &str) -> ApiResult<()> {
     let mut violations = Violations::default();
-    violations.find(body, schema_by_name(schema), "");
-    let Violations(mut all) = violations;
-    if all.is_empty() {
+    violations.validate(body, schema_by_name(schema), "");
+    let Violations(mut messages) = violations;
+    if messages.is_empty() {
         return Ok(());
     }
-    all.order();
-    Err(ApiError::invalid(format!("request body has an error: doesn't match schema: {}", all.join("; "))))
+    messages.order();
+    Err(ApiError::invalid(format!("request body has an error: doesn't match schema: {}", messages.join("; "))))
 }
 
 fn schema_by_name(name: &str) -> &'static Value {
@@ -45,58 +45,60 @@ struct Violations(Vec<String>);
 
 impl Violations {
     /// Records the schema violations of the value at the given JSON pointer.
-    fn find(&mut self, value: &Value, schema: &Value, place: &str) {
+    fn validate(&mut self, value: &Value, schema: &Value, pointer: &str) {
         if let Some(reference) = schema["$ref"].as_str() {
-            return self.find(value, schema_by_name(reference), place);
+            return self.validate(value, schema_by_name(reference), pointer);
         }
         let types: Vec<&str> = string_values(&schema["type"]).collect();
         if !types.is_empty() && !types.iter().any(|name| has_type(value, name)) {
             let article = if types[0].starts_with(['a', 'i', 'o']) { "an" } else { "a" };
-            return self.add(place, &format!("value must be {article} {}", types.join(" or ")));
+            return self.add(pointer, &format!("value must be {article} {}", types.join(" or ")));
         }
         if schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
-            self.add(place, &format!("value is not one of the allowed values {}", schema["enum"]));
+            self.add(pointer, &format!("value is not one of the allowed values {}", schema["enum"]));
         }
         match value {
             Value::String(text) if schema["minLength"].as_u64() > Some(text.chars().count() as u64) => {
-                self.add(place, &format!("minimum string length is {}", schema["minLength"]));
+                self.add(pointer, &format!("minimum string length is {}", schema["minLength"]));
             }
             Value::Number(number) if schema["minimum"].as_f64() > number.as_f64() => {
-                self.add(place, &format!("number must be at least {}", schema["minimum"]));
+                self.add(pointer, &format!("number must be at least {}", schema["minimum"]));
             }
-            Value::Number(number) if schema["maximum"].as_f64().is_some_and(|most| number.as_f64() > Some(most)) => {
-                self.add(place, &format!("number must be at most {}", schema["maximum"]));
+            Value::Number(number)
+                if schema["maximum"].as_f64().is_some_and(|maximum| number.as_f64() > Some(maximum)) =>
+            {
+                self.add(pointer, &format!("number must be at most {}", schema["maximum"]));
             }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.find(item, &schema["items"], &format!("{place}/{index}"));
+                    self.validate(item, &schema["items"], &format!("{pointer}/{index}"));
                 }
             }
-            Value::Object(fields) => self.find_in_object(fields, schema, place),
+            Value::Object(fields) => self.validate_object(fields, schema, pointer),
             _ => {}
         }
     }
 
-    fn find_in_object(&mut self, fields: &serde_json::Map<String, Value>, schema: &Value, place: &str) {
-        let below = |name: &str| format!("{place}/{}", name.replace('~', "~0").replace('/', "~1"));
+    fn validate_object(&mut self, fields: &serde_json::Map<String, Value>, schema: &Value, pointer: &str) {
+        let child_pointer = |name: &str| format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1"));
         for name in string_values(&schema["required"]).filter(|name| !fields.contains_key(*name)) {
-            self.add(&below(name), &format!("property \"{name}\" is missing"));
+            self.add(&child_pointer(name), &format!("property \"{name}\" is missing"));
         }
         let mut unsupported = Vec::new();
         for (name, value) in fields {
             match schema["properties"].get(name).or_else(|| schema.get("additionalProperties")) {
                 Some(Value::Bool(false)) => unsupported.push(format!("property \"{name}\" is unsupported")),
-                Some(schema) => self.find(value, schema, &below(name)),
+                Some(schema) => self.validate(value, schema, &child_pointer(name)),
                 None => {}
             }
         }
         if !unsupported.is_empty() {
-            self.add(place, &unsupported.join(", "));
+            self.add(pointer, &unsupported.join(", "));
         }
     }
 
-    fn add(&mut self, place: &str, reason: &str) {
-        self.0.push(format!("Error at \"{place}\": {reason}"));
+    fn add(&mut self, pointer: &str, reason: &str) {
+        self.0.push(format!("Error at \"{pointer}\": {reason}"));
     }
 }
 
@@ -140,9 +142,9 @@ mod tests {
         if let Some(reference) = schema["$ref"].as_str() {
             return samples(schema_by_name(reference));
         }
-        let mut all = json!([null, true, -1, 0, 1, 1.5, 1000, "", "x", [], {}]).as_array().unwrap().clone();
-        all.extend(schema["enum"].as_array().into_iter().flatten().cloned());
-        all.extend(schema.get("items").into_iter().flat_map(samples).map(|item| json!([item])));
+        let mut messages = json!([null, true, -1, 0, 1, 1.5, 1000, "", "x", [], {}]).as_array().unwrap().clone();
+        messages.extend(schema["enum"].as_array().into_iter().flatten().cloned());
+        messages.extend(schema.get("items").into_iter().flat_map(samples).map(|item| json!([item])));
         let required = string_values(&schema["required"])
             .map(|name| (name, if name == "condition" { json!({}) } else { json!("x") }));
         let smallest: Value = required.collect();
@@ -151,10 +153,10 @@ mod tests {
             for sample in samples(of) {
                 let mut object = smallest.clone();
                 object[name] = sample;
-                all.push(object);
+                messages.push(object);
             }
         }
-        all
+        messages
     }
 
     #[test]
@@ -187,8 +189,8 @@ mod tests {
         }
         assert!(references.len() > 100);
         for reference in references {
-            let place = reference.strip_prefix('#').unwrap();
-            assert!(document.pointer(place).is_some(), "{reference}");
+            let pointer = reference.strip_prefix('#').unwrap();
+            assert!(document.pointer(pointer).is_some(), "{reference}");
         }
     }
 

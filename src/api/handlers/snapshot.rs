@@ -8,13 +8,13 @@ use quorate_agent::handle::{ApiResponse, Handle};
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::query::{flag, number, values};
+use super::query::{flag, parse_number, values};
 use crate::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored};
 
 /// The media type of a snapshot.
-pub(crate) const MEDIA: &str = "application/octet-stream";
+pub(crate) const MEDIA_TYPE: &str = "application/octet-stream";
 
 /// One request of a transfer. It is sent as JSON in the query string.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -41,15 +41,15 @@ pub(crate) enum Step {
 pub(crate) type TransferStart = (u64, u64);
 
 /// Handles one step as the leader.
-pub(crate) async fn step(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    respond(at.handle, call).await
+pub(crate) async fn step(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    respond(context.handle, call).await
 }
 
 /// Handles one step on this agent.
 pub(crate) async fn respond(handle: &Handle, call: &Call<'_>) -> ApiResult {
     let backup = backup(handle)?;
-    let unknown = |_| ApiError::invalid("the leader does not support this step: upgrade it");
-    Ok(execute_step(backup, serde_json::from_str(call.query).map_err(unknown)?, call).await?)
+    let unsupported_step = |_| ApiError::invalid("the leader does not support this step: upgrade it");
+    Ok(execute_step(backup, serde_json::from_str(call.query).map_err(unsupported_step)?, call).await?)
 }
 
 async fn execute_step(backup: &Backup, step: Step, call: &Call<'_>) -> Result<ApiResponse, BackupError> {
@@ -57,7 +57,7 @@ async fn execute_step(backup: &Backup, step: Step, call: &Call<'_>) -> Result<Ap
     match step {
         Step::BeginSave { stale } => return Ok(json(StatusCode::OK, &saves.begin(stale).await?)),
         Step::Read(id) => {
-            return Ok(ApiResponse { status: 200, content_type: MEDIA.to_owned(), body: saves.read(id).await? });
+            return Ok(ApiResponse { status: 200, content_type: MEDIA_TYPE.to_owned(), body: saves.read(id).await? });
         }
         Step::EndSave(id) => saves.end(id).await,
         Step::BeginRestore { force, min_epoch } => {
@@ -66,13 +66,13 @@ async fn execute_step(backup: &Backup, step: Step, call: &Call<'_>) -> Result<Ap
         }
         Step::Write(id) => restores.write(id, call.body).await?,
         Step::Commit(id) => restores.commit(id, call.caller).await?,
-        Step::Outcome(id, begun) => {
-            return match restores.outcome(id, Epoch(begun)).await? {
+        Step::Outcome(id, start_epoch) => {
+            return match restores.outcome(id, Epoch(start_epoch)).await? {
                 Outcome::Restored(registers, epoch) => {
                     Ok(json(StatusCode::OK, &SnapshotRestored { epoch: epoch.0, registers, request_id }))
                 }
-                Outcome::Dropped => Err(BackupError::Conflict(BackupError::Interrupted.to_string())),
-                Outcome::Open => Err(BackupError::Unknown),
+                Outcome::Aborted => Err(BackupError::Conflict(BackupError::Interrupted.to_string())),
+                Outcome::Pending => Err(BackupError::OutcomeUnknown),
             };
         }
         Step::Abort(id) => restores.abort(id).await,
@@ -81,19 +81,19 @@ async fn execute_step(backup: &Backup, step: Step, call: &Call<'_>) -> Result<Ap
 }
 
 /// `POST /v1/snapshot/check`.
-pub(crate) async fn check(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let backup = backup(at.handle)?;
+pub(crate) async fn check(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let backup = backup(context.handle)?;
     let header = serde_json::from_slice::<SnapshotHeader>(call.body);
     let header =
         header.map_err(|error| ApiError::invalid(format!("the body must be the header of a snapshot: {error}")))?;
-    let warnings = backup.restores.check(&header, options(call.query)?).await?;
-    let cluster_name = at.cluster.view.name.clone();
+    let warnings = backup.restores.check(&header, parse_options(call.query)?).await?;
+    let cluster_name = context.cluster.view.name.clone();
     Ok(json(StatusCode::OK, &SnapshotChecked { cluster_name, warnings, request_id: call.id() }))
 }
 
 /// Parses the restore options from a client's query string.
-pub(crate) fn options(query: &str) -> ApiResult<RestoreOptions> {
-    let min_epoch = values(query, "min_epoch").next().map_or(Ok(0), |text| number("min_epoch", &text));
+pub(crate) fn parse_options(query: &str) -> ApiResult<RestoreOptions> {
+    let min_epoch = values(query, "min_epoch").next().map_or(Ok(0), |text| parse_number("min_epoch", &text));
     Ok(RestoreOptions { force: flag(query, "force")?, min_epoch: min_epoch? })
 }
 
@@ -108,7 +108,7 @@ impl From<BackupError> for ApiError {
             BackupError::Invalid(_) => StatusCode::BAD_REQUEST,
             BackupError::Conflict(_) => StatusCode::CONFLICT,
             BackupError::Unreadable(_) => StatusCode::INTERNAL_SERVER_ERROR,
-            BackupError::Unknown => StatusCode::GATEWAY_TIMEOUT,
+            BackupError::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, error)
     }

@@ -8,17 +8,17 @@ use quorate_core::coordinator;
 use quorate_core::state::{StateCall, StateCaller, StateRequest, StateResponse, StateService};
 use quorate_core::task::TaskName;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, JSON, json};
-use super::query::number;
-use super::refusal::at_leader;
+use super::query::parse_number;
+use super::refusal::reject_on_leader;
 use crate::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
 
 /// How many similar names a warning lists.
 const SIMILAR_MAX: usize = 5;
 
 /// Parses an operator's state request. Fails if a parameter is invalid.
-pub(crate) type Reader = fn(&Call<'_>) -> ApiResult<StateRequest>;
+pub(crate) type RequestParser = fn(&Call<'_>) -> ApiResult<StateRequest>;
 
 #[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
 pub(crate) fn list(_: &Call<'_>) -> ApiResult<StateRequest> {
@@ -46,26 +46,26 @@ pub(crate) fn restore(call: &Call<'_>) -> ApiResult<StateRequest> {
 
 #[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
 pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<StateRequest> {
-    Ok(StateRequest::Dismiss)
+    Ok(StateRequest::DismissUnsaved)
 }
 
 /// Rejects an unsupported method or path under a task's state endpoint.
-pub(crate) fn refuse(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    Call { parameter: call.parameter.split('/').next().unwrap_or_default(), ..*call }.task()?;
-    at_leader(at, call)
+pub(crate) fn reject(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    Call { path_param: call.path_param.split('/').next().unwrap_or_default(), ..*call }.task()?;
+    reject_on_leader(context, call)
 }
 
 /// Handles an operator's request as the leader.
-pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) -> ApiResult {
-    let Some(service) = &at.handle.state else {
+pub(crate) async fn handle_on_leader(context: &LeaderContext<'_>, call: &Call<'_>, parser: RequestParser) -> ApiResult {
+    let Some(service) = &context.handle.state else {
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
-    let request = parse(call, read)?;
-    if matches!(request.request, StateRequest::Dismiss) {
-        check_known(at, &**service, &request.task).await?;
+    let request = parse(call, parser)?;
+    if matches!(request.request, StateRequest::DismissUnsaved) {
+        check_exists(context, &**service, &request.task).await?;
     }
-    let warning = unknown_task(&request, at.tasks, at.roles);
-    let response = respond(&service.forwardable(), call, request, at.roles).await?;
+    let warning = unknown_task_warning(&request, context.tasks, context.roles);
+    let response = respond(&service.forwardable(), call, request, context.roles).await?;
     if warning.is_none() {
         return Ok(response);
     }
@@ -73,28 +73,28 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
 }
 
 /// Rejects a name that has no task, no state and no hold. States and holds outlive their task.
-async fn check_known(at: &AtLeader<'_>, service: &dyn StateService, task: &TaskName) -> ApiResult<()> {
-    if at.tasks.specs.iter().any(|spec| spec.name == *task) {
+async fn check_exists(context: &LeaderContext<'_>, service: &dyn StateService, task: &TaskName) -> ApiResult<()> {
+    if context.tasks.specs.iter().any(|spec| spec.name == *task) {
         return Ok(());
     }
-    let shown = service
+    let response = service
         .handle(StateCall { task: task.clone(), caller: StateCaller::Operator, request: StateRequest::Show })
         .await;
-    let is_empty = match shown {
+    let is_empty = match response {
         StateResponse::Shown(state) => state.versions.is_empty() && state.errored.is_empty() && state.lock.is_none(),
         other => matches!(other, StateResponse::Nothing | StateResponse::Unavailable(_)),
     };
-    let held = coordinator::Request::ChangeHolds { task: task.clone(), changes: Vec::new() };
-    if !is_empty || at.handle.request::<Option<String>>(held).await?.is_some() {
+    let holds_request = coordinator::Request::ChangeHolds { task: task.clone(), changes: Vec::new() };
+    if !is_empty || context.handle.request::<Option<String>>(holds_request).await?.is_some() {
         return Ok(());
     }
-    let near = suggestion(task, at.tasks, at.roles);
-    Err(ApiError::not_found(format!("there is no task, state or hold with the name '{task}'{near}")))
+    let hint = suggestion(task, context.tasks, context.roles);
+    Err(ApiError::not_found(format!("there is no task, state or hold with the name '{task}'{hint}")))
 }
 
 /// Parses an operator's request into a call to the state service.
-pub(crate) fn parse(call: &Call<'_>, read: Reader) -> ApiResult<StateCall> {
-    Ok(StateCall { task: call.task()?, caller: StateCaller::Operator, request: read(call)? })
+pub(crate) fn parse(call: &Call<'_>, parser: RequestParser) -> ApiResult<StateCall> {
+    Ok(StateCall { task: call.task()?, caller: StateCaller::Operator, request: parser(call)? })
 }
 
 /// Handles a request with one call to `service`. Lists only include the states that the caller may see.
@@ -107,7 +107,7 @@ pub(crate) async fn respond(
     let mut response = service.handle(request).await;
     match &mut response {
         StateResponse::Listed(states) => {
-            states.retain(|state| roles.allow_task(Role::Read, &state.task));
+            states.retain(|state| roles.allows_task(Role::Read, &state.task));
             for state in states {
                 hide_addresses(state, roles);
             }
@@ -115,18 +115,18 @@ pub(crate) async fn respond(
         StateResponse::Shown(state) => hide_addresses(state, roles),
         _ => {}
     }
-    write(call, response)
+    to_api_response(call, response)
 }
 
 /// Removes the addresses of orphaned resources, unless the caller may see resource addresses.
 fn hide_addresses(state: &mut quorate_core::state::StateSummary, roles: &ScopedRoles) {
-    if !roles.allow_task(Role::Operate, &state.task) {
+    if !roles.allows_task(Role::Operate, &state.task) {
         state.errored.iter_mut().filter_map(|it| it.orphaned.0.as_mut()).for_each(|it| it.addresses.clear());
     }
 }
 
 /// Returns a warning if no task has this state's name. The task may be created later, or the name may be a typo.
-fn unknown_task(request: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<String> {
+fn unknown_task_warning(request: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<String> {
     let name = &request.task;
     if !matches!(request.request, StateRequest::Push { .. }) || tasks.specs.iter().any(|spec| spec.name == *name) {
         return None;
@@ -136,37 +136,39 @@ fn unknown_task(request: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles)
 
 /// Returns the suggestion to append to an unknown-name message, or an empty string if no task name is similar.
 fn suggestion(name: &str, tasks: &TasksSnapshot, roles: &ScopedRoles) -> String {
-    let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allow_task(Role::Read, task));
-    let near = similar_names(name, known);
-    if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) }
+    let task_names =
+        tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allows_task(Role::Read, task));
+    let similar = similar_names(name, task_names);
+    if similar.is_empty() { String::new() } else { format!("; similar names: {}", similar.join(", ")) }
 }
 
 /// Returns similar names, closest first: at most a third of the letters differ, or one name contains the other.
-fn similar_names<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let word = name.to_ascii_lowercase();
+fn similar_names<'a>(name: &str, task_names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let lower_name = name.to_ascii_lowercase();
     let distance = |task: &'a str| {
-        let task_word = task.to_ascii_lowercase();
-        let distance = strsim::damerau_levenshtein(&word, &task_word);
-        let is_near = distance <= task.len().max(3) / 3 || task_word.contains(&word) || word.contains(&task_word);
-        is_near.then_some((distance, task))
+        let lower_task = task.to_ascii_lowercase();
+        let distance = strsim::damerau_levenshtein(&lower_name, &lower_task);
+        let is_similar =
+            distance <= task.len().max(3) / 3 || lower_task.contains(&lower_name) || lower_name.contains(&lower_task);
+        is_similar.then_some((distance, task))
     };
-    let mut near: Vec<(usize, &str)> = known.filter_map(distance).collect();
-    near.order();
-    near.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
+    let mut matches: Vec<(usize, &str)> = task_names.filter_map(distance).collect();
+    matches.order();
+    matches.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
 }
 
 fn version(call: &Call<'_>) -> ApiResult<Option<u64>> {
-    call.value("version").map(|text| number("version", &text)).transpose()
+    call.query_param("version").map(|text| parse_number("version", &text)).transpose()
 }
 
 fn force(call: &Call<'_>) -> ApiResult<bool> {
-    match call.value("force") {
+    match call.query_param("force") {
         None => Ok(false),
         Some(text) => text.parse().map_err(|_| ApiError::invalid(format!("force must be true or false, not {text:?}"))),
     }
 }
 
-fn write(call: &Call<'_>, response: StateResponse) -> ApiResult {
+fn to_api_response(call: &Call<'_>, response: StateResponse) -> ApiResult {
     let request_id = call.id();
     Ok(match response {
         StateResponse::Content { content, .. } => {
@@ -175,16 +177,16 @@ fn write(call: &Call<'_>, response: StateResponse) -> ApiResult {
         StateResponse::Done => json(StatusCode::OK, &RequestId { request_id }),
         StateResponse::Shown(summary) => json(StatusCode::OK, &TaskState { state: *summary, request_id }),
         StateResponse::Listed(states) => json(StatusCode::OK, &States { states, request_id }),
-        other => return Err(error_of(&other)),
+        other => return Err(to_api_error(&other)),
     })
 }
 
 /// The error for a response that is not a success.
-pub(crate) fn error_of(response: &StateResponse) -> ApiError {
-    let (status, why) = error_status(response);
+pub(crate) fn to_api_error(response: &StateResponse) -> ApiError {
+    let (status, message) = error_status(response);
     match response {
-        StateResponse::NoLeader(_) => ApiError::with_code(status, ErrorCode::NoLeader, why),
-        _ => ApiError::new(status, why),
+        StateResponse::NoLeader(_) => ApiError::with_code(status, ErrorCode::NoLeader, message),
+        _ => ApiError::new(status, message),
     }
 }
 
@@ -196,14 +198,16 @@ pub(crate) fn error_status(response: &StateResponse) -> (StatusCode, String) {
         }
         StateResponse::Nothing => (StatusCode::NOT_FOUND, "no such state or state version".to_owned()),
         StateResponse::Locked { .. } => (StatusCode::LOCKED, "the state is locked by a run".to_owned()),
-        StateResponse::Fenced { why, .. } | StateResponse::Conflict(why) => (StatusCode::CONFLICT, why.clone()),
-        StateResponse::Invalid(why) => (StatusCode::BAD_REQUEST, why.clone()),
-        StateResponse::NoLeader(why) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("no agent leads at the moment: {why}"))
+        StateResponse::Fenced { reason: message, .. } | StateResponse::Conflict(message) => {
+            (StatusCode::CONFLICT, message.clone())
         }
-        StateResponse::Unknown(why) => (StatusCode::GATEWAY_TIMEOUT, why.clone()),
-        StateResponse::Unavailable(why) => (StatusCode::NOT_IMPLEMENTED, why.clone()),
-        StateResponse::Broken(why) => (StatusCode::INTERNAL_SERVER_ERROR, why.clone()),
+        StateResponse::Invalid(message) => (StatusCode::BAD_REQUEST, message.clone()),
+        StateResponse::NoLeader(message) => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("no agent leads at the moment: {message}"))
+        }
+        StateResponse::Unknown(message) => (StatusCode::GATEWAY_TIMEOUT, message.clone()),
+        StateResponse::Unavailable(message) => (StatusCode::NOT_IMPLEMENTED, message.clone()),
+        StateResponse::Broken(message) => (StatusCode::INTERNAL_SERVER_ERROR, message.clone()),
     }
 }
 
@@ -231,10 +235,10 @@ mod tests {
         let request = request(method, target);
         let operation = Operation::from_forwarded(&request);
         let call = operation.call(&request);
-        let Handler::State(read) = operation.route.handler else {
+        let Handler::State(parser) = operation.route.handler else {
             return Err(if call.is_known_path { 405 } else { 404 });
         };
-        parse(&call, read).map(|asked| then(&call, asked)).map_err(|refused| refused.status().as_u16())
+        parse(&call, parser).map(|asked| then(&call, asked)).map_err(|refused| refused.status().as_u16())
     }
 
     fn parsed(method: &str, target: &str) -> Result<(String, StateRequest), u16> {
@@ -257,7 +261,7 @@ mod tests {
             ),
             ("GET", "/v1/cluster/state/fw/history", ok("fw", StateRequest::Show)),
             ("POST", "/v1/cluster/state/fw/restore?version=2", ok("fw", StateRequest::Restore { version: 2 })),
-            ("POST", "/v1/cluster/state/fw/dismiss", ok("fw", StateRequest::Dismiss)),
+            ("POST", "/v1/cluster/state/fw/dismiss", ok("fw", StateRequest::DismissUnsaved)),
             ("POST", "/v1/cluster/state/fw/restore", Err(400)),
             ("GET", "/v1/cluster/state/fw?version=x", Err(400)),
             ("PUT", "/v1/cluster/state/fw?force=maybe", Err(400)),
@@ -276,8 +280,10 @@ mod tests {
         let tasks =
             TasksSnapshot { specs: [spec("fw"), spec("web")].into_iter().collect(), ..TasksSnapshot::default() };
         let warning = |method: &str, target: &str| {
-            parsed_and(method, target, |_, request| unknown_task(&request, &tasks, &ScopedRoles::unrestricted()))
-                .unwrap()
+            parsed_and(method, target, |_, request| {
+                unknown_task_warning(&request, &tasks, &ScopedRoles::unrestricted())
+            })
+            .unwrap()
         };
         let text = warning("PUT", "/v1/cluster/state/wep").unwrap();
         assert_eq!(text, "the state is stored, but there is no task 'wep'; similar names: web");
@@ -292,8 +298,8 @@ mod tests {
 
     #[test]
     fn names_that_were_probably_meant_are_similar() {
-        let known = ["firewall", "firewall-2", "web", "wall", "db"];
-        let near = |name: &str| similar_names(name, known.into_iter());
+        let task_names = ["firewall", "firewall-2", "web", "wall", "db"];
+        let near = |name: &str| similar_names(name, task_names.into_iter());
         assert_eq!(near("firewal"), ["firewall", "firewall-2"]);
         assert_eq!(near("Web"), ["web"]);
         assert_eq!(near("fire"), ["firewall", "firewall-2"]);

@@ -13,14 +13,14 @@ use quorate_core::state::{
 use quorate_core::task::TaskName;
 use quorate_core::task::manual::ManualRun;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::{access, manual, state};
 use crate::bodies::{RequestId, StatePushed};
 
 /// Parses the destination task name from the `to` parameter.
-pub(crate) fn target(query: &str) -> ApiResult<String> {
+pub(crate) fn parse_target(query: &str) -> ApiResult<String> {
     match form_pairs(query).into_iter().find(|(key, _)| key == "to") {
         Some((_, to)) if stored::is_task_name(&to) => Ok(to),
         Some((_, to)) => Err(ApiError::invalid(format!("{to:?} is not a valid task name"))),
@@ -28,23 +28,25 @@ pub(crate) fn target(query: &str) -> ApiResult<String> {
     }
 }
 
-pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let states = States { at };
+pub(crate) async fn move_to(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let states = StateStore { context };
     let from = parse_task_name(call)?;
-    let to = target(call.query)?;
-    let need = RequiredPermission::new(Role::Admin, Scope::Task(to.clone()));
-    access::authorize(&call.caller.identity, at.roles, &need)?;
+    let to = parse_target(call.query)?;
+    let permission = RequiredPermission::new(Role::Admin, Scope::Task(to.clone()));
+    access::authorize(&call.caller.identity, context.roles, &permission)?;
     if from == to {
         return Err(ApiError::invalid("the old and the new name are the same"));
     }
     states.check_unused(&from)?;
     // A deleted task may still have a run of a previous leader. The removal would be rejected only after the copy.
     states.send_request(&from, stored::StateRequest::CheckNoRun).await?;
-    let exists = at.tasks.specs.iter().any(|spec| spec.name == to);
+    let target_exists = context.tasks.specs.iter().any(|spec| spec.name == to);
     let current = states.current(&from).await?;
     match current {
         Some((summary, content)) => states.move_in_cluster(&summary, &content, &to).await?,
-        None if exists => drop(manual::run(at, call, &to, ManualRun::MoveState { from: from.into() }).await?),
+        None if target_exists => {
+            drop(manual::run(context, call, &to, ManualRun::MoveState { from: from.into() }).await?)
+        }
         None => {
             return Err(ApiError::not_found(format!(
                 "the cluster has no state for '{from}': see `quorate state list`. If it is in another backend, such as \
@@ -52,12 +54,12 @@ pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             )));
         }
     }
-    let warning = (!exists).then(|| format!("the state is moved, but there is no task '{to}' yet"));
+    let warning = (!target_exists).then(|| format!("the state is moved, but there is no task '{to}' yet"));
     Ok(json(StatusCode::OK, &StatePushed { request_id: call.id(), warning }))
 }
 
-pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let states = States { at };
+pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let states = StateStore { context };
     let task = parse_task_name(call)?;
     states.check_unused(&task)?;
     let summary = match states.summary(&task).await? {
@@ -69,8 +71,8 @@ pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 }
 
 /// Deletes the state of a task that was destroyed and deleted. If that fails, `quorate status` lists the state.
-pub(super) async fn delete_if_empty(at: &AtLeader<'_>, task: &str) {
-    let states = States { at };
+pub(super) async fn delete_if_empty(context: &LeaderContext<'_>, task: &str) {
+    let states = StateStore { context };
     if let Ok(Some((summary, content))) = states.current(task).await
         && summary.errored.is_empty()
         && !StateFile::read(&content).has_managed_resources()
@@ -93,14 +95,14 @@ fn state_not_found(task: &str) -> ApiError {
 }
 
 /// Request-scoped access to the Terraform states stored in the cluster.
-struct States<'a> {
-    at: &'a AtLeader<'a>,
+struct StateStore<'a> {
+    context: &'a LeaderContext<'a>,
 }
 
-impl States<'_> {
+impl StateStore<'_> {
     /// Fails if the task is running or enabled. Without its state, the next run would recreate every resource.
     fn check_unused(&self, task: &str) -> ApiResult<()> {
-        let why = match self.at.tasks.tasks.iter().find(|it| it.name == task) {
+        let message = match self.context.tasks.tasks.iter().find(|it| it.name == task) {
             Some(it) if it.run.is_some() => format!("task '{task}' is running: wait for the run to finish"),
             Some(it) if it.enabled => format!(
                 "task '{task}' is enabled and would create its resources again: disable it first (quorate \
@@ -108,16 +110,16 @@ impl States<'_> {
             ),
             _ => return Ok(()),
         };
-        Err(ApiError::conflict(why))
+        Err(ApiError::conflict(message))
     }
 
     async fn send_request(&self, task: &str, request: stored::StateRequest) -> ApiResult<StateResponse> {
-        let Some(service) = &self.at.handle.state else { return Ok(StateResponse::Nothing) };
+        let Some(service) = &self.context.handle.state else { return Ok(StateResponse::Nothing) };
         match service.handle(StateCall { task: task.into(), caller: StateCaller::Operator, request }).await {
             StateResponse::Unavailable(_) | StateResponse::Nothing => Ok(StateResponse::Nothing),
             response => match state::error_status(&response) {
                 (StatusCode::OK, _) => Ok(response),
-                _ => Err(state::error_of(&response)),
+                _ => Err(state::to_api_error(&response)),
             },
         }
     }
@@ -151,19 +153,19 @@ impl States<'_> {
             return Err(ApiError::conflict(format!("the stored state is out of date: {}", unsaved.text)));
         }
         let content = rename::for_task(content, from, to).map_err(|error| {
-            let way = if error == RenameError::Encrypted {
+            let hint = if error == RenameError::Encrypted {
                 ": see \"Renaming a task\" in docs/terraform-state.md"
             } else {
                 ""
             };
             ApiError::conflict(format!(
-                "the addresses in the state of '{from}' cannot be changed, because {error}{way}"
+                "the addresses in the state of '{from}' cannot be changed, because {error}{hint}"
             ))
         })?;
         let lineage = |content: &[u8]| StateMetadata::parse_unbounded(content).ok().map(|it| it.lineage);
         let force = match self.current(to).await? {
-            Some((_, there)) if !StateFile::read(&there).has_managed_resources() => true,
-            Some((_, there)) if lineage(&there) != lineage(&content) => {
+            Some((_, target_content)) if !StateFile::read(&target_content).has_managed_resources() => true,
+            Some((_, target_content)) if lineage(&target_content) != lineage(&content) => {
                 return Err(ApiError::conflict(format!(
                     "task '{to}' has a state with resources of its own: destroy them (quorate task destroy \
                      {to}), or stop managing them (quorate state delete {to})"
@@ -176,9 +178,9 @@ impl States<'_> {
     }
 
     async fn remove(&self, state: &StateSummary, to: Option<String>) -> ApiResult<()> {
-        let (task, newest) = (state.task.clone(), state.versions.first().map_or(0, |it| it.version));
-        self.send_request(&task, stored::StateRequest::Remove { newest }).await?;
+        let (task, latest_version) = (state.task.clone(), state.versions.first().map_or(0, |it| it.version));
+        self.send_request(&task, stored::StateRequest::Remove { latest_version }).await?;
         let to = to.map(TaskName::from);
-        Ok(self.at.handle.request(Request::StateGone { task: task.into(), to }).await?)
+        Ok(self.context.handle.request(Request::StateRemoved { task: task.into(), to }).await?)
     }
 }

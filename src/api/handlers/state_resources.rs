@@ -11,77 +11,78 @@ use quorate_core::state::file::{RootOutput, StateFile, StateListing};
 use quorate_core::state::{StateResponse, StateService as _};
 use tokio::sync::Semaphore;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
-use super::query::{form_pairs, number};
+use super::query::{form_pairs, parse_number};
 use super::state;
 use crate::bodies::{StateOutput, StateResource, StateResources};
 
 /// Default and maximum number of resources in a response.
-const LIMIT: usize = 1000;
+const LIMIT_DEFAULT: usize = 1000;
 const LIMIT_MAX: usize = 10_000;
 /// The maximum number of outputs per response, and the maximum bytes per value.
 const OUTPUTS_MAX: usize = 1000;
 const VALUE_MAX: usize = 4096;
 
 /// Limits these requests to one state in memory at a time, because a state can be 128 MiB.
-static READING: Semaphore = Semaphore::const_new(1);
+static READ_PERMITS: Semaphore = Semaphore::const_new(1);
 
 /// The caller's query parameters and permissions.
 struct ListOptions {
     search: String,
     limit: usize,
     /// An output may contain an unmarked secret, so values require the role that can read the whole state.
-    sees_values: bool,
+    can_see_values: bool,
     /// Strings to redact from addresses.
     secrets: Vec<String>,
 }
 
-pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let Some(service) = &at.handle.state else {
+pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let Some(service) = &context.handle.state else {
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
     let request = state::parse(call, state::get)?;
     let task = request.task.clone();
-    let mut requested = ListOptions {
+    let mut options = ListOptions {
         search: String::new(),
-        limit: LIMIT,
-        sees_values: at.roles.allow_task(Role::Admin, &task),
-        secrets: unmarked_secrets(at, &task).await?,
+        limit: LIMIT_DEFAULT,
+        can_see_values: context.roles.allows_task(Role::Admin, &task),
+        secrets: unmarked_secrets(context, &task).await?,
     };
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
-            "search" => requested.search = value.to_lowercase(),
-            "limit" => requested.limit = LIMIT_MAX.min(number("limit", &value)?),
+            "search" => options.search = value.to_lowercase(),
+            "limit" => options.limit = LIMIT_MAX.min(parse_number("limit", &value)?),
             _ => {}
         }
     }
-    let turn = READING.acquire().await;
+    let permit = READ_PERMITS.acquire().await;
     let content = match service.handle(request).await {
         StateResponse::Content { content, .. } => content,
-        other => return Err(state::error_of(&other)),
+        other => return Err(state::to_api_error(&other)),
     };
     let request_id = call.id();
-    let read = runtime::spawn_blocking(move || {
-        let _turn = turn;
-        StateFile::read(&content).listing().map(|state| body(&state, &requested, request_id))
+    let listing_task = runtime::spawn_blocking(move || {
+        let _permit = permit;
+        StateFile::read(&content).listing().map(|state| body(&state, &options, request_id))
     });
-    let read = read.await.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
-    let body = read.map_err(|why| ApiError::conflict(format!("the state of '{task}' cannot be listed: {why}")))?;
+    let listing = listing_task.await.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let body =
+        listing.map_err(|error| ApiError::conflict(format!("the state of '{task}' cannot be listed: {error}")))?;
     Ok(json(StatusCode::OK, &body))
 }
 
 /// Returns the secrets in consumed outputs that Terraform does not mark as sensitive. The module may have used them as
 /// resource keys.
-async fn unmarked_secrets(at: &AtLeader<'_>, task: &str) -> ApiResult<Vec<String>> {
-    let Some(spec) = at.tasks.specs.iter().find(|spec| spec.name == task) else { return Ok(Vec::new()) };
-    let earlier_tasks: Vec<_> = spec.output_dependencies().cloned().collect();
+async fn unmarked_secrets(context: &LeaderContext<'_>, task: &str) -> ApiResult<Vec<String>> {
+    let Some(spec) = context.tasks.specs.iter().find(|spec| spec.name == task) else { return Ok(Vec::new()) };
+    let upstream_tasks: Vec<_> = spec.output_dependencies().cloned().collect();
     let mut secrets: Vec<String> = Vec::new();
-    for earlier in earlier_tasks {
-        match at.handle.request(Request::ShowOutputs { task: earlier }).await {
+    for upstream in upstream_tasks {
+        match context.handle.request(Request::ShowOutputs { task: upstream }).await {
             Ok(Outputs { unmarked, .. }) => secrets.extend(unmarked.into_values().flatten()),
             // That task has no outputs yet.
-            Err(AgentRequestError::Refused(ChangeError::Conflict(_))) => {}
+            Err(AgentRequestError::Rejected(ChangeError::Conflict(_))) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -90,22 +91,22 @@ async fn unmarked_secrets(at: &AtLeader<'_>, task: &str) -> ApiResult<Vec<String
     Ok(secrets)
 }
 
-fn body(state: &StateListing<'_>, requested: &ListOptions, request_id: String) -> StateResources {
+fn body(state: &StateListing<'_>, options: &ListOptions, request_id: String) -> StateResources {
     let (mut resources, mut matching, mut total) = (Vec::new(), 0, 0);
     for instance in state.instances() {
         total += 1;
         let address =
-            requested.secrets.iter().fold(instance.address, |address, secret| address.replace(secret, REDACTED));
-        if address.to_lowercase().contains(&requested.search) {
+            options.secrets.iter().fold(instance.address, |address, secret| address.replace(secret, REDACTED));
+        if address.to_lowercase().contains(&options.search) {
             matching += 1;
-            if resources.len() < requested.limit {
+            if resources.len() < options.limit {
                 let (kind, status) = (instance.kind.to_owned(), instance.status.map(str::to_owned));
                 resources.push(StateResource { address, kind, status });
             }
         }
     }
     let output = |(name, output): (&String, &RootOutput<'_>)| {
-        let value = output.value().filter(|_| requested.sees_values);
+        let value = output.value().filter(|_| options.can_see_values);
         StateOutput {
             name: name.clone(),
             sensitive: output.sensitive,

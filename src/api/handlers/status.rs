@@ -8,40 +8,40 @@ use quorate_core::task::report::{RunEvent, Status, TaskReport};
 
 use super::activity::task_body;
 use super::agent::{to_strings, with_string_keys};
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::executors;
 use super::query::form_pairs;
-use super::time::{nanos, rfc3339};
+use super::time::{rfc3339, rfc3339_nanos};
 use crate::bodies::{
     ClusterTasksBody, EnabledCounts, Event, EventConfig, Message, Overall, SourceBody, SourceFaultBody, StatusCounts,
     TaskStatus, TaskStatuses, TaskSummary,
 };
 
 /// `GET /v1/cluster/tasks`.
-pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let AtLeader { cluster, tasks, stale, .. } = *at;
+pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let LeaderContext { cluster, tasks, stale_since, .. } = *context;
     let pairs = form_pairs(call.query);
-    let requested: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
-    let is_wanted = |name: &str| requested.is_empty() || requested.contains(&name);
-    let shown = tasks.tasks.iter().filter(|task| is_wanted(&task.name));
-    let shown = shown.map(|task| {
+    let requested_names: Vec<&str> = pairs.iter().filter(|(key, _)| key == "task").map(|(_, name)| &**name).collect();
+    let is_requested = |name: &str| requested_names.is_empty() || requested_names.contains(&name);
+    let selected_tasks = tasks.tasks.iter().filter(|task| is_requested(&task.name));
+    let task_bodies = selected_tasks.map(|task| {
         let mut body = task_body(task, tasks);
-        if !requested.is_empty() {
+        if !requested_names.is_empty() {
             body.schedule = super::activity::schedule_body(&task.name, tasks);
             body.rollout = super::rollout::body(&task.name, tasks);
-            body.unmatched_names = super::inventories::unmatched_names(&task.name, at);
+            body.unmatched_names = super::inventories::unmatched_names(&task.name, context);
         }
         body
     });
     let body = ClusterTasksBody {
         answered_by: cluster.view.observer.to_string(),
-        stale_since: stale.map(rfc3339),
-        tasks: shown.collect(),
+        stale_since: stale_since.map(rfc3339),
+        tasks: task_bodies.collect(),
         differences: tasks
             .differences
             .iter()
-            .map(|(agent, how)| (agent.to_string(), with_string_keys(how)))
+            .map(|(agent, diffs)| (agent.to_string(), with_string_keys(diffs)))
             .collect_map(),
         consul: tasks.sources.get_key_value(&SourceId::Consul).map(source_body),
         sources: tasks.sources.iter().map(source_body).collect(),
@@ -72,10 +72,10 @@ fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {
 }
 
 /// `GET /v1/status`.
-pub(crate) fn overall(at: &AtLeader<'_>, _: &Call<'_>) -> ApiResponse {
+pub(crate) fn overall(context: &LeaderContext<'_>, _: &Call<'_>) -> ApiResponse {
     let mut status = StatusCounts::default();
     let mut enabled = EnabledCounts::default();
-    for task in at.tasks.tasks.iter() {
+    for task in context.tasks.tasks.iter() {
         *match task.status {
             Status::Successful => &mut status.successful,
             Status::Errored => &mut status.errored,
@@ -90,29 +90,30 @@ pub(crate) fn overall(at: &AtLeader<'_>, _: &Call<'_>) -> ApiResponse {
 /// The filter for the statuses of tasks.
 #[derive(Debug, Default)]
 struct Filter {
-    events: bool,
+    include_events: bool,
     status: Option<Status>,
 }
 
 impl Filter {
     fn parse(query: &str) -> ApiResult<Self> {
         let mut filter = Self::default();
-        let (mut includes, mut statuses) = (0, 0);
+        let (mut include_count, mut status_count) = (0, 0);
         for (key, value) in form_pairs(query) {
             match key.as_str() {
                 "include" => {
-                    includes += 1;
+                    include_count += 1;
                     if value != "events" {
                         return Err(ApiError::invalid(format!(
                             "unsupported include value '{value}': only 'events' is supported"
                         )));
                     }
-                    filter.events = true;
+                    filter.include_events = true;
                 }
                 "status" => {
-                    statuses += 1;
-                    let known = [Status::Successful, Status::Errored, Status::Critical, Status::Unknown];
-                    filter.status = known.into_iter().find(|status| value.eq_ignore_ascii_case(status.as_str()));
+                    status_count += 1;
+                    let valid_statuses = [Status::Successful, Status::Errored, Status::Critical, Status::Unknown];
+                    filter.status =
+                        valid_statuses.into_iter().find(|status| value.eq_ignore_ascii_case(status.as_str()));
                     if filter.status.is_none() {
                         return Err(ApiError::invalid(format!(
                             "unsupported status value '{value}': only 'successful', 'errored', 'critical' and 'unknown' \
@@ -123,10 +124,10 @@ impl Filter {
                 _ => {}
             }
         }
-        if includes > 1 {
+        if include_count > 1 {
             return Err(ApiError::invalid("cannot support more than one include parameter"));
         }
-        if statuses > 1 {
+        if status_count > 1 {
             return Err(ApiError::invalid("cannot support more than one status query parameter"));
         }
         Ok(filter)
@@ -138,32 +139,32 @@ impl Filter {
 }
 
 /// `GET /v1/status/tasks`, and the same for one task.
-pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let tasks = at.tasks;
+pub(crate) fn statuses(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let tasks = context.tasks;
     let name = call.task()?;
     let filter = Filter::parse(call.query)?;
     let body: TaskStatuses = if name.is_empty() {
-        let kept = tasks.tasks.iter().filter(|task| filter.matches(task));
-        kept.map(|task| (task.name.to_string(), status_body(task, filter.events))).collect_map()
+        let matching_tasks = tasks.tasks.iter().filter(|task| filter.matches(task));
+        matching_tasks.map(|task| (task.name.to_string(), status_body(task, filter.include_events))).collect_map()
     } else {
         let task = tasks.tasks.iter().find(|task| task.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
         // CTS ignores the filter for a single task that has not run yet.
-        let kept = task.events.is_empty() || filter.matches(task);
-        kept.then(|| (task.name.to_string(), status_body(task, filter.events))).into_iter().collect_map()
+        let is_included = task.events.is_empty() || filter.matches(task);
+        is_included.then(|| (task.name.to_string(), status_body(task, filter.include_events))).into_iter().collect_map()
     };
     Ok(json(StatusCode::OK, &body))
 }
 
-fn status_body(task: &TaskReport, events: bool) -> TaskStatus {
-    let ran = !task.events.is_empty();
+fn status_body(task: &TaskReport, include_events: bool) -> TaskStatus {
+    let has_run = !task.events.is_empty();
     TaskStatus {
         task_name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
         providers: task.providers.clone(),
         services: Vec::new(),
-        events_url: if ran { format!("/v1/status/tasks/{}?include=events", task.name) } else { String::new() },
-        events: (events && ran).then(|| task.events.iter().map(|event| event_body(task, event)).collect()),
+        events_url: if has_run { format!("/v1/status/tasks/{}?include=events", task.name) } else { String::new() },
+        events: (include_events && has_run).then(|| task.events.iter().map(|event| event_body(task, event)).collect()),
     }
 }
 
@@ -171,8 +172,8 @@ fn event_body(task: &TaskReport, event: &RunEvent) -> Event {
     Event {
         id: event.id.to_string(),
         success: event.is_success(),
-        start_time: nanos(event.start_time),
-        end_time: nanos(event.end_time),
+        start_time: rfc3339_nanos(event.start_time),
+        end_time: rfc3339_nanos(event.end_time),
         task_name: task.name.to_string(),
         error: event.error.clone().map(|message| Message { message }),
         config: EventConfig { providers: task.providers.clone(), services: Vec::new(), source: task.source.clone() },

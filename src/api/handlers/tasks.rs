@@ -7,7 +7,7 @@ use quorate_core::access::{RequiredPermission, Role, Scope};
 use quorate_core::definition::TaskSpec;
 use serde_json::Value;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::schema;
@@ -15,43 +15,45 @@ use super::{access, cancel, patch};
 use crate::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
 
 /// `GET /v1/tasks`.
-pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let tasks = at.tasks.specs.iter().map(|spec| TaskObject(at.handle.objects.show(spec))).collect();
+pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let tasks = context.tasks.specs.iter().map(|spec| TaskObject(context.handle.task_objects.to_json(spec))).collect();
     json(StatusCode::OK, &TasksResponse { request_id: call.id(), tasks })
 }
 
 /// `GET /v1/tasks/{name}`.
-pub(crate) fn get(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
-    let spec = at.tasks.specs.iter().find(|spec| spec.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
-    let task = TaskObject(at.handle.objects.show(spec));
+    let spec =
+        context.tasks.specs.iter().find(|spec| spec.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
+    let task = TaskObject(context.handle.task_objects.to_json(spec));
     Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, run: None }))
 }
 
 /// `POST /v1/tasks[?run=now|inspect]`.
-pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let AtLeader { handle, roles, .. } = *at;
+pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let LeaderContext { handle, roles, .. } = *context;
     let run = patch::run_mode(values(call.query, "run"))?;
-    let (body, spec) = read(at, call.body.to_vec()).await?;
+    let (body, spec) = parse_task_request(context, call.body.to_vec()).await?;
     let task = &body["task"];
-    let need = RequiredPermission::new(Role::Admin, Scope::Task(spec.name.to_string()));
-    access::authorize(&call.caller.identity, roles, &need)?;
-    super::rollout::allow_references(at, call, &spec)?;
-    let shown = handle.objects.show(&spec);
-    let request = call.apply_force_flag(Request::Create { by: call.to_caller(), spec: Box::new(spec), run });
+    let permission = RequiredPermission::new(Role::Admin, Scope::Task(spec.name.to_string()));
+    access::authorize(&call.caller.identity, roles, &permission)?;
+    super::rollout::authorize_references(context, call, &spec)?;
+    let task_with_defaults = handle.task_objects.to_json(&spec);
+    let request = call.apply_force_flag(Request::Create { caller: call.to_caller(), spec: Box::new(spec), run });
     let plan: Option<Plan> =
         handle.request_without_timeout(request).await.map_err(|error| ApiError::from_run_error(run, error))?;
     // CTS echoes the request of an inspection, without defaults.
-    let (status, task) = if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, shown) };
+    let (status, task) =
+        if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, task_with_defaults) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run }))
 }
 
 /// Validates a request body, and returns it with the task definition it contains.
-pub(super) async fn read(at: &AtLeader<'_>, bytes: Vec<u8>) -> ApiResult<(Value, TaskSpec)> {
+pub(super) async fn parse_task_request(context: &LeaderContext<'_>, bytes: Vec<u8>) -> ApiResult<(Value, TaskSpec)> {
     // Parsing a large task would stall other requests on this thread.
-    let objects = at.handle.objects.clone();
-    let read = runtime::spawn_blocking(move || {
+    let task_objects = context.handle.task_objects.clone();
+    let parse_job = runtime::spawn_blocking(move || {
         let mut body = schema::parse(&bytes)?;
         remove_unset(&mut body);
         // CTS's schema requires `condition`, which `conditions` makes redundant.
@@ -59,12 +61,12 @@ pub(super) async fn read(at: &AtLeader<'_>, bytes: Vec<u8>) -> ApiResult<(Value,
             body["task"]["condition"] = serde_json::json!({});
         }
         schema::check(&body, "TaskRequest")?;
-        let spec = objects
-            .read(&body["task"])
+        let spec = task_objects
+            .parse(&body["task"])
             .map_err(|text| ApiError::invalid(format!("error with task configuration: {text}")))?;
         ApiResult::Ok((body, spec))
     });
-    read.await.map_err(|_| AgentRequestError::Stopping)?
+    parse_job.await.map_err(|_| AgentRequestError::Stopping)?
 }
 
 /// Removes what CTS's clients send for a value that is not set: `null` for a map of metadata or one of its values, and
@@ -90,17 +92,19 @@ fn remove_unset(body: &mut Value) {
 }
 
 /// `DELETE /v1/tasks/{name}`.
-pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let (name, cancels) = (call.task()?, call.flag("cancel")?);
-    at.handle.request::<()>(Request::Delete { by: call.to_caller(), task: name.clone() }).await?;
-    let in_files = at.handle.tasks().deleted.contains(&name);
-    let runs = cancel::cancel_if_requested(at.handle, call, &name, cancels).await?;
+pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let (name, should_cancel) = (call.task()?, call.flag("cancel")?);
+    context.handle.request::<()>(Request::Delete { caller: call.to_caller(), task: name.clone() }).await?;
+    let in_files = context.handle.tasks().deleted.contains(&name);
+    let runs = cancel::cancel_if_requested(context.handle, call, &name, should_cancel).await?;
     Ok(json(StatusCode::ACCEPTED, &Deleted { request_id: call.id(), in_files, runs }))
 }
 
 /// `POST /v1/tasks/{name}/run`, an addition to CTS.
-pub(crate) async fn run(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let ticket: Option<u64> =
-        at.handle.request(call.apply_force_flag(Request::Run { by: call.to_caller(), task: call.task()? })).await?;
+pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let ticket: Option<u64> = context
+        .handle
+        .request(call.apply_force_flag(Request::Run { caller: call.to_caller(), task: call.task()? }))
+        .await?;
     Ok(json(StatusCode::ACCEPTED, &RunRequested { request_id: call.id(), request: ticket.map(|it| it.to_string()) }))
 }

@@ -7,85 +7,85 @@ use quorate_agent::handle::ApiResponse;
 use quorate_core::access::{Identity, TokenRecord};
 use quorate_core::definition::duration;
 
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use crate::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
 
 /// `GET /v1/tokens`.
-pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
+pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
     let tokens =
         authorizer.token_table().tokens().iter().map(|(accessor, record)| token_body(accessor, record)).collect();
     Ok(json(StatusCode::OK, &Tokens { tokens, request_id: call.id() }))
 }
 
 /// `POST /v1/tokens`.
-pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
-    let requested = parse_request(call.body)?;
-    Ok(created_response(call, StatusCode::CREATED, &authorizer.create(requested, call.caller).await?))
+pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
+    let new_token = parse_request(call.body)?;
+    Ok(created_response(call, StatusCode::CREATED, &authorizer.create(new_token, call.caller).await?))
 }
 
 /// `POST /v1/tokens/bootstrap`.
-pub(crate) async fn bootstrap(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
+pub(crate) async fn bootstrap(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
     Ok(created_response(call, StatusCode::CREATED, &authorizer.bootstrap(call.caller).await?))
 }
 
 /// `GET /v1/tokens/{accessor}`.
-pub(crate) fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
-    let (accessor, token_table) = (call.parameter, authorizer.token_table());
-    let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
+pub(crate) fn show(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
+    let (accessor, token_table) = (call.path_param, authorizer.token_table());
+    let record = token_table.get(accessor).ok_or_else(|| TokenStoreError::NotFound(accessor.to_owned()))?;
     Ok(json(StatusCode::OK, &TokenText { token: token_body(accessor, record), request_id: call.id() }))
 }
 
 /// `DELETE /v1/tokens/{accessor}`.
-pub(crate) async fn revoke(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
-    authorizer.revoke(call.parameter, call.caller).await?;
-    let (revoked, request_id) = (call.parameter.to_owned(), call.id());
+pub(crate) async fn revoke(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
+    authorizer.revoke(call.path_param, call.caller).await?;
+    let (revoked, request_id) = (call.path_param.to_owned(), call.id());
     Ok(json(StatusCode::OK, &TokenRevoked { revoked, request_id }))
 }
 
 /// `POST /v1/tokens/{accessor}/rotate`.
-pub(crate) async fn rotate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let authorizer = authorizer(at)?;
-    Ok(created_response(call, StatusCode::OK, &authorizer.rotate(call.parameter, call.caller).await?))
+pub(crate) async fn rotate(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let authorizer = authorizer(context)?;
+    Ok(created_response(call, StatusCode::OK, &authorizer.rotate(call.path_param, call.caller).await?))
 }
 
 /// Returns the authorizer, or an error if access control is disabled.
-fn authorizer<'a>(at: &AtLeader<'a>) -> Result<&'a Authorizer, TokenStoreError> {
-    let authorizer = &at.handle.authorizer;
-    if authorizer.rules().is_some() { Ok(authorizer) } else { Err(TokenStoreError::Off) }
+fn authorizer<'a>(context: &LeaderContext<'a>) -> Result<&'a Authorizer, TokenStoreError> {
+    let authorizer = &context.handle.authorizer;
+    if authorizer.rules().is_some() { Ok(authorizer) } else { Err(TokenStoreError::Disabled) }
 }
 
 impl From<TokenStoreError> for ApiError {
     fn from(error: TokenStoreError) -> Self {
         let status = match error {
             TokenStoreError::NotLeader => return Self::NotLeader,
-            TokenStoreError::Unknown(_) => StatusCode::NOT_FOUND,
+            TokenStoreError::NotFound(_) => StatusCode::NOT_FOUND,
             TokenStoreError::Invalid(_) => StatusCode::BAD_REQUEST,
-            TokenStoreError::Off | TokenStoreError::Conflict(_) => StatusCode::CONFLICT,
-            TokenStoreError::Lost => StatusCode::GATEWAY_TIMEOUT,
+            TokenStoreError::Disabled | TokenStoreError::Conflict(_) => StatusCode::CONFLICT,
+            TokenStoreError::LeadershipLost => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, error)
     }
 }
 
 fn parse_request(body: &[u8]) -> ApiResult<NewToken> {
-    let read: TokenWanted = serde_json::from_slice(body).map_err(|error| {
+    let request: TokenWanted = serde_json::from_slice(body).map_err(|error| {
         ApiError::invalid(format!(
             "the request body must be like {{\"role\": \"read\", \"tasks\": [\"web-*\"], \"ttl\": \"720h\"}}: {error}"
         ))
     })?;
-    let seconds = |text: &String| {
+    let parse_seconds = |text: &String| {
         let ttl = duration::parse(text)
             .map_err(|_| ApiError::invalid(format!("ttl must be a duration such as 720h, not {text:?}")))?;
         i64::try_from(ttl.as_secs()).map_err(|_| ApiError::invalid(format!("the ttl {text:?} is too long")))
     };
-    let ttl = read.ttl.as_ref().filter(|text| !text.is_empty()).map(seconds).transpose()?;
-    Ok(NewToken { role: read.role, tasks: read.tasks, description: read.description, ttl })
+    let ttl = request.ttl.as_ref().filter(|text| !text.is_empty()).map(parse_seconds).transpose()?;
+    Ok(NewToken { role: request.role, tasks: request.tasks, description: request.description, ttl })
 }
 
 fn created_response(call: &Call<'_>, status: StatusCode, created: &CreatedToken) -> ApiResponse {
@@ -94,8 +94,8 @@ fn created_response(call: &Call<'_>, status: StatusCode, created: &CreatedToken)
 }
 
 /// `GET /v1/tokens/self`: who the caller is, and what it may do. It works without access control too.
-pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
-    let (authorizer, roles) = (&at.handle.authorizer, at.roles);
+pub(crate) fn show_self(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse {
+    let (authorizer, roles) = (&context.handle.authorizer, context.roles);
     let identity = &call.caller.identity;
     let token = match identity {
         Identity::Token(token) => {
@@ -103,8 +103,8 @@ pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         }
         _ => None,
     };
-    let own = roles
-        .own()
+    let caller_roles = roles
+        .identity_roles()
         .iter()
         .map(|scoped| TokenRole { role: scoped.role.as_str().to_owned(), tasks: scoped.tasks.patterns().to_vec() });
     let body = TokenSelf {
@@ -114,7 +114,7 @@ pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         agent: call.caller.agent.clone(),
         access: authorizer.rules().is_some(),
         anonymous: authorizer.rules().map_or("write", |rules| rules.default.as_str()).to_owned(),
-        roles: if authorizer.rules().is_some() { own.collect() } else { Vec::new() },
+        roles: if authorizer.rules().is_some() { caller_roles.collect() } else { Vec::new() },
         token,
         request_id: call.id(),
     };
@@ -122,20 +122,20 @@ pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
 }
 
 fn token_body(accessor: &str, record: &TokenRecord) -> TokenBody {
-    let moment = |seconds: i64| {
-        let at = DateTime::from_timestamp(seconds, 0);
-        at.map_or_else(String::new, |at| at.to_rfc3339_opts(SecondsFormat::Secs, true))
+    let format_time = |seconds: i64| {
+        let time = DateTime::from_timestamp(seconds, 0);
+        time.map_or_else(String::new, |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
     };
     TokenBody {
         accessor: accessor.to_owned(),
         description: record.description.clone(),
         role: record.role.as_str().to_owned(),
         tasks: record.tasks.clone(),
-        created: moment(record.created),
+        created: format_time(record.created),
         created_by: record.created_by.clone(),
-        expires: record.expires.map(moment),
-        last_used: record.used.map(moment),
-        rotated: record.rotated.map(moment),
+        expires: record.expires.map(format_time),
+        last_used: record.used.map(format_time),
+        rotated: record.rotated.map(format_time),
     }
 }
 

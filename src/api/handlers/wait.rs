@@ -11,7 +11,7 @@ use quorate_core::task::{ObstacleKind, TaskName};
 
 use super::access;
 use super::activity::obstacle_body;
-use super::call::{AtLeader, Call};
+use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
 use super::query::form_pairs;
@@ -21,23 +21,23 @@ use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitB
 const SEEN_SUFFIX: &str = "-seen";
 
 /// Reports the progress of a wait.
-pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let question = parse_poll(at, call)?;
-    let answer: Result<WaitStatus, WaitError> = at.handle.request(Request::Wait(Box::new(question.clone()))).await?;
-    let status = answer.map_err(|error| refusal(at, call, &error))?;
-    let reports = at.handle.tasks();
-    let task = |(name, stage): &(TaskName, WaitStage)| AwaitedTask {
+pub(crate) async fn status(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let poll = parse_poll(context, call)?;
+    let result: Result<WaitStatus, WaitError> = context.handle.request(Request::Wait(Box::new(poll.clone()))).await?;
+    let status = result.map_err(|error| wait_error(context, call, &error))?;
+    let reports = context.handle.tasks();
+    let task_body = |(name, stage): &(TaskName, WaitStage)| AwaitedTask {
         name: name.to_string(),
         done: *stage == WaitStage::Done,
-        text: describe(*stage, &question.goal).to_owned(),
+        text: describe(*stage, &poll.goal).to_owned(),
         obstacles: relevant_obstacles(*stage, obstacles(name, &reports)),
     };
     let body = WaitBody {
         request_id: call.id(),
         done: status.is_done(),
-        seen: question.goal.instance().and(Some(status.is_seen)),
-        tasks: status.tasks.iter().map(task).collect(),
-        id: question.id + if status.is_seen { SEEN_SUFFIX } else { "" },
+        seen: poll.goal.instance().and(Some(status.is_seen)),
+        tasks: status.tasks.iter().map(task_body).collect(),
+        id: poll.id + if status.is_seen { SEEN_SUFFIX } else { "" },
         hint: status.hint.as_ref().map(advice),
         unanswered: None,
     };
@@ -50,57 +50,62 @@ pub(crate) fn response(body: &WaitBody) -> quorate_agent::handle::ApiResponse {
 }
 
 /// Reports which tasks have an instance.
-pub(crate) async fn locate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let name = InstanceName::parse(&percent_decode(call.parameter).unwrap_or_default()).map_err(ApiError::invalid)?;
+pub(crate) async fn locate(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
+    let name = InstanceName::parse(&percent_decode(call.path_param).unwrap_or_default()).map_err(ApiError::invalid)?;
     let response: Result<Vec<InstanceLocation>, WaitError> =
-        at.handle.request(Request::Locate(name, at.roles.clone())).await?;
-    let locations = response.map_err(|error| refusal(at, call, &error))?;
+        context.handle.request(Request::Locate(name, context.roles.clone())).await?;
+    let locations = response.map_err(|error| wait_error(context, call, &error))?;
     let task = |InstanceLocation { task, presence, is_listed }| {
-        let (has, agrees) = match presence {
+        let (presence_label, matches_source) = match presence {
             Presence::Present => ("yes", is_listed),
             Presence::Absent => ("no", !is_listed),
             Presence::Unknown => ("maybe", false),
         };
-        let obstacles = if agrees { Vec::new() } else { obstacles(&task, at.tasks) };
-        InstanceTask { name: task.to_string(), has: has.to_owned(), listed: is_listed, obstacles }
+        let obstacles = if matches_source { Vec::new() } else { obstacles(&task, context.tasks) };
+        InstanceTask { name: task.to_string(), has: presence_label.to_owned(), listed: is_listed, obstacles }
     };
     let tasks: Vec<_> = locations.into_iter().map(task).collect();
     Ok(json(StatusCode::OK, &InstanceBody { request_id: call.id(), seen: !tasks.is_empty(), tasks }))
 }
 
 /// Parses the query. Unknown parameters are rejected, because a typo could report success for a different wait.
-fn parse_poll(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<WaitPoll> {
-    let mut question =
-        WaitPoll { id: call.id(), goal: Goal::Applied, patterns: Vec::new(), roles: at.roles.clone(), was_seen: false };
+fn parse_poll(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<WaitPoll> {
+    let mut poll = WaitPoll {
+        id: call.id(),
+        goal: Goal::Applied,
+        patterns: Vec::new(),
+        roles: context.roles.clone(),
+        was_seen: false,
+    };
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
-            "added" | "removed" if question.goal != Goal::Applied => {
+            "added" | "removed" if poll.goal != Goal::Applied => {
                 return Err(ApiError::invalid("a wait is for one instance: specify `added` or `removed` only once"));
             }
-            "added" => question.goal = Goal::Added(InstanceName::parse(&value).map_err(ApiError::invalid)?),
-            "removed" => question.goal = Goal::Removed(InstanceName::parse(&value).map_err(ApiError::invalid)?),
+            "added" => poll.goal = Goal::Added(InstanceName::parse(&value).map_err(ApiError::invalid)?),
+            "removed" => poll.goal = Goal::Removed(InstanceName::parse(&value).map_err(ApiError::invalid)?),
             "task" => {
                 check_pattern(&value).map_err(ApiError::invalid)?;
-                question.patterns.push(value);
+                poll.patterns.push(value);
             }
             "resume" => {
-                question.was_seen = value.ends_with(SEEN_SUFFIX);
-                value.strip_suffix(SEEN_SUFFIX).unwrap_or(&value).clone_into(&mut question.id);
+                poll.was_seen = value.ends_with(SEEN_SUFFIX);
+                value.strip_suffix(SEEN_SUFFIX).unwrap_or(&value).clone_into(&mut poll.id);
             }
             "timeout" => {}
             _ => {
-                let known = "added, removed, task, timeout and resume";
-                return Err(ApiError::invalid(format!("unknown parameter {key:?}: a wait takes {known}")));
+                let valid_params = "added, removed, task, timeout and resume";
+                return Err(ApiError::invalid(format!("unknown parameter {key:?}: a wait takes {valid_params}")));
             }
         }
     }
-    Ok(question)
+    Ok(poll)
 }
 
 fn advice(hint: &Hint) -> String {
     match hint {
         Hint::CloseMatch(name) => format!("Did you mean '{name}'?"),
-        Hint::Mistake(mistake) => format!("No instance has this ID yet, and {mistake}."),
+        Hint::LikelyInvalid(problem) => format!("No instance has this ID yet, and {problem}."),
     }
 }
 
@@ -140,15 +145,15 @@ fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
     report.iter().flat_map(|report| &report.obstacles).map(obstacle_body).collect()
 }
 
-fn refusal(at: &AtLeader<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
+fn wait_error(context: &LeaderContext<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
     match error {
         WaitError::NoMatch(_) | WaitError::NoTask | WaitError::NoInstances => ApiError::not_found(error),
         WaitError::Ambiguous(..) | WaitError::NotAnInstance(..) => ApiError::invalid(error),
         WaitError::TooMany => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error),
         WaitError::AddressHidden(task) => {
-            let need = RequiredPermission::new(Role::Operate, Scope::Task(task.to_string()));
-            let refused = access::authorize(&call.caller.identity, at.roles, &need).err();
-            ApiError::new(refused.map_or(StatusCode::FORBIDDEN, |it| ApiError::from(it).status()), error)
+            let permission = RequiredPermission::new(Role::Operate, Scope::Task(task.to_string()));
+            let denial = access::authorize(&call.caller.identity, context.roles, &permission).err();
+            ApiError::new(denial.map_or(StatusCode::FORBIDDEN, |it| ApiError::from(it).status()), error)
         }
     }
 }

@@ -16,7 +16,7 @@ pub(super) type Object = Map<String, Value>;
 #[expect(dead_code, reason = "it only gives the map a name")]
 pub(super) struct StatusByTask(BTreeMap<String, TaskStatus>);
 
-type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 /// The documentation of one route in `openapi.json`.
 #[derive(Default)]
@@ -25,19 +25,19 @@ pub(super) struct Description {
     pub(super) summary: &'static str,
     pub(super) about: Option<&'static str>,
     pub(super) query: Vec<Value>,
-    pub(super) takes: Option<Takes>,
-    pub(super) answers: Vec<ResponseDescription>,
+    pub(super) request_body: Option<RequestBody>,
+    pub(super) responses: Vec<ResponseDescription>,
     /// Statuses of shared errors, besides those that all routes of its kind have.
-    pub(super) fails: &'static [u16],
+    pub(super) error_statuses: &'static [u16],
 }
 
 /// A request body.
-pub(super) enum Takes {
-    Type(SchemaOf),
+pub(super) enum RequestBody {
+    Required(SchemaFn),
     /// A typed body that may be empty.
-    Optional(SchemaOf),
+    Optional(SchemaFn),
     /// A schema of `bodies/schemas.json`.
-    Written(&'static str),
+    HandWritten(&'static str),
     /// A file.
     Bytes,
 }
@@ -46,9 +46,9 @@ pub(super) enum Takes {
 pub(super) struct ResponseDescription {
     pub(super) status: u16,
     pub(super) text: &'static str,
-    pub(super) json: Option<SchemaOf>,
+    pub(super) json: Option<SchemaFn>,
     /// The media types of bodies that are text.
-    pub(super) texts: Vec<&'static str>,
+    pub(super) text_media_types: Vec<&'static str>,
 }
 
 /// `id` is the name of the operation in generated clients, so it never changes.
@@ -110,20 +110,20 @@ impl Description {
         self.one_of("run", &["", "now", "inspect"], "now: run it and wait; inspect: only plan.")
     }
 
-    pub(super) fn takes<T: JsonSchema>(self) -> Self {
-        Self { takes: Some(Takes::Type(SchemaGenerator::subschema_for::<T>)), ..self }
+    pub(super) fn body<T: JsonSchema>(self) -> Self {
+        Self { request_body: Some(RequestBody::Required(SchemaGenerator::subschema_for::<T>)), ..self }
     }
 
-    pub(super) fn may_take<T: JsonSchema>(self) -> Self {
-        Self { takes: Some(Takes::Optional(SchemaGenerator::subschema_for::<T>)), ..self }
+    pub(super) fn optional_body<T: JsonSchema>(self) -> Self {
+        Self { request_body: Some(RequestBody::Optional(SchemaGenerator::subschema_for::<T>)), ..self }
     }
 
-    pub(super) fn takes_written(self, schema: &'static str) -> Self {
-        Self { takes: Some(Takes::Written(schema)), ..self }
+    pub(super) fn body_schema(self, schema: &'static str) -> Self {
+        Self { request_body: Some(RequestBody::HandWritten(schema)), ..self }
     }
 
-    pub(super) fn takes_bytes(self) -> Self {
-        Self { takes: Some(Takes::Bytes), ..self }
+    pub(super) fn binary_body(self) -> Self {
+        Self { request_body: Some(RequestBody::Bytes), ..self }
     }
 
     pub(super) fn restore_options(self) -> Self {
@@ -135,7 +135,12 @@ impl Description {
     }
 
     pub(super) fn responds_with_bytes(mut self, status: u16, text: &'static str) -> Self {
-        self.answers.push(ResponseDescription { status, text, json: None, texts: vec!["application/octet-stream"] });
+        self.responses.push(ResponseDescription {
+            status,
+            text,
+            json: None,
+            text_media_types: vec!["application/octet-stream"],
+        });
         self
     }
 
@@ -144,27 +149,27 @@ impl Description {
     }
 
     pub(super) fn responds<T: JsonSchema>(mut self, status: u16, text: &'static str) -> Self {
-        self.answers.push(ResponseDescription {
+        self.responses.push(ResponseDescription {
             status,
             text,
             json: Some(SchemaGenerator::subschema_for::<T>),
-            texts: Vec::new(),
+            text_media_types: Vec::new(),
         });
         self
     }
 
     pub(super) fn responds_with_text(mut self, status: u16, text: &'static str) -> Self {
-        self.answers.push(ResponseDescription { status, text, json: None, texts: vec!["text/plain"] });
+        self.responses.push(ResponseDescription { status, text, json: None, text_media_types: vec!["text/plain"] });
         self
     }
 
     /// The last response may also be text of this media type.
-    pub(super) fn or_text(mut self, media: &'static str) -> Self {
-        self.answers.last_mut().unwrap().texts.push(media);
+    pub(super) fn or_text(mut self, media_type: &'static str) -> Self {
+        self.responses.last_mut().unwrap().text_media_types.push(media_type);
         self
     }
 
-    pub(super) fn fails(self, statuses: &'static [u16]) -> Self {
-        Self { fails: statuses, ..self }
+    pub(super) fn errors(self, statuses: &'static [u16]) -> Self {
+        Self { error_statuses: statuses, ..self }
     }
 }

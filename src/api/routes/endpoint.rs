@@ -12,19 +12,19 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 pub struct Endpoint {
     method: &'static str,
     path: &'static str,
-    parameter: String,
+    path_param: String,
     query: String,
 }
 
 impl Endpoint {
     pub(super) const fn new(method: &'static str, path: &'static str) -> Self {
-        Self { method, path, parameter: String::new(), query: String::new() }
+        Self { method, path, path_param: String::new(), query: String::new() }
     }
 
     /// Sets the parameter in the path: the task, run or token.
     #[must_use]
     pub fn with_path_param(self, parameter: &str) -> Self {
-        Self { parameter: utf8_percent_encode(parameter, ESCAPED).to_string(), ..self }
+        Self { path_param: utf8_percent_encode(parameter, ESCAPED).to_string(), ..self }
     }
 
     /// Adds a parameter to the query.
@@ -38,7 +38,7 @@ impl Endpoint {
 
     /// Adds a parameter if it has a value.
     #[must_use]
-    pub fn with_some(self, name: &str, value: Option<impl Display>) -> Self {
+    pub fn with_optional(self, name: &str, value: Option<impl Display>) -> Self {
         match value {
             Some(value) => self.with(name, value),
             None => self,
@@ -48,7 +48,7 @@ impl Endpoint {
     /// Adds `name=true` if the flag is set.
     #[must_use]
     pub fn flag(self, name: &str, is_set: bool) -> Self {
-        self.with_some(name, is_set.then_some(true))
+        self.with_optional(name, is_set.then_some(true))
     }
 
     /// Removes a parameter from the query.
@@ -56,8 +56,8 @@ impl Endpoint {
     pub fn without(self, name: &str) -> Self {
         let pairs =
             self.query.split(['?', '&']).filter(|pair| pair.split_once('=').is_some_and(|(key, _)| key != name));
-        let kept = pairs.collect::<Vec<_>>().join("&");
-        Self { query: if kept.is_empty() { kept } else { format!("?{kept}") }, ..self }
+        let query = pairs.collect::<Vec<_>>().join("&");
+        Self { query: if query.is_empty() { query } else { format!("?{query}") }, ..self }
     }
 
     /// The HTTP method.
@@ -67,7 +67,7 @@ impl Endpoint {
 
     /// The method, and the path with its query.
     pub fn into_parts(self) -> (&'static str, String) {
-        let part = |part: &'static str| if part.starts_with('{') { self.parameter.as_str() } else { part };
+        let part = |part: &'static str| if part.starts_with('{') { self.path_param.as_str() } else { part };
         (self.method, self.path.split('/').map(part).collect::<Vec<_>>().join("/") + &self.query)
     }
 }

@@ -10,7 +10,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use test_support::generated;
 
-use super::description::{Description, ResponseDescription, Takes};
+use super::description::{Description, RequestBody, ResponseDescription};
 use super::{Route, TABLE, descriptions};
 use crate::bodies::Failure;
 use crate::handlers::schema;
@@ -44,9 +44,9 @@ const ERRORS: &[(u16, &str, &str)] = &[
     (504, "NoAnswer", "The leader did not respond in time; the outcome is unknown."),
 ];
 /// The errors of every route.
-const ERRORS_OF_ALL: [u16; 3] = [401, 403, 429];
+const COMMON_ERRORS: [u16; 3] = [401, 403, 429];
 /// Additional errors of every route that the leader handles.
-const ERRORS_OF_LEADER: [u16; 5] = [400, 408, 413, 503, 504];
+const LEADER_ERRORS: [u16; 5] = [400, 408, 413, 503, 504];
 
 /// Old names of schemas, each with its present name. Generated clients have types with the old names.
 const DEPRECATED: [(&str, &str); 4] = [
@@ -57,7 +57,7 @@ const DEPRECATED: [(&str, &str); 4] = [
 ];
 
 /// The rows with a description.
-pub(super) fn documented() -> impl Iterator<Item = (Route, Description)> {
+pub(super) fn documented_routes() -> impl Iterator<Item = (Route, Description)> {
     TABLE.iter().zip(descriptions()).filter_map(|(route, description)| Some((*route, description?)))
 }
 
@@ -66,19 +66,22 @@ pub(super) fn document() -> Value {
     let settings = SchemaSettings::draft2020_12()
         .with(|settings| settings.definitions_path = SCHEMAS.into())
         .with_transform(RecursiveTransform(simplify));
-    let mut requests = settings.clone().for_deserialize().into_generator();
-    let mut answers = settings.for_serialize().into_generator();
+    let mut request_schemas = settings.clone().for_deserialize().into_generator();
+    let mut response_schemas = settings.for_serialize().into_generator();
     let mut paths = json!({});
-    for (route, description) in documented() {
-        paths[route.path][route.method.to_lowercase()] = operation(&route, description, &mut requests, &mut answers);
+    for (route, description) in documented_routes() {
+        paths[route.path][route.method.to_lowercase()] =
+            operation(&route, description, &mut request_schemas, &mut response_schemas);
     }
-    let errors = errors(&mut answers);
+    let errors = errors(&mut response_schemas);
     let mut schemas: BTreeMap<String, Value> = serde_json::from_str(schema::HAND_WRITTEN).unwrap();
-    for (name, schema) in requests.take_definitions(true).into_iter().chain(answers.take_definitions(true)) {
+    for (name, schema) in
+        request_schemas.take_definitions(true).into_iter().chain(response_schemas.take_definitions(true))
+    {
         assert!(schemas.insert(name.clone(), schema).is_none(), "two schemas are called {name}");
     }
-    for (old, present) in DEPRECATED {
-        schemas.insert(old.to_owned(), deprecated(&schemas[present], present));
+    for (old, current_name) in DEPRECATED {
+        schemas.insert(old.to_owned(), deprecated(&schemas[current_name], current_name));
     }
     json!({
         "openapi": "3.1.0",
@@ -115,8 +118,8 @@ pub(super) fn document() -> Value {
 fn operation(
     route: &Route,
     description: Description,
-    requests: &mut SchemaGenerator,
-    answers: &mut SchemaGenerator,
+    request_schemas: &mut SchemaGenerator,
+    response_schemas: &mut SchemaGenerator,
 ) -> Value {
     let mut operation = json!({"operationId": description.id, "summary": description.summary});
     if let Some(about) = description.about {
@@ -126,23 +129,29 @@ fn operation(
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
-    if let Some(takes) = description.takes {
-        let media = if matches!(takes, Takes::Bytes) { "application/octet-stream" } else { "application/json" };
-        let is_required = !matches!(takes, Takes::Optional(_));
-        let schema = match takes {
-            Takes::Bytes => json!({"type": "string", "format": "binary"}),
-            Takes::Type(schema) | Takes::Optional(schema) => schema(requests).to_value(),
-            Takes::Written(name) => json!({"$ref": format!("#{SCHEMAS}/{name}")}),
+    if let Some(request_body) = description.request_body {
+        let media_type =
+            if matches!(request_body, RequestBody::Bytes) { "application/octet-stream" } else { "application/json" };
+        let is_required = !matches!(request_body, RequestBody::Optional(_));
+        let schema = match request_body {
+            RequestBody::Bytes => json!({"type": "string", "format": "binary"}),
+            RequestBody::Required(schema) | RequestBody::Optional(schema) => schema(request_schemas).to_value(),
+            RequestBody::HandWritten(name) => json!({"$ref": format!("#{SCHEMAS}/{name}")}),
         };
-        operation["requestBody"] = json!({"required": is_required, "content": {media: {"schema": schema}}});
+        operation["requestBody"] = json!({"required": is_required, "content": {media_type: {"schema": schema}}});
     }
-    let of_leader = ERRORS_OF_LEADER.iter().filter(|_| route.requires_leader());
+    let leader_errors = LEADER_ERRORS.iter().filter(|_| route.requires_leader());
     let mut responses = BTreeMap::new();
-    for status in ERRORS_OF_ALL.iter().chain(of_leader).chain(description.fails) {
-        let (_, name, _) = ERRORS.iter().find(|(shared, ..)| shared == status).unwrap();
+    for status in COMMON_ERRORS.iter().chain(leader_errors).chain(description.error_statuses) {
+        let (_, name, _) = ERRORS.iter().find(|(code, ..)| code == status).unwrap();
         responses.insert(*status, json!({"$ref": format!("#/components/responses/{name}")}));
     }
-    responses.extend(description.answers.iter().map(|answer| (answer.status, response(route, answer, answers))));
+    responses.extend(
+        description
+            .responses
+            .iter()
+            .map(|response_doc| (response_doc.status, response(route, response_doc, response_schemas))),
+    );
     operation["responses"] = json!(responses);
     operation
 }
@@ -160,11 +169,12 @@ fn path_parameter(path: &str) -> Option<Value> {
     Some(json!({"name": name, "in": "path", "required": true, "schema": schema, "description": text}))
 }
 
-fn response(route: &Route, answer: &ResponseDescription, generator: &mut SchemaGenerator) -> Value {
-    let mut response = json!({"description": answer.text});
-    if route.may_be_stale() && answer.status == 200 {
-        let stale = "If the X-Quorate-Stale header is set, there is no leader and this is the agent's last known data.";
-        response["description"] = format!("{} {stale}", answer.text).into();
+fn response(route: &Route, response_doc: &ResponseDescription, generator: &mut SchemaGenerator) -> Value {
+    let mut response = json!({"description": response_doc.text});
+    if route.may_be_stale() && response_doc.status == 200 {
+        let stale_note =
+            "If the X-Quorate-Stale header is set, there is no leader and this is the agent's last known data.";
+        response["description"] = format!("{} {stale_note}", response_doc.text).into();
         response["headers"] = json!({
             "X-Quorate-Stale": {
                 "schema": {"type": "string", "enum": ["true"]},
@@ -177,10 +187,10 @@ fn response(route: &Route, answer: &ResponseDescription, generator: &mut SchemaG
             "Age": {"schema": {"type": "integer"}, "description": "The age of the data in seconds."},
         });
     }
-    for media in &answer.texts {
-        response["content"][media] = json!({"schema": {"type": "string"}});
+    for media_type in &response_doc.text_media_types {
+        response["content"][media_type] = json!({"schema": {"type": "string"}});
     }
-    if let Some(schema) = answer.json {
+    if let Some(schema) = response_doc.json {
         response["content"]["application/json"] = json!({"schema": schema(generator)});
     }
     response
@@ -202,13 +212,13 @@ fn errors(generator: &mut SchemaGenerator) -> Value {
 }
 
 /// A copy of a schema for its old name. It refers to other schemas by their old names too.
-fn deprecated(schema: &Value, present: &str) -> Value {
+fn deprecated(schema: &Value, current_name: &str) -> Value {
     let reference = |name| format!("\"#{SCHEMAS}/{name}\"");
     let text =
         DEPRECATED.iter().fold(schema.to_string(), |text, (old, new)| text.replace(&reference(new), &reference(old)));
     let mut copy: Value = serde_json::from_str(&text).unwrap();
     copy["deprecated"] = true.into();
-    copy["description"] = format!("The old name of {present}.").into();
+    copy["description"] = format!("The old name of {current_name}.").into();
     copy
 }
 
@@ -228,7 +238,7 @@ fn simplify(schema: &mut Schema) {
             // A field has a default because an older leader does not send it.
             required.retain(|other| other != name);
         } else if !required.iter().any(|other| other == name) {
-            without_null(field);
+            remove_null(field);
         }
     }
     if !required.is_empty() {
@@ -237,7 +247,7 @@ fn simplify(schema: &mut Schema) {
 }
 
 /// Removes `null` from the type of a field that is omitted when unset.
-fn without_null(field: &mut Map<String, Value>) {
+fn remove_null(field: &mut Map<String, Value>) {
     if let Some([kind, null]) = field.get("type").and_then(Value::as_array).map(Vec::as_slice)
         && null == "null"
     {
@@ -260,9 +270,9 @@ fn the_reference_in_openapi_is_current() {
 #[test]
 fn every_operation_has_its_own_name_and_an_answer() {
     let mut ids = BTreeSet::new();
-    for (route, description) in documented() {
+    for (route, description) in documented_routes() {
         assert!(ids.insert(description.id), "{}: duplicate operation ID", description.id);
-        assert!(description.answers.iter().any(|response| response.status < 300), "{}", route.path);
+        assert!(description.responses.iter().any(|response| response.status < 300), "{}", route.path);
     }
 }
 
@@ -279,9 +289,9 @@ fn old_names_of_schemas_stay_as_deprecated() {
 #[test]
 fn a_field_is_required_nullable_or_left_out_as_it_is_written() {
     let task = &document()["components"]["schemas"]["ClusterTaskBody"];
-    let of =
+    let required_and_type =
         |name: &str| (task["required"].as_array().unwrap().contains(&json!(name)), &task["properties"][name]["type"]);
-    assert_eq!(of("next_run"), (true, &json!(["string", "null"])));
-    assert_eq!(of("unplaced"), (false, &json!("string")));
-    assert_eq!(of("timeout"), (false, &json!(["string", "null"])), "older leaders do not send it");
+    assert_eq!(required_and_type("next_run"), (true, &json!(["string", "null"])));
+    assert_eq!(required_and_type("unplaced"), (false, &json!("string")));
+    assert_eq!(required_and_type("timeout"), (false, &json!(["string", "null"])), "older leaders do not send it");
 }

@@ -11,16 +11,16 @@ use crate::handlers::query::values;
 use crate::handlers::{patch, refusal};
 
 /// The fallback route for requests that match no row.
-const UNKNOWN: Route = Route::new("", "other", handler!(agent fn refusal::at_agent), BY_METHOD);
+const FALLBACK_ROUTE: Route = Route::new("", "other", handler!(agent fn refusal::reject_on_agent), BY_METHOD);
 /// The fallback route for unmatched requests on a leader path.
-const UNKNOWN_AT_LEADER: Route = Route::new("", "other", handler!(leader fn refusal::at_leader), BY_METHOD);
+const LEADER_FALLBACK_ROUTE: Route = Route::new("", "other", handler!(leader fn refusal::reject_on_leader), BY_METHOD);
 
 /// A parsed request. Unsupported methods and paths resolve to a handler that rejects them.
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     pub(crate) route: Route,
     /// The undecoded path parameter, or empty if there is none.
-    parameter: String,
+    path_param: String,
     /// Whether the method is read-only.
     pub(crate) is_read_only: bool,
     /// Whether the path has no empty segments. Other paths are ambiguous and are rejected.
@@ -40,24 +40,25 @@ impl Operation {
         Self::match_route(&TABLE.iter(), &request.method, request.target.split('?').next().unwrap_or_default())
     }
 
-    fn match_route(rows: &(impl Iterator<Item = &'static Route> + Clone), method: &str, given: &str) -> Self {
-        let reads = matches!(method, "GET" | "HEAD" | "OPTIONS");
-        let method = if reads { "GET" } else { method };
+    fn match_route(rows: &(impl Iterator<Item = &'static Route> + Clone), method: &str, raw_path: &str) -> Self {
+        let is_read_only = matches!(method, "GET" | "HEAD" | "OPTIONS");
+        let method = if is_read_only { "GET" } else { method };
         // The first row for a path defines the settings that all its methods share.
-        let first = rows.clone().find(|route| route.parameter_in(given).is_some()).unwrap_or(&UNKNOWN);
-        let path = without_allowed_slash(method, given);
-        let mut of_method = rows.clone().filter(|route| route.has_every_method() || route.method == method);
-        let unknown = if first.requires_leader() { UNKNOWN_AT_LEADER } else { UNKNOWN };
-        let (mut route, parameter) =
-            of_method.find_map(|route| Some((*route, route.parameter_in(path)?))).unwrap_or((unknown, ""));
-        (route.label, route.shape, route.body) = (first.label, first.shape, first.body);
-        route.never_redirected = first.never_redirected;
+        let path_route = rows.clone().find(|route| route.match_path(raw_path).is_some()).unwrap_or(&FALLBACK_ROUTE);
+        let path = strip_allowed_slash(method, raw_path);
+        let mut method_routes = rows.clone().filter(|route| route.matches_any_method() || route.method == method);
+        let fallback = if path_route.requires_leader() { LEADER_FALLBACK_ROUTE } else { FALLBACK_ROUTE };
+        let (mut route, path_param) =
+            method_routes.find_map(|route| Some((*route, route.match_path(path)?))).unwrap_or((fallback, ""));
+        (route.label, route.error_format, route.body_limits) =
+            (path_route.label, path_route.error_format, path_route.body_limits);
+        route.never_redirected = path_route.never_redirected;
         Self {
             route,
-            parameter: parameter.to_owned(),
-            is_read_only: reads,
+            path_param: path_param.to_owned(),
+            is_read_only,
             is_canonical: path == "/" || !(path.contains("//") || path.ends_with('/')),
-            is_known_path: !first.method.is_empty() && !first.has_every_method(),
+            is_known_path: !path_route.method.is_empty() && !path_route.matches_any_method(),
         }
     }
 
@@ -65,8 +66,8 @@ impl Operation {
     pub(crate) fn call<'a>(&'a self, request: &'a ApiRequest) -> Call<'a> {
         let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
         let ApiRequest { method, body, request_id, caller, .. } = request;
-        let (parameter, shape, is_known_path) = (&self.parameter, self.route.shape, self.is_known_path);
-        Call { method, path, parameter, query, body, request_id, caller, shape, is_known_path }
+        let (path_param, error_format, is_known_path) = (&self.path_param, self.route.error_format, self.is_known_path);
+        Call { method, path, path_param, query, body, request_id, caller, error_format, is_known_path }
     }
 
     /// Whether the request only creates a plan, so that it can be canceled if the caller disconnects.
@@ -85,47 +86,47 @@ impl Operation {
         match self.route.permission {
             Permission::Any(role) => RequiredPermission::new(role, Scope::Any),
             Permission::Task(role) => {
-                let raw = if self.route.has_every_method() { self.first_part() } else { &self.parameter };
+                let raw = if self.route.matches_any_method() { self.first_segment() } else { &self.path_param };
                 // An empty or invalid name matches no task, so it requires a role for all tasks.
                 let name = percent_decode(raw).filter(|name| !name.is_empty());
-                RequiredPermission::new(role, name.map_or(Scope::Whole, |name| Scope::Task(name.into_owned())))
+                RequiredPermission::new(role, name.map_or(Scope::Global, |name| Scope::Task(name.into_owned())))
             }
-            Permission::Whole(role) => RequiredPermission::new(role, Scope::Whole),
-            Permission::Named(role) => RequiredPermission::new(role, Scope::Whole).require_identity(),
+            Permission::AllTasks(role) => RequiredPermission::new(role, Scope::Global),
+            Permission::Authenticated(role) => RequiredPermission::new(role, Scope::Global).require_identity(),
             Permission::ByMethod if self.is_read_only => RequiredPermission::new(Role::Read, Scope::Any),
-            Permission::ByMethod => RequiredPermission::new(Role::Admin, Scope::Whole),
+            Permission::ByMethod => RequiredPermission::new(Role::Admin, Scope::Global),
         }
     }
 
     /// Returns the audit action name, or `None` for read-only and unsupported requests.
     pub(crate) fn action(&self) -> Option<&'static str> {
-        self.route.action.filter(|_| !self.parameter.trim_end_matches('/').contains('/'))
+        self.route.audit_action.filter(|_| !self.path_param.trim_end_matches('/').contains('/'))
     }
 
     /// Returns the undecoded task name from the path.
     pub(crate) fn task(&self) -> Option<&str> {
-        self.route.path.contains("{name}").then(|| self.first_part())
+        self.route.path.contains("{name}").then(|| self.first_segment())
     }
 
     /// Returns the undecoded inventory name from the path.
     pub(crate) fn inventory(&self) -> Option<&str> {
-        self.route.path.contains("{inventory}").then(|| self.first_part())
+        self.route.path.contains("{inventory}").then(|| self.first_segment())
     }
 
     /// Returns the token accessor from the path.
     pub(crate) fn token(&self) -> Option<&str> {
         let is_accessor = |part: &&str| !matches!(*part, "" | "bootstrap" | "self");
-        self.route.path.contains("{accessor}").then(|| self.first_part()).filter(is_accessor)
+        self.route.path.contains("{accessor}").then(|| self.first_segment()).filter(is_accessor)
     }
 
-    fn first_part(&self) -> &str {
-        self.parameter.split('/').next().unwrap_or_default()
+    fn first_segment(&self) -> &str {
+        self.path_param.split('/').next().unwrap_or_default()
     }
 }
 
 /// Strips a trailing slash where it is allowed: on CTS collections, except when creating, and on the state list
 /// (deprecated).
-fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
+fn strip_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
     let is_allowed = match path {
         "/v1/tasks/" | "/v1/status/tasks/" => method != "POST",
         "/v1/status/" | "/v1/cluster/state/" => method == "GET",
@@ -137,7 +138,7 @@ fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routes::openapi::documented;
+    use crate::routes::openapi::documented_routes;
 
     #[test]
     fn only_requests_that_plan_are_inspections() {
@@ -239,7 +240,7 @@ mod tests {
                 assert_eq!(name, "web-1");
                 "task"
             }
-            Scope::Whole => "whole",
+            Scope::Global => "whole",
         };
         format!("{} {scope}{}", need.role, if need.requires_identity { " named" } else { "" })
     }
@@ -250,7 +251,7 @@ mod tests {
             let operation = Operation::parse(method, &path.replace("{name}", "web%2D1"));
             assert_eq!(words(&operation.required_permission()), *need, "{method} {path}");
         }
-        for (Route { method, path, .. }, _) in documented() {
+        for (Route { method, path, .. }, _) in documented_routes() {
             assert!(NEEDS.iter().any(|(m, p, _)| (m, p) == (&method, &path)), "{method} {path} is not in NEEDS");
         }
     }
@@ -265,16 +266,16 @@ mod tests {
 
     #[test]
     fn the_rows_of_a_path_agree_on_what_they_have_in_common() {
-        for (route, _) in documented() {
+        for (route, _) in documented_routes() {
             let found = Operation::parse(route.method, route.path).route;
-            let common = |route: &Route| (route.label, route.shape, route.body, route.never_redirected);
+            let common = |route: &Route| (route.label, route.error_format, route.body_limits, route.never_redirected);
             assert_eq!(common(&found), common(&route), "{} {}", route.method, route.path);
         }
     }
 
     #[test]
     fn every_change_has_a_name_for_the_audit_trail() {
-        for (Route { method, path, .. }, _) in documented() {
+        for (Route { method, path, .. }, _) in documented_routes() {
             let operation = Operation::parse(method, &path.replace("{name}", "web"));
             // A snapshot contains every cluster secret, so reading one is audited. So is reading a task's history.
             let is_recorded = method != "GET" || ["/v1/snapshot", "/v1/tasks/{name}/history"].contains(&path);
@@ -322,7 +323,7 @@ mod tests {
     fn a_name_is_decoded_as_the_handlers_decode_it() {
         let scope = |method, path| Operation::parse(method, path).required_permission().scope;
         assert_eq!(scope("GET", "/v1/tasks/"), Scope::Any);
-        assert_eq!(scope("GET", "/v1/tasks/%ff"), Scope::Whole);
+        assert_eq!(scope("GET", "/v1/tasks/%ff"), Scope::Global);
         assert_eq!(scope("GET", "/v1/tasks/web%2D1"), Scope::Task("web-1".to_owned()));
         assert_eq!(scope("POST", "/v1/tasks/web-1/x/run"), Scope::Task("web-1/x".to_owned()));
         for (method, path) in [
@@ -332,7 +333,7 @@ mod tests {
             ("GET", "/v1/cluster/state//history"),
             ("PUT", "/v1/cluster/state/"),
         ] {
-            assert_eq!(scope(method, path), Scope::Whole, "an empty name is nobody's: {method} {path}");
+            assert_eq!(scope(method, path), Scope::Global, "an empty name is nobody's: {method} {path}");
         }
     }
 

@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-use quorate_core::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
+use quorate_core::access::{OPEN_BY_DEFAULT, OPENABLE_PATHS, Scope};
 use serde_json::{Map, Value};
 use test_support::generated;
 
 use super::{Operation, openapi};
 use crate::bodies::ErrorCode;
 
-const HEAD: &str = "\
+const PAGE_HEADER: &str = "\
 # The HTTP API
 
 Every path works on every agent. Followers forward requests that only the leader can handle (with `follower_requests = \"redirect\"`, they return the
@@ -44,30 +44,30 @@ fn error_codes() -> String {
 }
 
 fn role(method: &str, path: &str) -> String {
-    let need = Operation::parse(method, path).required_permission();
-    let scope = match need.scope {
+    let permission = Operation::parse(method, path).required_permission();
+    let scope = match permission.scope {
         Scope::Any => "",
         Scope::Task(_) => " for the task",
-        Scope::Whole => " for all tasks",
+        Scope::Global => " for all tasks",
     };
-    let name = if need.requires_identity { ", authenticated" } else { "" };
-    let open = match path {
+    let identity_note = if permission.requires_identity { ", authenticated" } else { "" };
+    let open_note = match path {
         _ if OPEN_BY_DEFAULT.contains(&path) => "; open",
-        _ if OPENABLE.contains(&path) => "; may be open",
+        _ if OPENABLE_PATHS.contains(&path) => "; may be open",
         _ => "",
     };
-    format!("{}{scope}{name}{open}", need.role)
+    format!("{}{scope}{identity_note}{open_note}", permission.role)
 }
 
 fn operations(document: &Value) -> Vec<(String, &String, &Map<String, Value>)> {
-    let mut all = Vec::new();
+    let mut entries = Vec::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
         for (method, operation) in operations.as_object().unwrap() {
-            all.push((method.to_uppercase(), path, operation.as_object().unwrap()));
+            entries.push((method.to_uppercase(), path, operation.as_object().unwrap()));
         }
     }
-    all.sort_by_key(|(_, path, _)| (*path).clone());
-    all
+    entries.sort_by_key(|(_, path, _)| (*path).clone());
+    entries
 }
 
 fn escaped(value: &Value) -> String {
@@ -77,7 +77,7 @@ fn escaped(value: &Value) -> String {
 /// A query parameter with its description from the document.
 fn parameter(document: &Value, parameter: &Value) -> Option<String> {
     let parameter = match parameter["$ref"].as_str() {
-        Some(place) => document.pointer(place.trim_start_matches('#')).unwrap(),
+        Some(pointer) => document.pointer(pointer.trim_start_matches('#')).unwrap(),
         None => parameter,
     };
     if parameter["in"] != "query" {
@@ -85,10 +85,10 @@ fn parameter(document: &Value, parameter: &Value) -> Option<String> {
     }
     let values = parameter["schema"]["enum"].as_array();
     let values = values.into_iter().flatten().filter(|value| *value != "").map(|value| format!("`{}`", escaped(value)));
-    let declared = [values.collect::<Vec<_>>().join(" or "), escaped(&parameter["description"])];
-    let declared: Vec<String> = declared.into_iter().filter(|text| !text.is_empty()).collect();
-    let declared = if declared.is_empty() { String::new() } else { format!(": {}", declared.join(". ")) };
-    Some(format!("- `?{}`{declared}", escaped(&parameter["name"])))
+    let parts = [values.collect::<Vec<_>>().join(" or "), escaped(&parameter["description"])];
+    let parts: Vec<String> = parts.into_iter().filter(|text| !text.is_empty()).collect();
+    let details = if parts.is_empty() { String::new() } else { format!(": {}", parts.join(". ")) };
+    Some(format!("- `?{}`{details}", escaped(&parameter["name"])))
 }
 
 fn statuses(operation: &Map<String, Value>) -> String {
@@ -98,18 +98,18 @@ fn statuses(operation: &Map<String, Value>) -> String {
 #[test]
 fn the_page_of_the_api_is_current() {
     let document = openapi::document();
-    let (mut table, mut details) = (HEAD.to_owned(), String::new());
+    let (mut table, mut details) = (PAGE_HEADER.to_owned(), String::new());
     for (method, path, operation) in operations(&document) {
-        let who = if Operation::parse(&method, path).route.requires_leader() { "leader" } else { "agent" };
+        let handled_by = if Operation::parse(&method, path).route.requires_leader() { "leader" } else { "agent" };
         let role = role(&method, path);
-        writeln!(table, "| `{method} {path}` | {role} | {who} | {} |", escaped(&operation["summary"])).unwrap();
+        writeln!(table, "| `{method} {path}` | {role} | {handled_by} | {} |", escaped(&operation["summary"])).unwrap();
         writeln!(details, "\n### `{method} {path}`\n\n{}.", escaped(&operation["summary"])).unwrap();
         if let Some(description) = operation.get("description") {
             writeln!(details, "{}", escaped(description)).unwrap();
         }
         writeln!(details, "Status codes: {}.", statuses(operation)).unwrap();
         let parameters = operation.get("parameters").and_then(Value::as_array).into_iter().flatten();
-        let parameters: Vec<String> = parameters.filter_map(|found| parameter(&document, found)).collect();
+        let parameters: Vec<String> = parameters.filter_map(|definition| parameter(&document, definition)).collect();
         if !parameters.is_empty() {
             writeln!(details, "\n{}", parameters.join("\n")).unwrap();
         }

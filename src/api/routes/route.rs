@@ -6,10 +6,10 @@ use futures_util::future::LocalBoxFuture;
 use quorate_agent::handle::Handle;
 use quorate_core::access::Role;
 
-use crate::handlers::call::{AtAgent, AtLeader, Call};
-use crate::handlers::error::{ApiResult, Shape};
+use crate::handlers::call::{AgentContext, Call, LeaderContext};
+use crate::handlers::error::{ApiResult, ErrorFormat};
 use crate::handlers::state;
-use crate::limits::{self, Body};
+use crate::limits::{self, BodyLimits};
 
 /// The wildcard method.
 const ANY: &str = "ANY";
@@ -21,24 +21,24 @@ pub(crate) struct Route {
     /// The path, with at most one parameter in braces.
     pub(super) path: &'static str,
     /// The parameter may contain slashes.
-    slashes: bool,
+    allows_slashes: bool,
     pub(super) permission: Permission,
     pub(crate) handler: Handler,
     /// The name of the change in the audit trail.
-    pub(super) action: Option<&'static str>,
+    pub(super) audit_action: Option<&'static str>,
     /// The path in metrics and in the audit trail. Fixed per route, so clients cannot raise label cardinality.
     pub(crate) label: &'static str,
     /// The format of its error responses.
-    pub(crate) shape: Shape,
-    pub(crate) body: Body,
+    pub(crate) error_format: ErrorFormat,
+    pub(crate) body_limits: BodyLimits,
     /// Whether the content type must be JSON.
     pub(crate) json_only: bool,
     /// How long a follower waits for the leader. `None` means no timeout, because a write may run Terraform.
     pub(crate) timeout: Option<Duration>,
-    pub(crate) without_leader: WithoutLeader,
+    pub(crate) no_leader_policy: NoLeaderPolicy,
     /// Whether followers forward the request even with `follower_requests = "redirect"`.
     pub(crate) never_redirected: bool,
-    pub(crate) stream: Option<Streamed>,
+    pub(crate) stream: Option<StreamKind>,
 }
 
 type HandlerFuture<'a> = LocalBoxFuture<'a, ApiResult>;
@@ -47,11 +47,11 @@ type HandlerFuture<'a> = LocalBoxFuture<'a, ApiResult>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Handler {
     /// The agent that gets the request.
-    Agent(for<'a> fn(&'a AtAgent<'a>, &'a Call<'a>) -> HandlerFuture<'a>),
+    Agent(for<'a> fn(&'a AgentContext<'a>, &'a Call<'a>) -> HandlerFuture<'a>),
     /// The leader.
-    Leader(for<'a> fn(&'a AtLeader<'a>, &'a Call<'a>) -> HandlerFuture<'a>),
+    Leader(for<'a> fn(&'a LeaderContext<'a>, &'a Call<'a>) -> HandlerFuture<'a>),
     /// The leader's service for Terraform state.
-    State(state::Reader),
+    State(state::RequestParser),
     /// The agent that receives a call from a peer. Not reachable by clients.
     Peer(for<'a> fn(&'a Handle, &'a Call<'a>) -> HandlerFuture<'a>),
 }
@@ -64,42 +64,42 @@ pub(super) enum Permission {
     /// The role for the task in the path.
     Task(Role),
     /// The role, not limited to some tasks.
-    Whole(Role),
+    AllTasks(Role),
     /// The role for all tasks, ignoring the permissions granted to anonymous callers.
-    Named(Role),
-    /// [`READ`] to read, [`ADMIN_WHOLE`] to change.
+    Authenticated(Role),
+    /// [`READ`] to read, [`ADMIN_ALL`] to change.
     ByMethod,
 }
 
 pub(super) const READ: Permission = Permission::Any(Role::Read);
 pub(super) const READ_TASK: Permission = Permission::Task(Role::Read);
-pub(super) const READ_WHOLE: Permission = Permission::Whole(Role::Read);
+pub(super) const READ_ALL: Permission = Permission::AllTasks(Role::Read);
 pub(super) const OPERATE: Permission = Permission::Any(Role::Operate);
 pub(super) const OPERATE_TASK: Permission = Permission::Task(Role::Operate);
-pub(super) const OPERATE_WHOLE: Permission = Permission::Whole(Role::Operate);
+pub(super) const OPERATE_ALL: Permission = Permission::AllTasks(Role::Operate);
 pub(super) const ADMIN: Permission = Permission::Any(Role::Admin);
 pub(super) const ADMIN_TASK: Permission = Permission::Task(Role::Admin);
-pub(super) const ADMIN_WHOLE: Permission = Permission::Whole(Role::Admin);
-pub(super) const ADMIN_NAMED: Permission = Permission::Named(Role::Admin);
+pub(super) const ADMIN_ALL: Permission = Permission::AllTasks(Role::Admin);
+pub(super) const ADMIN_AUTH: Permission = Permission::Authenticated(Role::Admin);
 pub(super) const BY_METHOD: Permission = Permission::ByMethod;
 
 /// What an agent does if no leader responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WithoutLeader {
+pub(crate) enum NoLeaderPolicy {
     /// Return an error.
-    Fails,
+    Fail,
     /// Respond from the local replica, with headers that report its age.
-    OwnCopy,
+    ServeStale,
     /// Use the local replica only if that succeeds, because the leader may have data that this agent is missing.
-    OwnCopyIfFound,
+    ServeStaleIfFound,
     /// Retry on the next leader if the request has no query string. Such a request starts nothing, so it is safe to
     /// retry.
-    NextLeader,
+    RetryOnNextLeader,
 }
 
 /// The kind of data that a route streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Streamed {
+pub(crate) enum StreamKind {
     Log,
     Events,
     /// The response is a snapshot.
@@ -120,16 +120,16 @@ impl Route {
         Self {
             method,
             path,
-            slashes: false,
+            allows_slashes: false,
             permission,
             handler,
-            action: None,
+            audit_action: None,
             label: path,
-            shape: Shape::WithId,
-            body: limits::BODY,
+            error_format: ErrorFormat::WithRequestId,
+            body_limits: limits::BODY,
             json_only: false,
             timeout: None,
-            without_leader: WithoutLeader::Fails,
+            no_leader_policy: NoLeaderPolicy::Fail,
             never_redirected: false,
             stream: None,
         }
@@ -137,11 +137,11 @@ impl Route {
 
     /// The parameter may contain slashes. As in CTS, the handler then rejects it with 400.
     pub(super) const fn slashes(self) -> Self {
-        Self { slashes: true, ..self }
+        Self { allows_slashes: true, ..self }
     }
 
     pub(super) const fn audit(self, action: &'static str) -> Self {
-        Self { action: Some(action), ..self }
+        Self { audit_action: Some(action), ..self }
     }
 
     pub(super) const fn label(self, label: &'static str) -> Self {
@@ -150,11 +150,11 @@ impl Route {
 
     /// Errors have no `request_id`, as on the paths of CTS's first API.
     pub(super) const fn plain_errors(self) -> Self {
-        Self { shape: Shape::Plain, ..self }
+        Self { error_format: ErrorFormat::Plain, ..self }
     }
 
-    pub(super) const fn body(self, body: Body) -> Self {
-        Self { body, ..self }
+    pub(super) const fn body(self, body_limits: BodyLimits) -> Self {
+        Self { body_limits, ..self }
     }
 
     pub(super) const fn json_only(self) -> Self {
@@ -165,19 +165,19 @@ impl Route {
         Self { timeout: Some(limits::READ_TIMEOUT), ..self }
     }
 
-    /// See [`WithoutLeader::OwnCopy`].
+    /// See [`NoLeaderPolicy::ServeStale`].
     pub(super) const fn stale(self) -> Self {
-        Self { without_leader: WithoutLeader::OwnCopy, ..self.read_timeout() }
+        Self { no_leader_policy: NoLeaderPolicy::ServeStale, ..self.read_timeout() }
     }
 
-    /// See [`WithoutLeader::OwnCopyIfFound`].
+    /// See [`NoLeaderPolicy::ServeStaleIfFound`].
     pub(super) const fn stale_if_found(self) -> Self {
-        Self { without_leader: WithoutLeader::OwnCopyIfFound, ..self.read_timeout() }
+        Self { no_leader_policy: NoLeaderPolicy::ServeStaleIfFound, ..self.read_timeout() }
     }
 
-    /// See [`WithoutLeader::NextLeader`].
-    pub(super) const fn repeatable(self) -> Self {
-        Self { without_leader: WithoutLeader::NextLeader, ..self }
+    /// See [`NoLeaderPolicy::RetryOnNextLeader`].
+    pub(super) const fn retryable(self) -> Self {
+        Self { no_leader_policy: NoLeaderPolicy::RetryOnNextLeader, ..self }
     }
 
     pub(super) const fn never_redirected(self) -> Self {
@@ -185,8 +185,8 @@ impl Route {
     }
 
     /// Combines the handler's responses into a stream, unless the client requests JSON.
-    pub(super) const fn stream(self, of: Streamed) -> Self {
-        Self { stream: Some(of), ..self }
+    pub(super) const fn stream(self, kind: StreamKind) -> Self {
+        Self { stream: Some(kind), ..self }
     }
 
     /// Whether only the leader handles this route.
@@ -201,20 +201,20 @@ impl Route {
 
     /// Whether an agent serves this route from its local replica when there is no leader.
     pub(crate) fn may_be_stale(&self) -> bool {
-        matches!(self.without_leader, WithoutLeader::OwnCopy | WithoutLeader::OwnCopyIfFound)
+        matches!(self.no_leader_policy, NoLeaderPolicy::ServeStale | NoLeaderPolicy::ServeStaleIfFound)
     }
 
-    pub(super) fn has_every_method(&self) -> bool {
+    pub(super) fn matches_any_method(&self) -> bool {
         self.method == ANY
     }
 
     /// Matches a path against this route and returns its parameter, which is empty if the route has none.
-    pub(super) fn parameter_in<'a>(&self, path: &'a str) -> Option<&'a str> {
-        let Some((before, rest)) = self.path.split_once('{') else { return (path == self.path).then_some("") };
-        let (_, after) = rest.split_once('}')?;
+    pub(super) fn match_path<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let Some((prefix, rest)) = self.path.split_once('{') else { return (path == self.path).then_some("") };
+        let (_, suffix) = rest.split_once('}')?;
         // A trailing slash is rejected later, but the audit trail should record the attempted action.
-        let fits = |parameter: &&str| self.slashes || !parameter.trim_end_matches('/').contains('/');
-        path.strip_prefix(before)?.strip_suffix(after).filter(fits)
+        let is_allowed = |parameter: &&str| self.allows_slashes || !parameter.trim_end_matches('/').contains('/');
+        path.strip_prefix(prefix)?.strip_suffix(suffix).filter(is_allowed)
     }
 }
 

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message, RunMode};
+use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnownTasks, Message, RunMode};
 use quorate_base::clock;
 use quorate_core::access::Identity;
-use quorate_report::audit::{Line, Outcome, Stage, Trail};
+use quorate_report::audit::{AuditLine, AuditTrail, Outcome, Stage};
 use serde_json::{Value, json as object};
 
 use crate::handlers::call::Call;
-use crate::handlers::error::{Shape, error, message};
+use crate::handlers::error::{ErrorFormat, error, message};
 use crate::handlers::path::percent_decode;
 use crate::handlers::query::{flag, values};
 use crate::handlers::{executors, manual, members, patch, pause, state_move};
@@ -22,21 +22,21 @@ use crate::routes::Operation;
 use crate::{ApiContext, limits};
 
 /// Denials based on the caller, its address or its request rate. These are recorded even for reads.
-const REFUSALS: [u16; 3] = [401, 403, 429];
+const DENIAL_STATUSES: [u16; 3] = [401, 403, 429];
 /// Statuses whose messages Quorate generates itself. Other messages may contain client data or process output.
 const SAFE_TEXT_STATUSES: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
 
 /// How a request is classified for auditing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Change {
+enum RequestKind {
     /// A read that is logged only if it is denied.
-    None,
+    UnauditedRead,
     /// An audited read. Like denials, these lines are rate-limited per client.
-    Read,
+    AuditedRead,
     /// An unknown path or method.
     Unknown,
     /// A request with an audit action, usually a write.
-    Known,
+    AuditedAction,
 }
 
 /// The audit line for a request in progress. If empty, nothing is written.
@@ -45,15 +45,15 @@ pub(crate) struct PendingAuditLine(Option<Box<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
-    trail: Trail,
+    trail: AuditTrail,
     handle: Handle,
-    line: Line,
-    change: Change,
-    shape: Shape,
+    line: AuditLine,
+    kind: RequestKind,
+    error_format: ErrorFormat,
     /// The address of the client, if there is one.
     client: Option<IpAddr>,
     /// The new value of a flag. It is recorded only after a success.
-    after: Option<Value>,
+    new_value: Option<Value>,
     /// The request was accepted, so it may have changed something.
     is_accepted: bool,
 }
@@ -62,17 +62,17 @@ impl PendingAuditLine {
     /// Creates the pending audit log entry for a direct (not forwarded) client request.
     pub(crate) fn new(context: &ApiContext, http: &HttpRequest, operation: &Operation, request: &ApiRequest) -> Self {
         let Some(trail) = &context.audit else { return Self(None) };
-        let mut draft = Self::build(trail, &context.handle, operation, request);
-        if let Some(inner) = &mut draft.0 {
+        let mut pending = Self::build(trail, &context.handle, operation, request);
+        if let Some(inner) = &mut pending.0 {
             inner.client = http.peer_addr().map(|peer| peer.ip());
             http.method().as_str().clone_into(&mut inner.line.method);
         }
-        draft
+        pending
     }
 
     /// Creates the audit line for a forwarded request without a caller, from an older agent without an audit trail.
     pub(crate) fn from_forwarded(
-        trail: Option<&Trail>,
+        trail: Option<&AuditTrail>,
         handle: &Handle,
         operation: &Operation,
         request: &ApiRequest,
@@ -81,13 +81,14 @@ impl PendingAuditLine {
         trail.map_or(Self(None), |trail| Self::build(trail, handle, operation, request))
     }
 
-    fn build(trail: &Trail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
-        let Call { method, query, request_id, caller, shape, .. } = operation.call(request);
+    fn build(trail: &AuditTrail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
+        let Call { method, query, request_id, caller, error_format, .. } = operation.call(request);
         let flags = flags(query);
-        let moved_to = (operation.action() == Some("state.move")).then(|| state_move::target(query).ok()).flatten();
-        let (change, action) = change(operation, request);
+        let moved_to =
+            (operation.action() == Some("state.move")).then(|| state_move::parse_target(query).ok()).flatten();
+        let (kind, action) = classify(operation, request);
         let cluster = handle.cluster();
-        let line = Line {
+        let line = AuditLine {
             time: clock::utc(),
             stage: Stage::Done,
             request_id: request_id.to_owned(),
@@ -111,9 +112,18 @@ impl PendingAuditLine {
             epoch: cluster.view.epoch.0,
             unwritten: 0,
         };
-        let (trail, handle, after) = (trail.clone(), handle.clone(), moved_to.map(|to| object!({"task": to})));
-        let after = after.or_else(|| operation.inventory().map(|name| object!({"inventory": name})));
-        Self(Some(Box::new(Inner { trail, handle, line, change, shape, client: None, after, is_accepted: false })))
+        let (trail, handle, new_value) = (trail.clone(), handle.clone(), moved_to.map(|to| object!({"task": to})));
+        let new_value = new_value.or_else(|| operation.inventory().map(|name| object!({"inventory": name})));
+        Self(Some(Box::new(Inner {
+            trail,
+            handle,
+            line,
+            kind,
+            error_format,
+            client: None,
+            new_value,
+            is_accepted: false,
+        })))
     }
 
     /// Sets the identity of the caller.
@@ -133,16 +143,17 @@ impl PendingAuditLine {
     /// written, returns the response to reject the request with.
     pub(crate) async fn begin(&mut self, body: &[u8]) -> Result<(), ApiResponse> {
         // Unknown requests are recorded too, because they may change something.
-        let Some(inner) = self.0.as_mut().filter(|inner| matches!(inner.change, Change::Known | Change::Unknown))
+        let Some(inner) =
+            self.0.as_mut().filter(|inner| matches!(inner.kind, RequestKind::AuditedAction | RequestKind::Unknown))
         else {
             return Ok(());
         };
         inner.add_from_body(body).await;
         if inner.trail.is_required() {
-            let request = Line { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
-            if let Err(lost) = inner.trail.write(&request).await {
-                let text = format!("nothing was done: this agent must {lost}");
-                return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.shape, &text, &inner.line.request_id));
+            let request = AuditLine { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
+            if let Err(write_error) = inner.trail.write(&request).await {
+                let text = format!("nothing was done: this agent must {write_error}");
+                return Err(error(StatusCode::SERVICE_UNAVAILABLE, inner.error_format, &text, &inner.line.request_id));
             }
         }
         inner.is_accepted = true;
@@ -152,20 +163,20 @@ impl PendingAuditLine {
     /// Writes the line after the response is known.
     pub(crate) async fn finish(&mut self, response: &ApiResponse) {
         let Some(mut inner) = self.0.take() else { return };
-        let refused = REFUSALS.contains(&response.status);
-        let counts = match inner.change {
-            Change::Known | Change::Read => true,
-            Change::Unknown => refused || inner.is_accepted || response.status < 400,
-            Change::None => refused,
+        let is_denied = DENIAL_STATUSES.contains(&response.status);
+        let should_log = match inner.kind {
+            RequestKind::AuditedAction | RequestKind::AuditedRead => true,
+            RequestKind::Unknown => is_denied || inner.is_accepted || response.status < 400,
+            RequestKind::UnauditedRead => is_denied,
         };
-        if !counts {
+        if !should_log {
             return;
         }
         // The request had no effect and can be repeated indefinitely. Such denials must not fill the file and displace
         // other lines.
-        if (refused || inner.change == Change::Read) && !inner.is_accepted {
-            let Some(unwritten) = inner.trail.record_rejection(inner.client, clock::now().mono) else { return };
-            inner.line.unwritten = unwritten;
+        if (is_denied || inner.kind == RequestKind::AuditedRead) && !inner.is_accepted {
+            let Some(suppressed_count) = inner.trail.record_rejection(inner.client, clock::now().mono) else { return };
+            inner.line.unwritten = suppressed_count;
         }
         let line = &mut inner.line;
         line.time = clock::utc();
@@ -175,12 +186,14 @@ impl PendingAuditLine {
         line.outcome = Some(outcome);
         line.error = SAFE_TEXT_STATUSES.contains(&response.status).then(|| message(&response.body)).flatten();
         if outcome == Outcome::Success {
-            line.after = inner.after.take();
+            line.after = inner.new_value.take();
             add_from_response(line, &response.body);
-        } else if let Some(stored) = serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("change") {
-            add_from_response(line, stored.to_string().as_bytes());
+        } else if let Some(stored_change) =
+            serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("change")
+        {
+            add_from_response(line, stored_change.to_string().as_bytes());
         }
-        if inner.change == Change::Known || inner.is_accepted {
+        if inner.kind == RequestKind::AuditedAction || inner.is_accepted {
             // The trail counts and reports lost lines.
             drop(inner.trail.write(line).await);
         } else {
@@ -211,7 +224,7 @@ impl Inner {
                 let Ok(enabled) = patch::parse_enabled(body) else { return };
                 if !self.line.flags.contains(&"run=inspect") {
                     if enabled { "task.enable" } else { "task.disable" }.clone_into(&mut self.line.action);
-                    self.after = Some(object!({"enabled": enabled}));
+                    self.new_value = Some(object!({"enabled": enabled}));
                     self.line.before = self.enabled().await.map(|enabled| object!({"enabled": enabled}));
                 }
             }
@@ -219,23 +232,23 @@ impl Inner {
                 self.line.after = manual::parse_command(body)
                     .ok()
                     .map(|command| object!({"command": command.redacted_command_line()}));
-                self.after.clone_from(&self.line.after);
+                self.new_value.clone_from(&self.line.after);
             }
             "cluster.pause" => {
                 let Ok((reason, duration)) = pause::parse_request(body) else { return };
-                self.after = Some(
+                self.new_value = Some(
                     object!({"reason": reason, "duration": duration.map(quorate_core::definition::duration::show)}),
                 );
             }
             "cluster.force-leave" => {
-                self.after = members::parse_request(body).ok().map(|it| object!({"member": it.as_str()}));
+                self.new_value = members::parse_request(body).ok().map(|it| object!({"member": it.as_str()}));
             }
             "cluster.drain" => {
                 let Ok((member, drained)) = executors::parse_request(body) else { return };
                 if !drained {
                     "cluster.undrain".clone_into(&mut self.line.action);
                 }
-                self.after = Some(object!({"member": member.as_str(), "drained": drained}));
+                self.new_value = Some(object!({"member": member.as_str(), "drained": drained}));
             }
             _ => {}
         }
@@ -246,31 +259,32 @@ impl Inner {
         let name = self.line.task.as_deref()?;
         let mut tasks = self.handle.tasks();
         if !tasks.is_leader {
-            let known = self.handle.send(Message::LastKnown);
-            let LastKnown { tasks: copy, .. } = tokio::time::timeout(limits::READ_TIMEOUT, known).await.ok()?.ok()?;
-            tasks = std::sync::Arc::new(copy);
+            let last_known = self.handle.send(Message::LastKnown);
+            let LastKnownTasks { tasks: local_tasks, .. } =
+                tokio::time::timeout(limits::READ_TIMEOUT, last_known).await.ok()?.ok()?;
+            tasks = std::sync::Arc::new(local_tasks);
         }
         tasks.tasks.iter().find(|task| task.name == name).map(|task| task.enabled)
     }
 }
 
 /// Classifies a request and returns its audit action name.
-fn change(operation: &Operation, request: &ApiRequest) -> (Change, &'static str) {
+fn classify(operation: &Operation, request: &ApiRequest) -> (RequestKind, &'static str) {
     match operation.action() {
         Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
             if operation.is_inspection(request) =>
         {
-            (Change::Known, "task.inspect")
+            (RequestKind::AuditedAction, "task.inspect")
         }
-        Some(action @ "task.history") => (Change::Read, action),
-        Some(action) => (Change::Known, action),
-        None if operation.is_read_only => (Change::None, "read"),
-        None => (Change::Unknown, "unknown"),
+        Some(action @ "task.history") => (RequestKind::AuditedRead, action),
+        Some(action) => (RequestKind::AuditedAction, action),
+        None if operation.is_read_only => (RequestKind::UnauditedRead, "read"),
+        None => (RequestKind::Unknown, "unknown"),
     }
 }
 
 /// Adds the token, key, revision or exit code that only appears in the response.
-fn add_from_response(line: &mut Line, response: &[u8]) {
+fn add_from_response(line: &mut AuditLine, response: &[u8]) {
     if let ("task.terraform", Some(after)) = (line.action.as_str(), &mut line.after) {
         after["exit_code"] = serde_json::from_slice::<Value>(response).unwrap_or_default()["exit_code"].take();
     }
@@ -279,13 +293,13 @@ fn add_from_response(line: &mut Line, response: &[u8]) {
         [line.before, line.after] =
             ["from", "to"].map(|key| response.get(key).map(|number| object!({"revision": number})));
     }
-    let is_of_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
-    if !is_of_token && !line.action.starts_with("keyring.") {
+    let creates_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
+    if !creates_token && !line.action.starts_with("keyring.") {
         return;
     }
     let Ok(response) = serde_json::from_slice::<Value>(response) else { return };
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    if is_of_token {
+    if creates_token {
         line.token = text(&response["token"]["accessor"]);
     } else {
         line.key = text(&response["fingerprint"]);
@@ -326,10 +340,10 @@ mod tests {
 
     #[test]
     fn the_token_and_the_key_it_is_about_are_named_and_no_secret() {
-        let mut line = Line { action: "token.create".to_owned(), ..Line::sample() };
+        let mut line = AuditLine { action: "token.create".to_owned(), ..AuditLine::sample() };
         add_from_response(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
-        assert_eq!((line.token.as_deref(), line.text().contains("qrt_")), (Some("1f2e"), false));
-        let mut line = Line { action: "keyring.use".to_owned(), ..Line::sample() };
+        assert_eq!((line.token.as_deref(), line.to_json().contains("qrt_")), (Some("1f2e"), false));
+        let mut line = AuditLine { action: "keyring.use".to_owned(), ..AuditLine::sample() };
         add_from_response(&mut line, br#"{"fingerprint": "c3e0"}"#);
         assert_eq!(line.key.as_deref(), Some("c3e0"));
     }
@@ -351,7 +365,7 @@ mod tests {
             ("/v1/tasks?run=inspect&run=now", "task.create"),
         ] {
             let request = ApiRequest::from_member(&member, "POST", target, Vec::new());
-            assert_eq!(change(&Operation::from_forwarded(&request), &request).1, action, "{target}");
+            assert_eq!(classify(&Operation::from_forwarded(&request), &request).1, action, "{target}");
         }
     }
 }

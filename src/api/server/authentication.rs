@@ -6,16 +6,16 @@ use actix_web::http::header::AUTHORIZATION;
 use quorate_agent::handle::{ApiRequest, Caller, Handle};
 use quorate_core::access::{Identity, Locked, Secret, TokenError, TokenIdentity, UnknownToken};
 
-use super::answer::ServerResponse;
 use super::caller::is_local_administrator;
 use super::forward;
+use super::response::ServerResponse;
 use crate::handlers::access::{AccessDenied, authorize};
 use crate::handlers::error::ApiError;
 use crate::routes::Operation;
 use crate::{ApiContext, FollowerRequests, limits};
 
 /// The header that Consul clients use for a token.
-const CONSUL_TOKEN: &str = "x-consul-token";
+const CONSUL_TOKEN_HEADER: &str = "x-consul-token";
 
 /// Checks a request before its body is read. Stores the identity in `caller` as far as it is known, also after a
 /// rejection.
@@ -32,56 +32,56 @@ pub(crate) async fn check_request(
     }
     // The local administrator needs no token, so a wrong one must not lock it out.
     let text = if is_local_administrator(request, context) { None } else { token(request)? };
-    let Some(text) = text else { return admit_known(context, operation, caller) };
+    let Some(text) = text else { return authorize_caller(context, operation, caller) };
     let address = request.peer_addr().map(|peer| peer.ip());
     let secret = Secret::parse(&text);
-    let shown = secret.as_ref().map_or_else(|_| short_hash(&text), |secret| secret.hash().short());
-    let failed = || address.into_iter().for_each(|address| authorizer.record_failure(address, shown));
+    let token_id = secret.as_ref().map_or_else(|_| short_hash(&text), |secret| secret.hash().short());
+    let record_failure = || address.into_iter().for_each(|address| authorizer.record_failure(address, token_id));
     if let Some(address) = address {
-        authorizer.check_lockout(address, shown).map_err(|Locked(left)| AccessDenied::Locked(left))?;
+        authorizer.check_lockout(address, token_id).map_err(|Locked(remaining)| AccessDenied::LockedOut(remaining))?;
     }
     let hash = match secret {
         Ok(secret) => secret.hash(),
         Err(error) => {
-            failed();
-            return Err(AccessDenied::wrong_token(&error.to_string()));
+            record_failure();
+            return Err(AccessDenied::invalid_token(&error.to_string()));
         }
     };
     let (accessor, description) = (String::new(), String::new());
     caller.identity = Identity::Token(TokenIdentity { hash, accessor, description });
     if authorizer.admit(&caller.identity).is_err() {
         // The token may be new, created on another agent.
-        let is_new = !address.is_some_and(|address| authorizer.recently_failed(address, shown));
+        let may_be_new = !address.is_some_and(|address| authorizer.recently_failed(address, token_id));
         let cluster = context.handle.cluster();
-        let follows = cluster.high_availability && !cluster.is_leader;
+        let is_follower = cluster.high_availability && !cluster.is_leader;
         // The leader checks a forwarded request again.
         let is_forwarded = operation.route.requires_leader() && context.follower_requests == FollowerRequests::Forward;
-        if is_new && follows && is_forwarded {
+        if may_be_new && is_follower && is_forwarded {
             return match query_leader(&context.handle, caller).await {
                 Ok(()) => Ok(()),
-                Err(refused) => {
-                    if matches!(refused, AccessDenied::Unauthenticated(_)) {
-                        failed();
+                Err(denial) => {
+                    if matches!(denial, AccessDenied::Unauthenticated(_)) {
+                        record_failure();
                     }
-                    Err(refused)
+                    Err(denial)
                 }
             };
         }
-        if is_new && follows {
+        if may_be_new && is_follower {
             tokio::time::sleep(limits::UNKNOWN_TOKEN_TIMEOUT).await;
         }
     }
     let outcome = authorizer.admit(&caller.identity);
     match (&outcome, address) {
-        (Ok(_), Some(address)) => authorizer.record_success(address, shown),
+        (Ok(_), Some(address)) => authorizer.record_success(address, token_id),
         (Ok(_), None) => {}
-        (Err(UnknownToken), _) => failed(),
+        (Err(UnknownToken), _) => record_failure(),
     }
-    admit_known(context, operation, caller)
+    authorize_caller(context, operation, caller)
 }
 
 /// Checks the permission of a known caller.
-fn admit_known(context: &ApiContext, operation: &Operation, caller: &mut Caller) -> Result<(), AccessDenied> {
+fn authorize_caller(context: &ApiContext, operation: &Operation, caller: &mut Caller) -> Result<(), AccessDenied> {
     let (identity, roles) = context.handle.authorizer.admit(&caller.identity)?;
     caller.identity = identity;
     authorize(&caller.identity, &roles, &operation.required_permission())
@@ -114,22 +114,22 @@ async fn query_leader(handle: &Handle, caller: &Caller) -> Result<(), AccessDeni
 
 /// The token of the request, if there is one. Other kinds of `Authorization` are ignored.
 fn token(request: &HttpRequest) -> Result<Option<String>, AccessDenied> {
-    let read = |name: &str| -> Result<Option<String>, AccessDenied> {
+    let read_header = |name: &str| -> Result<Option<String>, AccessDenied> {
         let Some(value) = request.headers().get(name) else { return Ok(None) };
-        let text = value.to_str().map_err(|_| AccessDenied::wrong_token(&TokenError::Foreign.to_string()))?;
+        let text = value.to_str().map_err(|_| AccessDenied::invalid_token(&TokenError::MissingPrefix.to_string()))?;
         Ok(Some(text.trim().to_owned()))
     };
-    let bearer = read(AUTHORIZATION.as_str())?.and_then(|text| {
+    let bearer = read_header(AUTHORIZATION.as_str())?.and_then(|text| {
         let (scheme, token) = text.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
     });
-    let consul = read(CONSUL_TOKEN)?;
+    let consul = read_header(CONSUL_TOKEN_HEADER)?;
     Ok(bearer.or(consul).filter(|token| !token.is_empty()))
 }
 
 /// Returns a short hash, to distinguish strings without storing them.
 fn short_hash(text: &str) -> u64 {
-    blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |all, byte| (all << 8) | u64::from(*byte))
+    blake3::hash(text.as_bytes()).as_bytes().iter().take(8).fold(0, |acc, byte| (acc << 8) | u64::from(*byte))
 }
 
 #[cfg(test)]

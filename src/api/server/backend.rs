@@ -23,7 +23,7 @@ use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_core::state::{
-    Denied, StateAccess, StateCall, StateCaller, StateRequest, StateResponse, StateService, content_md5,
+    StateAccess, StateAuthError, StateCall, StateCaller, StateRequest, StateResponse, StateService, content_md5,
 };
 use quorate_core::task::RunId;
 use quorate_run::state::RunCredentials;
@@ -70,19 +70,19 @@ struct RunApiContext {
     guard: Guard,
     shutdown: CancellationToken,
     /// When each waiting run started waiting for a leader (monotonic clock).
-    unanswered: Mutex<BTreeMap<RunId, Duration>>,
+    leader_waits: Mutex<BTreeMap<RunId, Duration>>,
 }
 
 impl RunApiContext {
     /// Returns when a run started waiting for a leader, and whether an earlier request already waited.
     fn leader_wait_start(&self, access: &StateAccess) -> (Duration, bool) {
-        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_waited = unanswered.contains_key(&access.token.run);
-        (*unanswered.entry(access.token.run).or_insert_with(|| clock::now().mono), has_waited)
+        let mut leader_waits = self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_waited = leader_waits.contains_key(&access.token.run);
+        (*leader_waits.entry(access.token.run).or_insert_with(|| clock::now().mono), has_waited)
     }
 
     fn clear_leader_wait(&self, access: &StateAccess) {
-        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).remove(&access.token.run);
+        self.leader_waits.lock().unwrap_or_else(PoisonError::into_inner).remove(&access.token.run);
     }
 }
 
@@ -100,9 +100,9 @@ pub fn serve_runs(
     credentials: RunCredentials,
     shutdown: CancellationToken,
 ) -> Result<RunListener, ServeError> {
-    let requested = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let bind_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let listener =
-        TcpListener::bind(requested).map_err(|source| ServeError::Bind { addr: requested.into(), source })?;
+        TcpListener::bind(bind_addr).map_err(|source| ServeError::Bind { addr: bind_addr.into(), source })?;
     serve_runs_on(listener, service, credentials, shutdown)
 }
 
@@ -119,9 +119,9 @@ pub fn serve_runs_on(
         credentials,
         guard: Guard::new(Some(addr), &[]),
         shutdown,
-        unanswered: Mutex::default(),
+        leader_waits: Mutex::default(),
     };
-    let (report, stopped) = oneshot::channel();
+    let (result_tx, stopped) = oneshot::channel();
     std::thread::Builder::new()
         .name("state".to_owned())
         .spawn(move || {
@@ -130,7 +130,7 @@ pub fn serve_runs_on(
                 tracing::error!(%error, "the state listener stopped");
             }
             // The receiver is gone if the process is exiting for another reason.
-            drop(report.send(outcome));
+            drop(result_tx.send(outcome));
         })
         .map_err(ServeError::Thread)?;
     Ok(RunListener { addr, stopped })
@@ -138,10 +138,11 @@ pub fn serve_runs_on(
 
 async fn run(context: RunApiContext, listener: TcpListener) -> io::Result<()> {
     let shutdown = context.shutdown.clone();
-    let shared = web::Data::new(context);
-    let app = || App::new().app_data(shared.clone()).default_service(web::to(respond));
-    let listening = server::Listening { listener: Listener::Tcp(listener), tls: None, limits: limits::RUNS };
-    server::serve(listening, app, Arc::new(NoConnectionMetrics), shutdown).await
+    let app_data = web::Data::new(context);
+    let app = || App::new().app_data(app_data.clone()).default_service(web::to(respond));
+    let listen_config =
+        server::ListenConfig { listener: Listener::Tcp(listener), tls: None, limits: limits::RUN_CONNECTIONS };
+    server::serve(listen_config, app, Arc::new(NoConnectionMetrics), shutdown).await
 }
 
 /// A no-op metrics sink, because connection metrics cover only the API listener.
@@ -155,18 +156,18 @@ impl MetricsText for NoConnectionMetrics {
 }
 
 async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data<RunApiContext>) -> HttpResponse {
-    let busy = request.conn_data::<TableEntry>().map(TableEntry::busy);
-    let mut response = match admit(&request, &context) {
-        Err(refused) => *refused,
+    let request_guard = request.conn_data::<TableEntry>().map(TableEntry::begin_request);
+    let mut response = match authenticate(&request, &context) {
+        Err(rejection) => *rejection,
         Ok((task, access)) => match parse_request(&request, payload).await {
             Err(error) => error_response(error.status(), &error.to_string()),
-            Ok(asked) => {
+            Ok(state_request) => {
                 let caller = StateCaller::Run { token: access.token, agent: context.credentials.agent().clone() };
-                let call = StateCall { task: task.into(), caller, request: asked };
+                let call = StateCall { task: task.into(), caller, request: state_request };
                 // A run's reads are protected from eviction like writes, because Terraform would fail if one were
                 // aborted.
-                busy.iter().for_each(RequestGuard::mark_as_write);
-                write(call_with_retries(&context, call, &access).await)
+                request_guard.iter().for_each(RequestGuard::mark_as_write);
+                to_http_response(call_with_retries(&context, call, &access).await)
             }
         },
     };
@@ -177,23 +178,28 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
 }
 
 /// Authenticates the run that sent the request. Returns its task name and state access.
-fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
-    context.guard.check(request).map_err(|why| Box::new(error_response(StatusCode::FORBIDDEN, &why.to_string())))?;
+fn authenticate(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
+    context
+        .guard
+        .check(request)
+        .map_err(|error| Box::new(error_response(StatusCode::FORBIDDEN, &error.to_string())))?;
     let Some(task) = request.path().strip_prefix(PREFIX).filter(|task| !task.is_empty()) else {
         return Err(
             error_response(StatusCode::NOT_FOUND, "this listener only serves task state: /v1/state/<task>").into()
         );
     };
     let (username, password) = basic_auth(request).unwrap_or_default();
-    match context.credentials.check(&username, &password, task) {
+    match context.credentials.authenticate(&username, &password, task) {
         Ok(access) => Ok((task.to_owned(), access)),
-        Err(denied @ Denied::Unknown) => {
+        Err(denied @ StateAuthError::InvalidCredentials) => {
             let mut response = error_response(StatusCode::UNAUTHORIZED, &denied.to_string());
             let challenge = header::HeaderValue::from_static("Basic realm=\"runs of this agent\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
             Err(response.into())
         }
-        Err(denied @ Denied::OtherTask) => Err(error_response(StatusCode::FORBIDDEN, &denied.to_string()).into()),
+        Err(denied @ StateAuthError::WrongTask) => {
+            Err(error_response(StatusCode::FORBIDDEN, &denied.to_string()).into())
+        }
     }
 }
 
@@ -217,9 +223,9 @@ enum RequestError {
     Body(#[from] body::BodyError),
     /// The agent is stopping.
     #[error(transparent)]
-    NotHashed(#[from] tokio::task::JoinError),
+    HashInterrupted(#[from] tokio::task::JoinError),
     #[error("the body does not match its Content-MD5")]
-    Damaged,
+    ChecksumMismatch,
 }
 
 impl RequestError {
@@ -227,8 +233,8 @@ impl RequestError {
         match self {
             Self::Method(_) => StatusCode::METHOD_NOT_ALLOWED,
             Self::Body(error) => error.status(),
-            Self::NotHashed(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Damaged => StatusCode::BAD_REQUEST,
+            Self::HashInterrupted(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::ChecksumMismatch => StatusCode::BAD_REQUEST,
         }
     }
 }
@@ -247,8 +253,12 @@ async fn parse_request(request: &HttpRequest, payload: web::Payload) -> Result<S
     let body = body::read(request, payload, limit).await?;
     // Hashing a large state is slow and must not block other runs.
     let (md5, body) = runtime::spawn_blocking(move || (content_md5(&body), body)).await?;
-    if request.headers().get(CONTENT_MD5).is_some_and(|given| given.as_bytes() != STANDARD.encode(md5).as_bytes()) {
-        return Err(RequestError::Damaged);
+    if request
+        .headers()
+        .get(CONTENT_MD5)
+        .is_some_and(|header_md5| header_md5.as_bytes() != STANDARD.encode(md5).as_bytes())
+    {
+        return Err(RequestError::ChecksumMismatch);
     }
     Ok(match method {
         "POST" => StateRequest::Put { lock_id, content: body },
@@ -264,26 +274,26 @@ async fn parse_request(request: &HttpRequest, payload: web::Payload) -> Result<S
 /// are rejected with 409, which Terraform does not retry. This leaves time to write the state to a file.
 async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &StateAccess) -> StateResponse {
     let retry_window = (access.retry_window.min(limits::RETRY_WINDOW_MAX) / 2).max(limits::RETRY_WINDOW_MIN);
-    let (since, mut has_failed) = context.leader_wait_start(access);
-    let gives_up = since + retry_window;
-    let mut why = "the leader did not respond".to_owned();
+    let (wait_started_at, mut has_failed) = context.leader_wait_start(access);
+    let deadline = wait_started_at + retry_window;
+    let mut last_error = "the leader did not respond".to_owned();
     loop {
         // A call with a large state can be slow. After a failure, first send a probe that times out with the retry
         // window.
-        let limit = gives_up.saturating_sub(clock::now().mono).max(limits::STATE_PROBE_TIMEOUT);
-        if !has_failed || try_call(context, &StateCall::probe(), limit, &mut why).await.is_some() {
-            if let Some(response) = try_call(context, &call, limits::STATE_ATTEMPT_TIMEOUT, &mut why).await {
+        let probe_timeout = deadline.saturating_sub(clock::now().mono).max(limits::STATE_PROBE_TIMEOUT);
+        if !has_failed || try_call(context, &StateCall::probe(), probe_timeout, &mut last_error).await.is_some() {
+            if let Some(response) = try_call(context, &call, limits::STATE_ATTEMPT_TIMEOUT, &mut last_error).await {
                 context.clear_leader_wait(access);
                 return response;
             }
             has_failed = true;
         }
-        if clock::now().mono >= gives_up {
-            return StateResponse::Conflict(format!("the state cannot be stored: {why}"));
+        if clock::now().mono >= deadline {
+            return StateResponse::Conflict(format!("the state cannot be stored: {last_error}"));
         }
         tokio::select! {
-            () = context.shutdown.cancelled() => return StateResponse::NoLeader(why),
-            () = tokio::time::sleep(limits::RETRY_PAUSE) => {}
+            () = context.shutdown.cancelled() => return StateResponse::NoLeader(last_error),
+            () = tokio::time::sleep(limits::RETRY_DELAY) => {}
         }
     }
 }
@@ -292,19 +302,19 @@ async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &St
 async fn try_call(
     context: &RunApiContext,
     call: &StateCall,
-    limit: Duration,
-    why: &mut String,
+    timeout: Duration,
+    last_error: &mut String,
 ) -> Option<StateResponse> {
-    match tokio::time::timeout(limit, context.service.handle_borrowed(call)).await.ok()? {
+    match tokio::time::timeout(timeout, context.service.handle_borrowed(call)).await.ok()? {
         StateResponse::NoLeader(reason) | StateResponse::Unknown(reason) => {
-            *why = reason;
+            *last_error = reason;
             None
         }
         response => Some(response),
     }
 }
 
-fn write(response: StateResponse) -> HttpResponse {
+fn to_http_response(response: StateResponse) -> HttpResponse {
     match response {
         StateResponse::Content { md5, content } => HttpResponse::Ok()
             .content_type(JSON)
@@ -314,23 +324,23 @@ fn write(response: StateResponse) -> HttpResponse {
         StateResponse::Nothing => HttpResponse::NotFound().finish(),
         StateResponse::Done => HttpResponse::Ok().finish(),
         StateResponse::Locked { info } => HttpResponse::build(StatusCode::LOCKED).content_type(JSON).body(info),
-        StateResponse::Fenced { leader, epoch, why } => {
+        StateResponse::Fenced { leader, epoch, reason } => {
             // Terraform reads the body of a rejected LOCK as lock info and shows its ID.
             let body = json!({
-                "ID": format!("none: {why}"),
-                "error": {"message": why},
+                "ID": format!("none: {reason}"),
+                "error": {"message": reason},
                 "leader": leader.to_string(),
                 "epoch": epoch.0,
             });
             HttpResponse::Conflict().json(body)
         }
         other => {
-            let (status, why) = error_status(&other);
-            error_response(status, &why)
+            let (status, message) = error_status(&other);
+            error_response(status, &message)
         }
     }
 }
 
-fn error_response(status: StatusCode, why: &str) -> HttpResponse {
-    HttpResponse::build(status).json(json!({"ID": format!("none: {why}"), "error": {"message": why}}))
+fn error_response(status: StatusCode, message: &str) -> HttpResponse {
+    HttpResponse::build(status).json(json!({"ID": format!("none: {message}"), "error": {"message": message}}))
 }

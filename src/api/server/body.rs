@@ -8,7 +8,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::web::Payload;
 use futures_util::StreamExt;
 
-use crate::limits::Body;
+use crate::limits::BodyLimits;
 
 /// Why a body is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub(crate) enum BodyError {
     #[error("the request body exceeds the limit of {0} bytes")]
     TooLarge(usize),
     #[error("the request body did not arrive within {0:?}")]
-    Late(Duration),
+    TimedOut(Duration),
 }
 
 impl BodyError {
@@ -29,36 +29,40 @@ impl BodyError {
         match self {
             Self::NotJson(_) | Self::Unreadable(_) => StatusCode::BAD_REQUEST,
             Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Late(_) => StatusCode::REQUEST_TIMEOUT,
+            Self::TimedOut(_) => StatusCode::REQUEST_TIMEOUT,
         }
     }
 }
 
 /// Accepts only the content type for JSON, as CTS does. Pages of other origins cannot send that without permission.
-pub(crate) fn is_json(request: &HttpRequest) -> Result<(), BodyError> {
-    let declared =
+pub(crate) fn require_json(request: &HttpRequest) -> Result<(), BodyError> {
+    let content_type =
         request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let media = declared.split(';').next().unwrap_or_default().trim();
-    if media.eq_ignore_ascii_case("application/json") { Ok(()) } else { Err(BodyError::NotJson(declared.to_owned())) }
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    if media_type.eq_ignore_ascii_case("application/json") {
+        Ok(())
+    } else {
+        Err(BodyError::NotJson(content_type.to_owned()))
+    }
 }
 
 /// Reads the whole body, enforcing the size limit and timeout.
-pub(crate) async fn read(request: &HttpRequest, mut payload: Payload, limit: Body) -> Result<Vec<u8>, BodyError> {
-    let announced =
+pub(crate) async fn read(request: &HttpRequest, mut payload: Payload, limit: BodyLimits) -> Result<Vec<u8>, BodyError> {
+    let content_length =
         request.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    if announced.is_some_and(|length| length > limit.bytes as u64) {
-        return Err(BodyError::TooLarge(limit.bytes));
+    if content_length.is_some_and(|length| length > limit.max_bytes as u64) {
+        return Err(BodyError::TooLarge(limit.max_bytes));
     }
-    let gather = async {
+    let read_chunks = async {
         let mut body = Vec::new();
         while let Some(chunk) = payload.next().await {
             let chunk = chunk.map_err(BodyError::Unreadable)?;
-            if body.len() + chunk.len() > limit.bytes {
-                return Err(BodyError::TooLarge(limit.bytes));
+            if body.len() + chunk.len() > limit.max_bytes {
+                return Err(BodyError::TooLarge(limit.max_bytes));
             }
             body.extend_from_slice(&chunk);
         }
         Ok(body)
     };
-    tokio::time::timeout(limit.timeout, gather).await.unwrap_or(Err(BodyError::Late(limit.timeout)))
+    tokio::time::timeout(limit.timeout, read_chunks).await.unwrap_or(Err(BodyError::TimedOut(limit.timeout)))
 }

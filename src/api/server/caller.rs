@@ -11,13 +11,13 @@ use super::stream::Stream;
 use crate::{ApiContext, USE_TOKEN_HEADER};
 
 /// The file with the names of the machine's users.
-const USERS: &str = "/etc/passwd";
+const PASSWD_PATH: &str = "/etc/passwd";
 
 /// The identity that a connection proves. It is read once, when the connection is accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PeerCredential {
     /// No identity.
-    Nothing,
+    Anonymous,
     /// A certificate that the handshake has checked, with these names.
     Certificate(Vec<String>),
     /// The user of the process at the other end of a Unix socket, as the kernel reports it.
@@ -29,35 +29,35 @@ impl PeerCredential {
     pub(crate) fn from_connection(connection: &Stream) -> Self {
         match connection {
             Stream::Local(stream) => {
-                let Ok(peer) = stream.peer_cred() else { return Self::Nothing };
-                let users = fs::read_to_string(USERS).unwrap_or_default();
-                Self::User(peer.uid(), user(&users, peer.uid()))
+                let Ok(peer) = stream.peer_cred() else { return Self::Anonymous };
+                let passwd = fs::read_to_string(PASSWD_PATH).unwrap_or_default();
+                Self::User(peer.uid(), lookup_user_name(&passwd, peer.uid()))
             }
             Stream::Tls(stream) => match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
                 Some(certificate) => Self::Certificate(valid_names(tls::names(certificate))),
-                None => Self::Nothing,
+                None => Self::Anonymous,
             },
-            Stream::Plain(_) => Self::Nothing,
+            Stream::Plain(_) => Self::Anonymous,
         }
     }
 }
 
 /// Keeps only names that can be logged and compared.
 fn valid_names(names: Vec<String>) -> Vec<String> {
-    let good = |name: &String| name.len() <= NAME_MAX && !name.is_empty() && !name.chars().any(char::is_control);
-    names.into_iter().filter(good).take(NAMES_MAX).collect()
+    let is_valid = |name: &String| name.len() <= NAME_MAX && !name.is_empty() && !name.chars().any(char::is_control);
+    names.into_iter().filter(is_valid).take(NAMES_MAX).collect()
 }
 
 /// Looks up a user name by UID in the contents of a `passwd(5)` file.
-fn user(users: &str, uid: u32) -> Option<String> {
-    let lines = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let mut fits = lines.filter(|fields| fields.get(2).and_then(|text| text.parse().ok()) == Some(uid));
-    fits.find_map(|fields| fields.first().filter(|name| !name.is_empty()).map(|name| (*name).to_owned()))
+fn lookup_user_name(passwd: &str, uid: u32) -> Option<String> {
+    let lines = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let mut matching_entries = lines.filter(|fields| fields.get(2).and_then(|text| text.parse().ok()) == Some(uid));
+    matching_entries.find_map(|fields| fields.first().filter(|name| !name.is_empty()).map(|name| (*name).to_owned()))
 }
 
 /// Whether the request came over the admin socket, and does not ask to be limited to its token.
 pub(super) fn is_local_administrator(request: &HttpRequest, context: &ApiContext) -> bool {
-    context.admin && !request.headers().contains_key(USE_TOKEN_HEADER)
+    context.is_admin_socket && !request.headers().contains_key(USE_TOKEN_HEADER)
 }
 
 /// Identifies the caller from the connection alone, without its token.
@@ -65,7 +65,7 @@ pub(crate) fn identify(request: &HttpRequest, context: &ApiContext) -> Caller {
     let agent = context.handle.snapshots.cluster.borrow().view.observer.as_str().to_owned();
     let address = request.peer_addr().map_or_else(|| "a local socket".to_owned(), |peer| peer.to_string());
     let identity = match request.conn_data::<PeerCredential>() {
-        None | Some(PeerCredential::Nothing) => Identity::Anonymous,
+        None | Some(PeerCredential::Anonymous) => Identity::Anonymous,
         Some(PeerCredential::Certificate(names)) => Identity::Certificate(names.clone()),
         Some(PeerCredential::User(uid, user)) => {
             Identity::Socket { uid: *uid, user: user.clone(), admin: is_local_administrator(request, context) }
@@ -80,10 +80,13 @@ mod tests {
 
     #[test]
     fn a_user_is_known_by_its_number() {
-        let users = "root:x:0:0:root:/root:/bin/sh\n# a comment\nweb:x:33:33::/:\n:x:7:7::/:\nwww:x:33:33::/:\n";
-        assert_eq!(user(users, 0).as_deref(), Some("root"));
-        assert_eq!(user(users, 33).as_deref(), Some("web"));
-        assert_eq!((user(users, 7), user(users, 1), user("", 0)), (None, None, None));
+        let passwd = "root:x:0:0:root:/root:/bin/sh\n# a comment\nweb:x:33:33::/:\n:x:7:7::/:\nwww:x:33:33::/:\n";
+        assert_eq!(lookup_user_name(passwd, 0).as_deref(), Some("root"));
+        assert_eq!(lookup_user_name(passwd, 33).as_deref(), Some("web"));
+        assert_eq!(
+            (lookup_user_name(passwd, 7), lookup_user_name(passwd, 1), lookup_user_name("", 0)),
+            (None, None, None)
+        );
     }
 
     #[test]

@@ -55,9 +55,9 @@ pub(crate) enum Phase {
     /// A part of a request's head has arrived.
     Head,
     /// A read request is in progress, or a request body is still arriving.
-    Reading,
+    ReadRequest,
     /// A write request is in progress.
-    Changing,
+    WriteRequest,
     /// The connection is idle between requests.
     Idle,
 }
@@ -89,19 +89,19 @@ impl CloseReason {
 
 /// Why a new connection is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RefuseReason {
+pub(crate) enum RejectReason {
     /// The client has reached its limit, and all its connections are busy.
-    Client,
+    ClientLimit,
     /// The limit for all clients is reached, and no connection may be closed for the new one.
-    Total,
+    TotalLimit,
 }
 
-impl RefuseReason {
+impl RejectReason {
     /// The reason as a label for metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Self::Client => "client",
-            Self::Total => "total",
+            Self::ClientLimit => "client",
+            Self::TotalLimit => "total",
         }
     }
 }
@@ -111,9 +111,9 @@ struct Entry {
     client: Client,
     phase: Phase,
     /// The start of the phase.
-    since: Duration,
+    phase_started_at: Duration,
     /// When writes started blocking because the client is not reading.
-    blocked: Option<Duration>,
+    blocked_since: Option<Duration>,
     /// Whether the kernel timed out the connection.
     timed_out: bool,
 }
@@ -122,24 +122,24 @@ impl Entry {
     /// The order in which connections are closed. `None` means never.
     fn eviction_rank(&self) -> Option<(bool, Duration)> {
         match self.phase {
-            Phase::Changing => None,
-            Phase::Reading => Some((true, self.since)),
-            Phase::New | Phase::Head | Phase::Idle => Some((false, self.since)),
+            Phase::WriteRequest => None,
+            Phase::ReadRequest => Some((true, self.phase_started_at)),
+            Phase::New | Phase::Head | Phase::Idle => Some((false, self.phase_started_at)),
         }
     }
 
     fn timeout_reason(&self, now: Duration) -> Option<CloseReason> {
         // While a response cannot be written, the server does not read the next request. So its head is not late.
-        if let Some(since) = self.blocked {
-            return (now.saturating_sub(since) > limits::RESPONSE_TIMEOUT).then_some(CloseReason::SlowReader);
+        if let Some(blocked_since) = self.blocked_since {
+            return (now.saturating_sub(blocked_since) > limits::RESPONSE_TIMEOUT).then_some(CloseReason::SlowReader);
         }
-        let (limit, ended) = match self.phase {
+        let (limit, reason) = match self.phase {
             // The server itself returns 408 for a slow first request. It misses the other cases, which are closed here.
             Phase::New | Phase::Head => (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::SlowHead),
             Phase::Idle => (limits::KEEP_ALIVE + limits::CLOSE_MARGIN, CloseReason::Idle),
-            Phase::Reading | Phase::Changing => return None,
+            Phase::ReadRequest | Phase::WriteRequest => return None,
         };
-        (now.saturating_sub(self.since) > limit).then_some(ended)
+        (now.saturating_sub(self.phase_started_at) > limit).then_some(reason)
     }
 }
 
@@ -148,7 +148,7 @@ impl Entry {
 pub(crate) struct Table {
     max: usize,
     max_per_client: usize,
-    next: Id,
+    next_id: Id,
     entries: BTreeMap<Id, Entry>,
     clients: BTreeMap<Client, BTreeSet<Id>>,
 }
@@ -156,7 +156,7 @@ pub(crate) struct Table {
 impl Table {
     /// Creates an empty table.
     pub(crate) fn new(max: usize, max_per_client: usize) -> Self {
-        Self { max, max_per_client, next: 0, entries: BTreeMap::new(), clients: BTreeMap::new() }
+        Self { max, max_per_client, next_id: 0, entries: BTreeMap::new(), clients: BTreeMap::new() }
     }
 
     /// The number of connections.
@@ -165,52 +165,58 @@ impl Table {
     }
 
     /// Adds a connection. Returns its ID, and the ID of any connection that must be evicted to make room.
-    pub(crate) fn admit(&mut self, client: Client, now: Duration) -> Result<(Id, Option<Id>), RefuseReason> {
-        let held = self.clients.get(&client).map_or(0, BTreeSet::len);
-        let instead = if held >= self.max_per_client {
-            Some(self.idlest(client).ok_or(RefuseReason::Client)?)
+    pub(crate) fn admit(&mut self, client: Client, now: Duration) -> Result<(Id, Option<Id>), RejectReason> {
+        let client_connections = self.clients.get(&client).map_or(0, BTreeSet::len);
+        let to_evict = if client_connections >= self.max_per_client {
+            Some(self.eviction_candidate(client).ok_or(RejectReason::ClientLimit)?)
         } else if self.entries.len() >= self.max {
-            let other = self.idlest_of_busiest_client(held);
-            Some(other.or_else(|| self.idlest(client)).ok_or(RefuseReason::Total)?)
+            let candidate = self.busiest_client_candidate(client_connections);
+            Some(candidate.or_else(|| self.eviction_candidate(client)).ok_or(RejectReason::TotalLimit)?)
         } else {
             None
         };
-        if let Some(id) = instead {
+        if let Some(id) = to_evict {
             self.remove(id);
         }
-        let id = self.next;
-        self.next += 1;
-        self.entries.insert(id, Entry { client, phase: Phase::New, since: now, blocked: None, timed_out: false });
+        let id = self.next_id;
+        self.next_id += 1;
+        self.entries.insert(
+            id,
+            Entry { client, phase: Phase::New, phase_started_at: now, blocked_since: None, timed_out: false },
+        );
         self.clients.entry(client).or_default().insert(id);
-        Ok((id, instead))
+        Ok((id, to_evict))
     }
 
     /// Removes and returns a connection to close when the process has no descriptors left. It belongs to the client
     /// with the most connections.
     pub(crate) fn evict_one(&mut self) -> Option<Id> {
-        let id = self.idlest_of_busiest_client(0)?;
+        let id = self.busiest_client_candidate(0)?;
         self.remove(id);
         Some(id)
     }
 
-    fn idlest(&self, client: Client) -> Option<Id> {
+    fn eviction_candidate(&self, client: Client) -> Option<Id> {
         let ids = self.clients.get(&client)?.iter();
         let ranked = ids.filter_map(|id| Some((self.entries.get(id)?.eviction_rank()?, *id)));
         ranked.min().map(|(_, id)| id)
     }
 
     /// Picks a connection to evict from the client with the most connections, if it has more than `threshold`.
-    fn idlest_of_busiest_client(&self, held: usize) -> Option<Id> {
+    fn busiest_client_candidate(&self, threshold: usize) -> Option<Id> {
         let mut clients: Vec<_> = self.clients.iter().map(|(client, ids)| (ids.len(), *client)).collect();
         clients.order_by(|a, b| b.cmp(a));
-        clients.into_iter().take_while(|(count, _)| *count > held).find_map(|(_, client)| self.idlest(client))
+        clients
+            .into_iter()
+            .take_while(|(count, _)| *count > threshold)
+            .find_map(|(_, client)| self.eviction_candidate(client))
     }
 
     /// Sets the phase of a connection.
-    pub(crate) fn set(&mut self, id: Id, phase: Phase, now: Duration) {
+    pub(crate) fn set_phase(&mut self, id: Id, phase: Phase, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.phase = phase;
-            entry.since = now;
+            entry.phase_started_at = now;
         }
     }
 
@@ -223,9 +229,9 @@ impl Table {
     pub(crate) fn set_blocked(&mut self, id: Id, blocked: bool, now: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
             if blocked {
-                entry.blocked = entry.blocked.or(Some(now));
-            } else if entry.blocked.take().is_some() {
-                entry.since = now;
+                entry.blocked_since = entry.blocked_since.or(Some(now));
+            } else if entry.blocked_since.take().is_some() {
+                entry.phase_started_at = now;
             }
         }
     }
@@ -233,7 +239,7 @@ impl Table {
     /// Records that the kernel timed out the connection.
     pub(crate) fn mark_timed_out(&mut self, id: Id) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.timed_out = entry.blocked.is_some();
+            entry.timed_out = entry.blocked_since.is_some();
         }
     }
 
@@ -251,12 +257,12 @@ impl Table {
 
     /// Removes and returns the connections that take too long, with the reasons.
     pub(crate) fn remove_timed_out(&mut self, now: Duration) -> Vec<(Id, CloseReason)> {
-        let late: Vec<_> =
+        let timed_out: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.timeout_reason(now)?))).collect();
-        for (id, _) in &late {
+        for (id, _) in &timed_out {
             self.remove(*id);
         }
-        late
+        timed_out
     }
 }
 
@@ -286,11 +292,11 @@ mod tests {
         let mut table = Table::new(10, 2);
         let (first, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         let (second, _) = table.admit(client("10.0.0.1"), at(1)).unwrap();
-        table.set(first, Phase::Idle, at(2));
-        let (third, instead) = table.admit(client("10.0.0.1"), at(3)).unwrap();
-        assert_eq!(instead, Some(second));
-        table.set(third, Phase::Changing, at(3));
-        table.set(first, Phase::Reading, at(4));
+        table.set_phase(first, Phase::Idle, at(2));
+        let (third, to_evict) = table.admit(client("10.0.0.1"), at(3)).unwrap();
+        assert_eq!(to_evict, Some(second));
+        table.set_phase(third, Phase::WriteRequest, at(3));
+        table.set_phase(first, Phase::ReadRequest, at(4));
         assert_eq!(
             table.admit(client("10.0.0.1"), at(5)).unwrap().1,
             Some(first),
@@ -303,11 +309,11 @@ mod tests {
     fn a_connection_with_a_change_is_never_evicted() {
         let mut table = Table::new(2, 1);
         let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
-        table.set(id, Phase::Changing, at(0));
-        assert_eq!(table.admit(client("10.0.0.1"), at(1)), Err(RefuseReason::Client));
-        let (other, _) = table.admit(client("10.0.0.2"), at(1)).unwrap();
-        table.set(other, Phase::Changing, at(1));
-        assert_eq!(table.admit(client("10.0.0.3"), at(1)), Err(RefuseReason::Total));
+        table.set_phase(id, Phase::WriteRequest, at(0));
+        assert_eq!(table.admit(client("10.0.0.1"), at(1)), Err(RejectReason::ClientLimit));
+        let (candidate, _) = table.admit(client("10.0.0.2"), at(1)).unwrap();
+        table.set_phase(candidate, Phase::WriteRequest, at(1));
+        assert_eq!(table.admit(client("10.0.0.3"), at(1)), Err(RejectReason::TotalLimit));
         table.remove(id);
         assert!(table.admit(client("10.0.0.1"), at(2)).is_ok());
     }
@@ -337,16 +343,16 @@ mod tests {
     fn a_slow_connection_is_closed() {
         let mut table = Table::new(10, 10);
         let ids: Vec<Id> = (0..5).map(|_| table.admit(client("10.0.0.1"), at(0)).unwrap().0).collect();
-        table.set(ids[1], Phase::Reading, at(0));
-        table.set(ids[2], Phase::Idle, at(0));
-        table.set(ids[3], Phase::Idle, at(0));
+        table.set_phase(ids[1], Phase::ReadRequest, at(0));
+        table.set_phase(ids[2], Phase::Idle, at(0));
+        table.set_phase(ids[3], Phase::Idle, at(0));
         table.set_blocked(ids[3], true, at(0));
-        table.set(ids[3], Phase::Head, at(1));
-        table.set(ids[4], Phase::Head, at(5));
+        table.set_phase(ids[3], Phase::Head, at(1));
+        table.set_phase(ids[4], Phase::Head, at(5));
         assert_eq!(table.remove_timed_out(at(5)), []);
         assert_eq!(table.remove_timed_out(at(8)), [(ids[0], CloseReason::SlowHead)]);
         assert_eq!(table.remove_timed_out(at(12)), [(ids[4], CloseReason::SlowHead)]);
-        table.set(ids[2], Phase::Idle, at(30));
+        table.set_phase(ids[2], Phase::Idle, at(30));
         table.set_blocked(ids[3], true, at(30));
         assert_eq!(
             table.remove_timed_out(at(61)),
@@ -378,7 +384,7 @@ mod tests {
     fn a_head_is_not_late_while_an_answer_before_it_waits() {
         let mut table = Table::new(10, 10);
         let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
-        table.set(id, Phase::Head, at(1));
+        table.set_phase(id, Phase::Head, at(1));
         table.set_blocked(id, true, at(1));
         assert_eq!(table.remove_timed_out(at(40)), []);
         table.set_blocked(id, false, at(40));

@@ -14,10 +14,10 @@ use quorate_agent::handle::{ApiRequest, ApiResponse, Handle};
 use quorate_base::clock;
 use tokio_util::sync::CancellationToken;
 
-use super::answer::ServerResponse;
 use super::forward;
+use super::response::ServerResponse;
 use super::stream::RequestGuard;
-use crate::routes::{Operation, Streamed};
+use crate::routes::{Operation, StreamKind};
 use crate::{ApiContext, FollowerRequests, limits};
 
 /// The source of a stream.
@@ -25,11 +25,11 @@ pub(crate) trait Source {
     /// Returns the path and query that request the next chunk.
     fn target(&self) -> String;
     /// Whether the stream consists of server-sent events.
-    fn is_events(&self) -> bool;
+    fn is_sse(&self) -> bool;
     /// Processes a chunk. Fails if it is not valid.
     fn handle_chunk(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error>;
     /// Handles a failed chunk request, given the time since the last chunk arrived.
-    fn handle_refusal(&mut self, response: &ApiResponse, silent: Duration, out: &mut StreamOutput);
+    fn handle_error(&mut self, response: &ApiResponse, since_last_chunk: Duration, out: &mut StreamOutput);
     /// Ends the stream because this agent is stopping.
     fn stop(&mut self, out: &mut StreamOutput);
 }
@@ -38,14 +38,14 @@ pub(crate) trait Source {
 #[derive(Debug)]
 pub(crate) struct StreamOutput {
     pub(crate) chunks: VecDeque<Bytes>,
-    pub(crate) pause: Duration,
+    pub(crate) poll_delay: Duration,
     pub(crate) is_finished: bool,
 }
 
 impl StreamOutput {
     /// Doubles the delay after a poll that returned no new data.
     pub(crate) fn back_off(&mut self) {
-        self.pause = (self.pause * 2).clamp(limits::STREAM_PAUSE, limits::STREAM_PAUSE_MAX);
+        self.poll_delay = (self.poll_delay * 2).clamp(limits::STREAM_POLL_MIN, limits::STREAM_POLL_MAX);
     }
 }
 
@@ -61,22 +61,24 @@ pub(crate) async fn begin(
     request: &HttpRequest,
     context: &ApiContext,
     operation: &Operation,
-    asked: &ApiRequest,
+    api_request: &ApiRequest,
 ) -> Option<(ServerResponse, Option<OpenStream>)> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    let (path, query) = asked.target.split_once('?').unwrap_or((&asked.target, ""));
-    let last = header("last-event-id");
+    let (path, query) = api_request.target.split_once('?').unwrap_or((&api_request.target, ""));
+    let last_event_id = header("last-event-id");
     let source: Box<dyn Source> = match operation.route.stream? {
-        Streamed::Log => Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last)?),
-        Streamed::Events => Box::new(events::Events::new(query, last)?),
-        Streamed::Save | Streamed::Restore | Streamed::Wait => return None,
+        StreamKind::Log => {
+            Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last_event_id)?)
+        }
+        StreamKind::Events => Box::new(events::Events::new(query, last_event_id)?),
+        StreamKind::Save | StreamKind::Restore | StreamKind::Wait => return None,
     };
     let (handle, mode, shutdown) = (context.handle.clone(), context.follower_requests, context.shutdown.clone());
     let now = clock::now().mono;
-    let out = StreamOutput { chunks: VecDeque::new(), pause: limits::STREAM_PAUSE, is_finished: false };
+    let out = StreamOutput { chunks: VecDeque::new(), poll_delay: limits::STREAM_POLL_MIN, is_finished: false };
     // The requests for chunks have no body.
-    let request = ApiRequest { body: Vec::new(), ..asked.clone() };
-    let mut rest = OpenStream {
+    let request = ApiRequest { body: Vec::new(), ..api_request.clone() };
+    let mut open_stream = OpenStream {
         handle,
         mode,
         operation: operation.clone(),
@@ -86,20 +88,20 @@ pub(crate) async fn begin(
         last_sent: now,
         last_received: now,
         shutdown,
-        busy: None,
+        request_guard: None,
     };
-    let mut response = rest.send_request().await;
+    let mut response = open_stream.send_request().await;
     if response.response.status != 200 {
         return Some((response, None));
     }
-    if rest.source.is_events() {
-        rest.out.chunks.push_back(Bytes::from_static(b"retry: 1000\n\n"));
+    if open_stream.source.is_sse() {
+        open_stream.out.chunks.push_back(Bytes::from_static(b"retry: 1000\n\n"));
     }
-    rest.source.handle_chunk(&response.response.body, &mut rest.out).ok()?;
-    let media = if rest.source.is_events() { "text/event-stream" } else { "text/plain; charset=utf-8" };
-    media.clone_into(&mut response.response.content_type);
+    open_stream.source.handle_chunk(&response.response.body, &mut open_stream.out).ok()?;
+    let media_type = if open_stream.source.is_sse() { "text/event-stream" } else { "text/plain; charset=utf-8" };
+    media_type.clone_into(&mut response.response.content_type);
     response.response.body.clear();
-    Some((response, Some(rest)))
+    Some((response, Some(open_stream)))
 }
 
 /// An open stream.
@@ -116,7 +118,7 @@ pub(crate) struct OpenStream {
     /// When a chunk last arrived.
     last_received: Duration,
     shutdown: CancellationToken,
-    busy: Option<RequestGuard>,
+    request_guard: Option<RequestGuard>,
 }
 
 impl std::fmt::Debug for OpenStream {
@@ -129,12 +131,12 @@ impl OpenStream {
     /// The body of the response. The connection counts as busy while it exists.
     pub(crate) fn into_stream(
         mut self,
-        busy: Option<RequestGuard>,
+        request_guard: Option<RequestGuard>,
     ) -> impl Stream<Item = Result<Bytes, actix_web::Error>> {
-        self.busy = busy;
-        futures_util::stream::unfold(self, async |mut rest| {
-            let chunk = rest.next_chunk().await?;
-            Some((Ok(chunk), rest))
+        self.request_guard = request_guard;
+        futures_util::stream::unfold(self, async |mut open_stream| {
+            let chunk = open_stream.next_chunk().await?;
+            Some((Ok(chunk), open_stream))
         })
     }
 
@@ -147,21 +149,21 @@ impl OpenStream {
             if self.out.is_finished {
                 return None;
             }
-            let (stops, pause) = (self.shutdown.clone(), self.out.pause);
-            let look = async {
-                tokio::time::sleep(pause).await;
+            let (shutdown, poll_delay) = (self.shutdown.clone(), self.out.poll_delay);
+            let poll = async {
+                tokio::time::sleep(poll_delay).await;
                 self.fetch_next().await;
             };
             let stopped = tokio::select! {
-                () = look => false,
-                () = stops.cancelled() => true,
+                () = poll => false,
+                () = shutdown.cancelled() => true,
             };
             if stopped {
                 self.source.stop(&mut self.out);
                 self.out.is_finished = true;
                 continue;
             }
-            if self.source.is_events() && clock::now().mono.saturating_sub(self.last_sent) >= limits::STREAM_KEEPALIVE {
+            if self.source.is_sse() && clock::now().mono.saturating_sub(self.last_sent) >= limits::STREAM_KEEPALIVE {
                 self.out.chunks.push_back(Bytes::from_static(b": still here\n\n"));
             }
         }
@@ -179,7 +181,7 @@ impl OpenStream {
         if response.status == 200 && self.source.handle_chunk(&response.body, &mut self.out).is_ok() {
             self.last_received = now;
         } else {
-            self.source.handle_refusal(&response, now.saturating_sub(self.last_received), &mut self.out);
+            self.source.handle_error(&response, now.saturating_sub(self.last_received), &mut self.out);
         }
     }
 }

@@ -4,19 +4,19 @@ use actix_web::http::StatusCode;
 use futures_util::StreamExt;
 use futures_util::stream;
 use quorate_agent::handle::{
-    AgentRequestError, ApiRequest, ApiResponse, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
+    AgentRequestError, ApiRequest, ApiResponse, ClusterSnapshot, ForwardError, ForwardRequest, ForwardedRequest, Handle,
 };
-use quorate_report::audit::Trail;
+use quorate_report::audit::AuditTrail;
 use quorate_run::state::service::PATH as STATE_PATH;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::answer::ServerResponse;
 use super::audited::PendingAuditLine;
+use super::response::ServerResponse;
 use super::{large_state, leader, presence, stale};
 use crate::bodies::ErrorCode;
 use crate::handlers::call::Call;
 use crate::handlers::error::ApiError;
-use crate::routes::{Operation, WithoutLeader};
+use crate::routes::{NoLeaderPolicy, Operation};
 use crate::{FollowerRequests, limits};
 
 /// Handles a local client's request for a leader route. A follower forwards or redirects it, as configured.
@@ -28,11 +28,11 @@ pub(crate) async fn resolve(
 ) -> ServerResponse {
     let cluster = handle.cluster();
     let is_redirected = mode == FollowerRequests::Redirect && !cluster.is_leader;
-    if !is_redirected && let Err(refused) = large_state::stage(handle, operation, &mut request).await {
-        return refused.into();
+    if !is_redirected && let Err(rejection) = large_state::stage(handle, operation, &mut request).await {
+        return rejection.into();
     }
     let request_id = request.request_id.clone();
-    let copy = operation.route.may_be_stale().then(|| request.clone());
+    let fallback_request = operation.route.may_be_stale().then(|| request.clone());
     let mut response: ServerResponse = match mode {
         _ if cluster.is_leader || !cluster.high_availability => {
             leader::respond(handle, operation, request).await.into()
@@ -43,7 +43,7 @@ pub(crate) async fn resolve(
         FollowerRequests::Redirect | FollowerRequests::Forward => send(handle, operation, request).await,
     };
     large_state::expand(handle, operation, &mut response.response, &request_id).await;
-    match copy {
+    match fallback_request {
         Some(request) if stale::is_leader_unavailable(&response) => {
             stale::from_local_replica(handle, operation, &request, response).await
         }
@@ -63,7 +63,7 @@ fn redirect(call: &Call<'_>, cluster: &ClusterSnapshot) -> ApiResponse {
             format!("redirect requests to leader '{}' at {}:{}", leader.id, leader.address, leader.api_addr.port())
         }
     };
-    ApiError::invalid(text).plain().response(call)
+    ApiError::invalid(text).into_plain().response(call)
 }
 
 /// The result of a request to the leader.
@@ -72,27 +72,27 @@ type ForwardResult = Result<Result<ApiResponse, ForwardError>, AgentRequestError
 /// Sends the request to the leader once.
 async fn send_request(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     let (reply, response) = oneshot::channel();
-    let ask = async {
-        let (needs_caller, reason) = (handle.authorizer.rules().is_some(), handle.cluster().view.reason.clone());
-        let forward = Forward { request: request.clone(), needs_caller, reason, reply };
+    let round_trip = async {
+        let (requires_identity, reason) = (handle.authorizer.rules().is_some(), handle.cluster().view.reason.clone());
+        let forward = ForwardRequest { request: request.clone(), requires_identity, reason, reply };
         handle.to_leader.send(forward).await.map_err(|_| AgentRequestError::Stopping)?;
-        response.await.map_err(|_| AgentRequestError::NoAnswer)
+        response.await.map_err(|_| AgentRequestError::NoResponse)
     };
     match operation.route.timeout {
-        Some(timeout) => tokio::time::timeout(timeout, ask).await.unwrap_or(Err(AgentRequestError::NoAnswer)),
-        None => ask.await,
+        Some(timeout) => tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(AgentRequestError::NoResponse)),
+        None => round_trip.await,
     }
 }
 
 /// Sends the request to the next leader, which can be this agent.
-async fn try_next(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
+async fn send_to_next_leader(handle: &Handle, operation: &Operation, request: &ApiRequest) -> ForwardResult {
     loop {
         if handle.cluster().is_leader {
             return Ok(Ok(leader::respond(handle, operation, request.clone()).await));
         }
         match send_request(handle, operation, request).await {
-            Ok(Err(ForwardError::NoLeader { .. } | ForwardError::Lost { .. })) => {
-                tokio::time::sleep(limits::RETRY_PAUSE).await;
+            Ok(Err(ForwardError::NoLeader { .. } | ForwardError::LeaderLost { .. })) => {
+                tokio::time::sleep(limits::RETRY_DELAY).await;
             }
             outcome => return outcome,
         }
@@ -102,55 +102,60 @@ async fn try_next(handle: &Handle, operation: &Operation, request: &ApiRequest) 
 /// Sends the request to the leader. If the leader is lost and a retry is safe, retries on the next leader.
 pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiRequest) -> ServerResponse {
     let call = operation.call(&request);
-    let may_repeat = operation.route.without_leader == WithoutLeader::NextLeader && call.query.is_empty();
+    let can_retry = operation.route.no_leader_policy == NoLeaderPolicy::RetryOnNextLeader && call.query.is_empty();
     let mut outcome = send_request(handle, operation, &request).await;
-    if matches!(outcome, Ok(Err(ForwardError::Lost { .. }))) && may_repeat {
-        let next = tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, try_next(handle, operation, &request)).await;
-        outcome = next.unwrap_or(outcome);
+    if matches!(outcome, Ok(Err(ForwardError::LeaderLost { .. }))) && can_retry {
+        let retry_outcome =
+            tokio::time::timeout(limits::NEXT_LEADER_TIMEOUT, send_to_next_leader(handle, operation, &request)).await;
+        outcome = retry_outcome.unwrap_or(outcome);
     }
     match outcome {
         Ok(Ok(response)) => response.into(),
-        Ok(Err(error @ ForwardError::Lost { .. })) => ServerResponse {
+        Ok(Err(error @ ForwardError::LeaderLost { .. })) => ServerResponse {
             response: ApiError::with_code(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::OutcomeUnknown, error)
                 .response(&call),
             // The leader may have done the work already, so the client must not repeat the request automatically.
             retry_after: None,
-            stale: None,
+            stale_since: None,
         },
         Ok(Err(error @ ForwardError::NoLeader { retry_after, .. })) => ServerResponse {
             response: ApiError::with_code(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader, error).response(&call),
             retry_after: Some(retry_after),
-            stale: None,
+            stale_since: None,
         },
-        Ok(Err(error @ ForwardError::TooOld { .. })) => {
+        Ok(Err(error @ ForwardError::LeaderTooOld { .. })) => {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call).into()
         }
-        Ok(Err(error @ ForwardError::NoAnswer { .. })) => {
+        Ok(Err(error @ ForwardError::NoResponse { .. })) => {
             ApiError::new(StatusCode::GATEWAY_TIMEOUT, error).response(&call).into()
         }
-        Err(silence) => ApiError::from(silence).response(&call).into(),
+        Err(request_error) => ApiError::from(request_error).response(&call).into(),
     }
 }
 
 /// Handles requests that other agents forward to this one, until the channel is closed.
-pub(crate) async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requests: mpsc::Receiver<Forwarded>) {
+pub(crate) async fn serve_forwarded(
+    handle: &Handle,
+    audit: Option<&AuditTrail>,
+    requests: mpsc::Receiver<ForwardedRequest>,
+) {
     let incoming = stream::unfold(requests, async |mut requests| Some((requests.recv().await?, requests)));
     // A client request can last as long as a run, and must not block that run's state access.
-    let clients = Semaphore::new(limits::FORWARDED_MAX);
+    let client_permits = Semaphore::new(limits::FORWARDED_MAX);
     incoming
-        .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, mut reply }| {
-            let is_of_run = request.target.starts_with(STATE_PATH);
-            let _room = if is_of_run { None } else { clients.acquire().await.ok() };
+        .for_each_concurrent(limits::FORWARDED_MAX * 8, async |ForwardedRequest { request, mut reply }| {
+            let is_state_call = request.target.starts_with(STATE_PATH);
+            let _permit = if is_state_call { None } else { client_permits.acquire().await.ok() };
             let operation = Operation::from_forwarded(&request);
-            let mut draft = PendingAuditLine::from_forwarded(audit, handle, &operation, &request);
-            let response = match draft.begin(&request.body).await {
+            let mut audit_line = PendingAuditLine::from_forwarded(audit, handle, &operation, &request);
+            let response = match audit_line.begin(&request.body).await {
                 Ok(()) if operation.is_inspection(&request) => {
                     Box::pin(inspect(handle, &operation, request, &mut reply)).await
                 }
                 Ok(()) => leader::respond(handle, &operation, request).await,
-                Err(refused) => refused,
+                Err(rejection) => rejection,
             };
-            draft.finish(&response).await;
+            audit_line.finish(&response).await;
             // The other agent may have stopped waiting.
             drop(reply.send(response));
         })

@@ -15,8 +15,8 @@ use actix_web::http::{Method, header};
 /// The host names that requests may use.
 #[derive(Debug, Clone)]
 pub(crate) struct Guard {
-    loopback: bool,
-    allowed: Vec<String>,
+    is_loopback: bool,
+    allowed_hosts: Vec<String>,
 }
 
 /// Why a request was rejected as potentially cross-site.
@@ -34,25 +34,25 @@ pub(crate) enum CrossSiteError {
 impl Guard {
     /// `addr` is the listener address, or `None` for a Unix socket, which browsers cannot reach. The list adds allowed
     /// host names for a listener on the loopback.
-    pub(crate) fn new(addr: Option<SocketAddr>, allowed: &[String]) -> Self {
-        let allowed = allowed.iter().map(|name| host_of(name).to_owned()).collect();
-        Self { loopback: addr.is_some_and(|addr| addr.ip().to_canonical().is_loopback()), allowed }
+    pub(crate) fn new(addr: Option<SocketAddr>, allowed_hosts: &[String]) -> Self {
+        let allowed_hosts = allowed_hosts.iter().map(|name| strip_port(name).to_owned()).collect();
+        Self { is_loopback: addr.is_some_and(|addr| addr.ip().to_canonical().is_loopback()), allowed_hosts }
     }
 
     /// Checks the `Host` and `Origin` headers. On error, the request must be denied with 403.
     pub(crate) fn check(&self, request: &HttpRequest) -> Result<(), CrossSiteError> {
-        let host = header_of(request, &header::HOST);
+        let host = header_text(request, &header::HOST);
         // An absolute target contains the host too.
-        let named = request.uri().authority().map(Authority::as_str);
-        if self.loopback {
-            for host in host.as_deref().into_iter().chain(named) {
-                if !self.is_allowed_host(host_of(host)) {
-                    return Err(CrossSiteError::Host(host_of(host).to_owned()));
+        let uri_host = request.uri().authority().map(Authority::as_str);
+        if self.is_loopback {
+            for host in host.as_deref().into_iter().chain(uri_host) {
+                if !self.is_allowed_host(strip_port(host)) {
+                    return Err(CrossSiteError::Host(strip_port(host).to_owned()));
                 }
             }
         }
-        let changes = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        if changes && let Some(origin) = header_of(request, &header::ORIGIN) {
+        let is_write = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        if is_write && let Some(origin) = header_text(request, &header::ORIGIN) {
             let authority = origin.split_once("://").map(|(_, authority)| authority);
             if authority.is_none_or(|authority| !host.as_deref().is_some_and(|h| h.eq_ignore_ascii_case(authority))) {
                 return Err(CrossSiteError::Origin(origin.into_owned()));
@@ -65,17 +65,17 @@ impl Guard {
         let host = host.strip_suffix('.').unwrap_or(host);
         host.eq_ignore_ascii_case("localhost")
             || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-            || self.allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
+            || self.allowed_hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
     }
 }
 
 /// A header as text. Invalid text is replaced, so it matches no name.
-fn header_of<'a>(request: &'a HttpRequest, name: &header::HeaderName) -> Option<Cow<'a, str>> {
+fn header_text<'a>(request: &'a HttpRequest, name: &header::HeaderName) -> Option<Cow<'a, str>> {
     request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()))
 }
 
 /// The host of `host:port`, without the brackets of an IPv6 address.
-fn host_of(authority: &str) -> &str {
+fn strip_port(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
         return rest.split_once(']').map_or(rest, |(host, _)| host);
     }

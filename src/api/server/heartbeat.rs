@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::stale::STALE;
+use super::stale::STALE_HEADER;
 use crate::heartbeat::{BEAT, Frame, HEADER, Head, MEDIA_TYPE, VERSION};
 
 /// The heartbeat interval, short enough for an idle timeout of one second.
@@ -37,24 +37,24 @@ pub(super) async fn keep_alive<F>(
 where
     F: Future<Output = HttpResponse> + 'static,
 {
-    let uploaded = CancellationToken::new();
-    let mut payload = hold_until_read(payload, uploaded.clone().drop_guard());
+    let upload_done = CancellationToken::new();
+    let mut payload = hold_until_read(payload, upload_done.clone().drop_guard());
     let mut response = match web::Payload::from_request(http, &mut payload).await {
         Ok(payload) => Box::pin(respond(payload)),
         Err(error) => return error.into(),
     };
-    let silence = async {
+    let heartbeat_due = async {
         // A proxy may stop sending the request body when the response begins.
-        uploaded.cancelled().await;
+        upload_done.cancelled().await;
         tokio::time::sleep(INTERVAL).await;
     };
     let (head, body) = tokio::select! {
         biased;
         response = &mut response => response.into_parts(),
-        () = silence => return wrap(response),
+        () = heartbeat_due => return wrap(response),
     };
     match body.try_into_bytes() {
-        Ok(whole) => head.set_body(whole).map_into_boxed_body(),
+        Ok(bytes) => head.set_body(bytes).map_into_boxed_body(),
         Err(stream) => wrap(ready(head.set_body(stream))),
     }
 }
@@ -62,11 +62,11 @@ where
 /// Drops `guard` when the payload is read to its end or discarded.
 fn hold_until_read(payload: web::Payload, guard: DropGuard) -> dev::Payload {
     let mut guard = Some(guard);
-    let end = stream::poll_fn(move |_| {
+    let on_eof = stream::poll_fn(move |_| {
         drop(guard.take());
         Poll::Ready(None)
     });
-    dev::Payload::Stream { payload: payload.chain(end).boxed_local() }
+    dev::Payload::Stream { payload: payload.chain(on_eof).boxed_local() }
 }
 
 fn wrap(response: impl Future<Output = HttpResponse> + 'static) -> HttpResponse {
@@ -80,7 +80,7 @@ fn wrap(response: impl Future<Output = HttpResponse> + 'static) -> HttpResponse 
 }
 
 fn frames(response: HttpResponse) -> impl Stream<Item = BodyResult<Frame>> {
-    let head = Head { status: response.status().as_u16(), stale: response.headers().contains_key(STALE) };
+    let head = Head { status: response.status().as_u16(), stale: response.headers().contains_key(STALE_HEADER) };
     let mut body = response.into_body();
     let data = stream::poll_fn(move |cx| Pin::new(&mut body).poll_next(cx)).map_ok(Frame::Data);
     stream::iter([Ok(Frame::Head(head))]).chain(data).chain(stream::iter([Ok(Frame::End)]))

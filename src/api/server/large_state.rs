@@ -6,7 +6,7 @@ use quorate_core::state::parts::Manifest;
 use quorate_core::state::{StateResponse, UNSPLIT_MAX};
 use quorate_run::state::service::ClusterState;
 
-use crate::handlers::error::{Shape, error};
+use crate::handlers::error::{ErrorFormat, error};
 use crate::handlers::state::error_status;
 use crate::routes::{Handler, Operation};
 
@@ -25,7 +25,7 @@ pub(super) async fn expand(handle: &Handle, operation: &Operation, response: &mu
     if let Some((service, manifest)) = service(handle, operation).zip(Manifest::decode(&response.body)) {
         match service.download(manifest).await {
             Ok(state) => response.body = state,
-            Err(answer) => *response = error_response(&answer, request_id),
+            Err(failure) => *response = error_response(&failure, request_id),
         }
     }
 }
@@ -35,6 +35,6 @@ fn service<'a>(handle: &'a Handle, operation: &Operation) -> Option<&'a ClusterS
 }
 
 fn error_response(response: &StateResponse, request_id: &str) -> ApiResponse {
-    let (status, why) = error_status(response);
-    error(status, Shape::WithId, &why, request_id)
+    let (status, message) = error_status(response);
+    error(status, ErrorFormat::WithRequestId, &message, request_id)
 }

@@ -8,7 +8,7 @@ use quorate_core::state::StateService;
 
 use super::body::BodyError;
 use crate::handlers::access::{self, AccessDenied};
-use crate::handlers::call::{AtLeader, Call};
+use crate::handlers::call::{Call, LeaderContext};
 use crate::handlers::error::{ApiError, ApiResult};
 use crate::handlers::{refusal, state};
 use crate::routes::{Handler, Operation};
@@ -30,18 +30,18 @@ pub(super) fn response(result: ApiResult, handle: &Handle, call: &Call<'_>) -> A
 
 async fn serve(handle: &Handle, operation: &Operation, request: &mut ApiRequest) -> ApiResult {
     let call = operation.call(request);
-    let limit = operation.route.body.bytes;
+    let limit = operation.route.body_limits.max_bytes;
     if request.body.len() > limit {
-        let why = BodyError::TooLarge(limit);
-        return Err(ApiError::new(why.status(), why));
+        let error = BodyError::TooLarge(limit);
+        return Err(ApiError::new(error.status(), error));
     }
     if !operation.is_canonical {
-        return Err(refusal::empty_part(&call));
+        return Err(refusal::empty_segment(&call));
     }
     if let Handler::Peer(handler) = operation.route.handler {
         return handler(handle, &call).await;
     }
-    let roles = admit(handle, operation, request)?;
+    let roles = authorize_request(handle, operation, request)?;
     let call = operation.call(request);
     let cluster = handle.cluster();
     // Use one snapshot for the whole request. It also records whether this agent is the leader.
@@ -50,12 +50,17 @@ async fn serve(handle: &Handle, operation: &Operation, request: &mut ApiRequest)
         return Err(ApiError::NotLeader);
     }
     let tasks = access::visible_tasks(&tasks, &roles);
-    dispatch(operation, &AtLeader { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale: None }, &call).await
+    dispatch(
+        operation,
+        &LeaderContext { handle, cluster: &cluster, tasks: &tasks, roles: &roles, stale_since: None },
+        &call,
+    )
+    .await
 }
 
 /// Checks the permission and resolves the caller's identity locally. Every agent that handles a request repeats this
 /// check.
-pub(super) fn admit(
+pub(super) fn authorize_request(
     handle: &Handle,
     operation: &Operation,
     request: &mut ApiRequest,
@@ -67,12 +72,12 @@ pub(super) fn admit(
 }
 
 /// Calls the handler of a permitted request.
-pub(super) async fn dispatch(operation: &Operation, at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(super) async fn dispatch(operation: &Operation, context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     match operation.route.handler {
-        Handler::Leader(handler) => handler(at, call).await,
-        Handler::State(read) => state::as_leader(at, call, read).await,
+        Handler::Leader(handler) => handler(context, call).await,
+        Handler::State(parser) => state::handle_on_leader(context, call, parser).await,
         // No agent of this version forwards such a request.
-        Handler::Agent(_) | Handler::Peer(_) => Err(refusal::no_path(call)),
+        Handler::Agent(_) | Handler::Peer(_) => Err(refusal::path_not_found(call)),
     }
 }
 
@@ -85,8 +90,8 @@ pub async fn respond_to_state_call(
     let operation = Operation::from_forwarded(request);
     let call = operation.call(request);
     let result = async {
-        let Handler::State(read) = operation.route.handler else { return Err(refusal::no_path(&call)) };
-        state::respond(service, &call, state::parse(&call, read)?, roles).await
+        let Handler::State(parser) = operation.route.handler else { return Err(refusal::path_not_found(&call)) };
+        state::respond(service, &call, state::parse(&call, parser)?, roles).await
     };
     result.await.unwrap_or_else(|error| error.response(&call))
 }

@@ -34,7 +34,7 @@ impl Listener {
                 Ok((Self::Tcp(listener), Addr::Tcp(addr)))
             }
             Addr::Unix(path) => {
-                if let Stale::Yes = stale(path)? {
+                if let SocketState::Stale = socket_state(path)? {
                     std::fs::remove_file(path)?;
                 }
                 Ok((Self::Unix(bind(path)?), addr.clone()))
@@ -48,7 +48,7 @@ pub fn check(addr: &Addr) -> io::Result<()> {
     match addr {
         Addr::Tcp(addr) => TcpListener::bind(addr).map(drop),
         Addr::Unix(path) => {
-            stale(path)?;
+            socket_state(path)?;
             let parent = path.parent().unwrap_or(Path::new("/"));
             if parent.is_dir() {
                 return rustix::fs::access(parent, rustix::fs::Access::WRITE_OK).map_err(io::Error::from);
@@ -59,16 +59,16 @@ pub fn check(addr: &Addr) -> io::Result<()> {
 }
 
 /// Whether an agent that exited left a socket behind.
-enum Stale {
-    Yes,
+enum SocketState {
+    Stale,
     /// There is no socket.
     Absent,
 }
 
-fn stale(path: &Path) -> io::Result<Stale> {
+fn socket_state(path: &Path) -> io::Result<SocketState> {
     let meta = match std::fs::symlink_metadata(path) {
         Ok(meta) => meta,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Stale::Absent),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(SocketState::Absent),
         Err(error) => return Err(error),
     };
     if !meta.file_type().is_socket() {
@@ -79,7 +79,7 @@ fn stale(path: &Path) -> io::Result<Stale> {
     }
     match UnixStream::connect(path) {
         Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens on it")),
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(Stale::Yes),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(SocketState::Stale),
         Err(error) => Err(error),
     }
 }

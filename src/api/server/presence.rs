@@ -15,7 +15,7 @@ use crate::handlers::error::error;
 use crate::routes::Operation;
 
 /// How long an inspection outlives its caller. A client that closed only its sending side still gets a quick plan.
-pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(10);
+pub(super) const DISCONNECT_GRACE: Duration = Duration::from_secs(10);
 
 /// Whether the client of one connection is still there. The connection and its requests share it.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +33,7 @@ impl Presence {
         self.0.closed.cancel();
     }
 
-    /// Records that the client's host has already been silent for [`ABSENCE_MAX`].
+    /// Records that the client's host has already been silent for [`DISCONNECT_GRACE`].
     pub(super) fn record_timed_out(&self) {
         self.0.has_timed_out.set(true);
         self.record_closed();
@@ -44,26 +44,26 @@ impl Presence {
         self.0.is_watched.get()
     }
 
-    /// Starts watching. The future completes when the client has been gone for [`ABSENCE_MAX`].
+    /// Starts watching. The future completes when the client has been gone for [`DISCONNECT_GRACE`].
     pub(super) fn watch(self) -> impl Future<Output = ()> {
         self.0.is_watched.set(true);
         async move {
             self.0.closed.cancelled().await;
             if !self.0.has_timed_out.get() {
-                sleep(ABSENCE_MAX).await;
+                sleep(DISCONNECT_GRACE).await;
             }
         }
     }
 }
 
-/// Completes when this member has been suspected or down for [`ABSENCE_MAX`]. A dead host closes no connection.
+/// Completes when this member has been suspected or down for [`DISCONNECT_GRACE`]. A dead host closes no connection.
 pub(super) async fn member_gone(handle: &Handle, member: &str) {
     let is_absent = |cluster: &Arc<ClusterSnapshot>| {
         cluster.view.members.iter().any(|it| it.id.as_str() == member && it.state != MemberState::Alive)
     };
     let mut cluster = handle.snapshots.cluster.clone();
     while cluster.wait_for(is_absent).await.is_ok() {
-        match timeout(ABSENCE_MAX, cluster.wait_for(|it| !is_absent(it))).await {
+        match timeout(DISCONNECT_GRACE, cluster.wait_for(|it| !is_absent(it))).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => return,
         }
@@ -73,6 +73,6 @@ pub(super) async fn member_gone(handle: &Handle, member: &str) {
 
 /// The response to an inspection whose caller is gone. Usually only the audit trail sees it.
 pub(super) fn abandoned_response(operation: &Operation, request_id: &str) -> ApiResponse {
-    let why = "the inspection was canceled because its caller disconnected";
-    error(StatusCode::CONFLICT, operation.route.shape, why, request_id)
+    let reason = "the inspection was canceled because its caller disconnected";
+    error(StatusCode::CONFLICT, operation.route.error_format, reason, request_id)
 }

@@ -9,18 +9,18 @@ use futures_util::future::OptionFuture;
 use quorate_agent::handle::{ApiRequest, ApiResponse};
 use quorate_base::clock;
 
-use super::answer::ServerResponse;
 use super::audited::PendingAuditLine;
 use super::body::BodyError;
 use super::follow::OpenStream;
+use super::response::ServerResponse;
 use super::snapshot::{Download, Transfer};
 use super::stream::{RequestGuard, TableEntry};
 use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
-use crate::handlers::call::AtAgent;
-use crate::handlers::error::{ApiError, Shape, error};
+use crate::handlers::call::AgentContext;
+use crate::handlers::error::{ApiError, ErrorFormat, error};
 use crate::handlers::refusal;
 use crate::handlers::time::rfc3339;
-use crate::routes::{Handler, Operation, Streamed};
+use crate::routes::{Handler, Operation, StreamKind};
 use crate::{ApiContext, USE_TOKEN_HEADER, ui};
 
 /// A streamed body that replaces a response's buffered body.
@@ -39,12 +39,12 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
 }
 
 async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
-    let busy = http.conn_data::<TableEntry>().map(TableEntry::busy);
+    let request_guard = http.conn_data::<TableEntry>().map(TableEntry::begin_request);
     let operation = Operation::parse(http.method().as_str(), http.path());
-    let count = |status| context.handle.metrics.http_request(operation.route.label, status);
+    let record_metric = |status| context.handle.metrics.http_request(operation.route.label, status);
     // If the guard rejects the request, it is rejected below like any other.
     if let Some(file) = ui::respond(&http).filter(|_| context.guard.check(&http).is_ok()) {
-        count(file.status().as_u16());
+        record_metric(file.status().as_u16());
         return file;
     }
     let request_id = new_request_id();
@@ -56,39 +56,39 @@ async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiC
         request_id: request_id.clone(),
         caller: caller::identify(&http, &context),
     };
-    let mut draft = PendingAuditLine::new(&context, &http, &operation, &request);
+    let mut audit_line = PendingAuditLine::new(&context, &http, &operation, &request);
     // A snapshot is too large to be read in advance.
     let (payload, upload) =
-        if operation.route.stream == Some(Streamed::Restore) { (None, Some(payload)) } else { (Some(payload), None) };
-    let accepted = accept(&http, payload, &context, &operation, request, busy.as_ref(), &mut draft).await;
+        if operation.route.stream == Some(StreamKind::Restore) { (None, Some(payload)) } else { (Some(payload), None) };
+    let accepted = accept(&http, payload, &context, &operation, request, request_guard.as_ref(), &mut audit_line).await;
     let transfer = |request| Transfer::new(&context.handle, &operation, request);
-    let (response, rest) = match (accepted, upload) {
+    let (response, streamed_body) = match (accepted, upload) {
         (Ok(request), Some(upload)) => {
-            (Box::pin(transfer(request).restore(upload, draft.take())).await, StreamedBody::Nothing)
+            (Box::pin(transfer(request).restore(upload, audit_line.take())).await, StreamedBody::Nothing)
         }
-        (Ok(request), None) if operation.route.stream == Some(Streamed::Save) => {
+        (Ok(request), None) if operation.route.stream == Some(StreamKind::Save) => {
             match Box::pin(transfer(request).save()).await {
                 Ok((head, download)) => (head, StreamedBody::Snapshot(Box::new(download))),
-                Err(refused) => (refused, StreamedBody::Nothing),
+                Err(rejection) => (rejection, StreamedBody::Nothing),
             }
         }
         (Ok(request), None) => {
-            let (response, stream) = dispatch(&http, &context, &operation, request, &mut draft).await;
+            let (response, stream) = dispatch(&http, &context, &operation, request, &mut audit_line).await;
             (response, stream.map_or(StreamedBody::Nothing, |stream| StreamedBody::Stream(Box::new(stream))))
         }
         (Err(response), _) => (response, StreamedBody::Nothing),
     };
-    draft.finish(&response.response).await;
+    audit_line.finish(&response.response).await;
     let status = response.response.status;
-    count(status);
+    record_metric(status);
     tracing::debug!(method = %http.method(), path = http.path(), status, request_id, "answered");
     let mut builder = write_head(&response);
-    if context.admin && !caller::is_local_administrator(&http, &context) {
+    if context.is_admin_socket && !caller::is_local_administrator(&http, &context) {
         builder.insert_header((USE_TOKEN_HEADER, "true"));
     }
-    match rest {
-        StreamedBody::Stream(stream) => builder.streaming(stream.into_stream(busy)),
-        StreamedBody::Snapshot(download) => builder.body(download.into_body(busy)),
+    match streamed_body {
+        StreamedBody::Stream(stream) => builder.streaming(stream.into_stream(request_guard)),
+        StreamedBody::Snapshot(download) => builder.body(download.into_body(request_guard)),
         StreamedBody::Nothing => builder.body(response.response.body),
     }
 }
@@ -108,37 +108,37 @@ async fn accept(
     context: &ApiContext,
     operation: &Operation,
     mut request: ApiRequest,
-    busy: Option<&RequestGuard>,
-    draft: &mut PendingAuditLine,
+    request_guard: Option<&RequestGuard>,
+    audit_line: &mut PendingAuditLine,
 ) -> Result<ApiRequest, ServerResponse> {
     let route = &operation.route;
-    let refuse = |status, why: &str| error(status, route.shape, why, &request.request_id);
-    let refuse_body = |why: BodyError| refuse(why.status(), &why.to_string());
-    context.guard.check(http).map_err(|why| refuse(StatusCode::FORBIDDEN, &why.to_string()))?;
+    let reject = |status, reason: &str| error(status, route.error_format, reason, &request.request_id);
+    let reject_body = |reason: BodyError| reject(reason.status(), &reason.to_string());
+    context.guard.check(http).map_err(|reason| reject(StatusCode::FORBIDDEN, &reason.to_string()))?;
     if *http.method() == Method::OPTIONS {
         return Err(ApiResponse { status: 200, content_type: String::new(), body: Vec::new() }.into());
     }
     if !operation.is_canonical {
         let call = operation.call(&request);
-        return Err(refusal::empty_part(&call).response(&call).into());
+        return Err(refusal::empty_segment(&call).response(&call).into());
     }
-    let checked = authentication::check_request(http, context, operation, &mut request.caller).await;
-    draft.set_caller(&request.caller);
-    if let Err(refused) = checked {
-        let retry_after = refused.retry_after();
-        let response = ApiError::from(refused).response(&operation.call(&request));
-        return Err(ServerResponse { response, retry_after, stale: None });
+    let auth_result = authentication::check_request(http, context, operation, &mut request.caller).await;
+    audit_line.set_caller(&request.caller);
+    if let Err(rejection) = auth_result {
+        let retry_after = rejection.retry_after();
+        let response = ApiError::from(rejection).response(&operation.call(&request));
+        return Err(ServerResponse { response, retry_after, stale_since: None });
     }
     if route.json_only {
-        body::is_json(http).map_err(refuse_body)?;
+        body::require_json(http).map_err(reject_body)?;
     }
     if let Some(payload) = payload.filter(|_| route.requires_leader()) {
-        request.body = body::read(http, payload, route.body).await.map_err(refuse_body)?;
+        request.body = body::read(http, payload, route.body_limits).await.map_err(reject_body)?;
     }
     if !operation.is_read_only {
-        busy.into_iter().for_each(RequestGuard::mark_as_write);
+        request_guard.into_iter().for_each(RequestGuard::mark_as_write);
     }
-    draft.begin(&request.body).await?;
+    audit_line.begin(&request.body).await?;
     Ok(request)
 }
 
@@ -148,15 +148,15 @@ async fn dispatch(
     context: &ApiContext,
     operation: &Operation,
     request: ApiRequest,
-    draft: &mut PendingAuditLine,
+    audit_line: &mut PendingAuditLine,
 ) -> (ServerResponse, Option<OpenStream>) {
     if let Handler::Agent(handler) = operation.route.handler {
-        let at = AtAgent { api: context, headers: http.headers() };
+        let agent_context = AgentContext { api: context, headers: http.headers() };
         let call = operation.call(&request);
-        return (handler(&at, &call).await.unwrap_or_else(|error| error.response(&call)).into(), None);
+        return (handler(&agent_context, &call).await.unwrap_or_else(|error| error.response(&call)).into(), None);
     }
     // Boxed because this is the largest future, and would otherwise increase the size of every request's future.
-    Box::pin(query_leader(http, context, operation, request, draft)).await
+    Box::pin(query_leader(http, context, operation, request, audit_line)).await
 }
 
 async fn query_leader(
@@ -164,12 +164,12 @@ async fn query_leader(
     context: &ApiContext,
     operation: &Operation,
     request: ApiRequest,
-    draft: &mut PendingAuditLine,
+    audit_line: &mut PendingAuditLine,
 ) -> (ServerResponse, Option<OpenStream>) {
     if !operation.is_read_only {
-        return (run_to_completion(http, context, operation.clone(), request, draft.take()).await, None);
+        return (run_to_completion(http, context, operation.clone(), request, audit_line.take()).await, None);
     }
-    if operation.route.stream == Some(Streamed::Wait) {
+    if operation.route.stream == Some(StreamKind::Wait) {
         return (super::wait::until_done(context, operation, &request).await, None);
     }
     if *http.method() == Method::GET
@@ -186,28 +186,29 @@ async fn run_to_completion(
     context: &ApiContext,
     operation: Operation,
     request: ApiRequest,
-    mut draft: PendingAuditLine,
+    mut audit_line: PendingAuditLine,
 ) -> ServerResponse {
     let (handle, mode, request_id) = (context.handle.clone(), context.follower_requests, request.request_id.clone());
-    let watched = http.conn_data::<TableEntry>().filter(|_| operation.is_inspection(&request));
-    let gone = OptionFuture::from(watched.map(|connection| connection.presence.clone().watch()));
+    let watched_connection = http.conn_data::<TableEntry>().filter(|_| operation.is_inspection(&request));
+    let disconnected = OptionFuture::from(watched_connection.map(|connection| connection.presence.clone().watch()));
     let work = actix_web::rt::spawn(async move {
         let request_id = request.request_id.clone();
         let response = tokio::select! {
             response = forward::resolve(&handle, mode, &operation, request) => response,
-            Some(()) = gone => presence::abandoned_response(&operation, &request_id).into(),
+            Some(()) = disconnected => presence::abandoned_response(&operation, &request_id).into(),
         };
-        draft.finish(&response.response).await;
+        audit_line.finish(&response.response).await;
         response
     });
     work.await.unwrap_or_else(|_| {
         // Unreachable: a panic aborts the process.
-        error(StatusCode::INTERNAL_SERVER_ERROR, Shape::WithId, "the request was aborted", &request_id).into()
+        error(StatusCode::INTERNAL_SERVER_ERROR, ErrorFormat::WithRequestId, "the request was aborted", &request_id)
+            .into()
     })
 }
 
-fn write_head(answer: &ServerResponse) -> HttpResponseBuilder {
-    let ServerResponse { response, retry_after, stale } = answer;
+fn write_head(server_response: &ServerResponse) -> HttpResponseBuilder {
+    let ServerResponse { response, retry_after, stale_since } = server_response;
     // The status and the type of a forwarded response come from another agent.
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut builder = HttpResponse::build(status);
@@ -219,12 +220,12 @@ fn write_head(answer: &ServerResponse) -> HttpResponseBuilder {
     if status == StatusCode::UNAUTHORIZED {
         builder.insert_header((header::WWW_AUTHENTICATE, "Bearer realm=\"quorate\""));
     }
-    if let Some(after) = *retry_after {
-        builder.insert_header((header::RETRY_AFTER, whole_seconds(after).to_string()));
+    if let Some(delay) = *retry_after {
+        builder.insert_header((header::RETRY_AFTER, whole_seconds(delay).to_string()));
     }
-    if let Some(since) = *stale {
-        builder.insert_header((stale::STALE, "true"));
-        builder.insert_header((stale::SINCE, rfc3339(since)));
+    if let Some(since) = *stale_since {
+        builder.insert_header((stale::STALE_HEADER, "true"));
+        builder.insert_header((stale::STALE_SINCE_HEADER, rfc3339(since)));
         let age = (clock::utc() - since).num_seconds().max(0);
         builder.insert_header((header::AGE, age.to_string()));
     }
@@ -235,8 +236,8 @@ fn write_head(answer: &ServerResponse) -> HttpResponseBuilder {
 }
 
 /// Rounds up, because clients would repeat their request without pause after `Retry-After: 0`.
-fn whole_seconds(after: Duration) -> u64 {
-    (after.as_secs() + u64::from(after.subsec_nanos() > 0)).max(1)
+fn whole_seconds(delay: Duration) -> u64 {
+    (delay.as_secs() + u64::from(delay.subsec_nanos() > 0)).max(1)
 }
 
 #[cfg(test)]

@@ -11,11 +11,11 @@ use quorate_base::clock;
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::answer::ServerResponse;
 use super::audited::PendingAuditLine;
+use super::response::ServerResponse;
 use super::stream::RequestGuard;
 use super::{forward, leader};
-use crate::handlers::error::{ApiError, Shape, error, message};
+use crate::handlers::error::{ApiError, ErrorFormat, error, message};
 use crate::handlers::query::flag;
 use crate::handlers::snapshot::{self, Step, TransferStart};
 use crate::routes::Operation;
@@ -39,49 +39,51 @@ impl Transfer {
     /// Handles `GET`. The snapshot follows the head of the response.
     pub(crate) async fn save(mut self) -> Result<(ServerResponse, Download), ServerResponse> {
         let stale = flag(self.operation.call(&self.request).query, "stale");
-        self.is_stale = stale.map_err(|why| why.response(&self.operation.call(&self.request)))?;
-        let (id, left) = self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|refused| {
-            let (status, why) = match (refused.status, ApiError::from_response(&refused)) {
-                (503 | 504, Some(why)) => (StatusCode::SERVICE_UNAVAILABLE, why),
-                (404, _) => (StatusCode::CONFLICT, ApiError::conflict("the leader is too old to save a snapshot")),
-                _ => return refused,
-            };
-            let advice = format!("{why}; -stale saves this agent's local copy");
-            ApiError::with_code(status, why.code(), advice).to_response(Shape::WithId, &self.request.request_id)
-        })?;
-        let head = ApiResponse { status: 200, content_type: snapshot::MEDIA.to_owned(), body: Vec::new() };
-        let (open, dropped) = oneshot::channel::<()>();
+        self.is_stale = stale.map_err(|cause| cause.response(&self.operation.call(&self.request)))?;
+        let (id, remaining_bytes) =
+            self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|rejection| {
+                let (status, cause) = match (rejection.status, ApiError::from_response(&rejection)) {
+                    (503 | 504, Some(cause)) => (StatusCode::SERVICE_UNAVAILABLE, cause),
+                    (404, _) => (StatusCode::CONFLICT, ApiError::conflict("the leader is too old to save a snapshot")),
+                    _ => return rejection,
+                };
+                let advice = format!("{cause}; -stale saves this agent's local copy");
+                ApiError::with_code(status, cause.code(), advice)
+                    .to_response(ErrorFormat::WithRequestId, &self.request.request_id)
+            })?;
+        let head = ApiResponse { status: 200, content_type: snapshot::MEDIA_TYPE.to_owned(), body: Vec::new() };
+        let (drop_guard, dropped) = oneshot::channel::<()>();
         let transfer = self.clone();
         actix_web::rt::spawn(async move {
             drop(dropped.await);
             drop(transfer.send_request(Step::EndSave(id), Vec::new()).await);
         });
-        Ok((head.into(), Download { transfer: self, id, left, _open: open }))
+        Ok((head.into(), Download { transfer: self, id, remaining_bytes, _drop_guard: drop_guard }))
     }
 
     /// Handles `PUT`. The restore is finalized and audited even if the client disconnects.
-    pub(crate) async fn restore(self, mut payload: Payload, mut draft: PendingAuditLine) -> ServerResponse {
+    pub(crate) async fn restore(self, mut payload: Payload, mut audit_line: PendingAuditLine) -> ServerResponse {
         let aborted = self.error(StatusCode::INTERNAL_SERVER_ERROR, "the request was aborted");
         let work = actix_web::rt::spawn(async move {
-            let response = self.upload(&mut payload).await.unwrap_or_else(|refused| refused);
-            draft.finish(&response).await;
+            let response = self.upload(&mut payload).await.unwrap_or_else(|rejection| rejection);
+            audit_line.finish(&response).await;
             // A client that is still sending would see a broken connection instead of the reason.
-            let rest = async { while let Some(Ok(_)) = payload.next().await {} };
-            drop(tokio::time::timeout(limits::BODY.timeout, rest).await);
+            let drain_body = async { while let Some(Ok(_)) = payload.next().await {} };
+            drop(tokio::time::timeout(limits::BODY.timeout, drain_body).await);
             response
         });
         work.await.unwrap_or(aborted).into()
     }
 
     async fn upload(&self, payload: &mut Payload) -> Result<ApiResponse, ApiResponse> {
-        let options = snapshot::options(self.operation.call(&self.request).query);
-        let options = options.map_err(|why| why.response(&self.operation.call(&self.request)))?;
+        let options = snapshot::parse_options(self.operation.call(&self.request).query);
+        let options = options.map_err(|cause| cause.response(&self.operation.call(&self.request)))?;
         let (id, epoch) = self.begin(Step::BeginRestore { force: options.force, min_epoch: options.min_epoch }).await?;
         let outcome = async {
             self.write(id, payload).await?;
             match self.send_request(Step::Commit(id), Vec::new()).await {
-                Err(refused) if !is_unanswered(&refused) => Err(refused),
-                _ => self.outcome(id, epoch).await,
+                Err(rejection) if !is_leader_unavailable(&rejection) => Err(rejection),
+                _ => self.wait_for_outcome(id, epoch).await,
             }
         };
         let outcome = outcome.await;
@@ -92,22 +94,31 @@ impl Transfer {
     }
 
     async fn write(&self, id: u64, payload: &mut Payload) -> Result<(), ApiResponse> {
-        let mut piece = Vec::new();
+        let mut buffer = Vec::new();
         loop {
             let chunk = tokio::time::timeout(limits::SNAPSHOT_BODY.timeout, payload.next()).await;
             let chunk = chunk.map_err(|_| {
                 self.error(StatusCode::REQUEST_TIMEOUT, "the rest of the snapshot did not arrive; nothing has changed")
             })?;
-            let chunk = chunk.transpose().map_err(|why| {
-                self.error(StatusCode::BAD_REQUEST, &format!("the snapshot is truncated ({why}); nothing has changed"))
+            let chunk = chunk.transpose().map_err(|cause| {
+                self.error(
+                    StatusCode::BAD_REQUEST,
+                    &format!("the snapshot is truncated ({cause}); nothing has changed"),
+                )
             })?;
-            piece.extend_from_slice(chunk.as_deref().unwrap_or_default());
-            while piece.len() >= CHUNK_SIZE || chunk.is_none() && !piece.is_empty() {
-                let rest = piece.split_off(piece.len().min(CHUNK_SIZE));
-                self.send_request(Step::Write(id), std::mem::replace(&mut piece, rest)).await.map_err(|refused| {
-                    let text = "the leader was lost during the transfer; nothing has changed: try again";
-                    if is_unanswered(&refused) { self.error(StatusCode::SERVICE_UNAVAILABLE, text) } else { refused }
-                })?;
+            buffer.extend_from_slice(chunk.as_deref().unwrap_or_default());
+            while buffer.len() >= CHUNK_SIZE || chunk.is_none() && !buffer.is_empty() {
+                let remainder = buffer.split_off(buffer.len().min(CHUNK_SIZE));
+                self.send_request(Step::Write(id), std::mem::replace(&mut buffer, remainder)).await.map_err(
+                    |rejection| {
+                        let text = "the leader was lost during the transfer; nothing has changed: try again";
+                        if is_leader_unavailable(&rejection) {
+                            self.error(StatusCode::SERVICE_UNAVAILABLE, text)
+                        } else {
+                            rejection
+                        }
+                    },
+                )?;
             }
             if chunk.is_none() {
                 return Ok(());
@@ -116,12 +127,14 @@ impl Transfer {
     }
 
     /// Waits for the next leader, which has completed the restore or never will.
-    async fn outcome(&self, id: u64, epoch: u64) -> Result<ApiResponse, ApiResponse> {
-        let until = clock::now().mono + limits::COMMAND_TIMEOUT;
-        while clock::now().mono < until {
+    async fn wait_for_outcome(&self, id: u64, epoch: u64) -> Result<ApiResponse, ApiResponse> {
+        let deadline = clock::now().mono + limits::COMMAND_TIMEOUT;
+        while clock::now().mono < deadline {
             match self.send_request(Step::Outcome(id, epoch), Vec::new()).await {
-                Err(refused) if is_unanswered(&refused) => tokio::time::sleep(limits::STREAM_PAUSE).await,
-                known => return known,
+                Err(rejection) if is_leader_unavailable(&rejection) => {
+                    tokio::time::sleep(limits::STREAM_POLL_MIN).await
+                }
+                result => return result,
             }
         }
         let text = "no leader confirmed the restore; the next leader will have all of it or none. If it succeeded, \
@@ -131,25 +144,25 @@ impl Transfer {
 
     /// Sends the first step, waiting for any election in progress.
     async fn begin(&self, step: Step) -> Result<TransferStart, ApiResponse> {
-        let until = clock::now().mono + limits::NEXT_LEADER_TIMEOUT;
+        let deadline = clock::now().mono + limits::NEXT_LEADER_TIMEOUT;
         let response = loop {
             match self.send_request(step, Vec::new()).await {
-                Err(refused) if is_unanswered(&refused) && clock::now().mono < until => {
-                    tokio::time::sleep(limits::RETRY_PAUSE).await;
+                Err(rejection) if is_leader_unavailable(&rejection) && clock::now().mono < deadline => {
+                    tokio::time::sleep(limits::RETRY_DELAY).await;
                 }
                 response => break response?,
             }
         };
-        serde_json::from_slice(&response.body).map_err(|why| self.error(StatusCode::BAD_GATEWAY, &why.to_string()))
+        serde_json::from_slice(&response.body).map_err(|cause| self.error(StatusCode::BAD_GATEWAY, &cause.to_string()))
     }
 
     async fn send_request(&self, step: Step, body: Vec<u8>) -> Result<ApiResponse, ApiResponse> {
         let (path, query) = (self.operation.call(&self.request).path, serde_json::to_string(&step).unwrap_or_default());
         let mut request = ApiRequest { target: format!("{path}?{query}"), body, ..self.request.clone() };
         let response = if self.is_stale {
-            let admitted = leader::admit(&self.handle, &self.operation, &mut request);
+            let admission = leader::authorize_request(&self.handle, &self.operation, &mut request);
             let call = self.operation.call(&request);
-            admitted.map_err(|refused| ApiError::from(refused).response(&call))?;
+            admission.map_err(|rejection| ApiError::from(rejection).response(&call))?;
             snapshot::respond(&self.handle, &call).await.map_err(|error| error.response(&call))?
         } else {
             forward::resolve(&self.handle, FollowerRequests::Forward, &self.operation, request).await.response
@@ -158,11 +171,11 @@ impl Transfer {
     }
 
     fn error(&self, status: StatusCode, text: &str) -> ApiResponse {
-        error(status, Shape::WithId, text, &self.request.request_id)
+        error(status, ErrorFormat::WithRequestId, text, &self.request.request_id)
     }
 }
 
-fn is_unanswered(response: &ApiResponse) -> bool {
+fn is_leader_unavailable(response: &ApiResponse) -> bool {
     matches!(response.status, 503 | 504)
 }
 
@@ -171,35 +184,35 @@ fn is_unanswered(response: &ApiResponse) -> bool {
 pub(crate) struct Download {
     transfer: Transfer,
     id: u64,
-    left: u64,
+    remaining_bytes: u64,
     /// Dropping this notifies the agent that holds the snapshot to release it.
-    _open: oneshot::Sender<()>,
+    _drop_guard: oneshot::Sender<()>,
 }
 
 impl Download {
     /// Returns a body with a known length, so that clients can detect a failed transfer.
     pub(crate) fn into_body(
         self,
-        busy: Option<RequestGuard>,
+        request_guard: Option<RequestGuard>,
     ) -> SizedStream<impl Stream<Item = std::io::Result<Bytes>>> {
-        let size = self.left;
-        let pieces = futures_util::stream::try_unfold((self, busy), async |(mut download, busy)| {
-            Ok(download.next().await?.map(|chunk| (chunk, (download, busy))))
+        let size = self.remaining_bytes;
+        let chunks = futures_util::stream::try_unfold((self, request_guard), async |(mut download, request_guard)| {
+            Ok(download.next().await?.map(|chunk| (chunk, (download, request_guard))))
         });
-        SizedStream::new(size, pieces)
+        SizedStream::new(size, chunks)
     }
 
     async fn next(&mut self) -> std::io::Result<Option<Bytes>> {
-        if self.left == 0 {
+        if self.remaining_bytes == 0 {
             return Ok(None);
         }
         match self.transfer.send_request(Step::Read(self.id), Vec::new()).await {
             Ok(chunk) if !chunk.body.is_empty() => {
-                self.left = self.left.saturating_sub(chunk.body.len() as u64);
+                self.remaining_bytes = self.remaining_bytes.saturating_sub(chunk.body.len() as u64);
                 Ok(Some(chunk.body.into()))
             }
-            Ok(refused) | Err(refused) => {
-                let reason = message(&refused.body).unwrap_or_default();
+            Ok(rejection) | Err(rejection) => {
+                let reason = message(&rejection.body).unwrap_or_default();
                 warn!(reason, "snapshot transfer failed");
                 Err(std::io::Error::other(reason))
             }

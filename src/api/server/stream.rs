@@ -15,11 +15,11 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
 use super::connections::{Id, Phase, Table};
-use super::presence::{ABSENCE_MAX, Presence};
+use super::presence::{DISCONNECT_GRACE, Presence};
 use crate::limits;
 
 /// The response to a request whose head is too long.
-const TOO_LONG: &[u8] =
+const HEAD_TOO_LARGE_RESPONSE: &[u8] =
     b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
 /// An accepted connection, with or without TLS.
@@ -59,8 +59,8 @@ impl TableEntry {
         clock::now().mono
     }
 
-    pub(crate) fn set(&self, phase: Phase) {
-        self.table.borrow_mut().set(self.id, phase, Self::now());
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        self.table.borrow_mut().set_phase(self.id, phase, Self::now());
     }
 
     fn phase(&self) -> Option<Phase> {
@@ -68,9 +68,9 @@ impl TableEntry {
     }
 
     /// Marks the connection as busy until the returned value is dropped.
-    pub(crate) fn busy(&self) -> RequestGuard {
+    pub(crate) fn begin_request(&self) -> RequestGuard {
         self.in_head.set(false);
-        self.set(Phase::Reading);
+        self.set_phase(Phase::ReadRequest);
         RequestGuard(self.clone())
     }
 }
@@ -82,14 +82,14 @@ pub(crate) struct RequestGuard(TableEntry);
 impl RequestGuard {
     /// Marks the request as a fully received write.
     pub(crate) fn mark_as_write(&self) {
-        self.0.set(Phase::Changing);
+        self.0.set_phase(Phase::WriteRequest);
     }
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.in_head.set(true);
-        self.0.set(Phase::Idle);
+        self.0.set_phase(Phase::Idle);
     }
 }
 
@@ -98,7 +98,7 @@ impl Drop for RequestGuard {
 pub(crate) struct TrackedStream {
     stream: Stream,
     table_entry: TableEntry,
-    head: Head,
+    head: HeadScanner,
     /// Whether the table records that the client is not reading.
     is_blocked: bool,
     /// Whether the kernel probes the client, as [`Presence::is_watched`] asks.
@@ -106,9 +106,9 @@ pub(crate) struct TrackedStream {
 }
 
 impl TrackedStream {
-    pub(crate) fn new(stream: Stream, place: TableEntry) -> Self {
-        place.set(Phase::New);
-        Self { stream, table_entry: place, head: Head::default(), is_blocked: false, is_probed: false }
+    pub(crate) fn new(stream: Stream, table_entry: TableEntry) -> Self {
+        table_entry.set_phase(Phase::New);
+        Self { stream, table_entry, head: HeadScanner::default(), is_blocked: false, is_probed: false }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -125,11 +125,11 @@ impl TrackedStream {
             return Ok(());
         }
         if matches!(self.table_entry.phase(), Some(Phase::New | Phase::Idle)) {
-            self.head = Head::default();
-            self.table_entry.set(Phase::Head);
+            self.head = HeadScanner::default();
+            self.table_entry.set_phase(Phase::Head);
         }
-        let over = self.head.take(bytes);
-        if over {
+        let is_complete = self.head.feed(bytes);
+        if is_complete {
             self.table_entry.in_head.set(false);
         }
         if self.head.bytes > limits::HEAD_BYTES { Err(()) } else { Ok(()) }
@@ -148,14 +148,14 @@ impl TrackedStream {
             && !std::mem::replace(&mut self.is_probed, true)
             && let Some(stream) = self.stream.tcp()
         {
-            probe_peer(stream, ABSENCE_MAX);
+            probe_peer(stream, DISCONNECT_GRACE);
         }
     }
 
-    fn record_write(&mut self, outcome: &Poll<io::Result<usize>>, offered: usize) {
+    fn record_write(&mut self, outcome: &Poll<io::Result<usize>>, buffer_len: usize) {
         let blocked = match outcome {
             Poll::Pending => true,
-            Poll::Ready(Ok(taken)) if *taken == offered => false,
+            Poll::Ready(Ok(written)) if *written == buffer_len => false,
             Poll::Ready(Ok(_)) => return,
             Poll::Ready(Err(error)) => return self.record_error(error),
         };
@@ -172,26 +172,26 @@ impl Drop for TrackedStream {
         if self.table_entry.phase().is_none()
             && let Some(stream) = self.stream.tcp()
         {
-            let _refused = sockopt::set_socket_linger(stream, Some(Duration::ZERO));
+            let _ignored = sockopt::set_socket_linger(stream, Some(Duration::ZERO));
         }
     }
 }
 
 /// Measures a request head (the request line and headers) as it arrives.
 #[derive(Debug, Default)]
-struct Head {
+struct HeadScanner {
     bytes: usize,
-    last: [u8; 4],
+    last_bytes: [u8; 4],
 }
 
-impl Head {
+impl HeadScanner {
     /// Counts bytes up to the empty line that ends the head. Returns whether that line has arrived.
-    fn take(&mut self, bytes: &[u8]) -> bool {
+    fn feed(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
             self.bytes += 1;
-            self.last = [self.last[1], self.last[2], self.last[3], *byte];
+            self.last_bytes = [self.last_bytes[1], self.last_bytes[2], self.last_bytes[3], *byte];
             // A line may end without the carriage return.
-            if matches!(self.last, [b'\r', b'\n', b'\r', b'\n'] | [.., b'\n', b'\n']) {
+            if matches!(self.last_bytes, [b'\r', b'\n', b'\r', b'\n'] | [.., b'\n', b'\n']) {
                 return true;
             }
         }
@@ -201,7 +201,7 @@ impl Head {
 
 impl AsyncRead for TrackedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
+        let filled_before = buf.filled().len();
         let outcome = match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
@@ -210,16 +210,16 @@ impl AsyncRead for TrackedStream {
         if let Poll::Ready(Err(error)) = &outcome {
             self.record_error(error);
         }
-        let new = buf.filled().get(before..).unwrap_or_default();
-        if outcome.is_ready() && new.is_empty() && buf.remaining() > 0 {
+        let new_bytes = buf.filled().get(filled_before..).unwrap_or_default();
+        if outcome.is_ready() && new_bytes.is_empty() && buf.remaining() > 0 {
             self.table_entry.presence.record_closed();
         }
-        if !new.is_empty() && self.on_received(new).is_err() {
-            buf.set_filled(before);
+        if !new_bytes.is_empty() && self.on_received(new_bytes).is_err() {
+            buf.set_filled(filled_before);
             // Nothing else is being written, because the request has not begun. Do not wait if the response cannot be
             // sent immediately.
-            let _told = self.as_mut().poll_write(cx, TOO_LONG);
-            let _told = self.as_mut().poll_flush(cx);
+            let _ignored = self.as_mut().poll_write(cx, HEAD_TOO_LARGE_RESPONSE);
+            let _ignored = self.as_mut().poll_flush(cx);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "the request's head is too long")));
         }
         outcome
@@ -264,12 +264,12 @@ mod tests {
     fn a_head_ends_with_an_empty_line_wherever_it_is_cut() {
         let text = b"GET / HTTP/1.1\r\nhost: a\r\n\r\nbody";
         for cut in 0..text.len() {
-            let mut head = Head::default();
-            let over = head.take(&text[..cut]) || head.take(&text[cut..]);
-            assert!(over, "{cut}");
+            let mut head = HeadScanner::default();
+            let is_complete = head.feed(&text[..cut]) || head.feed(&text[cut..]);
+            assert!(is_complete, "{cut}");
             assert_eq!(head.bytes, text.len() - 4, "{cut}");
         }
-        assert!(Head::default().take(b"GET / HTTP/1.1\nhost: a\n\n"));
-        assert!(!Head::default().take(b"GET / HTTP/1.1\r\nhost: a\r\n"));
+        assert!(HeadScanner::default().feed(b"GET / HTTP/1.1\nhost: a\n\n"));
+        assert!(!HeadScanner::default().feed(b"GET / HTTP/1.1\r\nhost: a\r\n"));
     }
 }

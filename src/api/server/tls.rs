@@ -19,7 +19,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 /// How often the certificate files are checked for changes.
-const RENEWAL_CHECK: Duration = Duration::from_secs(5);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Logs a failed handshake. A rejected client certificate is a warning, because TLS cannot report the details to the
 /// client. Any client can trigger one, so warnings are limited to one per second.
@@ -39,9 +39,9 @@ pub(super) fn report_failed_handshake(error: &std::io::Error, client: Option<Soc
 type FileVersions = (Option<(u64, u64, i64, i64)>, Option<(u64, u64, i64, i64)>);
 
 fn file_versions(tls: &Tls) -> FileVersions {
-    let of =
+    let version_of =
         |path: &Path| fs::metadata(path).map(|meta| (meta.ino(), meta.size(), meta.mtime(), meta.mtime_nsec())).ok();
-    (of(&tls.cert), of(&tls.key))
+    (version_of(&tls.cert), version_of(&tls.key))
 }
 
 /// The certificate and key of the API. Each handshake checks whether the files have changed, so a renewed certificate
@@ -56,15 +56,15 @@ pub(crate) struct ReloadingCertificate {
 impl ReloadingCertificate {
     /// Reads the files, and returns a server configuration that follows their changes.
     pub(crate) fn load(tls: &Tls, metrics: Arc<dyn MetricsText>) -> Result<(ServerConfig, Arc<Self>), TlsError> {
-        let (stamp, pair) = (file_versions(tls), Arc::new(tls.load_key_pair()?));
-        let served = Arc::new(Self { tls: tls.clone(), current: Mutex::new((stamp, Arc::clone(&pair))), metrics });
-        served.publish_expiry(&pair);
-        Ok((tls.server_config(served.clone())?, served))
+        let (versions, pair) = (file_versions(tls), Arc::new(tls.load_key_pair()?));
+        let resolver = Arc::new(Self { tls: tls.clone(), current: Mutex::new((versions, Arc::clone(&pair))), metrics });
+        resolver.publish_expiry(&pair);
+        Ok((tls.server_config(resolver.clone())?, resolver))
     }
 
     fn publish_expiry(&self, pair: &CertifiedKey) {
-        if let Some(ends) = pair.cert.first().and_then(|certificate| not_after(certificate)) {
-            self.metrics.api_certificate(ends);
+        if let Some(expires_at) = pair.cert.first().and_then(|certificate| not_after(certificate)) {
+            self.metrics.set_api_certificate_expiry(expires_at);
         }
     }
 
@@ -72,7 +72,7 @@ impl ReloadingCertificate {
     /// Never returns.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(RENEWAL_CHECK).await;
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             self.reload_if_changed();
         }
     }
@@ -81,10 +81,10 @@ impl ReloadingCertificate {
     fn reload_if_changed(&self) -> Arc<CertifiedKey> {
         // The pair is complete even if a thread panicked while it held the lock.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let stamp = file_versions(&self.tls);
-        if current.0 != stamp {
+        let versions = file_versions(&self.tls);
+        if current.0 != versions {
             // Record the file versions even if the files are unusable, so that each change logs only one warning.
-            current.0 = stamp;
+            current.0 = versions;
             match self.tls.load_key_pair() {
                 Ok(pair) => {
                     self.publish_expiry(&pair);

@@ -7,8 +7,8 @@ use quorate_agent::handle::ApiRequest;
 use quorate_base::clock;
 use quorate_core::definition::duration;
 
-use super::answer::ServerResponse;
 use super::forward;
+use super::response::ServerResponse;
 use crate::bodies::WaitBody;
 use crate::handlers::error::{ApiError, message};
 use crate::handlers::wait::response;
@@ -16,42 +16,50 @@ use crate::routes::Operation;
 use crate::{ApiContext, limits};
 
 /// The polling interval.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum timeout. Sources need time to respond, so a shorter wait could never succeed.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// Returns when the wait completes, is rejected or times out, or when this agent stops.
 pub(super) async fn until_done(context: &ApiContext, operation: &Operation, request: &ApiRequest) -> ServerResponse {
     let call = operation.call(request);
-    let timeout = match call.value("timeout").map_or(Ok(limits::WAIT_DEFAULT), |text| duration::parse(&text)) {
+    let timeout = match call.query_param("timeout").map_or(Ok(limits::WAIT_DEFAULT), |text| duration::parse(&text)) {
         Ok(timeout) => timeout.max(TIMEOUT_MIN),
-        Err(why) => return ApiError::invalid(format!("timeout must be like 90s or 2m: {why}")).response(&call).into(),
+        Err(error) => {
+            return ApiError::invalid(format!("timeout must be like 90s or 2m: {error}")).response(&call).into();
+        }
     };
     let deadline = clock::now().mono.saturating_add(timeout);
-    let id = call.value("resume").unwrap_or_else(|| call.id());
-    let mut last = WaitBody { request_id: call.id(), id, ..WaitBody::default() };
+    let id = call.query_param("resume").unwrap_or_else(|| call.id());
+    let mut last_body = WaitBody { request_id: call.id(), id, ..WaitBody::default() };
     loop {
-        let answer =
-            forward::resolve(&context.handle, context.follower_requests, operation, next_poll_request(request, &last))
-                .await;
-        match serde_json::from_slice::<WaitBody>(&answer.response.body) {
+        let poll_response = forward::resolve(
+            &context.handle,
+            context.follower_requests,
+            operation,
+            next_poll_request(request, &last_body),
+        )
+        .await;
+        match serde_json::from_slice::<WaitBody>(&poll_response.response.body) {
             // A new leader may never have seen an instance that the previous leader removed.
-            Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
-            Err(_) if matches!(answer.response.status, 503 | 504) => last.unanswered = message(&answer.response.body),
-            Err(_) => return answer,
+            Ok(body) => last_body = WaitBody { seen: body.seen.max(last_body.seen), ..body },
+            Err(_) if matches!(poll_response.response.status, 503 | 504) => {
+                last_body.unanswered = message(&poll_response.response.body)
+            }
+            Err(_) => return poll_response,
         }
-        if last.done || clock::now().mono >= deadline || context.shutdown.is_cancelled() {
-            return response(&last).into();
+        if last_body.done || clock::now().mono >= deadline || context.shutdown.is_cancelled() {
+            return response(&last_body).into();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Builds the next poll request. Once the instance is found, the wait ID carries that fact to a new leader.
-fn next_poll_request(request: &ApiRequest, last: &WaitBody) -> ApiRequest {
+fn next_poll_request(request: &ApiRequest, last_body: &WaitBody) -> ApiRequest {
     let mut request = request.clone();
-    if last.seen == Some(true) {
-        request.target = format!("{}&resume={}", request.target, utf8_percent_encode(&last.id, NON_ALPHANUMERIC));
+    if last_body.seen == Some(true) {
+        request.target = format!("{}&resume={}", request.target, utf8_percent_encode(&last_body.id, NON_ALPHANUMERIC));
     }
     request
 }

@@ -6,7 +6,7 @@ use chrono::DateTime;
 use quorate_core::definition::{Site, SourceId};
 use quorate_core::task::RunId;
 use quorate_core::task::report::{ActiveRun, RunResult, Status};
-use quorate_core::task::sync::Behind;
+use quorate_core::task::sync::OutOfSync;
 
 use super::*;
 
@@ -85,7 +85,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         trigger,
         cancelled_by: None,
         tickets: Vec::new(),
-        changed: None,
+        input_changes: None,
         agent: None,
         revision_number: None,
     });
@@ -96,7 +96,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         events: results.map(|result| RunEvent::new(id, result, "schedule", 1, now)).collect(),
         activity: if run.is_some() { Activity::Running(now) } else { Activity::Idle },
         obstacles,
-        behind: reason.map(|reason| Behind { since: now, reason, is_overdue: false, warning: None }),
+        out_of_sync: reason.map(|reason| OutOfSync { since: now, reason, is_overdue: false, warning: None }),
         source: String::new(),
         providers: Vec::new(),
         next_run: facts.contains("scheduled").then_some(now),

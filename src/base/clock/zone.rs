@@ -24,25 +24,25 @@ pub fn local_zone() -> LocalZone {
     let now = super::wall();
     let months = (1..=12).filter_map(|month| Utc.with_ymd_and_hms(now.year(), month, 1, 0, 0, 0).single());
     let offsets: Vec<i32> = months.map(|at| at.with_timezone(&Local).offset().fix().local_minus_utc()).collect();
-    let by_offset =
+    let offset_name =
         if offsets.iter().all(|offset| *offset == 0) { "UTC".to_owned() } else { format!("UTC{}", now.offset()) };
     let Some((source, name, is_readable)) = configured_zone(std::env::var_os("TZ").as_deref()) else {
-        return LocalZone { name: by_offset, offsets, problem: None };
+        return LocalZone { name: offset_name, offsets, problem: None };
     };
-    let known = Zone::named(&name);
+    let builtin_zone = Zone::from_name(&name);
     // UTC needs no data.
-    if is_readable || by_offset == "UTC" && known.as_ref().is_some_and(is_utc) {
+    if is_readable || offset_name == "UTC" && builtin_zone.as_ref().is_some_and(is_utc) {
         return LocalZone { name, offsets, problem: None };
     }
-    let fix = match known {
+    let fix = match builtin_zone {
         Some(zone) => format!("set timezone = {:?} in the configuration, which needs no zone data", zone.name()),
         None => "correct it, or set a zone such as timezone = \"Europe/Berlin\" in the configuration".to_owned(),
     };
     let problem = format!(
         "{source} specifies the time zone {name:?}, which this machine does not have, so schedules without a \
-         `timezone` use {by_offset}: {fix}"
+         `timezone` use {offset_name}: {fix}"
     );
-    LocalZone { name: by_offset, offsets, problem: Some(problem) }
+    LocalZone { name: offset_name, offsets, problem: Some(problem) }
 }
 
 /// Returns where the zone is configured, its name, and whether it can be loaded. Returns `None` if it has no name.

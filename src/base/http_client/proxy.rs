@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use reqwest::Url;
 
-const FALLBACK: [&str; 2] = ["ALL_PROXY", "all_proxy"];
+const FALLBACK_VARIABLES: [&str; 2] = ["ALL_PROXY", "all_proxy"];
 const SOCKS_PORT: u16 = 1080;
 
 /// The proxy settings from the environment.
@@ -50,7 +50,7 @@ impl Proxy {
 
     /// Whether the proxy is used only when a direct connection fails.
     pub(super) fn is_fallback(&self) -> bool {
-        self.variable.is_some_and(|variable| FALLBACK.contains(&variable))
+        self.variable.is_some_and(|variable| FALLBACK_VARIABLES.contains(&variable))
     }
 }
 
@@ -90,15 +90,15 @@ enum Hosts {
 impl Proxies {
     /// Parses the proxy variables. `read` returns a variable's value, or an empty string if it is unset.
     pub(super) fn from_variables(read: impl Fn(&str) -> String) -> Self {
-        let first = |names: [&'static str; 2]| {
+        let first_set = |names: [&'static str; 2]| {
             names.into_iter().map(|name| (name, read(name))).find(|(_, value)| !value.trim().is_empty())
         };
         let proxy = |names| {
-            let (variable, value) = first(names)?;
+            let (variable, value) = first_set(names)?;
             Proxy::parse(&value, Some(variable))
         };
-        let fallback = || proxy(FALLBACK).filter(|proxy| proxy.url.scheme().starts_with("http"));
-        let exceptions = first(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
+        let fallback = || proxy(FALLBACK_VARIABLES).filter(|proxy| proxy.url.scheme().starts_with("http"));
+        let exceptions = first_set(["NO_PROXY", "no_proxy"]).map(|(_, list)| list.to_lowercase()).unwrap_or_default();
         Self {
             http: proxy(["HTTP_PROXY", "http_proxy"]).or_else(fallback),
             https: proxy(["HTTPS_PROXY", "https_proxy"]).or_else(fallback),
@@ -110,10 +110,10 @@ impl Proxies {
     pub(super) fn for_url(&self, url: &Url) -> Option<&Proxy> {
         let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?;
         let (host, port) = (url.host_str()?, url.port_or_known_default());
-        let address = address(host);
+        let address = parse_ip(host);
         let is_loopback = address
             .map_or_else(|| is_in_domain("localhost", host.trim_end_matches('.')), |address| address.is_loopback());
-        let is_exception = |it: &Exception| (it.port.is_none() || it.port == port) && it.hosts.contain(host, address);
+        let is_exception = |it: &Exception| (it.port.is_none() || it.port == port) && it.hosts.contains(host, address);
         (!is_loopback && !self.exceptions.iter().any(is_exception)).then_some(proxy)
     }
 }
@@ -124,14 +124,14 @@ impl Exception {
         if entry == "*" {
             return Some(Self { hosts: Hosts::All, port: None });
         }
-        if let Some((first, bits)) = entry.split_once('/') {
-            return Some(Self { hosts: Hosts::Network(address(first)?, bits.parse().ok()?), port: None });
+        if let Some((network, bits)) = entry.split_once('/') {
+            return Some(Self { hosts: Hosts::Network(parse_ip(network)?, bits.parse().ok()?), port: None });
         }
         let (host, port) = match entry.rsplit_once(':') {
-            Some((host, port)) if address(entry).is_none() => (host, Some(port.parse().ok()?)),
+            Some((host, port)) if parse_ip(entry).is_none() => (host, Some(port.parse().ok()?)),
             _ => (entry, None),
         };
-        let hosts = match (address(host), host.strip_prefix("*.").or_else(|| host.strip_prefix('.'))) {
+        let hosts = match (parse_ip(host), host.strip_prefix("*.").or_else(|| host.strip_prefix('.'))) {
             (Some(address), _) => Hosts::Network(address, if address.is_ipv4() { 32 } else { 128 }),
             (None, Some(domain)) => Hosts::Subdomains(ascii_domain(domain)?),
             (None, None) => Hosts::Domain(ascii_domain(host)?),
@@ -142,14 +142,14 @@ impl Exception {
 
 impl Hosts {
     /// Whether the host matches. `address` is set if the host is an IP address. Names are not resolved.
-    fn contain(&self, host: &str, address: Option<IpAddr>) -> bool {
+    fn contains(&self, host: &str, address: Option<IpAddr>) -> bool {
         match (self, address) {
             (Self::All, _) => true,
-            (Self::Network(IpAddr::V4(first), bits), Some(IpAddr::V4(own))) => {
-                (first.to_bits() ^ own.to_bits()).leading_zeros() >= *bits
+            (Self::Network(IpAddr::V4(network), bits), Some(IpAddr::V4(ip))) => {
+                (network.to_bits() ^ ip.to_bits()).leading_zeros() >= *bits
             }
-            (Self::Network(IpAddr::V6(first), bits), Some(IpAddr::V6(own))) => {
-                (first.to_bits() ^ own.to_bits()).leading_zeros() >= *bits
+            (Self::Network(IpAddr::V6(network), bits), Some(IpAddr::V6(ip))) => {
+                (network.to_bits() ^ ip.to_bits()).leading_zeros() >= *bits
             }
             (Self::Domain(domain), None) => is_in_domain(domain, host),
             (Self::Subdomains(domain), None) => is_in_domain(domain, host) && domain != host,
@@ -160,10 +160,10 @@ impl Hosts {
 
 /// Whether `host` is `domain` or one of its subdomains.
 fn is_in_domain(domain: &str, host: &str) -> bool {
-    host.strip_suffix(domain).is_some_and(|front| front.is_empty() || front.ends_with('.'))
+    host.strip_suffix(domain).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
 }
 
-pub(super) fn address(host: &str) -> Option<IpAddr> {
+pub(super) fn parse_ip(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 

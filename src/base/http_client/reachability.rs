@@ -20,29 +20,29 @@ impl Reachability {
 
     /// Whether the server is directly reachable, or `None` if it has not been probed.
     pub(super) fn is_direct(&self, url: &Url) -> Option<bool> {
-        self.known().get(&server(url)).copied()
+        self.cache().get(&host_and_port(url)).copied()
     }
 
     /// Tries a direct connection, and returns whether it works.
     pub(super) async fn probe(&self, url: &Url) -> bool {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(server(url))).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(host_and_port(url))).await;
         let is_direct = matches!(connected, Ok(Ok(_)));
-        self.known().insert(server(url), is_direct);
+        self.cache().insert(host_and_port(url), is_direct);
         is_direct
     }
 
     /// Assumes that a redirect target is reached the same way as the redirecting server.
-    pub(super) fn redirect(&self, from: &Url, to: &Url) {
+    pub(super) fn record_redirect(&self, from: &Url, to: &Url) {
         if let Some(is_direct) = self.is_direct(from) {
-            self.known().insert(server(to), is_direct);
+            self.cache().insert(host_and_port(to), is_direct);
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn server(url: &Url) -> String {
+fn host_and_port(url: &Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
 }

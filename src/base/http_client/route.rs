@@ -9,7 +9,7 @@ use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use rustls::pki_types::ServerName;
 
-use super::proxy::{Proxy, address};
+use super::proxy::{Proxy, parse_ip};
 use crate::tls::ExpectedAddress;
 
 /// How to reach one server: its address, its TLS server name and its proxy.
@@ -40,16 +40,16 @@ impl Route {
         let Some(name) = server_name.filter(|name| !name.is_empty() && route.server.scheme() == "https") else {
             return Ok(route);
         };
-        let mut named = route.server.clone();
-        if let Some(address) = address(name) {
+        let mut aliased_url = route.server.clone();
+        if let Some(address) = parse_ip(name) {
             route.expected_address = Some(address);
-        } else if let Err(why) = named.set_host(Some(name)) {
-            return Err(RouteError::ServerName(name.to_owned(), why.to_string()));
-        } else if named.domain().is_some() {
-            route.base = named;
+        } else if let Err(error) = aliased_url.set_host(Some(name)) {
+            return Err(RouteError::ServerName(name.to_owned(), error.to_string()));
+        } else if aliased_url.domain().is_some() {
+            route.base = aliased_url;
         } else {
             // URLs allow more spellings of an address, such as 10.1 for 10.0.0.1.
-            route.expected_address = named.host_str().and_then(address);
+            route.expected_address = aliased_url.host_str().and_then(parse_ip);
         }
         Ok(route)
     }
@@ -97,8 +97,8 @@ impl Resolve for Route {
         let host = if self.is_alias(name.as_str()) { self.host() } else { name.as_str() }.to_owned();
         Box::pin(async move {
             // The connection takes its port from the URL.
-            let found = tokio::net::lookup_host((host, 0)).await?;
-            Ok(Box::new(found) as Addrs)
+            let addresses = tokio::net::lookup_host((host, 0)).await?;
+            Ok(Box::new(addresses) as Addrs)
         })
     }
 }

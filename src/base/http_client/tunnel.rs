@@ -60,11 +60,11 @@ impl Tunnels {
         // The password keeps other local users from borrowing our proxy credentials.
         let mut password = [0; 16];
         aws_lc_rs::rand::fill(&mut password)?;
-        let login = format!("quorate:{}", URL_SAFE_NO_PAD.encode(password));
-        let url = format!("http://{login}@{}", listener.local_addr()?);
+        let credentials = format!("quorate:{}", URL_SAFE_NO_PAD.encode(password));
+        let url = format!("http://{credentials}@{}", listener.local_addr()?);
         let this = Arc::clone(self);
         runtime::spawn(async move {
-            if let Ok(Some(client)) = tokio::time::timeout(ACCEPT_TIMEOUT, accept(listener, &login)).await {
+            if let Ok(Some(client)) = tokio::time::timeout(ACCEPT_TIMEOUT, accept(listener, &credentials)).await {
                 this.forward(client, &proxy, &server).await;
             }
         });
@@ -72,12 +72,12 @@ impl Tunnels {
     }
 
     async fn forward(&self, mut client: TcpStream, proxy: &Url, server: &Url) {
-        let connected = tokio::select! {
-            connected = self.connect(proxy, server) => connected,
+        let connect_result = tokio::select! {
+            connect_result = self.connect(proxy, server) => connect_result,
             // The client sends nothing before our response, so it has given up.
             _ = client.read_u8() => return,
         };
-        match connected {
+        match connect_result {
             Ok(upstream) => {
                 if client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.is_ok() {
                     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(upstream));
@@ -119,11 +119,11 @@ impl Tunnels {
 }
 
 /// Accepts one connection and reads its `CONNECT` request, which must carry `login`.
-async fn accept(listener: TcpListener, login: &str) -> Option<TcpStream> {
+async fn accept(listener: TcpListener, credentials: &str) -> Option<TcpStream> {
     let (mut client, _) = listener.accept().await.ok()?;
     client.set_nodelay(true).ok()?;
     let mut reader = BufReader::new((&mut client).take(REQUEST_BYTES_MAX));
     let mut request = String::new();
     while reader.read_line(&mut request).await.ok()? > "\r\n".len() {}
-    request.contains(&STANDARD.encode(login)).then_some(client)
+    request.contains(&STANDARD.encode(credentials)).then_some(client)
 }

@@ -14,15 +14,15 @@ pub enum TlsProblem {
     /// The server speaks TLS, we did not.
     ServerNeedsTls,
     /// The server's certificate is not signed by a trusted CA.
-    UnknownAuthority,
+    UnknownCa,
     /// The key usage of the server's certificate does not allow server authentication.
-    Purpose,
+    InvalidKeyUsage,
     /// The server's certificate is not valid at this time.
     Expired,
     /// The server requires a client certificate.
     ClientCertificateRequired,
     /// The server does not trust the client's certificate.
-    Refused,
+    ClientCertificateRejected,
     /// The server rejected the client's certificate as expired.
     ClientExpired,
     /// The peer's certificate or its CA has an RSA key that is too short.
@@ -42,13 +42,13 @@ impl fmt::Display for TlsProblem {
         f.write_str(match self {
             Self::ServerIsPlain => "the server gave HTTP response to HTTPS client",
             Self::ServerNeedsTls => "the client sent an HTTP request to an HTTPS server",
-            Self::UnknownAuthority => "certificate signed by unknown authority",
-            Self::Purpose => "the key usage of the server's certificate does not allow server authentication",
+            Self::UnknownCa => "certificate signed by unknown authority",
+            Self::InvalidKeyUsage => "the key usage of the server's certificate does not allow server authentication",
             Self::Expired => {
                 "certificate has expired or is not yet valid: check its dates and the clock of this machine"
             }
             Self::ClientCertificateRequired => "the server refuses the connection: certificate required",
-            Self::Refused => "the server does not trust the client's certificate: bad certificate",
+            Self::ClientCertificateRejected => "the server does not trust the client's certificate: bad certificate",
             Self::ClientExpired => "the server rejected the client's certificate: it has expired or is not yet valid",
             Self::ShortKey => "the certificate or its CA has an RSA key of less than 2048 bits: replace that key",
             Self::UnsupportedSignature => {
@@ -67,12 +67,12 @@ impl fmt::Display for TlsProblem {
 /// Returns the TLS problem behind an error, if any. The diagnosis depends on whether the client presented a
 /// certificate.
 pub fn tls_problem(error: &(dyn Error + 'static), has_client_cert: bool) -> Option<TlsProblem> {
-    match cause(error)? {
+    match find_tls_error(error)? {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(TlsProblem::ServerIsPlain),
-        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => Some(TlsProblem::UnknownAuthority),
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => Some(TlsProblem::UnknownCa),
         rustls::Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        ) => Some(TlsProblem::Purpose),
+        ) => Some(TlsProblem::InvalidKeyUsage),
         rustls::Error::InvalidCertificate(
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
@@ -100,7 +100,7 @@ pub fn tls_problem(error: &(dyn Error + 'static), has_client_cert: bool) -> Opti
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
-            | AlertDescription::DecryptError => Some(TlsProblem::Refused),
+            | AlertDescription::DecryptError => Some(TlsProblem::ClientCertificateRejected),
             _ => None,
         },
         _ => None,
@@ -114,39 +114,41 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
 
 /// Explains why our server rejected a client certificate. Returns `None` for other handshake failures.
 pub fn client_rejection_reason(error: &(dyn Error + 'static)) -> Option<String> {
-    let rustls::Error::InvalidCertificate(why) = cause(error)? else { return None };
+    let rustls::Error::InvalidCertificate(cert_error) = find_tls_error(error)? else { return None };
     Some(match tls_problem(error, true) {
-        Some(TlsProblem::Purpose) => "the key usage of the certificate does not allow client authentication".to_owned(),
+        Some(TlsProblem::InvalidKeyUsage) => {
+            "the key usage of the certificate does not allow client authentication".to_owned()
+        }
         Some(problem) => problem.to_string(),
-        None => why.to_string(),
+        None => cert_error.to_string(),
     })
 }
 
 /// Formats an error's causes. Omits the top-level message, which contains the request URL, whose path may be secret.
-pub fn causes(error: &(dyn Error + 'static)) -> String {
+pub fn format_causes(error: &(dyn Error + 'static)) -> String {
     if let Some(explanation) = explain(error) {
         return explanation;
     }
     let mut text = String::new();
     let mut cause = error.source();
     while let Some(error) = cause {
-        let gap = if text.is_empty() { "" } else { ": " };
-        text = format!("{text}{gap}{error}");
+        let separator = if text.is_empty() { "" } else { ": " };
+        text = format!("{text}{separator}{error}");
         cause = error.source();
     }
     if text.is_empty() { "the request failed".to_owned() } else { text }
 }
 
 /// The TLS error inside another error, at any depth.
-fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(found) = error.downcast_ref() {
-            return Some(found);
+        if let Some(tls_error) = error.downcast_ref() {
+            return Some(tls_error);
         }
         // The `source` of an I/O error leaves out the error that it contains.
         if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-            return self::cause(inner);
+            return self::find_tls_error(inner);
         }
         next = error.source();
     }

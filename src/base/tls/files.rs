@@ -17,7 +17,7 @@ use crate::text_file::{self, ReadError};
 pub const FILE_MAX: u64 = 4 << 20;
 
 /// The error for an unsupported key. rustls itself only reports that it cannot parse the key.
-const UNSUPPORTED: &str = "the key is too short, damaged or of an unsupported type: generate one using RSA with 2048 \
+const UNSUPPORTED_KEY: &str = "the key is too short, damaged or of an unsupported type: generate one using RSA with 2048 \
                            to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
 
 /// An unusable TLS file or directory. No connection was attempted.
@@ -33,14 +33,14 @@ pub struct FileError {
 }
 
 impl FileError {
-    pub(super) fn new(key: &'static str, path: &Path, why: String) -> Self {
-        Self { key, path: path.to_owned(), why }
+    pub(super) fn new(key: &'static str, path: &Path, reason: String) -> Self {
+        Self { key, path: path.to_owned(), why: reason }
     }
 }
 
 /// Lists the CA files, sorted by name.
-pub(super) fn list_ca_files(authorities: &CaSource) -> Result<Vec<PathBuf>, FileError> {
-    let dir = match authorities {
+pub(super) fn list_ca_files(ca_source: &CaSource) -> Result<Vec<PathBuf>, FileError> {
+    let dir = match ca_source {
         CaSource::File(path) => return Ok(vec![path.clone()]),
         CaSource::Directory(dir) => dir,
     };
@@ -50,7 +50,7 @@ pub(super) fn list_ca_files(authorities: &CaSource) -> Result<Vec<PathBuf>, File
         files.order();
         Ok(files)
     };
-    paths().map_err(|error| FileError::new(authorities.key(), dir, error.to_string()))
+    paths().map_err(|error| FileError::new(ca_source.key(), dir, error.to_string()))
 }
 
 /// Reads all certificates in a file and skips other content. `key` is the configuration key, for errors.
@@ -79,31 +79,31 @@ impl Pem {
 
     pub(super) fn certificates(&self, key: &'static str) -> Result<Vec<CertificateDer<'static>>, FileError> {
         let text = self.text.expose();
-        let all: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-        all.map_err(|error| FileError::new(key, &self.origin, why_not_pem(&error, text).to_owned()))
+        let parsed: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        parsed.map_err(|error| FileError::new(key, &self.origin, describe_pem_error(&error, text).to_owned()))
     }
 
     pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
         let path = &self.origin;
         let text = self.text.expose();
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-            let why = match error {
+            let reason = match error {
                 _ if text.contains("ENCRYPTED") => {
                     "the key needs a passphrase; store it without one, readable to the agent only"
                 }
                 pem::Error::NoItemsFound => "no private key in PEM format found",
-                error => why_not_pem(&error, text),
+                error => describe_pem_error(&error, text),
             };
-            FileError::new("key", path, why.to_owned())
+            FileError::new("key", path, reason.to_owned())
         })?;
         match super::provider().key_provider.load_private_key(key.clone_key()) {
             Ok(_) => Ok(key),
-            Err(_) => Err(FileError::new("key", path, UNSUPPORTED.to_owned())),
+            Err(_) => Err(FileError::new("key", path, UNSUPPORTED_KEY.to_owned())),
         }
     }
 }
 
-fn why_not_pem(error: &pem::Error, text: &str) -> &'static str {
+fn describe_pem_error(error: &pem::Error, text: &str) -> &'static str {
     let is_joined = |line: &str| line.starts_with("-----BEGIN ") && line.contains("-----END ");
     match error {
         _ if text.lines().any(is_joined) => {
@@ -119,14 +119,14 @@ fn why_not_pem(error: &pem::Error, text: &str) -> &'static str {
 /// Reads a file and normalizes its lines. The parser would skip a block whose first line is indented, has a byte order
 /// mark, or was concatenated to another file without a newline.
 fn read(key: &'static str, path: &Path) -> Result<String, FileError> {
-    let wrong = |error| match error {
+    let file_error = |error| match error {
         ReadError::Io(error) => FileError::new(key, path, error.to_string()),
         error => FileError::new(key, path, format!("it {error}")),
     };
-    let bytes = text_file::read_bytes(path, FILE_MAX).map_err(wrong)?;
+    let bytes = text_file::read_bytes(path, FILE_MAX).map_err(file_error)?;
     let text = match text_file::decode(bytes.clone()) {
         Ok(text) => text,
-        Err(error @ ReadError::Encoding(_)) if key != "ca_path" => return Err(wrong(error)),
+        Err(error @ ReadError::Encoding(_)) if key != "ca_path" => return Err(file_error(error)),
         // Text outside of the blocks may have any encoding, and a directory may have other files.
         Err(_) => String::from_utf8_lossy(&bytes).into_owned(),
     };

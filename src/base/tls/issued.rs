@@ -39,7 +39,7 @@ impl Issuers<'_> {
         if !has_only_known_critical_extensions(&parsed) {
             return Err(CertificateError::UnhandledCriticalExtension.into());
         }
-        let algorithm = der_value(certificate).and_then(|(all, _)| Some(der_value(der_value(all)?.1)?.0));
+        let algorithm = der_value(certificate).and_then(|(body, _)| Some(der_value(der_value(body)?.1)?.0));
         if !self.algorithms.all.iter().any(|it| Some(it.signature_alg_id().as_ref()) == algorithm) {
             let signature_algorithm_id = algorithm.unwrap_or_default().to_vec();
             let supported_algorithms = Vec::new();
@@ -66,8 +66,8 @@ impl Issuers<'_> {
         depth: usize,
     ) -> bool {
         let Some((issuer, _)) = der_value(parsed.issuer().as_raw()) else { return false };
-        let named = self.roots.roots.iter().filter(|root| root.subject.as_ref() == issuer);
-        let mut unconstrained = named.filter(|root| root.name_constraints.is_none());
+        let matching_roots = self.roots.roots.iter().filter(|root| root.subject.as_ref() == issuer);
+        let mut unconstrained = matching_roots.filter(|root| root.name_constraints.is_none());
         if unconstrained.any(|root| self.has_signed(&root.subject_public_key_info, certificate)) {
             return true;
         }
@@ -76,7 +76,7 @@ impl Issuers<'_> {
                 let Ok((_, issuer_cert)) = X509Certificate::from_der(intermediate) else { return false };
                 issuer_cert.subject().as_raw() == parsed.issuer().as_raw()
                     && may_sign(&issuer_cert, depth)
-                    && pinned::is_valid_at(&issuer_cert, now).is_ok()
+                    && pinned::check_validity(&issuer_cert, now).is_ok()
                     && pinned::allows_purpose(&issuer_cert, purpose)
                     && der_value(issuer_cert.public_key().raw).is_some_and(|(key, _)| self.has_signed(key, certificate))
                     && self.verify_issued(intermediate, &issuer_cert, purpose, now, depth + 1)
@@ -85,32 +85,38 @@ impl Issuers<'_> {
 
     /// Whether the holder of this key (the inside of a `SubjectPublicKeyInfo`) has signed a certificate.
     fn has_signed(&self, key: &[u8], certificate: &[u8]) -> bool {
-        let signed = || {
-            let (all, _) = der_value(certificate)?;
-            let (_, after) = der_value(all)?;
-            let (algorithm, last) = der_value(after)?;
-            Some((&all[..all.len() - after.len()], algorithm, der_bit_string(last)?))
+        let split_certificate = || {
+            let (body, _) = der_value(certificate)?;
+            let (_, after_tbs) = der_value(body)?;
+            let (algorithm, signature_der) = der_value(after_tbs)?;
+            Some((&body[..body.len() - after_tbs.len()], algorithm, der_bit_string(signature_der)?))
         };
-        signed().is_some_and(|(message, algorithm, signature)| {
-            let mut known = self.algorithms.all.iter().filter(|it| it.signature_alg_id().as_ref() == algorithm);
-            known.any(|it| verifies(*it, key, message, signature))
+        split_certificate().is_some_and(|(message, algorithm, signature)| {
+            let mut candidates = self.algorithms.all.iter().filter(|it| it.signature_alg_id().as_ref() == algorithm);
+            candidates.any(|it| is_valid_signature(*it, key, message, signature))
         })
     }
 }
 
 /// Whether the holder of this key made a signature with this algorithm.
-fn verifies(algorithm: &dyn SignatureVerificationAlgorithm, key: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    let parts = der_value(key).and_then(|(kind, rest)| Some((kind, der_bit_string(rest)?)));
-    parts.is_some_and(|(kind, key)| {
-        algorithm.public_key_alg_id().as_ref() == kind && algorithm.verify_signature(key, message, signature).is_ok()
+fn is_valid_signature(
+    algorithm: &dyn SignatureVerificationAlgorithm,
+    key: &[u8],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let parts = der_value(key).and_then(|(key_algorithm, rest)| Some((key_algorithm, der_bit_string(rest)?)));
+    parts.is_some_and(|(key_algorithm, key)| {
+        algorithm.public_key_alg_id().as_ref() == key_algorithm
+            && algorithm.verify_signature(key, message, signature).is_ok()
     })
 }
 
 /// Returns the public key of an X.509 version 1 or 2 certificate, which `webpki` cannot parse.
 pub(super) fn legacy_public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let is_old = parsed.version() != X509Version::V3;
-    is_old.then(|| SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
+    let is_legacy = parsed.version() != X509Version::V3;
+    is_legacy.then(|| SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
 }
 
 /// Verifies a TLS 1.2 handshake signature with a raw public key.
@@ -120,10 +126,10 @@ pub(super) fn verify_handshake(
     signed: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-    let mut known = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
+    let scheme_entries = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+    let mut candidates = scheme_entries.flat_map(|(_, algorithms)| algorithms.iter());
     let (key, _) = der_value(key).ok_or(CertificateError::BadEncoding)?;
-    if known.any(|algorithm| verifies(*algorithm, key, message, signed.signature())) {
+    if candidates.any(|algorithm| is_valid_signature(*algorithm, key, message, signed.signature())) {
         Ok(HandshakeSignatureValid::assertion())
     } else {
         Err(CertificateError::BadSignature.into())
@@ -131,17 +137,17 @@ pub(super) fn verify_handshake(
 }
 
 /// Whether a certificate may act as a CA. `depth` is the number of intermediates between it and the leaf.
-fn may_sign(authority: &X509Certificate<'_>, depth: usize) -> bool {
-    let is_free = |extension: &ParsedExtension<'_>| !matches!(extension, ParsedExtension::NameConstraints(_));
-    let basic = authority.basic_constraints().ok().flatten();
-    let reaches = |max_depth: Option<u32>| {
+fn may_sign(ca: &X509Certificate<'_>, depth: usize) -> bool {
+    let is_unconstrained = |extension: &ParsedExtension<'_>| !matches!(extension, ParsedExtension::NameConstraints(_));
+    let constraints = ca.basic_constraints().ok().flatten();
+    let allows_depth = |max_depth: Option<u32>| {
         max_depth.is_none_or(|max_depth| usize::try_from(max_depth).is_ok_and(|max_depth| depth <= max_depth))
     };
-    authority.version() == X509Version::V3
-        && basic.is_some_and(|it| it.value.ca && reaches(it.value.path_len_constraint))
-        && authority.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
-        && authority.extensions().iter().all(|extension| is_free(extension.parsed_extension()))
-        && has_only_known_critical_extensions(authority)
+    ca.version() == X509Version::V3
+        && constraints.is_some_and(|it| it.value.ca && allows_depth(it.value.path_len_constraint))
+        && ca.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
+        && ca.extensions().iter().all(|extension| is_unconstrained(extension.parsed_extension()))
+        && has_only_known_critical_extensions(ca)
 }
 
 /// Whether there are no unknown critical extensions.

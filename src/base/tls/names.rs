@@ -8,9 +8,9 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 /// if the certificate cannot be parsed. Trust the names only after a verifier has accepted the certificate.
 pub fn names(certificate: &[u8]) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return Vec::new() };
-    let common = certificate.subject().iter_common_name().filter_map(|name| Some(name.as_str().ok()?.to_owned()));
-    let alternative = certificate.subject_alternative_name().ok().flatten();
-    let alternative = alternative.iter().flat_map(|extension| &extension.value.general_names).filter_map(|name| {
+    let common_names = certificate.subject().iter_common_name().filter_map(|name| Some(name.as_str().ok()?.to_owned()));
+    let alt_names = certificate.subject_alternative_name().ok().flatten();
+    let alt_names = alt_names.iter().flat_map(|extension| &extension.value.general_names).filter_map(|name| {
         Some(match name {
             GeneralName::DNSName(name) | GeneralName::RFC822Name(name) | GeneralName::URI(name) => (*name).to_owned(),
             GeneralName::IPAddress(bytes) => match (<[u8; 4]>::try_from(*bytes), <[u8; 16]>::try_from(*bytes)) {
@@ -22,7 +22,7 @@ pub fn names(certificate: &[u8]) -> Vec<String> {
         })
     });
     let mut names: Vec<String> = Vec::new();
-    for name in common.chain(alternative) {
+    for name in common_names.chain(alt_names) {
         if !names.contains(&name) {
             names.push(name);
         }

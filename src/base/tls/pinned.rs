@@ -13,21 +13,25 @@ pub(super) enum Purpose {
 
 /// Checks a certificate's validity period and key usage. `CA:TRUE` is allowed.
 pub(super) fn check(certificate: &CertificateDer<'_>, purpose: Purpose, now: UnixTime) -> Result<(), Error> {
-    let bad = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
-    let (_, certificate) = X509Certificate::from_der(certificate.as_ref()).map_err(bad)?;
-    is_valid_at(&certificate, now)?;
+    let encoding_error = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
+    let (_, certificate) = X509Certificate::from_der(certificate.as_ref()).map_err(encoding_error)?;
+    check_validity(&certificate, now)?;
     // A certificate without key usage may be used for everything. Otherwise it needs a usage for handshakes, as in
     // OpenSSL.
     let usage = certificate.key_usage().map_err(|_| Error::from(CertificateError::BadEncoding))?;
-    let usable = usage.is_none_or(|it| match purpose {
+    let is_usage_allowed = usage.is_none_or(|it| match purpose {
         Purpose::Server => it.value.digital_signature() || it.value.key_encipherment() || it.value.key_agreement(),
         Purpose::Client => it.value.digital_signature() || it.value.key_agreement(),
     });
-    if usable && allows_purpose(&certificate, purpose) { Ok(()) } else { Err(CertificateError::InvalidPurpose.into()) }
+    if is_usage_allowed && allows_purpose(&certificate, purpose) {
+        Ok(())
+    } else {
+        Err(CertificateError::InvalidPurpose.into())
+    }
 }
 
 /// Checks the validity period.
-pub(super) fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+pub(super) fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now < certificate.validity().not_before.timestamp() {
         return Err(CertificateError::NotValidYet.into());
@@ -40,8 +44,8 @@ pub(super) fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> R
 
 /// Checks the extended key usage.
 pub(super) fn allows_purpose(certificate: &X509Certificate<'_>, purpose: Purpose) -> bool {
-    let extended = certificate.extended_key_usage();
-    extended.is_ok_and(|usage| {
+    let extended_usage = certificate.extended_key_usage();
+    extended_usage.is_ok_and(|usage| {
         usage.is_none_or(|it| match purpose {
             Purpose::Server => it.value.any || it.value.server_auth,
             Purpose::Client => it.value.any || it.value.client_auth,

@@ -36,12 +36,12 @@ impl std::fmt::Debug for Probe {
 
 impl Probe {
     /// Creates a probe with the TLS server name `name`. The flag specifies whether `config` has a client certificate.
-    pub fn new(host: &str, port: u16, name: &str, shown: bool, config: &ClientConfig) -> Self {
-        let plain = |host: &str| host.trim_matches(['[', ']']).to_owned();
+    pub fn new(host: &str, port: u16, name: &str, has_client_cert: bool, config: &ClientConfig) -> Self {
+        let strip_brackets = |host: &str| host.trim_matches(['[', ']']).to_owned();
         // The probe uses no protocol above TLS.
         let mut config = config.clone();
         config.alpn_protocols.clear();
-        Self { host: plain(host), port, name: plain(name), has_client_cert: shown, config: Arc::new(config) }
+        Self { host: strip_brackets(host), port, name: strip_brackets(name), has_client_cert, config: Arc::new(config) }
     }
 
     /// Creates a probe that skips verification, to detect whether a server uses TLS.
@@ -52,7 +52,7 @@ impl Probe {
 
     /// Returns why the server rejects the connection, or `None` if it accepts it or is unreachable. Blocks for a few
     /// seconds at most.
-    pub fn reason(&self) -> Option<TlsProblem> {
+    pub fn diagnose(&self) -> Option<TlsProblem> {
         let error = self.read().err()?;
         error_text::tls_problem(&error, self.has_client_cert)
     }
@@ -76,7 +76,7 @@ impl Probe {
     fn handshake(&self) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
         let name = ServerName::try_from(self.name.clone()).map_err(io::Error::other)?;
         let connection = ClientConnection::new(Arc::clone(&self.config), name).map_err(io::Error::other)?;
-        let mut refused = io::Error::from(io::ErrorKind::NotFound);
+        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
         for address in (self.host.as_str(), self.port).to_socket_addrs()? {
             match TcpStream::connect_timeout(&address, STEP_TIMEOUT) {
                 Ok(socket) => {
@@ -88,18 +88,18 @@ impl Probe {
                     }
                     return Ok(stream);
                 }
-                Err(error) => refused = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(refused)
+        Err(last_error)
     }
 }
 
 /// Refines a generic handshake failure. TLS 1.2 has no alert for a missing client certificate, but a server that
 /// presented its own has accepted all other parameters.
 fn refine_error(error: io::Error, connection: &ClientConnection) -> io::Error {
-    let is_vague = error_text::tls_problem(&error, true) == Some(TlsProblem::HandshakeFailure);
-    if is_vague && connection.peer_certificates().is_some() {
+    let is_generic = error_text::tls_problem(&error, true) == Some(TlsProblem::HandshakeFailure);
+    if is_generic && connection.peer_certificates().is_some() {
         return io::Error::other(rustls::Error::AlertReceived(AlertDescription::BadCertificate));
     }
     error

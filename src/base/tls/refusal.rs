@@ -34,7 +34,7 @@ pub(super) fn root_cause(
     let mut chain = intermediates.iter().chain([certificate]);
     // Otherwise, a bad signature means a CA with the same name but a different key.
     if chain.any(|it| has_short_key(it) || has_short_root(it)) {
-        short_key()
+        short_key_error()
     } else {
         CertificateError::UnknownIssuer.into()
     }
@@ -42,10 +42,10 @@ pub(super) fn root_cause(
 
 /// Rejects a handshake certificate whose key is too short.
 pub(super) fn check_key(certificate: &CertificateDer<'_>) -> Result<(), Error> {
-    if has_short_key(certificate) { Err(short_key()) } else { Ok(()) }
+    if has_short_key(certificate) { Err(short_key_error()) } else { Ok(()) }
 }
 
-fn short_key() -> Error {
+fn short_key_error() -> Error {
     CertificateError::Other(OtherError(Arc::new(TlsProblem::ShortKey))).into()
 }
 
@@ -57,8 +57,8 @@ fn has_short_key(certificate: &CertificateDer<'_>) -> bool {
 /// Whether `key`, the contents of a `SubjectPublicKeyInfo`, is an RSA key of less than 2048 bits.
 fn is_short(key: &[u8]) -> bool {
     let modulus = || {
-        let (_, rest) = der_value(key).filter(|(kind, _)| *kind == alg_id::RSA_ENCRYPTION.as_ref())?;
-        Some(der_value(der_value(der_bit_string(rest)?)?.0)?.0)
+        let (_, key_bits) = der_value(key).filter(|(kind, _)| *kind == alg_id::RSA_ENCRYPTION.as_ref())?;
+        Some(der_value(der_value(der_bit_string(key_bits)?)?.0)?.0)
     };
     modulus().is_some_and(|modulus| modulus.len() < MODULUS_MIN)
 }

@@ -30,7 +30,7 @@ pub enum TlsError {
     File(#[from] FileError),
     /// Both files are valid, but do not belong together.
     #[error("the key in {} does not belong to the certificate in {}", .key.display(), .cert.display())]
-    Pair {
+    KeyMismatch {
         /// Path of the certificate.
         cert: PathBuf,
         /// Path of the key.
@@ -43,7 +43,7 @@ impl TlsError {
     pub fn key(&self) -> &'static str {
         match self {
             Self::File(file) => file.key,
-            Self::Pair { .. } => "key",
+            Self::KeyMismatch { .. } => "key",
         }
     }
 }
@@ -60,7 +60,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .map_err(|error| file_error("cert", &self.cert, &error))?;
         let builder = match &self.client_cas {
-            Some(authorities) => builder.with_client_cert_verifier(authorities.client_verifier()?),
+            Some(ca_source) => builder.with_client_cert_verifier(ca_source.client_verifier()?),
             None => builder.with_no_client_auth(),
         };
         Ok(builder.with_cert_resolver(resolver))
@@ -74,12 +74,14 @@ impl Tls {
         }
         let key = private_key(&self.key)?;
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => TlsError::Pair { cert: self.cert.clone(), key: self.key.clone() },
+            rustls::Error::InconsistentKeys(_) => {
+                TlsError::KeyMismatch { cert: self.cert.clone(), key: self.key.clone() }
+            }
             error => file_error("cert", &self.cert, &error),
         })
     }
 }
 
-fn file_error(key: &'static str, path: &Path, why: &dyn std::fmt::Display) -> TlsError {
-    TlsError::File(FileError { key, path: path.to_owned(), why: why.to_string() })
+fn file_error(key: &'static str, path: &Path, reason: &dyn std::fmt::Display) -> TlsError {
+    TlsError::File(FileError { key, path: path.to_owned(), why: reason.to_string() })
 }

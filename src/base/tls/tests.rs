@@ -90,7 +90,7 @@ fn try_handshake_with(
 }
 
 fn trusting(dir: &Path, authority: &str) -> Client {
-    Client { authorities: Some(CaSource::File(dir.join(format!("{authority}.pem")))), ..Client::default() }
+    Client { ca_source: Some(CaSource::File(dir.join(format!("{authority}.pem")))), ..Client::default() }
 }
 
 fn showing(dir: &Path, client: Client, identity: &str) -> Client {
@@ -106,7 +106,7 @@ fn a_certificate_that_is_trusted_by_itself_may_be_an_authority() {
     Own::default().write(dir, "client");
     Own::default().write(dir, "stranger");
     try_handshake(dir, &trusting(dir, "server"), "server", None).unwrap();
-    let directory = Client { authorities: Some(CaSource::Directory(dir.to_owned())), ..Client::default() };
+    let directory = Client { ca_source: Some(CaSource::Directory(dir.to_owned())), ..Client::default() };
     std::fs::remove_file(dir.join("stranger.pem")).unwrap();
     try_handshake(dir, &directory, "server", None).unwrap();
     try_handshake(dir, &showing(dir, trusting(dir, "server"), "client"), "server", Some("client")).unwrap();
@@ -114,11 +114,11 @@ fn a_certificate_that_is_trusted_by_itself_may_be_an_authority() {
     // The same name and another key.
     Own::default().write(dir, "stranger");
     let error = try_handshake(dir, &trusting(dir, "stranger"), "server", None).unwrap_err();
-    assert_eq!(tls_problem(&error, false), Some(TlsProblem::UnknownAuthority), "{error}");
-    assert_eq!(causes(&error), "certificate signed by unknown authority");
+    assert_eq!(tls_problem(&error, false), Some(TlsProblem::UnknownCa), "{error}");
+    assert_eq!(format_causes(&error), "certificate signed by unknown authority");
     let client = showing(dir, trusting(dir, "server"), "stranger");
     let error = try_handshake(dir, &client, "server", Some("client")).unwrap_err();
-    assert_eq!(tls_problem(&error, true), Some(TlsProblem::Refused), "{error}");
+    assert_eq!(tls_problem(&error, true), Some(TlsProblem::ClientCertificateRejected), "{error}");
     try_handshake(dir, &Client { verify: false, ..Client::default() }, "server", None).unwrap();
 }
 
@@ -196,7 +196,7 @@ fn a_certificate_from_a_trusted_authority_may_be_an_authority_itself() {
     issue(dir, "server", Own::default(), &between, "");
     assert_eq!(
         tls_problem(&try_handshake(dir, &trusting, "server", None).unwrap_err(), false),
-        Some(TlsProblem::UnknownAuthority)
+        Some(TlsProblem::UnknownCa)
     );
 
     let refused = |own: Own, by: &Authority, words: &str| {
@@ -251,7 +251,7 @@ fn clients_may_show_a_certificate_without_extensions() {
         // Another CA with the same name.
         issue_old(dir, "client", &authority(dir, "other"));
         let error = try_handshake_with(&[*version], dir, &client, "server", Some("known")).unwrap_err();
-        assert_eq!(tls_problem(&error, true), Some(TlsProblem::Refused), "{error}");
+        assert_eq!(tls_problem(&error, true), Some(TlsProblem::ClientCertificateRejected), "{error}");
     }
     // A key that does not belong to the certificate.
     Own::default().write(dir, "other");
@@ -280,7 +280,7 @@ fn a_server_that_hung_up_is_asked_why() {
     });
     let probe = |client: &Client, shown| Probe::new("127.0.0.1", port, "localhost", shown, &client.config().unwrap());
     let nobody = trusting(dir, "server");
-    assert_eq!(probe(&nobody, false).reason(), Some(TlsProblem::ClientCertificateRequired));
+    assert_eq!(probe(&nobody, false).diagnose(), Some(TlsProblem::ClientCertificateRequired));
     assert!(Probe::without_verification("localhost", port).unwrap().speaks_tls());
 
     // A server with plain HTTP.
@@ -294,7 +294,7 @@ fn a_server_that_hung_up_is_asked_why() {
     });
     assert!(!Probe::without_verification("localhost", port).unwrap().speaks_tls());
     let probe = Probe::new("127.0.0.1", port, "localhost", false, &nobody.config().unwrap());
-    assert_eq!(probe.reason(), Some(TlsProblem::ServerIsPlain));
+    assert_eq!(probe.diagnose(), Some(TlsProblem::ServerIsPlain));
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn files_that_cannot_be_used_are_named() {
     assert!(error.starts_with("`ca_cert` ") && error.contains("none.pem: No such file"), "{error}");
     let error = trusting(dir, "empty").config().unwrap_err().to_string();
     assert!(error.contains("no certificate in PEM format found"), "{error}");
-    let directory = Client { authorities: Some(CaSource::Directory(dir.to_owned())), ..Client::default() };
+    let directory = Client { ca_source: Some(CaSource::Directory(dir.to_owned())), ..Client::default() };
     assert!(directory.config().unwrap_err().to_string().starts_with("`ca_path` "));
     let error = showing(dir, Client::default(), "none").config().unwrap_err().to_string();
     assert!(error.starts_with("`cert` "), "{error}");

@@ -24,20 +24,20 @@ use super::{ExpectedAddress, refusal};
 pub(super) struct TrustedCertificates {
     pub(super) roots: RootCertStore,
     /// The BLAKE3 hashes of the certificates.
-    pub(super) exact: BTreeSet<[u8; 32]>,
+    pub(super) pinned_hashes: BTreeSet<[u8; 32]>,
 }
 
 impl TrustedCertificates {
     pub(super) fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         let hash = *blake3::hash(&certificate).as_bytes();
         self.roots.add(certificate)?;
-        self.exact.insert(hash);
+        self.pinned_hashes.insert(hash);
         Ok(())
     }
 }
 
-fn is_one_of(exact: &BTreeSet<[u8; 32]>, certificate: &CertificateDer<'_>) -> bool {
-    exact.contains(blake3::hash(certificate).as_bytes())
+fn is_pinned(pinned_hashes: &BTreeSet<[u8; 32]>, certificate: &CertificateDer<'_>) -> bool {
+    pinned_hashes.contains(blake3::hash(certificate).as_bytes())
 }
 
 /// Verifies server certificates.
@@ -61,7 +61,7 @@ enum ServerTrust {
 
 #[derive(Debug)]
 struct TrustStore {
-    exact: BTreeSet<[u8; 32]>,
+    pinned_hashes: BTreeSet<[u8; 32]>,
     roots: Arc<RootCertStore>,
     webpki: Arc<WebPkiServerVerifier>,
 }
@@ -71,17 +71,17 @@ impl TrustStore {
         let roots = Arc::new(trusted.roots);
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         let webpki = builder.build().map_err(|error| Error::General(error.to_string()))?;
-        Ok(Self { exact: trusted.exact, roots, webpki })
+        Ok(Self { pinned_hashes: trusted.pinned_hashes, roots, webpki })
     }
 
     /// Loads the system CAs. Unreadable ones are ignored, as in other programs.
     fn load_system(provider: &Arc<CryptoProvider>) -> Option<Self> {
-        let mut trusted = TrustedCertificates { roots: RootCertStore::empty(), exact: BTreeSet::new() };
-        let found = rustls_native_certs::load_native_certs();
-        for error in &found.errors {
+        let mut trusted = TrustedCertificates { roots: RootCertStore::empty(), pinned_hashes: BTreeSet::new() };
+        let native_certs = rustls_native_certs::load_native_certs();
+        for error in &native_certs.errors {
             tracing::debug!(%error, "failed to read a system CA certificate");
         }
-        for certificate in found.certs {
+        for certificate in native_certs.certs {
             if let Err(error) = trusted.add(certificate) {
                 tracing::debug!(%error, "ignoring an invalid system CA certificate");
             }
@@ -100,8 +100,8 @@ impl ServerVerifier {
     }
 
     pub(super) fn with_roots(trusted: TrustedCertificates, provider: &Arc<CryptoProvider>) -> Result<Self, Error> {
-        let known = TrustStore::new(trusted, provider)?;
-        Ok(Self { provider: Arc::clone(provider), trust: ServerTrust::Configured(known), expected: None })
+        let trust_store = TrustStore::new(trusted, provider)?;
+        Ok(Self { provider: Arc::clone(provider), trust: ServerTrust::Configured(trust_store), expected: None })
     }
 
     pub(super) fn with_expected_address(self, expected: Option<ExpectedAddress>) -> Self {
@@ -121,29 +121,31 @@ impl ServerCertVerifier for ServerVerifier {
         // A proxy or the target of a redirect is verified by its own name.
         let expected = self.expected.as_ref().filter(|expected| expected.host == *server_name);
         let server_name = expected.map_or(server_name, |expected| &expected.address);
-        let known = match &self.trust {
+        let trust_store = match &self.trust {
             ServerTrust::Any => return Ok(ServerCertVerified::assertion()),
-            ServerTrust::System(known) => known.get_or_init(|| TrustStore::load_system(&self.provider)).as_ref(),
-            ServerTrust::Configured(known) => Some(known),
+            ServerTrust::System(trust_store) => {
+                trust_store.get_or_init(|| TrustStore::load_system(&self.provider)).as_ref()
+            }
+            ServerTrust::Configured(trust_store) => Some(trust_store),
         };
-        let Some(TrustStore { exact, roots, webpki }) = known else {
+        let Some(TrustStore { pinned_hashes, roots, webpki }) = trust_store else {
             return Err(CertificateError::UnknownIssuer.into());
         };
-        if is_one_of(exact, end_entity) {
+        if is_pinned(pinned_hashes, end_entity) {
             pinned::check(end_entity, Purpose::Server, now)?;
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return Ok(ServerCertVerified::assertion());
         }
-        let cause = |error| refusal::root_cause(error, end_entity, intermediates, roots);
+        let refine_error = |error| refusal::root_cause(error, end_entity, intermediates, roots);
         if issued::is_unsupported_by_webpki(end_entity) {
             let algorithms = &self.provider.signature_verification_algorithms;
             let issuers = Issuers { roots, intermediates, algorithms };
-            issuers.check(end_entity, Purpose::Server, now).map_err(cause)?;
+            issuers.check(end_entity, Purpose::Server, now).map_err(refine_error)?;
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return Ok(ServerCertVerified::assertion());
         }
         let outcome = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        outcome.map_err(cause)
+        outcome.map_err(refine_error)
     }
 
     fn verify_tls12_signature(
@@ -174,7 +176,7 @@ impl ServerCertVerifier for ServerVerifier {
 /// Verifies client certificates.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    exact: BTreeSet<[u8; 32]>,
+    pinned_hashes: BTreeSet<[u8; 32]>,
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
     webpki: Arc<dyn ClientCertVerifier>,
@@ -185,7 +187,7 @@ impl ClientVerifier {
         let roots = Arc::new(trusted.roots);
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         let webpki = builder.build().map_err(|error| Error::General(error.to_string()))?;
-        Ok(Self { exact: trusted.exact, roots, provider: Arc::clone(provider), webpki })
+        Ok(Self { pinned_hashes: trusted.pinned_hashes, roots, provider: Arc::clone(provider), webpki })
     }
 }
 
@@ -208,18 +210,18 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if is_one_of(&self.exact, end_entity) {
+        if is_pinned(&self.pinned_hashes, end_entity) {
             pinned::check(end_entity, Purpose::Client, now)?;
             return Ok(ClientCertVerified::assertion());
         }
-        let cause = |error| refusal::root_cause(error, end_entity, intermediates, &self.roots);
+        let refine_error = |error| refusal::root_cause(error, end_entity, intermediates, &self.roots);
         if issued::is_unsupported_by_webpki(end_entity) {
             let algorithms = &self.provider.signature_verification_algorithms;
             let issuers = Issuers { roots: &self.roots, intermediates, algorithms };
-            issuers.check(end_entity, Purpose::Client, now).map_err(cause)?;
+            issuers.check(end_entity, Purpose::Client, now).map_err(refine_error)?;
             return Ok(ClientCertVerified::assertion());
         }
-        self.webpki.verify_client_cert(end_entity, intermediates, now).map_err(cause)
+        self.webpki.verify_client_cert(end_entity, intermediates, now).map_err(refine_error)
     }
 
     fn verify_tls12_signature(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_api::Endpoint;
 use quorate_api::endpoints::GET_LIVE;
-use quorate_base::tls::{self, Probe, TlsProblem, causes};
+use quorate_base::tls::{self, Probe, TlsProblem, format_causes};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, Url};
 
@@ -20,7 +20,7 @@ use crate::cli::token_source::Token;
 /// The timeout of a liveness probe. It leaves room for a DNS lookup that has to try a second server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle timeout for pooled connections. Short, because a proxy may be about to close an idle connection.
-const REUSE_WITHIN: Duration = Duration::from_millis(500);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Builds the requests to one agent, and explains their transport errors.
 #[derive(Debug)]
@@ -37,34 +37,35 @@ pub(super) struct Connection {
 impl Connection {
     /// Prepares a connection to `url` with the TLS settings of `address`. Nothing is sent yet.
     pub(super) fn new(url: &str, address: &Address, token: Option<&Token>) -> Result<Self, ClientError> {
-        let place = Origin::parse(url)?;
-        let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());
+        let origin = Origin::parse(url)?;
+        let setting_error = |reason: &dyn std::fmt::Display| ClientError::InvalidSetting(reason.to_string());
         // Without TLS, the certificate files are not read.
-        let trust = if place.uses_tls() { address.trust()?.client() } else { tls::Client::default() };
-        let config = trust.config().map_err(|error| setting(&format!("{}: {}", error.path.display(), error.why)))?;
-        let has_client_certificate = trust.identity.is_some();
-        let tls_probe = place.url().filter(|_| place.uses_tls()).and_then(|url| {
+        let tls_client = if origin.uses_tls() { address.tls_options()?.to_client() } else { tls::Client::default() };
+        let config =
+            tls_client.config().map_err(|error| setting_error(&format!("{}: {}", error.path.display(), error.why)))?;
+        let has_client_certificate = tls_client.identity.is_some();
+        let tls_probe = origin.url().filter(|_| origin.uses_tls()).and_then(|url| {
             let host = url.host_str()?.to_owned();
             Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
         });
         let mut builder = quorate_base::http_client::builder(config)
             .connect_timeout(RESPONSE_TIMEOUT)
-            .pool_idle_timeout(REUSE_WITHIN)
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             // Agents are on the local network, so the environment's proxy does not apply.
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none());
-        if let Some(socket) = &place.socket {
+        if let Some(socket) = &origin.socket {
             builder = builder.unix_socket(socket.as_path());
         }
-        let http = builder.build().map_err(|error| setting(&causes(&error)))?;
+        let http = builder.build().map_err(|error| setting_error(&format_causes(&error)))?;
         let mut headers = HeaderMap::new();
         if let Some(mut header) = token.and_then(|token| HeaderValue::try_from(token.bearer()).ok()) {
             header.set_sensitive(true);
             headers.insert(AUTHORIZATION, header);
         }
         Ok(Self {
-            display_address: place.display_address,
-            base: place.base,
+            display_address: origin.display_address,
+            base: origin.base,
             http,
             tls_probe,
             has_client_certificate,
@@ -91,8 +92,8 @@ impl Connection {
 
     /// Checks that the agent is alive and returns the response headers. A client error, such as 403, counts as alive.
     pub(super) async fn probe(&self) -> Result<HeaderMap, ClientError> {
-        let sent = self.request(GET_LIVE).timeout(PROBE_TIMEOUT).send().await;
-        let response = sent.map_err(|error| self.transport_error(&error))?;
+        let result = self.request(GET_LIVE).timeout(PROBE_TIMEOUT).send().await;
+        let response = result.map_err(|error| self.transport_error(&error))?;
         if response.status().is_server_error() {
             return Err(ClientError::Unreachable(
                 self.display_address(),
@@ -101,29 +102,29 @@ impl Connection {
         }
         let headers = response.headers().clone();
         // Reading the body frees the connection for the next request.
-        drop(Response::plain(self, response).body().await);
+        drop(Response::unframed(self, response).body().await);
         Ok(headers)
     }
 
     /// Explains why a request got no response.
     pub(super) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
         let address = self.display_address.clone();
-        let hung_up = !error.is_connect() && !error.is_timeout();
+        let was_closed = !error.is_connect() && !error.is_timeout();
         let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.tls_probe) {
-            (None, Some(probe)) if hung_up => probe.reason(),
-            (vague @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.reason().or(vague),
+            (None, Some(probe)) if was_closed => probe.diagnose(),
+            (generic_problem @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.diagnose().or(generic_problem),
             // The server closed a plain HTTP connection. If it expects TLS, report that as the cause.
-            (None, None) if hung_up && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
+            (None, None) if was_closed && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
             (tls_problem, _) => tls_problem,
         };
         if let Some(tls_problem) = tls_problem {
             return ClientError::Tls(address, tls_problem);
         }
-        let why = if error.is_timeout() { "request timed out".to_owned() } else { causes(error) };
+        let reason = if error.is_timeout() { "request timed out".to_owned() } else { format_causes(error) };
         match io_kind(error) {
             Some(ErrorKind::ConnectionRefused) => ClientError::ConnectionRefused(address),
-            _ if error.is_connect() => ClientError::Unconnected(address, why),
-            _ => ClientError::Unreachable(address, why),
+            _ if error.is_connect() => ClientError::ConnectFailed(address, reason),
+            _ => ClientError::Unreachable(address, reason),
         }
     }
 

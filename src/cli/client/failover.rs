@@ -27,22 +27,22 @@ const STAGGER: Duration = Duration::from_millis(20);
 /// The agents that a command may use, in order of preference.
 #[derive(Debug)]
 pub(super) struct Agents {
-    all: Vec<Connection>,
+    connections: Vec<Connection>,
     current: AtomicUsize,
 }
 
 impl Agents {
     /// Creates the list, which must not be empty.
-    pub(super) fn new(all: Vec<Connection>) -> Self {
-        Self { all, current: AtomicUsize::new(0) }
+    pub(super) fn new(connections: Vec<Connection>) -> Self {
+        Self { connections: connections, current: AtomicUsize::new(0) }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.all.len()
+        self.connections.len()
     }
 
     pub(super) fn current(&self) -> &Connection {
-        &self.all[self.position()]
+        &self.connections[self.position()]
     }
 
     /// Whether the current agent is not the preferred one.
@@ -52,7 +52,7 @@ impl Agents {
 
     /// Checks that the current agent is alive, and fails over if it is not.
     pub(super) async fn select(&self) -> Result<(), ClientError> {
-        self.keep_or_replace(self.position(), FAILOVER_DELAY).await.map(drop).map_err(|cause| ClientError::NotSent {
+        self.probe_or_fail_over(self.position(), FAILOVER_DELAY).await.map(drop).map_err(|cause| ClientError::NotSent {
             cause: Box::new(cause),
             advice: "no other agent in QUORATE_HTTP_ADDRS can be reached either".to_owned(),
         })
@@ -66,12 +66,12 @@ impl Agents {
     }
 
     /// Completes when `agent` has stopped responding and the client has failed over.
-    pub(super) async fn until_lost(&self, agent: &Connection, max_wait: Duration) {
-        let position = self.all.iter().position(|it| std::ptr::eq(it, agent)).filter(|_| self.count() > 1);
+    pub(super) async fn wait_for_failover(&self, agent: &Connection, max_wait: Duration) {
+        let position = self.connections.iter().position(|it| std::ptr::eq(it, agent)).filter(|_| self.count() > 1);
         let Some(position) = position else { return std::future::pending().await };
         loop {
             sleep(PROBE_INTERVAL).await;
-            if self.keep_or_replace(position, max_wait).await.is_ok_and(|alive| alive != position) {
+            if self.probe_or_fail_over(position, max_wait).await.is_ok_and(|live_position| live_position != position) {
                 return;
             }
         }
@@ -82,24 +82,24 @@ impl Agents {
     }
 
     /// Returns the position of a live agent. The one at `from` has a head start of `max_wait`.
-    async fn keep_or_replace(&self, from: usize, max_wait: Duration) -> Result<usize, ClientError> {
-        let delayed = async {
+    async fn probe_or_fail_over(&self, from: usize, max_wait: Duration) -> Result<usize, ClientError> {
+        let delayed_failover = async {
             sleep(max_wait).await;
             self.next_alive(from).await
         };
         let next = tokio::select! {
             biased;
-            own = self.all[from].probe() => match own {
+            probe_result = self.connections[from].probe() => match probe_result {
                 Ok(_) => return Ok(from),
                 Err(error) => self.next_alive(from).await.map_err(|tls_error| tls_error.unwrap_or(error))?,
             },
-            Ok(next) = delayed => next,
+            Ok(next) = delayed_failover => next,
         };
         if self.current.compare_exchange(from, next, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             print_stderr(&format!(
                 "==> Cannot reach {}; using {}",
-                self.all[from].display_address(),
-                self.all[next].display_address()
+                self.connections[from].display_address(),
+                self.connections[next].display_address()
             ));
         }
         Ok(next)
@@ -108,9 +108,9 @@ impl Agents {
     /// Finds a live agent other than the one at `from`. Fails with a TLS error if there was one, since that is likely
     /// what the user must fix.
     async fn next_alive(&self, from: usize) -> Result<usize, Option<ClientError>> {
-        let probe = |(position, turn): (usize, u32)| async move {
-            sleep(STAGGER * turn).await;
-            self.all[position].probe().await.map(|_| position)
+        let probe = |(position, rank): (usize, u32)| async move {
+            sleep(STAGGER * rank).await;
+            self.connections[position].probe().await.map(|_| position)
         };
         let mut probes: FuturesUnordered<_> = (from + 1..self.count()).chain(0..from).zip(0..).map(probe).collect();
         let mut tls_error = None;

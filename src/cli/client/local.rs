@@ -29,7 +29,7 @@ pub(super) async fn connect(
     let problem = match find_socket() {
         Ok(None) => return Err(cause),
         Err(path) => format!("only root and the agent's user may use {}: run this command with sudo", path.display()),
-        Ok(Some(_)) if token.is_none() && address.trust()?.identity.is_some() => {
+        Ok(Some(_)) if token.is_none() && address.tls_options()?.identity.is_some() => {
             "the local agent's socket cannot check a client certificate: run this command without one".to_owned()
         }
         Ok(Some(path)) => {
@@ -52,17 +52,17 @@ pub(super) async fn connect(
 /// Finds a socket on which an agent is listening. Fails with the socket's path if permission is denied.
 pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
     // Try the default locations first, so that a configuration error does not hide a running agent.
-    let usual = [PathBuf::from(SERVICE_DIR), Path::new(SERVICE_DIR).join(DATA_DIR)];
-    let mut denied = None;
-    for directory in usual.into_iter().chain(std::iter::once_with(configured_data_dir).flatten()) {
+    let default_dirs = [PathBuf::from(SERVICE_DIR), Path::new(SERVICE_DIR).join(DATA_DIR)];
+    let mut denied_path = None;
+    for directory in default_dirs.into_iter().chain(std::iter::once_with(configured_data_dir).flatten()) {
         let path = directory.join(ADMIN_SOCKET);
         match UnixStream::connect(&path) {
             Ok(_) => return Ok(Some(path)),
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => denied = denied.or(Some(path)),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => denied_path = denied_path.or(Some(path)),
             Err(_) => {}
         }
     }
-    denied.map_or(Ok(None), Err)
+    denied_path.map_or(Ok(None), Err)
 }
 
 fn configured_data_dir() -> Option<PathBuf> {

@@ -18,17 +18,17 @@ pub(super) struct Origin {
 
 impl Origin {
     pub(super) fn parse(address: &str) -> Result<Self, ClientError> {
-        let shown = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
-        if let Some(path) = shown.strip_prefix("unix://").filter(|path| !path.is_empty()) {
+        let display_address = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
+        if let Some(path) = display_address.strip_prefix("unix://").filter(|path| !path.is_empty()) {
             let socket = Some(PathBuf::from(path));
-            return Ok(Self { base: "http://localhost".to_owned(), socket, display_address: shown });
+            return Ok(Self { base: "http://localhost".to_owned(), socket, display_address });
         }
-        let shown = shown.trim_end_matches('/').to_owned();
-        let known = shown.starts_with("http://") || shown.starts_with("https://");
-        if known {
-            Ok(Self { base: shown.clone(), socket: None, display_address: shown })
+        let display_address = display_address.trim_end_matches('/').to_owned();
+        let is_supported_scheme = display_address.starts_with("http://") || display_address.starts_with("https://");
+        if is_supported_scheme {
+            Ok(Self { base: display_address.clone(), socket: None, display_address })
         } else {
-            Err(ClientError::Scheme(shown))
+            Err(ClientError::UnsupportedScheme(display_address))
         }
     }
 
@@ -43,18 +43,18 @@ impl Origin {
 
 /// Returns the other agents in a comma-separated list. Returns none if `address` is not in the list,
 /// because it may belong to another cluster.
-pub(super) fn alternatives<'a>(address: &str, recorded: &'a str) -> Result<Vec<&'a str>, ClientError> {
-    let identity = |address: &str| Origin::parse(address).ok().and_then(|origin| Some((origin.url()?, origin.socket)));
-    let own = identity(address);
-    let entries = recorded.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    if let Some(wrong) = entries.clone().find(|entry| identity(entry).is_none()) {
-        return Err(ClientError::Setting(format!(
-            "QUORATE_HTTP_ADDRS contains {wrong:?}, which is not an agent's address\n\
+pub(super) fn alternatives<'a>(address: &str, failover_list: &'a str) -> Result<Vec<&'a str>, ClientError> {
+    let normalize = |address: &str| Origin::parse(address).ok().and_then(|origin| Some((origin.url()?, origin.socket)));
+    let primary = normalize(address);
+    let entries = failover_list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    if let Some(invalid_entry) = entries.clone().find(|entry| normalize(entry).is_none()) {
+        return Err(ClientError::InvalidSetting(format!(
+            "QUORATE_HTTP_ADDRS contains {invalid_entry:?}, which is not an agent's address\n\
              separate URLs with commas, as in https://10.0.0.1:8558,https://10.0.0.2:8558"
         )));
     }
-    let (same, others): (Vec<_>, Vec<_>) = entries.partition(|entry| identity(entry) == own);
-    Ok(if same.is_empty() { Vec::new() } else { others })
+    let (matching, others): (Vec<_>, Vec<_>) = entries.partition(|entry| normalize(entry) == primary);
+    Ok(if matching.is_empty() { Vec::new() } else { others })
 }
 
 #[cfg(test)]

@@ -26,19 +26,21 @@ impl<'a> Response<'a> {
     /// Sends a request with heartbeats enabled and waits for the final status.
     pub(super) async fn receive(agent: &'a Connection, request: RequestBuilder) -> Result<Self, ClientError> {
         let http = request.header(HEADER, VERSION).send().await.map_err(|error| agent.transport_error(&error))?;
-        let mut response = Self::plain(agent, http);
+        let mut response = Self::unframed(agent, http);
         let media_type = response.http.headers().get(CONTENT_TYPE);
         if media_type.is_some_and(|it| it.as_bytes().starts_with(MEDIA_TYPE.as_bytes())) {
             response.decoder = Some(Decoder::default());
-            let Frame::Head(Head { status, stale }) = response.next_frame().await? else { return Err(invalid(agent)) };
-            response.status = StatusCode::from_u16(status).map_err(|_| invalid(agent))?;
+            let Frame::Head(Head { status, stale }) = response.next_frame().await? else {
+                return Err(invalid_frame_error(agent));
+            };
+            response.status = StatusCode::from_u16(status).map_err(|_| invalid_frame_error(agent))?;
             response.is_stale = stale;
         }
         Ok(response)
     }
 
     /// Wraps a response that has no heartbeat framing.
-    pub(super) fn plain(agent: &'a Connection, http: reqwest::Response) -> Self {
+    pub(super) fn unframed(agent: &'a Connection, http: reqwest::Response) -> Self {
         let is_stale = http.headers().contains_key("x-quorate-stale");
         Self { status: http.status(), is_stale, agent, http, decoder: None }
     }
@@ -48,7 +50,7 @@ impl<'a> Response<'a> {
         match self.next_frame().await? {
             Frame::Data(data) => Ok(Some(data)),
             Frame::End => Ok(None),
-            Frame::Head(_) => Err(invalid(self.agent)),
+            Frame::Head(_) => Err(invalid_frame_error(self.agent)),
         }
     }
 
@@ -57,8 +59,8 @@ impl<'a> Response<'a> {
         let mut body = Vec::new();
         while let Some(chunk) = self.chunk().await? {
             if body.len() + chunk.len() > BODY_MAX {
-                let why = format!("the response is larger than {BODY_MAX} bytes");
-                return Err(ClientError::InvalidResponse(self.agent.display_address(), why));
+                let reason = format!("the response is larger than {BODY_MAX} bytes");
+                return Err(ClientError::InvalidResponse(self.agent.display_address(), reason));
             }
             body.extend_from_slice(&chunk);
         }
@@ -70,7 +72,7 @@ impl<'a> Response<'a> {
         let mut read = async || http.chunk().await.map_err(|error| agent.transport_error(&error));
         let Some(decoder) = decoder else { return Ok(read().await?.map_or(Frame::End, Frame::Data)) };
         loop {
-            if let Some(frame) = decoder.next_frame().map_err(|_| invalid(agent))? {
+            if let Some(frame) = decoder.next_frame().map_err(|_| invalid_frame_error(agent))? {
                 return Ok(frame);
             }
             let truncated = || ClientError::Unreachable(agent.display_address(), "its response was cut off".to_owned());
@@ -79,6 +81,6 @@ impl<'a> Response<'a> {
     }
 }
 
-fn invalid(agent: &Connection) -> ClientError {
+fn invalid_frame_error(agent: &Connection) -> ClientError {
     ClientError::InvalidResponse(agent.display_address(), InvalidFrame.to_string())
 }

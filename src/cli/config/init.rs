@@ -4,7 +4,7 @@
 //! Running the command again creates missing files. It replaces only certificates that it issued, and the agent list in
 //! `admin/env`.
 
-mod authority;
+mod ca;
 mod directory;
 mod environment;
 mod machine;
@@ -12,12 +12,12 @@ mod texts;
 
 use std::path::PathBuf;
 
-use authority::{Authority, Certificate};
+use ca::{Certificate, CertificateAuthority};
 use chrono::{DateTime, TimeDelta, Utc};
 use clap::Args;
 use directory::{
-    ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, AUTHORITY_CERTIFICATE, AUTHORITY_KEY, CLUSTER_CONFIG, Directory, ENV,
-    GOSSIP_KEY, OWN_CONFIG,
+    ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, CA_CERTIFICATE, CA_KEY, CLUSTER_CONFIG, Directory, ENV, GOSSIP_KEY,
+    MACHINE_CONFIG,
 };
 use machine::Machine;
 use quorate_base::clock;
@@ -70,22 +70,22 @@ struct Changes {
 }
 
 pub(super) fn run(args: &InitArgs) -> Result<(), Failure> {
-    let failed =
-        |why| Failure::new(format!("unable to write the cluster configuration to {}\n{why}", args.out.display()));
-    let mut directory = Directory::open(&args.out).map_err(failed)?;
+    let to_failure =
+        |reason| Failure::new(format!("unable to write the cluster configuration to {}\n{reason}", args.out.display()));
+    let mut directory = Directory::open(&args.out).map_err(to_failure)?;
     if directory.is_new() && args.machines.is_empty() {
         let example = "quorate config init -out DIR edge-1=10.0.0.1 edge-2=10.0.0.2 edge-3=10.0.0.3";
         return Err(Failure::with_exit(
-            Exit::Missing,
+            Exit::MissingArgument,
             format!("a new cluster requires a list of machines\nfor example: {example}"),
         ));
     }
-    let changes = prepare(args, &mut directory, clock::utc()).map_err(failed)?;
-    directory.write().map_err(failed)?;
+    let changes = prepare(args, &mut directory, clock::utc()).map_err(to_failure)?;
+    directory.write().map_err(to_failure)?;
     for warning in &changes.warnings {
         print_stderr(&format!("==> Warning: {warning}"));
     }
-    print_stdout(&texts::remaining_steps(&args.out, &changes))
+    print_stdout(&texts::next_steps(&args.out, &changes))
 }
 
 /// Generates all files in memory, so that a validation error leaves the disk unchanged.
@@ -100,32 +100,32 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
     {
         return Err(format!("the existing cluster is not named {name}: omit -name, or choose another directory"));
     }
-    let authority = Authority::load(&directory.require(ADMIN, AUTHORITY_KEY)?)
-        .map_err(|why| format!("{ADMIN}/{AUTHORITY_KEY}: {why}"))?;
+    let ca = CertificateAuthority::load(&directory.require(ADMIN, CA_KEY)?)
+        .map_err(|reason| format!("{ADMIN}/{CA_KEY}: {reason}"))?;
 
-    let known = directory.machines()?;
-    for id in &known {
-        update_certificate(id, args, &authority, directory, now, &mut changes)?;
+    let existing_ids = directory.machines()?;
+    for id in &existing_ids {
+        update_certificate(id, args, &ca, directory, now, &mut changes)?;
     }
-    let added: Vec<&Machine> = args.machines.iter().filter(|machine| !known.contains(&machine.id)).collect();
+    let added: Vec<&Machine> = args.machines.iter().filter(|machine| !existing_ids.contains(&machine.id)).collect();
     let seeds = Endpoints::read(&[&directory.require(ADMIN, CLUSTER_CONFIG)?], None).seeds;
-    let mut members = known.iter().map(|id| endpoints_of(id, directory)).collect::<Result<Vec<_>, _>>()?;
+    let mut members = existing_ids.iter().map(|id| read_endpoints(id, directory)).collect::<Result<Vec<_>, _>>()?;
     for machine in &added {
-        let own = texts::machine_config(machine, args.witness.contains(&machine.id), &[]);
-        members.push(Endpoints::read(&[&own], None));
+        let machine_config = texts::machine_config(machine, args.witness.contains(&machine.id), &[]);
+        members.push(Endpoints::read(&[&machine_config], None));
     }
-    changes.has_new_environment = record_agents(args, &members, &seeds, directory)?;
+    changes.has_new_environment = update_env_file(args, &members, &seeds, directory)?;
     for machine in added {
-        check_new_address(machine, &known, &authority, directory)?;
-        for shared in [CLUSTER_CONFIG, AUTHORITY_CERTIFICATE, GOSSIP_KEY, AT_REST_KEY] {
-            directory.create(&machine.id, shared, directory.require(ADMIN, shared)?);
+        check_new_address(machine, &existing_ids, &ca, directory)?;
+        for shared_file in [CLUSTER_CONFIG, CA_CERTIFICATE, GOSSIP_KEY, AT_REST_KEY] {
+            directory.create(&machine.id, shared_file, directory.require(ADMIN, shared_file)?);
         }
-        let certificate = issue_certificate(machine, &authority, directory, now)?;
+        let certificate = issue_certificate(machine, &ca, directory, now)?;
         directory.create(&machine.id, API_CERTIFICATE, certificate);
-        let own =
+        let machine_config =
             texts::machine_config(machine, args.witness.contains(&machine.id), &contacts(machine, &members, &seeds));
         // This file is written last because it marks the directory as complete.
-        directory.create(&machine.id, OWN_CONFIG, own);
+        directory.create(&machine.id, MACHINE_CONFIG, machine_config);
         changes.added.push(machine.clone());
     }
     if !changes.is_new_cluster && !changes.added.is_empty() {
@@ -139,11 +139,11 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
 
 /// Creates the `admin` directory. The listed machines bootstrap the cluster: `join` and `expect` never change.
 fn create_cluster(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Result<(), String> {
-    let key = authority::new_key()?;
-    directory.create(ADMIN, AUTHORITY_CERTIFICATE, Authority::load(&key)?.ca_certificate(now)?);
-    directory.create(ADMIN, AUTHORITY_KEY, key);
+    let key = ca::new_key()?;
+    directory.create(ADMIN, CA_CERTIFICATE, CertificateAuthority::load(&key)?.ca_certificate(now)?);
+    directory.create(ADMIN, CA_KEY, key);
     for file in [GOSSIP_KEY, AT_REST_KEY] {
-        directory.create(ADMIN, file, keygen::key().map_err(|failure| failure.to_string())? + "\n");
+        directory.create(ADMIN, file, keygen::generate_key().map_err(|failure| failure.to_string())? + "\n");
     }
     let name = args.name.as_deref().unwrap_or(quorate_config::CLUSTER_NAME);
     directory.create(ADMIN, CLUSTER_CONFIG, texts::cluster_config(name, &args.machines));
@@ -151,22 +151,22 @@ fn create_cluster(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>
 }
 
 /// Reads an existing machine's addresses from its configuration, which the operator may have edited.
-fn endpoints_of(id: &str, directory: &Directory) -> Result<Endpoints, String> {
-    let host = certificate_of(id, directory)?.map(|certificate| certificate.host);
-    let shared = directory.read(id, CLUSTER_CONFIG)?.unwrap_or_default();
-    Ok(Endpoints::read(&[&shared, &directory.require(id, OWN_CONFIG)?], host.as_deref()))
+fn read_endpoints(id: &str, directory: &Directory) -> Result<Endpoints, String> {
+    let host = read_certificate(id, directory)?.map(|certificate| certificate.host);
+    let cluster_config = directory.read(id, CLUSTER_CONFIG)?.unwrap_or_default();
+    Ok(Endpoints::read(&[&cluster_config, &directory.require(id, MACHINE_CONFIG)?], host.as_deref()))
 }
 
 /// Returns extra join addresses: the other machines that are not in `join`. Initial members get none, so they can
 /// bootstrap.
 fn contacts(machine: &Machine, members: &[Endpoints], seeds: &[String]) -> Vec<String> {
-    let own = machine.with_port(quorate_config::GOSSIP_PORT);
-    let all = members.iter().filter_map(|member| member.gossip.clone());
-    all.filter(|address| *address != own && !seeds.contains(address)).take(CONTACTS_MAX).collect()
+    let own_address = machine.with_port(quorate_config::GOSSIP_PORT);
+    let addresses = members.iter().filter_map(|member| member.gossip.clone());
+    addresses.filter(|address| *address != own_address && !seeds.contains(address)).take(CONTACTS_MAX).collect()
 }
 
 /// Lists all agents in `admin/env`. Returns whether that changes the file.
-fn record_agents(
+fn update_env_file(
     args: &InitArgs,
     members: &[Endpoints],
     seeds: &[String],
@@ -181,8 +181,8 @@ fn record_agents(
             hosts.map(|(host, _)| format!("https://{host}:{}", quorate_config::HTTP_PORT)).collect();
         environment::update(old, &agents, &initial_members)
     } else {
-        let authority = std::path::absolute(args.out.join(ADMIN).join(AUTHORITY_CERTIFICATE));
-        environment::create(&agents, &authority.map_err(|error| error.to_string())?)
+        let ca = std::path::absolute(args.out.join(ADMIN).join(CA_CERTIFICATE));
+        environment::create(&agents, &ca.map_err(|error| error.to_string())?)
     };
     let has_changed = old.as_ref() != Some(&new);
     if has_changed {
@@ -195,22 +195,22 @@ fn record_agents(
 fn update_certificate(
     id: &str,
     args: &InitArgs,
-    authority: &Authority,
+    ca: &CertificateAuthority,
     directory: &mut Directory,
     now: DateTime<Utc>,
     changes: &mut Changes,
 ) -> Result<(), String> {
-    let named = args.machines.iter().find(|machine| machine.id == id);
-    if let Some(machine) = named {
+    let requested_machine = args.machines.iter().find(|machine| machine.id == id);
+    if let Some(machine) = requested_machine {
         check_matches_config(machine, args.witness.contains(&machine.id), directory)?;
     }
-    let machine = match (certificate_of(id, directory)?, named) {
+    let machine = match (read_certificate(id, directory)?, requested_machine) {
         (None, Some(machine)) => machine.clone(),
         (None, None) => {
             changes.warnings.push(format!("{id} has no certificate: specify {id}=ADDRESS to issue one"));
             return Ok(());
         }
-        (Some(old), _) if !authority.has_issued(&old) => {
+        (Some(old), _) if !ca.has_issued(&old) => {
             changes.warnings.push(format!("{id}/{API_CERTIFICATE} was issued by another CA and was left unchanged"));
             return Ok(());
         }
@@ -220,7 +220,7 @@ fn update_certificate(
         }
         (Some(_), _) => return Ok(()),
     };
-    let certificate = issue_certificate(&machine, authority, directory, now)?;
+    let certificate = issue_certificate(&machine, ca, directory, now)?;
     directory.replace(id, API_CERTIFICATE, certificate);
     changes.renewed.push(machine);
     Ok(())
@@ -229,20 +229,21 @@ fn update_certificate(
 /// Rejects an address or role that differs from the machine's configuration file, which is never overwritten.
 fn check_matches_config(machine: &Machine, is_witness: bool, directory: &Directory) -> Result<(), String> {
     let Machine { id, host } = machine;
-    let config = directory.require(id, OWN_CONFIG)?;
-    let has_moved = certificate_of(id, directory)?.is_some_and(|certificate| certificate.host != *host);
-    let mut words =
+    let config = directory.require(id, MACHINE_CONFIG)?;
+    let has_moved = read_certificate(id, directory)?.is_some_and(|certificate| certificate.host != *host);
+    let mut fragments =
         config.lines().filter(|line| !line.trim_start().starts_with("contacts")).flat_map(|line| line.split('"'));
-    let missing =
-        if has_moved && !words.any(|word| word == host || word == machine.with_port(quorate_config::GOSSIP_PORT)) {
-            format!("the address {host}")
-        } else if is_witness && !config.contains("\"witness\"") {
-            "role = \"witness\"".to_owned()
-        } else {
-            return Ok(());
-        };
+    let missing = if has_moved
+        && !fragments.any(|fragment| fragment == host || fragment == machine.with_port(quorate_config::GOSSIP_PORT))
+    {
+        format!("the address {host}")
+    } else if is_witness && !config.contains("\"witness\"") {
+        "role = \"witness\"".to_owned()
+    } else {
+        return Ok(());
+    };
     Err(format!(
-        "{id}/{OWN_CONFIG} does not have {missing}, and is never overwritten\nedit it and run this command \
+        "{id}/{MACHINE_CONFIG} does not have {missing}, and is never overwritten\nedit it and run this command \
          again; if the cluster has never started, you can delete the whole directory instead"
     ))
 }
@@ -250,44 +251,44 @@ fn check_matches_config(machine: &Machine, is_witness: bool, directory: &Directo
 /// Rejects an address that an existing machine uses or cannot reach.
 fn check_new_address(
     machine: &Machine,
-    known: &[String],
-    authority: &Authority,
+    existing_ids: &[String],
+    ca: &CertificateAuthority,
     directory: &Directory,
 ) -> Result<(), String> {
     let Machine { id, host } = machine;
-    for other in known {
-        let Some(certificate) = certificate_of(other, directory)? else { continue };
+    for other in existing_ids {
+        let Some(certificate) = read_certificate(other, directory)? else { continue };
         if certificate.host == *host {
             return Err(format!(
                 "{other} has the address {host}: if {id} replaces it, delete the directory {other} first"
             ));
         }
         // In a certificate from another CA, the first SAN may not be the machine's address.
-        if authority.has_issued(&certificate) {
+        if ca.has_issued(&certificate) {
             machine::check_list(&[Machine { id: other.clone(), host: certificate.host }, machine.clone()], &[])?;
         }
     }
     Ok(())
 }
 
-fn certificate_of(id: &str, directory: &Directory) -> Result<Option<Certificate>, String> {
+fn read_certificate(id: &str, directory: &Directory) -> Result<Option<Certificate>, String> {
     let Some(pem) = directory.read(id, API_CERTIFICATE)? else { return Ok(None) };
-    let damaged = || {
+    let invalid_error = || {
         format!(
             "{id}/{API_CERTIFICATE} is not a valid certificate: delete it, and specify {id}=ADDRESS to issue a new one"
         )
     };
-    Certificate::parse(&pem).map(Some).ok_or_else(damaged)
+    Certificate::parse(&pem).map(Some).ok_or_else(invalid_error)
 }
 
 /// Issues a certificate for the machine's key, generating the key if necessary.
 fn issue_certificate(
     machine: &Machine,
-    authority: &Authority,
+    ca: &CertificateAuthority,
     directory: &mut Directory,
     now: DateTime<Utc>,
 ) -> Result<String, String> {
-    directory.create(&machine.id, API_KEY, authority::new_key()?);
+    directory.create(&machine.id, API_KEY, ca::new_key()?);
     let key = directory.require(&machine.id, API_KEY)?;
-    authority.issue(machine, &key, now).map_err(|why| format!("{}/{API_KEY}: {why}", machine.id))
+    ca.issue(machine, &key, now).map_err(|reason| format!("{}/{API_KEY}: {reason}", machine.id))
 }

@@ -9,7 +9,7 @@ use quorate_core::records::{REVISION_CONTENT, RUN, STATE};
 use quorate_store::snapshot::{Header, Item, ReadError, Reader};
 
 use super::progress::Progress;
-use crate::cli::file_argument::{self, Destination, directory};
+use crate::cli::file_argument::{self, Destination, parent_dir};
 
 /// The chunk size for reads and writes.
 pub(super) const CHUNK_SIZE: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub(super) struct VerifiedSnapshot {
     pub(super) header: Header,
     pub(super) size: u64,
     /// Warnings about task data that would be missing after a restore.
-    pub(super) gaps: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// Task information that can be read from a snapshot without an encryption key.
@@ -48,25 +48,25 @@ impl TaskScan {
         self.states.extend(task(STATE.name));
     }
 
-    fn gaps(&self) -> Vec<String> {
-        let gap = |text: &str, tasks: Vec<&String>| {
+    fn warnings(&self) -> Vec<String> {
+        let warning = |text: &str, tasks: Vec<&String>| {
             let names: Vec<&str> = tasks.into_iter().map(String::as_str).collect();
             (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
         };
-        let running = "runs were in progress, so their Terraform states may be missing resources";
-        let elsewhere =
+        let running_text = "runs were in progress, so their Terraform states may be missing resources";
+        let no_state_text =
             "the snapshot has no Terraform state for these tasks; if another backend stores it, back that up too";
-        let gaps = [
-            gap(
-                running,
+        let warnings = [
+            warning(
+                running_text,
                 self.running
                     .iter()
                     .filter(|task| self.modules.contains(*task) || self.states.contains(*task))
                     .collect(),
             ),
-            gap(elsewhere, self.modules.difference(&self.states).collect()),
+            warning(no_state_text, self.modules.difference(&self.states).collect()),
         ];
-        gaps.into_iter().flatten().collect()
+        warnings.into_iter().flatten().collect()
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     if source.metadata()?.is_file() {
         return Ok(source);
     }
-    refuse_terminal(&source)?;
+    reject_terminal(&source)?;
     let (mut copy, mut reader) = (file_argument::create_temp_file()?, Reader::default());
     loop {
         let chunk = read_chunk(&source)?;
@@ -88,29 +88,29 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-fn refuse_terminal(stream: &File) -> io::Result<()> {
+fn reject_terminal(stream: &File) -> io::Result<()> {
     if stream.is_terminal() { Err(io::Error::other("it is a terminal: use a file or a pipe")) } else { Ok(()) }
 }
 
 /// Verifies the entire file and rewinds it. Entries passed to the callback are valid only if verification succeeds.
-pub(super) fn verify(mut file: &File, mut take: impl FnMut(String, Vec<u8>)) -> Result<VerifiedSnapshot, String> {
+pub(super) fn verify(mut file: &File, mut on_entry: impl FnMut(String, Vec<u8>)) -> Result<VerifiedSnapshot, String> {
     file.rewind().map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut header) = (Reader::default(), Progress::new("verifying"), None);
-    let mut survey = TaskScan::default();
+    let mut scan = TaskScan::default();
     loop {
         let chunk = read_chunk(file).map_err(|error| error.to_string())?;
         if chunk.is_empty() {
-            reader.finish().map_err(|why| why.to_string())?;
-            let (header, size) = header.zip(reader.size()).ok_or_else(|| ReadError::Foreign.to_string())?;
+            reader.finish().map_err(|error| error.to_string())?;
+            let (header, size) = header.zip(reader.size()).ok_or_else(|| ReadError::NotSnapshot.to_string())?;
             file.rewind().map_err(|error| error.to_string())?;
-            return Ok(VerifiedSnapshot { header, size, gaps: survey.gaps() });
+            return Ok(VerifiedSnapshot { header, size, warnings: scan.warnings() });
         }
-        for item in reader.push(&chunk).map_err(|why| why.to_string())? {
+        for item in reader.push(&chunk).map_err(|error| error.to_string())? {
             match item {
-                Item::Header(read) => header = Some(*read),
+                Item::Header(parsed) => header = Some(*parsed),
                 Item::Register(key, value) => {
-                    survey.record_entry(&key, &value);
-                    take(key, value);
+                    scan.record_entry(&key, &value);
+                    on_entry(key, value);
                 }
             }
         }
@@ -138,7 +138,7 @@ impl TempSnapshot {
                 (file_argument::create_private(&path)?, Some(path))
             }
             Destination::Stream(stream) | Destination::Stdout(stream) => {
-                refuse_terminal(stream)?;
+                reject_terminal(stream)?;
                 (file_argument::create_temp_file()?, None)
             }
         };
@@ -154,16 +154,16 @@ impl TempSnapshot {
         self.file.sync_all().map_err(|error| error.to_string())?;
         // Without this, only the page cache would be verified.
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed).ok();
-        let verified =
-            verify(&self.file, |_, _| {}).map_err(|why| format!("the saved snapshot failed verification: {why}"))?;
-        let kept = match &mut self.destination {
+        let verified = verify(&self.file, |_, _| {})
+            .map_err(|error| format!("the saved snapshot failed verification: {error}"))?;
+        let result = match &mut self.destination {
             Destination::File(target) => {
-                let named = self.path.iter().try_for_each(|path| fs::rename(path, &*target));
-                named.and_then(|()| File::open(directory(target))?.sync_all())
+                let rename_result = self.path.iter().try_for_each(|path| fs::rename(path, &*target));
+                rename_result.and_then(|()| File::open(parent_dir(target))?.sync_all())
             }
             Destination::Stream(stream) | Destination::Stdout(stream) => io::copy(&mut self.file, stream).map(drop),
         };
-        kept.map(|()| verified).map_err(|error| error.to_string())
+        result.map(|()| verified).map_err(|error| error.to_string())
     }
 }
 
@@ -181,11 +181,11 @@ mod tests {
 
     #[test]
     fn a_module_without_a_state_is_named() {
-        let mut survey = TaskScan::default();
+        let mut scan = TaskScan::default();
         let content = |key| format!("{}{key}", REVISION_CONTENT.register.name);
         for key in [content("here/1").as_str(), "state/here", &content("elsewhere"), "task/command"] {
-            survey.record_entry(key, b"");
+            scan.record_entry(key, b"");
         }
-        assert!(matches!(survey.gaps().as_slice(), [gap] if gap.ends_with("back that up too: elsewhere")));
+        assert!(matches!(scan.warnings().as_slice(), [warning] if warning.ends_with("back that up too: elsewhere")));
     }
 }

@@ -10,8 +10,8 @@ use quorate_base::text_file;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::keyring;
 use quorate_core::records::{STATE, TASK, Values};
-use quorate_core::roster::TaskOrigin;
-use quorate_core::state::{StateIndex, index_key, parts, slot_key};
+use quorate_core::registry::TaskOrigin;
+use quorate_core::state::{StateIndex, content_key, index_key, parts};
 use quorate_proto::at_rest::{Keys, OpenError, derive_storage_key};
 use quorate_store::snapshot::{Header, Source};
 use serde::Serialize;
@@ -19,7 +19,7 @@ use serde::Serialize;
 use super::file::{self, VerifiedSnapshot};
 use crate::cli::color::{Color, clean};
 use crate::cli::output::{Failure, pretty, print_stdout, print_stdout_bytes};
-use crate::cli::state::size;
+use crate::cli::state::format_size;
 use crate::cli::table::{Table, plain};
 
 /// Flags of `snapshot inspect`.
@@ -68,13 +68,13 @@ struct State {
 }
 
 pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(format!("unable to inspect {}\n{why}", args.file.display()));
-    let keys = keys(&args.key_file).map_err(failed)?;
-    let snapshot = file::open(&args.file).map_err(|error| failed(error.to_string()))?;
+    let to_failure = |reason: String| Failure::new(format!("unable to inspect {}\n{reason}", args.file.display()));
+    let keys = load_keys(&args.key_file).map_err(to_failure)?;
+    let snapshot = file::open(&args.file).map_err(|error| to_failure(error.to_string()))?;
     if let Some(task) = &args.state {
-        return print_stdout_bytes(&state_text(&snapshot, task, &keys).map_err(failed)?);
+        return print_stdout_bytes(&state_text(&snapshot, task, &keys).map_err(to_failure)?);
     }
-    let report = report(&snapshot, &keys).map_err(failed)?;
+    let report = build_report(&snapshot, &keys).map_err(to_failure)?;
     if args.json {
         return print_stdout(&pretty(&serde_json::json!(report)));
     }
@@ -83,7 +83,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
 }
 
 /// Loads the key files. Each key may be an `at_rest` key or a gossip encryption key.
-fn keys(files: &[PathBuf]) -> Result<Keys, String> {
+fn load_keys(files: &[PathBuf]) -> Result<Keys, String> {
     let mut keys = Vec::new();
     for file in files {
         let text = text_file::read(file, 64 << 10).map_err(|error| format!("{} {error}", file.display()))?;
@@ -97,9 +97,9 @@ fn keys(files: &[PathBuf]) -> Result<Keys, String> {
     Ok(Keys::new(&keys, false))
 }
 
-fn report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
+fn build_report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
     let (mut tasks, mut states) = (Vec::new(), Vec::new());
-    let VerifiedSnapshot { header, size, gaps } = file::verify(snapshot, |key, value| {
+    let VerifiedSnapshot { header, size, warnings: task_warnings } = file::verify(snapshot, |key, value| {
         if let Some(name) = key.strip_prefix(TASK.register.name) {
             let record = keys.decrypt(&key, value).ok().and_then(|value| TASK.decode(&value));
             if !record.as_ref().is_some_and(|record| record.deleted) {
@@ -108,15 +108,15 @@ fn report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
             }
         } else if let Some(task) = key.strip_prefix(STATE.name) {
             let index = keys.decrypt(&key, value).ok().and_then(|value| StateIndex::decode(Some(&value)).ok());
-            states.extend(state(task, index.as_ref()));
+            states.extend(summarize_state(task, index.as_ref()));
         }
     })?;
-    let warnings = [header.warnings(), gaps].concat();
+    let warnings = [header.warnings(), task_warnings].concat();
     Ok(Report { header, size, tasks, states, warnings })
 }
 
 /// Summarizes a task's current state. Returns `None` if the index has no state.
-fn state(task: &str, index: Option<&StateIndex>) -> Option<State> {
+fn summarize_state(task: &str, index: Option<&StateIndex>) -> Option<State> {
     let task = task.to_owned();
     let Some(index) = index else { return Some(State { task, ..State::default() }) };
     let (current, versions) = (index.version(None)?, Some(index.versions.len()));
@@ -125,33 +125,33 @@ fn state(task: &str, index: Option<&StateIndex>) -> Option<State> {
 }
 
 /// Returns the decrypted values of these snapshot entries.
-fn values(snapshot: &File, requested: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
-    let mut found = BTreeMap::new();
+fn read_values(snapshot: &File, entry_keys: &BTreeSet<String>, keys: &Keys) -> Result<Values, String> {
+    let mut entries = BTreeMap::new();
     let VerifiedSnapshot { header, .. } =
-        file::verify(snapshot, |key, value| found.extend(requested.contains(&key).then_some((key, value))))?;
-    if let Some(key) = header.missing.iter().find(|key| requested.contains(*key)) {
+        file::verify(snapshot, |key, value| entries.extend(entry_keys.contains(&key).then_some((key, value))))?;
+    if let Some(key) = header.missing.iter().find(|key| entry_keys.contains(*key)) {
         return Err(format!("{} was missing the value of {key}: use a snapshot from another agent", header.agent));
     }
-    let open = |(key, value): (String, Vec<u8>)| match keys.decrypt(&key, value) {
+    let decrypt = |(key, value): (String, Vec<u8>)| match keys.decrypt(&key, value) {
         Ok(value) => Ok((key, value)),
         Err(OpenError::NoKey(id)) => {
             Err(format!("the state is encrypted with key {id}: provide the key with -key-file"))
         }
-        Err(broken) => Err(format!("{key}: {broken}")),
+        Err(error) => Err(format!("{key}: {error}")),
     };
-    found.into_iter().map(open).collect()
+    entries.into_iter().map(decrypt).collect()
 }
 
 fn state_text(snapshot: &File, task: &str, keys: &Keys) -> Result<Vec<u8>, String> {
-    let value = |key: String| Ok::<_, String>(values(snapshot, &[key].into(), keys)?.into_values().next());
-    let index = StateIndex::decode(value(index_key(task))?.as_deref());
+    let read_value = |key: String| Ok::<_, String>(read_values(snapshot, &[key].into(), keys)?.into_values().next());
+    let index = StateIndex::decode(read_value(index_key(task))?.as_deref());
     let index = index.map_err(|error| format!("the state of '{task}' cannot be read: {error}"))?;
     let current = index.version(None).ok_or_else(|| format!("the snapshot has no state for '{task}'"))?;
-    let stored = value(slot_key(task, current.number))?;
-    let stored = stored.ok_or_else(|| format!("the snapshot is missing the state content for '{task}'"))?;
-    let requested: BTreeSet<String> = parts::keys_of(&stored).into_iter().collect_set();
-    let mut found = if requested.is_empty() { Values::new() } else { values(snapshot, &requested, keys)? };
-    parts::reassemble(&stored, |key| found.remove(key))
+    let content = read_value(content_key(task, current.number))?;
+    let content = content.ok_or_else(|| format!("the snapshot is missing the state content for '{task}'"))?;
+    let entry_keys: BTreeSet<String> = parts::part_keys(&content).into_iter().collect_set();
+    let mut entries = if entry_keys.is_empty() { Values::new() } else { read_values(snapshot, &entry_keys, keys)? };
+    parts::reassemble(&content, |key| entries.remove(key))
         .map_err(|error| format!("the state of '{task}' cannot be read: {error}"))
 }
 
@@ -167,7 +167,7 @@ fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Col
         ("Cluster", format!("{} ({:.16})", header.cluster_name, header.cluster_id)),
         ("Epoch", header.epoch.to_string()),
         ("Source", format!("{source} {}, saved by version {}", header.agent, header.version)),
-        ("Size", format!("{}, {} records, verified", size(*bytes), header.registers)),
+        ("Size", format!("{}, {} records, verified", format_size(*bytes), header.registers)),
         ("Keys", keys),
         ("Tasks", tasks.len().to_string()),
         ("States", states.len().to_string()),
@@ -186,17 +186,17 @@ fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Col
     }
     let mut table = Table::new(&["TASK", "FROM", "SERIAL", "LINEAGE", "SIZE", "VERSIONS"]);
     for (task, (origin, state)) in rows {
-        let of = |show: fn(&State) -> Option<String>| match state {
-            Some(state) => plain(show(state).unwrap_or_else(|| "encrypted".to_owned())),
+        let state_cell = |format_field: fn(&State) -> Option<String>| match state {
+            Some(state) => plain(format_field(state).unwrap_or_else(|| "encrypted".to_owned())),
             None => plain("-"),
         };
         table.row(vec![
             plain(task),
             plain(origin),
-            of(|state| state.serial.map(|serial| serial.to_string())),
-            of(|state| state.lineage.clone()),
-            of(|state| state.size.map(size)),
-            of(|state| state.versions.map(|versions| versions.to_string())),
+            state_cell(|state| state.serial.map(|serial| serial.to_string())),
+            state_cell(|state| state.lineage.clone()),
+            state_cell(|state| state.size.map(format_size)),
+            state_cell(|state| state.versions.map(|versions| versions.to_string())),
         ]);
     }
     format!("{text}\n{}", table.render(color))

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-use crate::cli::state::size;
+use crate::cli::state::format_size;
 
 const WIDTH: u64 = 30;
 /// The minimum transfer size for showing a progress bar.
@@ -12,32 +12,32 @@ const TOTAL_MIN: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Progress {
     label: &'static str,
-    done: u64,
+    bytes_done: u64,
     /// The percentage on the screen.
-    shown: Option<u64>,
+    shown_percent: Option<u64>,
     is_terminal: bool,
 }
 
 impl Progress {
     pub(super) fn new(label: &'static str) -> Self {
-        Self { label, done: 0, shown: None, is_terminal: std::io::stderr().is_terminal() }
+        Self { label, bytes_done: 0, shown_percent: None, is_terminal: std::io::stderr().is_terminal() }
     }
 
     /// Advances the bar by `bytes`. `total` is the full size, once known.
     pub(super) fn advance(&mut self, bytes: usize, total: Option<u64>) {
-        self.done += bytes as u64;
+        self.bytes_done += bytes as u64;
         let Some(total) = total.filter(|total| self.is_terminal && *total >= TOTAL_MIN) else { return };
-        let percent = (self.done * 100 / total).min(100);
-        if self.shown.replace(percent) != Some(percent) {
-            let bar: String = (0..WIDTH).map(|at| if at < percent * WIDTH / 100 { '#' } else { '.' }).collect();
-            drop(write!(std::io::stderr(), "\r{:<9} [{bar}] {percent:>3}% of {}", self.label, size(total)));
+        let percent = (self.bytes_done * 100 / total).min(100);
+        if self.shown_percent.replace(percent) != Some(percent) {
+            let bar: String = (0..WIDTH).map(|column| if column < percent * WIDTH / 100 { '#' } else { '.' }).collect();
+            drop(write!(std::io::stderr(), "\r{:<9} [{bar}] {percent:>3}% of {}", self.label, format_size(total)));
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.shown.is_some() {
+        if self.shown_percent.is_some() {
             drop(write!(std::io::stderr(), "\r{:70}\r", ""));
         }
     }

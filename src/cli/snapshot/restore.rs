@@ -47,37 +47,41 @@ pub(in crate::cli) struct RestoreArgs {
 }
 
 pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    let failed = |why: String| Failure::new(format!("unable to restore {}\n{why}", args.file.display()));
+    let to_failure = |reason: String| Failure::new(format!("unable to restore {}\n{reason}", args.file.display()));
     if args.file.as_os_str() == "-" && !args.approval.is_automatic() {
-        return Err(failed(
+        return Err(to_failure(
             "cannot prompt for confirmation while reading the snapshot from standard input: add -auto-approve"
                 .to_owned(),
         ));
     }
-    let source = file::open(&args.file).map_err(|error| failed(error.to_string()))?;
-    let VerifiedSnapshot { header, size, gaps } = file::verify(&source, |_, _| {}).map_err(failed)?;
+    let source = file::open(&args.file).map_err(|error| to_failure(error.to_string()))?;
+    let VerifiedSnapshot { header, size, warnings: task_warnings } =
+        file::verify(&source, |_, _| {}).map_err(to_failure)?;
     let client = Client::new(&args.address)?;
-    let with_options = |endpoint: Endpoint| endpoint.flag("force", args.force).with_some("min_epoch", args.min_epoch);
-    let checked = check(&client, &with_options(CHECK_SNAPSHOT), &header).map_err(failed)?;
-    let SnapshotChecked { cluster_name, warnings, .. } = client.deserialize(&checked)?;
-    let warnings = [warnings, gaps].concat();
+    let with_options =
+        |endpoint: Endpoint| endpoint.flag("force", args.force).with_optional("min_epoch", args.min_epoch);
+    let preflight = check(&client, &with_options(CHECK_SNAPSHOT), &header).map_err(to_failure)?;
+    let SnapshotChecked { cluster_name, warnings, .. } = client.deserialize(&preflight)?;
+    let warnings = [warnings, task_warnings].concat();
     super::warn(&warnings);
-    let (own, saved, time) = (clean(&cluster_name), clean(&header.cluster_name), clean(&header.time));
+    let (target_cluster, source_cluster, time) =
+        (clean(&cluster_name), clean(&header.cluster_name), clean(&header.time));
     let question = format!(
-        "==> Replace the tasks, states and history of the cluster {own} with the snapshot of {saved} from {time}?\n    Active runs will be interrupted. Agents of the original cluster stop permanently if they contact this one."
+        "==> Replace the tasks, states and history of the cluster {target_cluster} with the snapshot of {source_cluster} from {time}?\n    Active runs will be interrupted. Agents of the original cluster stop permanently if they contact this one."
     );
     if !args.approval.confirm(&question, "the restore", "the restore")? {
         return Ok(());
     }
     let mut progress = Progress::new("restoring");
-    let next = move || file::read_chunk(&source).inspect(|chunk| progress.advance(chunk.len(), Some(size)));
-    let mut response = client.put_chunks(with_options(RESTORE_SNAPSHOT), size, next).map_err(|error| match error {
-        ClientError::Unreachable(..) => failed(format!(
-            "{error}\nthe restore either completed or had no effect: if it completed, `quorate status` on \
+    let next_chunk = move || file::read_chunk(&source).inspect(|chunk| progress.advance(chunk.len(), Some(size)));
+    let mut response =
+        client.put_chunks(with_options(RESTORE_SNAPSHOT), size, next_chunk).map_err(|error| match error {
+            ClientError::Unreachable(..) => to_failure(format!(
+                "{error}\nthe restore either completed or had no effect: if it completed, `quorate status` on \
              another agent shows the snapshot as the pause reason"
-        )),
-        other => failed(other.to_string()),
-    })?;
+            )),
+            other => to_failure(other.to_string()),
+        })?;
     let SnapshotRestored { epoch, .. } = client.deserialize(&response)?;
     if args.json {
         (response["paused"], response["snapshot"], response["warnings"]) =
@@ -91,11 +95,11 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 
 /// Checks whether the cluster would accept the snapshot. Retries, because a new cluster may still be electing a leader.
 fn check(client: &Client, endpoint: &Endpoint, header: &Header) -> Result<Value, String> {
-    let until = clock::now().mono + LEADER_TIMEOUT;
+    let deadline = clock::now().mono + LEADER_TIMEOUT;
     loop {
         match client.send(endpoint.clone(), &json!(header)) {
             Err(ClientError::Api { status, .. })
-                if matches!(status.as_u16(), 503 | 504) && clock::now().mono < until =>
+                if matches!(status.as_u16(), 503 | 504) && clock::now().mono < deadline =>
             {
                 std::thread::sleep(RETRY_PAUSE);
             }

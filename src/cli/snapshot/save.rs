@@ -18,7 +18,7 @@ use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::file_argument::Destination;
 use crate::cli::output::{Failure, pretty, print_message};
-use crate::cli::state::size;
+use crate::cli::state::format_size;
 
 /// Flags of `snapshot save`.
 #[derive(Debug, Args)]
@@ -42,72 +42,76 @@ pub(in crate::cli) struct SaveArgs {
 pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
     let name = args.file.display().to_string();
     let destination = Destination::from_path(&args.file);
-    let has_data = destination.as_ref().is_ok_and(Destination::is_stdout);
-    let saved = destination.and_then(TempSnapshot::create).map_err(|error| error.to_string()).and_then(|mut file| {
+    let stdout_has_data = destination.as_ref().is_ok_and(Destination::is_stdout);
+    let result = destination.and_then(TempSnapshot::create).map_err(|error| error.to_string()).and_then(|mut file| {
         match &args.data_dir {
-            Some(directory) => from_directory(directory, &mut file)?,
-            None => from_agent(args, &mut file)?,
+            Some(directory) => save_from_data_dir(directory, &mut file)?,
+            None => save_from_agent(args, &mut file)?,
         }
         file.persist()
     });
-    let VerifiedSnapshot { header, size: bytes, gaps } =
-        saved.map_err(|why| Failure::new(format!("unable to save a snapshot to {name}\n{why}")))?;
-    let warnings = [header.warnings(), gaps].concat();
+    let VerifiedSnapshot { header, size: bytes, warnings: task_warnings } =
+        result.map_err(|cause| Failure::new(format!("unable to save a snapshot to {name}\n{cause}")))?;
+    let warnings = [header.warnings(), task_warnings].concat();
     super::warn(&warnings);
     if args.json {
         let mut value = json!(header);
         (value["file"], value["size"], value["warnings"]) = (name.into(), bytes.into(), warnings.into());
-        return print_message(has_data, &pretty(&value));
+        return print_message(stdout_has_data, &pretty(&value));
     }
     let (cluster, epoch) = (clean(&header.cluster_name), header.epoch);
     print_message(
-        has_data,
-        &format!("==> Saved and verified {}: cluster {cluster} at epoch {epoch}, {}\n", clean(&name), size(bytes)),
+        stdout_has_data,
+        &format!(
+            "==> Saved and verified {}: cluster {cluster} at epoch {epoch}, {}\n",
+            clean(&name),
+            format_size(bytes)
+        ),
     )
 }
 
-fn from_agent(args: &SaveArgs, file: &mut TempSnapshot) -> Result<(), String> {
+fn save_from_agent(args: &SaveArgs, file: &mut TempSnapshot) -> Result<(), String> {
     let address = if args.stale { args.address.pinned() } else { args.address.clone() };
     let client = Client::new(&address).map_err(|error| error.to_string())?;
-    let (mut reader, mut progress, mut has_begun) = (Reader::default(), Progress::new("saving"), false);
-    let streamed = client.stream(SAVE_SNAPSHOT.flag("stale", args.stale), |bytes| {
-        has_begun = true;
+    let (mut reader, mut progress, mut has_started) = (Reader::default(), Progress::new("saving"), false);
+    let stream_result = client.stream(SAVE_SNAPSHOT.flag("stale", args.stale), |bytes| {
+        has_started = true;
         if reader.size().is_none() {
-            reader.push(bytes).map_err(|why| std::io::Error::other(format!("invalid response: {why}")))?;
+            reader.push(bytes).map_err(|cause| std::io::Error::other(format!("invalid response: {cause}")))?;
         }
         progress.advance(bytes.len(), reader.size());
         file.write(bytes)
     });
-    let stopped = "for a stopped agent, use -data-dir DIR";
-    match streamed {
-        Ok(written) => written.map_err(|error| error.to_string()),
-        Err(error) if has_begun => {
+    let data_dir_hint = "for a stopped agent, use -data-dir DIR";
+    match stream_result {
+        Ok(write_result) => write_result.map_err(|error| error.to_string()),
+        Err(error) if has_started => {
             Err(format!("the transfer was interrupted, possibly by a leader change: try again\n{error}"))
         }
-        Err(error) if error.is_connection_refused() => Err(format!("{error}\n{stopped}")),
+        Err(error) if error.is_connection_refused() => Err(format!("{error}\n{data_dir_hint}")),
         Err(ClientError::Api { status, .. }) if status == 404 => {
-            Err(format!("this agent is too old to save a snapshot; {stopped}"))
+            Err(format!("this agent is too old to save a snapshot; {data_dir_hint}"))
         }
         Err(error) => Err(error.to_string()),
     }
 }
 
-fn from_directory(directory: &Path, file: &mut TempSnapshot) -> Result<(), String> {
-    let shown = directory.display();
-    let read = Store::read_stopped(directory).map_err(|error| match error {
-        OpenError::InUse { .. } => format!("{shown} is in use by an agent: stop the agent, or use -stale instead"),
-        OpenError::Damaged { path, what } | OpenError::Foreign { path, what } => {
-            format!("{} is damaged: {what}; use the directory of another agent", path.display())
+fn save_from_data_dir(directory: &Path, file: &mut TempSnapshot) -> Result<(), String> {
+    let dir_name = directory.display();
+    let contents = Store::read_offline(directory).map_err(|error| match error {
+        OpenError::InUse { .. } => format!("{dir_name} is in use by an agent: stop the agent, or use -stale instead"),
+        OpenError::Damaged { path, detail } | OpenError::Unrecognized { path, detail } => {
+            format!("{} is damaged: {detail}; use the directory of another agent", path.display())
         }
         other => other.to_string(),
     })?;
-    let (durable, files) =
-        read.ok_or_else(|| format!("{shown} has no {}: specify the `data_dir` of an agent", quorate_store::FILE))?;
+    let (durable, files) = contents
+        .ok_or_else(|| format!("{dir_name} has no {}: specify the `data_dir` of an agent", quorate_store::FILE))?;
     if durable.registers.is_empty() {
-        return Err(format!("the agent of {shown} never joined a cluster, so it has no data"));
+        return Err(format!("the agent of {dir_name} never joined a cluster, so it has no data"));
     }
     let origin = Origin {
-        cluster_name: durable.founding.formed.map(|proposal| proposal.name).unwrap_or_default(),
+        cluster_name: durable.bootstrap.formed.map(|proposal| proposal.name).unwrap_or_default(),
         cluster: durable.cluster.unwrap_or(ClusterId([0; 16])),
         epoch: durable.promised.map(|promise| promise.epoch).unwrap_or_default(),
         agent: durable.id,

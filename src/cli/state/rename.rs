@@ -43,15 +43,17 @@ pub(in crate::cli) struct DeleteArgs {
     task: String,
 }
 
-pub(super) fn move_to(args: &MoveArgs) -> Result<(), Failure> {
+pub(super) fn move_state(args: &MoveArgs) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     let (from, to) = (clean(&args.from), clean(&args.to));
-    let there = client.fetch::<TaskState>(GET_STATE_HISTORY.with_path_param(&args.to));
+    let destination = client.fetch::<TaskState>(GET_STATE_HISTORY.with_path_param(&args.to));
     let question = format!(
         "==> '{to}' has a state. Do you want to replace it with the state of '{from}'?\n     - This fails if the existing state has resources of its own.\n"
     );
-    let replaces = there.is_ok_and(|there| there.state.current.is_some());
-    if replaces && !args.approval.confirm_plan("", &question, &format!("moving the state of '{from}'"), args.json)? {
+    let would_overwrite = destination.is_ok_and(|destination| destination.state.current.is_some());
+    if would_overwrite
+        && !args.approval.confirm_plan("", &question, &format!("moving the state of '{from}'"), args.json)?
+    {
         return Ok(());
     }
     let response = client
@@ -70,8 +72,8 @@ pub(super) fn move_to(args: &MoveArgs) -> Result<(), Failure> {
 pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let task = clean(&args.task);
-    let failed = |error| Failure::new(format!("unable to delete the state of '{task}'\n{error}"));
-    let history = client.call(GET_STATE_HISTORY.with_path_param(&args.task)).map_err(failed)?;
+    let to_failure = |error| Failure::new(format!("unable to delete the state of '{task}'\n{error}"));
+    let history = client.call(GET_STATE_HISTORY.with_path_param(&args.task)).map_err(to_failure)?;
     let state = client.deserialize::<TaskState>(&history)?.state;
     let question = format!(
         "==> Do you want to delete the state of '{task}' with all its versions?\n     - This cannot be undone; 'quorate state pull {task}' prints a copy.\n     - Its resources are not destroyed, and will no longer be managed by any task.\n"
@@ -83,6 +85,6 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if exists && !args.approval.confirm_plan("", &question, &format!("deleting the state of '{task}'"), args.json)? {
         return Ok(());
     }
-    let response = client.call(DELETE_STATE.with_path_param(&args.task)).map_err(failed)?;
+    let response = client.call(DELETE_STATE.with_path_param(&args.task)).map_err(to_failure)?;
     print_stdout(&if args.json { pretty(&response) } else { format!("==> The state of '{task}' was deleted\n") })
 }

@@ -27,19 +27,19 @@ pub(super) enum Section {
 /// The paragraphs of one section; empty if it has no problem.
 pub(super) fn render(problems: &[ProblemBody], section: Section, now: DateTime<FixedOffset>, color: Color) -> String {
     // Start no new paragraph after this many lines, so that the cluster summary stays on screen.
-    let (lines_max, rest) = match section {
+    let (lines_max, overflow_hint) = match section {
         Section::Tasks => (10, "run `quorate task list`, then `quorate task show NAME` for details"),
         _ => (24, "`quorate status -json` lists all problems"),
     };
     let mut screen = StatusOutput { text: String::new(), color };
-    let mut left_out = 0;
-    for group in problems.chunk_by(|one, next| one.group == next.group) {
-        let (its_section, label) = section_and_label(&group[0]);
-        if its_section != section {
+    let mut omitted = 0;
+    for group in problems.chunk_by(|previous, next| previous.group == next.group) {
+        let (group_section, label) = section_and_label(&group[0]);
+        if group_section != section {
             continue;
         }
         if screen.text.lines().count() >= lines_max {
-            left_out += group.len();
+            omitted += group.len();
             continue;
         }
         if section == Section::Tasks {
@@ -48,8 +48,8 @@ pub(super) fn render(problems: &[ProblemBody], section: Section, now: DateTime<F
         let style = if group[0].severity == Severity::Critical { Style::Bad } else { Style::Warn };
         screen.lines(label, style, &paragraph(&group[0], &group[1..], now));
     }
-    if left_out > 0 {
-        screen.line("More", Style::Bad, &format!("{left_out} more not shown: {rest}"));
+    if omitted > 0 {
+        screen.line("More", Style::Bad, &format!("{omitted} more not shown: {overflow_hint}"));
     }
     screen.text
 }
@@ -89,45 +89,52 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
 }
 
 /// Renders a problem without truncation. The command gets its own unwrapped line so that it can be copied.
-fn paragraph(problem: &ProblemBody, alike: &[ProblemBody], now: DateTime<FixedOffset>) -> Vec<String> {
-    let wrapped = |text: String, lines_max| wrap(&clean(&text), TEXT_WIDTH, lines_max);
+fn paragraph(problem: &ProblemBody, similar_problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Vec<String> {
+    let wrap_text = |text: String, lines_max| wrap(&clean(&text), TEXT_WIDTH, lines_max);
     let name = &problem.subject.name;
     let mut lines = match &problem.obstacle {
         Some(obstacle) if problem.kind == "behind" => {
             let since = sync::format_since(problem.since.as_deref(), now);
-            sync::obstacle(&format!("{name} has been behind{since} ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
+            sync::format_obstacle(
+                &format!("{name} has been behind{since} ({})", obstacle.name),
+                obstacle,
+                TEXT_WIDTH,
+                now,
+            )
         }
         Some(obstacle) => {
-            sync::obstacle(&format!("{name} has an obstacle ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
+            sync::format_obstacle(&format!("{name} has an obstacle ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
         }
         None => {
             let subject = if problem.subject.is_task() { format!("task {name}: ") } else { String::new() };
             let since = problem.since.as_deref().and_then(|since| time::parse(since, &now));
             let age = since.map(|since| format!(" (for {})", time::format_duration(now - since))).unwrap_or_default();
-            let mut lines = wrapped(format!("{subject}{}{age}", problem.text), usize::MAX);
+            let mut lines = wrap_text(format!("{subject}{}{age}", problem.text), usize::MAX);
             lines.extend(problem.command.as_deref().map(clean));
             lines
         }
     };
     if let Some(error) = &problem.error {
-        lines.extend(wrapped(format!("Last error: {error}"), usize::MAX));
+        lines.extend(wrap_text(format!("Last error: {error}"), usize::MAX));
     }
-    if !alike.is_empty() {
-        let names: Vec<String> = alike.iter().map(|other| name_in_group(other, problem, now)).collect();
-        lines.extend(wrapped(format!("Also affects {}", format_names(&names)), usize::MAX));
+    if !similar_problems.is_empty() {
+        let names: Vec<String> = similar_problems.iter().map(|other| name_in_group(other, problem, now)).collect();
+        lines.extend(wrap_text(format!("Also affects {}", format_names(&names)), usize::MAX));
     }
     lines
 }
 
 /// Returns the name of a problem's subject, with its resume time if that differs from `first`.
 fn name_in_group(problem: &ProblemBody, first: &ProblemBody, now: DateTime<FixedOffset>) -> String {
-    let goes_on = |it: &ProblemBody| {
+    let resume_time = |it: &ProblemBody| {
         let until = time::parse(it.obstacle.as_ref()?.until.as_deref()?, &now)?;
         Some(time::format_time(until, now))
     };
     let name = &problem.subject.name;
-    match goes_on(problem) {
-        Some(at) if goes_on(first).as_ref() != Some(&at) => format!("{name} (resumes at {at})"),
+    match resume_time(problem) {
+        Some(resumes_at) if resume_time(first).as_ref() != Some(&resumes_at) => {
+            format!("{name} (resumes at {resumes_at})")
+        }
         _ => name.clone(),
     }
 }

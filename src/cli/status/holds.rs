@@ -10,11 +10,11 @@ pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {
     let mut screen = StatusOutput { text: String::new(), color };
     for task in tasks {
         // The reason why a task is out of sync has its own paragraph.
-        let shown = super::sync::reason(task).map_or("", |reason| &reason.text);
-        for hold in task.holds.iter().filter(|hold| !shown.contains(&hold.text)) {
-            let (name, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
+        let sync_reason = super::sync::reason(task).map_or("", |reason| &reason.text);
+        for hold in task.holds.iter().filter(|hold| !sync_reason.contains(&hold.text)) {
+            let (label, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
             screen.text.push('\n');
-            screen.line(name, style, &format!("task {}: {}. Then run:", task.name, hold.text));
+            screen.line(label, style, &format!("task {}: {}. Then run:", task.name, hold.text));
             screen.text.extend([" ".repeat(INDENT).as_str(), &clean(&hold.command), "\n"]);
         }
     }

@@ -30,10 +30,11 @@ pub(super) struct Report {
 /// Fetches the report. With an `index`, first waits briefly for the cluster to change.
 pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
     let cluster_json =
-        client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some(WATCH_WAIT))))?;
+        client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some(WATCH_WAIT))))?;
     let mut cluster: Cluster = client.deserialize(&cluster_json)?;
-    let full = client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok();
-    let vitals = full.and_then(|full| full.details).map(|details| details.vitals).unwrap_or_default();
+    let full_cluster = client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok();
+    let vitals =
+        full_cluster.and_then(|full_cluster| full_cluster.details).map(|details| details.vitals).unwrap_or_default();
     if let Some(details) = &mut cluster.details {
         details.vitals.clone_from(&vitals);
     }
@@ -45,23 +46,23 @@ pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, Clien
     };
     // Agents that store no Terraform state reject this request.
     let states = client.fetch::<States>(GET_STATES).map(|response| response.states).unwrap_or_default();
-    let answers = AttentionInputs {
+    let inputs = AttentionInputs {
         cluster: &cluster,
         tasks: tasks.as_ref().map_err(String::as_str),
         states: Ok(&states),
         definitions: &[],
     };
-    let problems = problems(client, answers);
+    let problems = fetch_problems(client, inputs);
     let json = json!({
         "cluster": cluster_json,
         "tasks": response.as_ref().ok(),
         "tasks_error": response.as_ref().err().map(ToString::to_string),
         "set_aside": states.iter().flat_map(|state| &state.errored).collect::<Vec<_>>(),
-        "differing_copies": by_agent(&vitals, "differing_copies"),
-        "terraform_too_old_for": by_agent(&vitals, "terraform_too_old_for"),
-        "standby": super::standby::by_agent(&cluster),
+        "differing_copies": field_by_agent(&vitals, "differing_copies"),
+        "terraform_too_old_for": field_by_agent(&vitals, "terraform_too_old_for"),
+        "standby": super::standby::reports_by_agent(&cluster),
         "states_without_task": attention::states_without_task(&states, tasks.as_ref().ok()),
-        "cannot_work": by_agent(&vitals, "cannot_work"),
+        "cannot_work": field_by_agent(&vitals, "cannot_work"),
         "problems": problems,
     });
     Ok(Report { cluster, tasks: tasks.ok(), problems, json })
@@ -69,20 +70,20 @@ pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, Clien
 
 /// Fetches the problem list. Computes it locally if the agent is older than 0.4, or if the leader just failed to
 /// respond, because the agent would wait for the leader again.
-fn problems(client: &Client, answers: AttentionInputs<'_>) -> Vec<ProblemBody> {
-    let leader_answers = answers.tasks.is_ok_and(|tasks| tasks.stale_since.is_none());
-    if leader_answers && let Ok(list) = client.fetch::<AttentionBody>(GET_ATTENTION) {
+fn fetch_problems(client: &Client, inputs: AttentionInputs<'_>) -> Vec<ProblemBody> {
+    let leader_responded = inputs.tasks.is_ok_and(|tasks| tasks.stale_since.is_none());
+    if leader_responded && let Ok(list) = client.fetch::<AttentionBody>(GET_ATTENTION) {
         return list.problems;
     }
-    let definitions = if attention::need_definitions(answers.cluster) {
+    let definitions = if attention::needs_definitions(inputs.cluster) {
         client.fetch::<TasksResponse>(GET_TASKS).map(|response| response.tasks).unwrap_or_default()
     } else {
         Vec::new()
     };
-    attention::problems(AttentionInputs { definitions: &definitions, ..answers }, clock::utc())
+    attention::problems(AttentionInputs { definitions: &definitions, ..inputs }, clock::utc())
 }
 
 /// Extracts one health field from each member that reports it.
-fn by_agent(vitals: &BTreeMap<String, MemberHealthBody>, field: &str) -> Map<String, Value> {
+fn field_by_agent(vitals: &BTreeMap<String, MemberHealthBody>, field: &str) -> Map<String, Value> {
     vitals.iter().filter_map(|(id, health)| Some((id.clone(), json!(health).get(field)?.clone()))).collect()
 }

@@ -117,7 +117,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         unplaced: None,
         revision: None,
     };
-    let refused = "exit status 1\n\u{1b}[31mcannot reach the firewall";
+    let run_error = "exit status 1\n\u{1b}[31mcannot reach the firewall";
     ClusterTasksBody {
         answered_by: "cts-01".to_owned(),
         stale_since: None,
@@ -130,7 +130,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         executors: Vec::new(),
         tasks: vec![
             task("web", "successful", true, "idle", vec![run(true, "2026-11-23T04:00:02.250Z", None)]),
-            task("db", "errored", true, "retrying", vec![run(false, "2026-11-23T04:01:13Z", Some(refused))]),
+            task("db", "errored", true, "retrying", vec![run(false, "2026-11-23T04:01:13Z", Some(run_error))]),
             task("new", "unknown", false, "idle", vec![]),
             task("dns", "unknown", true, "running", vec![]),
         ],

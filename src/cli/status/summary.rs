@@ -34,11 +34,11 @@ pub(super) fn counts(tasks: &[ClusterTaskBody]) -> Option<(Style, String)> {
     for task in tasks {
         by_status.entry(task.summary.as_ref()?.status).or_default().push(&task.name);
     }
-    let counts: Vec<String> = by_status.iter().map(|(status, names)| count(*status, names)).collect();
+    let counts: Vec<String> = by_status.iter().map(|(status, names)| format_count(*status, names)).collect();
     Some((style(*by_status.keys().next()?), counts.join(", ")))
 }
 
-fn count(status: SummaryStatus, names: &[&str]) -> String {
+fn format_count(status: SummaryStatus, names: &[&str]) -> String {
     let count = names.len();
     let label = if status == SummaryStatus::NeedsApproval && count > 1 { "need approval" } else { status.label() };
     if status.needs_attention() && count <= NAMES_MAX {

@@ -44,24 +44,25 @@ fn is_in_sync(task: &ClusterTaskBody) -> bool {
 /// Summarizes sync status if the agent reports it, such as `160 of 200 in sync, 40 behind (38 failed, 2 guard)`.
 pub(super) fn summary(tasks: &[ClusterTaskBody]) -> Option<String> {
     tasks.first()?.sync.as_ref()?;
-    let behind = tasks.iter().filter_map(out_of_sync).count();
+    let behind_count = tasks.iter().filter_map(out_of_sync).count();
     let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
     for reason in tasks.iter().filter_map(reason) {
         *reasons.entry(&reason.name).or_default() += 1;
     }
     let reasons: Vec<String> = reasons.iter().map(|(name, count)| format!("{count} {name}")).collect();
-    let rest = if behind == 0 { String::new() } else { format!(", {behind} behind ({})", reasons.join(", ")) };
-    let drifted = tasks.iter().filter_map(|task| task.drift.as_ref()?.found.as_ref()).count();
-    let drift = if drifted == 0 { String::new() } else { format!("; {drifted} with drift") };
+    let behind_note =
+        if behind_count == 0 { String::new() } else { format!(", {behind_count} behind ({})", reasons.join(", ")) };
+    let drifted_count = tasks.iter().filter_map(|task| task.drift.as_ref()?.found.as_ref()).count();
+    let drift = if drifted_count == 0 { String::new() } else { format!("; {drifted_count} with drift") };
     let in_sync = tasks.iter().filter(|task| is_in_sync(task)).count();
-    Some(format!("{in_sync} of {} in sync{rest}{drift}", tasks.len()))
+    Some(format!("{in_sync} of {} in sync{behind_note}{drift}", tasks.len()))
 }
 
 /// Formats a start time as ` since 04:00:00, for 3m13s`. Empty if the time is unknown.
-pub(super) fn format_since(at: Option<&str>, now: DateTime<FixedOffset>) -> String {
-    let at = at.and_then(|at| time::parse(at, &now));
-    at.map_or_else(String::new, |at| {
-        format!(" since {}, for {}", time::format_time(at, now), time::format_duration(now - at))
+pub(super) fn format_since(timestamp: Option<&str>, now: DateTime<FixedOffset>) -> String {
+    let timestamp = timestamp.and_then(|timestamp| time::parse(timestamp, &now));
+    timestamp.map_or_else(String::new, |timestamp| {
+        format!(" since {}, for {}", time::format_time(timestamp, now), time::format_duration(now - timestamp))
     })
 }
 
@@ -73,23 +74,32 @@ pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now:
         Some(reason) if reason.name == "running" => {
             wrap(&clean(&format!("{head}: {}", reason.text)), width, usize::MAX)
         }
-        Some(reason) => obstacle(&format!("{head} ({})", reason.name), reason, width, now),
+        Some(reason) => format_obstacle(&format!("{head} ({})", reason.name), reason, width, now),
         None => vec![clean(&head)],
     }
 }
 
 /// Formats an obstacle as `head: text`, followed by the time or the command that clears it. Nothing is truncated, and the
 /// command is not wrapped, so that it can be copied.
-pub(in crate::cli) fn obstacle(head: &str, of: &ObstacleBody, width: usize, now: DateTime<FixedOffset>) -> Vec<String> {
-    let wrapped = |text: &str| wrap(&clean(text), width, usize::MAX);
-    let mut lines = wrapped(&format!("{head}: {}", of.text));
+pub(in crate::cli) fn format_obstacle(
+    head: &str,
+    obstacle: &ObstacleBody,
+    width: usize,
+    now: DateTime<FixedOffset>,
+) -> Vec<String> {
+    let wrap_text = |text: &str| wrap(&clean(text), width, usize::MAX);
+    let mut lines = wrap_text(&format!("{head}: {}", obstacle.text));
     if lines.len() > 1 {
-        lines = [wrapped(&format!("{head}:")), wrapped(&of.text)].concat();
+        lines = [wrap_text(&format!("{head}:")), wrap_text(&obstacle.text)].concat();
     }
-    if let Some(command) = &of.command {
+    if let Some(command) = &obstacle.command {
         lines.push(format!("To continue, run: {}", clean(command)));
-    } else if let Some(at) = of.until.as_deref().and_then(|until| time::parse(until, &now)) {
-        lines.push(format!("Resumes at {} (in {})", time::format_time(at, now), time::format_duration(at - now)));
+    } else if let Some(timestamp) = obstacle.until.as_deref().and_then(|until| time::parse(until, &now)) {
+        lines.push(format!(
+            "Resumes at {} (in {})",
+            time::format_time(timestamp, now),
+            time::format_duration(timestamp - now)
+        ));
     }
     lines
 }

@@ -10,7 +10,7 @@ use super::super::time;
 use super::{summary, sync};
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
-const WAITS_MAX: usize = 26;
+const WAIT_REASON_CHARS_MAX: usize = 26;
 
 /// The maximum number of waiting tasks to explain individually. Above this, the summary line counts their reasons.
 const REASONS_MAX: usize = 4;
@@ -20,18 +20,18 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], no
     let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
     let is_explained =
         |task: &ClusterTaskBody| problems.iter().any(|it| it.kind == "behind" && it.subject.name == task.name);
-    let waiting = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
+    let waiting_count = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
     for task in tasks {
-        let last = task.events.first();
+        let last_run = task.events.first();
         table.row(vec![
             plain(&task.name),
-            status(task),
-            plain(last.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            plain(last.map_or_else(String::new, |run| format_run_duration(run, now))),
-            plain(last.map_or("", |run| &run.trigger)),
-            activity(task, now),
+            status_cell(task),
+            plain(last_run.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
+            plain(last_run.map_or_else(String::new, |run| format_run_duration(run, now))),
+            plain(last_run.map_or("", |run| &run.trigger)),
+            activity_cell(task, now),
         ]);
-        if waiting <= REASONS_MAX && !is_explained(task) {
+        if waiting_count <= REASONS_MAX && !is_explained(task) {
             add_reason(&mut table, task, now);
         }
     }
@@ -41,24 +41,25 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], no
 
 /// Adds a note below the last row that explains why the task is out of sync or waiting.
 pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: DateTime<FixedOffset>) {
-    if let Some(behind) = sync::out_of_sync(task) {
-        table.lines(sync::style(behind), sync::explain("", behind, WIDTH - 4, now));
-    } else if let Some(text) = task.unplaced.clone().or_else(|| long_wait(task, now)) {
+    if let Some(sync_status) = sync::out_of_sync(task) {
+        table.lines(sync::style(sync_status), sync::explain("", sync_status, WIDTH - 4, now));
+    } else if let Some(text) = task.unplaced.clone().or_else(|| long_wait_reason(task, now)) {
         table.note(Style::Warn, &text, usize::MAX);
     }
 }
 
 /// Returns the reason for waiting if it is too long for a cell.
-fn long_wait(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
-    let waiting = (task.activity.state == "waiting" && !is_held(task)).then(|| wait_reason(&task.activity, now));
-    waiting.filter(|text| text.chars().count() > WAITS_MAX)
+fn long_wait_reason(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
+    let reason = (task.activity.state == "waiting" && !is_held(task)).then(|| wait_reason(&task.activity, now));
+    reason.filter(|text| text.chars().count() > WAIT_REASON_CHARS_MAX)
 }
 
 /// Renders the `STATUS` cell. Distinguishes plan-only and destroy runs, which the API also reports as `successful`.
-pub(in crate::cli) fn status(task: &ClusterTaskBody) -> Cell {
-    let newest = task.events.iter().find(|run| run.outcome != "interrupted").filter(|_| task.status == "successful");
+pub(in crate::cli) fn status_cell(task: &ClusterTaskBody) -> Cell {
+    let latest_run =
+        task.events.iter().find(|run| run.outcome != "interrupted").filter(|_| task.status == "successful");
     let is_rejected = task.plan.as_ref().and_then(|plan| plan.decision.as_ref()).is_some_and(|it| !it.approved);
-    match newest {
+    match latest_run {
         Some(run) if run.outcome == "planned" => cell(Style::Warn, if is_rejected { "rejected" } else { "planned" }),
         Some(run) if Trigger::parse(&run.trigger) == Some(Trigger::Destroy) => cell(Style::Dim, "destroyed"),
         _ => cell(status_style(&task.status), &task.status),
@@ -94,17 +95,17 @@ pub(in crate::cli) fn format_run_duration(run: &ActiveRunBody, now: DateTime<Fix
 }
 
 /// The reason for waiting, as part of a sentence that starts with the task.
-fn wait_reason(doing: &Activity, now: DateTime<FixedOffset>) -> String {
-    let why = doing.why.as_deref().unwrap_or("?");
-    let why = why.strip_prefix("waiting ").or_else(|| why.strip_prefix("waits ")).unwrap_or(why);
-    let link = if why.starts_with("for ") || why.starts_with("until ") { "" } else { ":" };
-    let left = doing.until.as_deref().and_then(|text| time::parse(text, &now)).filter(|at| *at > now);
-    let left = left.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now)));
-    format!("waits{link} {why}{left}")
+fn wait_reason(activity: &Activity, now: DateTime<FixedOffset>) -> String {
+    let reason = activity.why.as_deref().unwrap_or("?");
+    let reason = reason.strip_prefix("waiting ").or_else(|| reason.strip_prefix("waits ")).unwrap_or(reason);
+    let separator = if reason.starts_with("for ") || reason.starts_with("until ") { "" } else { ":" };
+    let deadline = activity.until.as_deref().and_then(|text| time::parse(text, &now)).filter(|at| *at > now);
+    let time_left = deadline.map_or_else(String::new, |at| format!(", {} left", time::format_duration(at - now)));
+    format!("waits{separator} {reason}{time_left}")
 }
 
 /// Formats a run's progress, with a leading comma.
-fn progress(progress: &Progress) -> String {
+fn format_progress(progress: &Progress) -> String {
     match progress {
         Progress { step, total: 0, .. } => format!(", {step}"),
         Progress { done, total, .. } => format!(", {done} of {total} changes made"),
@@ -112,22 +113,24 @@ fn progress(progress: &Progress) -> String {
 }
 
 /// The current activity of a task as text.
-pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
-    let at = |text: &Option<String>| text.as_deref().and_then(|text| time::parse(text, &now));
-    let within = |text: &Option<String>| at(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now));
-    let doing = &task.activity;
-    match doing.state.as_str() {
+pub(in crate::cli) fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
+    let parse_time = |text: &Option<String>| text.as_deref().and_then(|text| time::parse(text, &now));
+    let time_until =
+        |text: &Option<String>| parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now));
+    let activity = &task.activity;
+    match activity.state.as_str() {
         "running" => {
-            let since = at(&doing.since).map_or_else(|| "?".to_owned(), |at| time::format_duration(now - at));
-            let deleted = doing.why.as_ref().map_or_else(String::new, |why| format!(", {why}"));
-            let far = doing.progress.as_ref().map_or_else(String::new, progress);
-            cell(Style::Warn, format!("running for {since}{far}{deleted}"))
+            let elapsed =
+                parse_time(&activity.since).map_or_else(|| "?".to_owned(), |at| time::format_duration(now - at));
+            let remark = activity.why.as_ref().map_or_else(String::new, |reason| format!(", {reason}"));
+            let progress_note = activity.progress.as_ref().map_or_else(String::new, format_progress);
+            cell(Style::Warn, format!("running for {elapsed}{progress_note}{remark}"))
         }
-        "buffering" => plain(format!("buffering, runs in {}", within(&doing.until))),
-        "retrying" => cell(Style::Warn, format!("tries again in {}", within(&doing.until))),
+        "buffering" => plain(format!("buffering, runs in {}", time_until(&activity.until))),
+        "retrying" => cell(Style::Warn, format!("tries again in {}", time_until(&activity.until))),
         _ if is_held(task) => cell(Style::Bad, "held"),
-        "waiting" if long_wait(task, now).is_some() => cell(Style::Warn, "waits"),
-        "waiting" => cell(Style::Warn, wait_reason(doing, now)),
+        "waiting" if long_wait_reason(task, now).is_some() => cell(Style::Warn, "waits"),
+        "waiting" => cell(Style::Warn, wait_reason(activity, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),
         _ if let Some(plan) = task.plan.as_ref().filter(|plan| plan.decision.is_none()) => {
             let text = &plan.summary.text;
@@ -135,9 +138,11 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
             cell(Style::Warn, format!("plan {text} to approve"))
         }
         "idle" if !task.holds.is_empty() => cell(Style::Warn, "idle, marked"),
-        "idle" if task.next_retry.is_some() => cell(Style::Warn, format!("runs again in {}", within(&task.next_retry))),
+        "idle" if task.next_retry.is_some() => {
+            cell(Style::Warn, format!("runs again in {}", time_until(&task.next_retry)))
+        }
         "idle" if task.drift.as_ref().is_some_and(|drift| drift.found.is_some()) => cell(Style::Warn, "drift"),
-        "idle" => match at(&task.next_run) {
+        "idle" => match parse_time(&task.next_run) {
             Some(next) => plain(format!("idle, next at {}", time::format_time(next, now))),
             None => plain("idle"),
         },

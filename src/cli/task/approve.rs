@@ -11,7 +11,7 @@ use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
 use super::follow::{RequestedRun, follow};
-use super::names::one_name;
+use super::names::single_task_name;
 use super::{logs, resources};
 
 /// Flags of `task plan`.
@@ -45,13 +45,13 @@ pub(in super::super) struct DecideArgs {
 }
 
 pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "plan")?;
+    let name = single_task_name(&args.names, "plan")?;
     let client = Client::new(&args.address)?;
     let value = client.call(GET_PLAN.with_path_param(name))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&text(&client.deserialize(&value)?, Color::detect()))
+    print_stdout(&render_plan(&client.deserialize(&value)?, Color::detect()))
 }
 
 /// Flags of `task approve`.
@@ -65,76 +65,81 @@ pub(in super::super) struct ApproveArgs {
 }
 
 pub(super) fn approve(ApproveArgs { decide: args, wait }: &ApproveArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "approve")?;
+    let name = single_task_name(&args.names, "approve")?;
     let client = Client::new(&args.address)?;
-    let shown = clean(name);
-    let Some(plan) = confirmed_plan(&client, args, name, "approve", "approving")? else { return Ok(()) };
-    let requested =
+    let display_name = clean(name);
+    let Some(plan) = review_plan(&client, args, name, "approve", "approving")? else { return Ok(()) };
+    let requested_run =
         RequestedRun::send(&client, name, args.force.apply_to(APPROVE_PLAN.with_path_param(name).with("plan", plan)))
-            .map_err(|error| Failure::new(format!("unable to approve the plan for '{shown}'\n{error}")))?;
-    print_stdout(&format!("==> The plan for '{shown}' was approved\n{}", args.force.window_note(&client, name)))?;
+            .map_err(|error| Failure::new(format!("unable to approve the plan for '{display_name}'\n{error}")))?;
+    print_stdout(&format!(
+        "==> The plan for '{display_name}' was approved\n{}",
+        args.force.window_note(&client, name)
+    ))?;
     if !wait {
-        return print_stdout(&format!("    To follow its run: quorate task logs {shown}\n"));
+        return print_stdout(&format!("    To follow its run: quorate task logs {display_name}\n"));
     }
-    let run = follow(&client, name, &requested, true)?;
+    let run = follow(&client, name, &requested_run, true)?;
     logs::require_success(&run)
-        .map_err(|why| Failure::new(format!("the plan for '{shown}' was approved, but {why}")))?;
+        .map_err(|reason| Failure::new(format!("the plan for '{display_name}' was approved, but {reason}")))?;
     if run.outcome.as_deref() == Some("planned") {
         return Err(Failure::new(format!(
-            "the approved plan for '{shown}' was out of date, so nothing was applied\nA new plan needs \
-             approval: quorate task approve {shown}"
+            "the approved plan for '{display_name}' was out of date, so nothing was applied\nA new plan needs \
+             approval: quorate task approve {display_name}"
         )));
     }
-    print_stdout(&format!("==> The plan for '{shown}' was applied\n"))
+    print_stdout(&format!("==> The plan for '{display_name}' was applied\n"))
 }
 
 pub(super) fn reject(args: &DecideArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "reject")?;
+    let name = single_task_name(&args.names, "reject")?;
     let client = Client::new(&args.address)?;
-    let shown = clean(name);
-    let Some(plan) = confirmed_plan(&client, args, name, "reject", "rejecting")? else { return Ok(()) };
+    let display_name = clean(name);
+    let Some(plan) = review_plan(&client, args, name, "reject", "rejecting")? else { return Ok(()) };
     client
         .call(args.force.apply_to(REJECT_PLAN.with_path_param(name).with("plan", plan)))
-        .map_err(|error| Failure::new(format!("unable to reject the plan for '{shown}'\n{error}")))?;
-    print_stdout(&format!("==> The plan for '{shown}' was rejected: nothing was changed\n"))
+        .map_err(|error| Failure::new(format!("unable to reject the plan for '{display_name}'\n{error}")))?;
+    print_stdout(&format!("==> The plan for '{display_name}' was rejected: nothing was changed\n"))
 }
 
 /// Shows the pending plan and prompts to confirm the action. Returns the plan ID if confirmed.
-fn confirmed_plan(
+fn review_plan(
     client: &Client,
     args: &DecideArgs,
     name: &str,
-    what: &str,
-    doing: &str,
+    verb: &str,
+    gerund: &str,
 ) -> Result<Option<String>, Failure> {
-    let shown = clean(name);
-    let failed = |error: String| Failure::new(format!("unable to {what} the plan for '{shown}'\n{error}"));
-    let value = client.call(GET_PLAN.with_path_param(name)).map_err(|error| failed(error.to_string()))?;
+    let display_name = clean(name);
+    let to_failure = |error: String| Failure::new(format!("unable to {verb} the plan for '{display_name}'\n{error}"));
+    let value = client.call(GET_PLAN.with_path_param(name)).map_err(|error| to_failure(error.to_string()))?;
     let plan: PlanText = client.deserialize(&value)?;
     let id = &plan.plan.id;
     if let Some(requested) = args.plan.as_ref().filter(|requested| *requested != id) {
-        return Err(failed(format!("the pending plan is {}, not {}", clean(id), clean(requested))));
+        return Err(to_failure(format!("the pending plan is {}, not {}", clean(id), clean(requested))));
     }
-    if what == "approve" && super::current(client, name)?.is_some_and(|task| !task.enabled) {
-        return Err(failed(format!("task '{shown}' is disabled, enable it to run it: quorate task enable {shown}")));
+    if verb == "approve" && super::fetch_task(client, name)?.is_some_and(|task| !task.enabled) {
+        return Err(to_failure(format!(
+            "task '{display_name}' is disabled, enable it to run it: quorate task enable {display_name}"
+        )));
     }
-    print_stdout(&text(&plan, Color::detect()))?;
-    let question = format!("\n==> Do you want to {what} this plan for '{shown}'?");
-    Ok(args.approval.confirm_task(&question, doing, name)?.then(|| id.clone()))
+    print_stdout(&render_plan(&plan, Color::detect()))?;
+    let question = format!("\n==> Do you want to {verb} this plan for '{display_name}'?");
+    Ok(args.approval.confirm_task(&question, gerund, name)?.then(|| id.clone()))
 }
 
 /// Renders a plan, starting with its resource list.
-fn text(plan: &PlanText, color: Color) -> String {
-    let list = resources::lines(&plan.resources, 0, 2, color);
-    let list = if list.is_empty() { list } else { format!("Resources\n{list}\n") };
-    let PlanBody { id, made, agent, epoch, trigger, summary, .. } = &plan.plan;
+fn render_plan(plan: &PlanText, color: Color) -> String {
+    let resource_list = resources::render(&plan.resources, 0, 2, color);
+    let resource_list = if resource_list.is_empty() { resource_list } else { format!("Resources\n{resource_list}\n") };
+    let PlanBody { id, made: created_at, agent, epoch, trigger, summary, .. } = &plan.plan;
     format!(
-        "{list}{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
+        "{resource_list}{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
         colorize(indented(&plan.text).trim_end(), color),
         clean(&plan.task),
         clean(id),
         clean(&summary.text),
-        clean(made),
+        clean(created_at),
         clean(agent),
         clean(trigger),
         clean(&decision_text(&plan.plan)),
@@ -147,7 +152,7 @@ fn colorize(text: &str, color: Color) -> String {
         Some("+") => Style::Good,
         Some("~") => Style::Warn,
         Some("-" | "-/+" | "+/-") => Style::Bad,
-        Some("Plan:") => Style::Head,
+        Some("Plan:") => Style::Heading,
         _ => Style::Plain,
     };
     text.lines().map(|line| color.apply(style(line), line)).collect::<Vec<_>>().join("\n")
@@ -172,7 +177,7 @@ mod tests {
     #[test]
     fn a_plan_is_shown_with_its_id() {
         let summary = ChangeSummary { add: 3, change: 1, ..ChangeSummary::default() }.into();
-        let text = |plan: &PlanText| text(plan, Color { enabled: false });
+        let text = |plan: &PlanText| render_plan(plan, Color { enabled: false });
         let mut now = PlanBody {
             id: "8f0c".to_owned(),
             made: "2026-11-23T04:02:00.000Z".to_owned(),

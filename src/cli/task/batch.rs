@@ -19,7 +19,7 @@ use crate::cli::output::{Failure, pretty, print_stderr_no_newline, print_stdout}
 use crate::cli::table::{WIDTH, wrap};
 
 /// The maximum number of concurrent requests. The agent limits concurrent runs separately.
-const PARALLEL: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// The result of one step for one task.
 pub(super) struct StepResult {
@@ -32,17 +32,17 @@ pub(super) struct StepResult {
 }
 
 impl StepResult {
-    pub(super) fn new(summary: &'static str, answer: Value) -> Self {
-        Self { summary, details: String::new(), response: answer }
+    pub(super) fn new(summary: &'static str, response: Value) -> Self {
+        Self { summary, details: String::new(), response }
     }
 
     /// Creates the result of an inspection. The plan is printed only if it has changes.
-    pub(super) fn from_inspection(answer: Value) -> Self {
-        if !has_changes(&answer) {
-            return Self::new("no changes", answer);
+    pub(super) fn from_inspection(response: Value) -> Self {
+        if !has_changes(&response) {
+            return Self::new("no changes", response);
         }
-        let details = indented(answer["plan"].as_str().unwrap_or_default()) + "\n";
-        Self { summary: "has changes", details, response: answer }
+        let details = indented(response["plan"].as_str().unwrap_or_default()) + "\n";
+        Self { summary: "has changes", details, response }
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Batch {
     json: bool,
     /// The tasks that have not failed, each with the response from its last step.
     tasks: BTreeMap<String, Value>,
-    failed: BTreeMap<String, Failure>,
+    failures: BTreeMap<String, Failure>,
 }
 
 impl Batch {
@@ -68,36 +68,40 @@ impl Batch {
         patterns: &[String],
         verb: &'static str,
         json: bool,
-        left_out: impl Fn(&ClusterTaskBody) -> Option<&'static str>,
+        skip_reason: impl Fn(&ClusterTaskBody) -> Option<&'static str>,
     ) -> Result<Self, Failure> {
         let ClusterTasksBody { mut tasks, .. } = client.fetch(GET_CLUSTER_TASKS)?;
         select(&mut tasks, patterns)?;
         let mut groups: BTreeMap<Option<&str>, Vec<&String>> = BTreeMap::new();
         for task in &tasks {
-            groups.entry(left_out(task)).or_default().push(&task.name);
+            groups.entry(skip_reason(task)).or_default().push(&task.name);
         }
-        let chosen = groups.remove(&None).unwrap_or_default();
+        let selected = groups.remove(&None).unwrap_or_default();
         let batch = Self {
             verb,
             json,
-            tasks: chosen.iter().map(|name| ((*name).clone(), Value::Null)).collect_map(),
-            failed: BTreeMap::new(),
+            tasks: selected.iter().map(|name| ((*name).clone(), Value::Null)).collect_map(),
+            failures: BTreeMap::new(),
         };
-        for (why, names) in groups {
-            batch.print(&format!("==> Skipped ({}):\n{}", why.unwrap_or_default(), format_names(names)))?;
+        for (reason, names) in groups {
+            batch.print(&format!("==> Skipped ({}):\n{}", reason.unwrap_or_default(), format_names(names)))?;
         }
-        if !chosen.is_empty() {
-            batch.print(&format!("==> {} to {verb}:\n{}", count(chosen.len()), format_names(chosen)))?;
+        if !selected.is_empty() {
+            batch.print(&format!(
+                "==> {} to {verb}:\n{}",
+                format_task_count(selected.len()),
+                format_names(selected)
+            ))?;
         }
         Ok(batch)
     }
 
     /// Prompts once for all tasks, appending a suffix to the question.
-    pub(super) fn is_approved(&self, approval: &Approval, more: &str) -> Result<bool, Failure> {
-        let what = format!("{} {}", self.verb, count(self.tasks.len()));
-        let question = format!("\n==> Do you want to {what}{more}?");
+    pub(super) fn confirm(&self, approval: &Approval, question_suffix: &str) -> Result<bool, Failure> {
+        let action = format!("{} {}", self.verb, format_task_count(self.tasks.len()));
+        let question = format!("\n==> Do you want to {action}{question_suffix}?");
         Ok(self.tasks.is_empty()
-            || approval.confirm_plan("", &question, &format!("the request to {what}"), self.json)?)
+            || approval.confirm_plan("", &question, &format!("the request to {action}"), self.json)?)
     }
 
     /// Runs `step` for each task that has not failed, passing it the response from the previous step.
@@ -106,29 +110,29 @@ impl Batch {
         step: impl Fn(&str, &Value) -> Result<StepResult, Failure> + Sync,
     ) -> Result<(), Failure> {
         let tasks: Vec<(String, Value)> = std::mem::take(&mut self.tasks).into_iter().collect();
-        let (next, total) = (AtomicUsize::new(0), tasks.len());
+        let (next_index, total) = (AtomicUsize::new(0), tasks.len());
         std::thread::scope(|scope| {
             let (sender, results) = mpsc::channel();
-            for sender in std::iter::repeat_n(sender, PARALLEL) {
-                let (tasks, next, step) = (&tasks, &next, &step);
+            for sender in std::iter::repeat_n(sender, CONCURRENCY) {
+                let (tasks, next_index, step) = (&tasks, &next_index, &step);
                 scope.spawn(move || {
-                    while let Some((name, before)) = tasks.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        if sender.send((name, step(name, before))).is_err() {
+                    while let Some((name, previous_response)) = tasks.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+                        if sender.send((name, step(name, previous_response))).is_err() {
                             return;
                         }
                     }
                 });
             }
             for (index, (name, result)) in results.into_iter().enumerate() {
-                let head = format!("[{}/{total}] {}", index + 1, clean(name));
+                let prefix = format!("[{}/{total}] {}", index + 1, clean(name));
                 match result {
-                    Ok(StepResult { summary, details, response: answer }) => {
-                        self.print(&format!("{head}: {summary}\n{details}"))?;
-                        self.tasks.insert(name.clone(), answer);
+                    Ok(StepResult { summary, details, response }) => {
+                        self.print(&format!("{prefix}: {summary}\n{details}"))?;
+                        self.tasks.insert(name.clone(), response);
                     }
                     Err(failure) => {
-                        self.print(&format!("{head}: failed\n{}", indented(&failure.to_string())))?;
-                        self.failed.insert(name.clone(), failure);
+                        self.print(&format!("{prefix}: failed\n{}", indented(&failure.to_string())))?;
+                        self.failures.insert(name.clone(), failure);
                     }
                 }
             }
@@ -140,25 +144,29 @@ impl Batch {
     pub(super) fn summarize_plans(&self) -> Result<bool, Failure> {
         let names: Vec<&String> =
             self.tasks.iter().filter(|(_, plan)| has_changes(plan)).map(|(name, _)| name).collect();
-        let (changing, all) = (names.len(), count(self.tasks.len()));
+        let (changed_count, total) = (names.len(), format_task_count(self.tasks.len()));
         self.print(&format!(
-            "==> {changing} of {all} would make changes. Nothing was applied.\n{}",
+            "==> {changed_count} of {total} would make changes. Nothing was applied.\n{}",
             format_names(names)
         ))?;
-        Ok(changing > 0)
+        Ok(changed_count > 0)
     }
 
     /// Prints the result, describing the action with a past participle such as "disabled".
-    pub(super) fn finish(self, done: &str) -> Result<(), Failure> {
-        self.print(&format!("==> {} {done}\n", count(self.tasks.len())))?;
+    pub(super) fn finish(self, past_verb: &str) -> Result<(), Failure> {
+        self.print(&format!("==> {} {past_verb}\n", format_task_count(self.tasks.len())))?;
         if self.json {
-            let errors = self.failed.iter().map(|(name, why)| (name, why.to_string())).collect_map();
+            let errors = self.failures.iter().map(|(name, reason)| (name, reason.to_string())).collect_map();
             print_stdout(&pretty(&json!({"tasks": self.tasks, "errors": errors})))?;
         }
-        if self.failed.is_empty() {
+        if self.failures.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(format!("{} failed:\n{}", count(self.failed.len()), lines(self.failed.keys()))))
+        Err(Failure::new(format!(
+            "{} failed:\n{}",
+            format_task_count(self.failures.len()),
+            wrap_names(self.failures.keys())
+        )))
     }
 
     fn print(&self, text: &str) -> Result<(), Failure> {
@@ -170,15 +178,15 @@ impl Batch {
     }
 }
 
-fn count(tasks: usize) -> String {
+fn format_task_count(tasks: usize) -> String {
     format!("{tasks} task{}", if tasks == 1 { "" } else { "s" })
 }
 
-fn lines<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+fn wrap_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| clean(name)).collect();
     wrap(&names.join(", "), WIDTH - 4, usize::MAX).join("\n")
 }
 
 fn format_names(names: Vec<&String>) -> String {
-    indented(&lines(names))
+    indented(&wrap_names(names))
 }

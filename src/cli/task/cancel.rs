@@ -13,7 +13,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
-use super::names::one_name;
+use super::names::single_task_name;
 
 /// The polling interval for the run's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ pub(in super::super) struct CancelArgs {
 }
 
 #[derive(Debug, Deserialize)]
-struct Cancelled {
+struct CancelResponse {
     run: Run,
     ends_within: String,
     message: String,
@@ -47,29 +47,29 @@ struct Run {
 }
 
 pub(super) fn cancel(args: &CancelArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "cancel")?;
+    let name = single_task_name(&args.names, "cancel")?;
     let client = Client::new(&args.address)?;
-    let shown = clean(name);
+    let display_name = clean(name);
     let response = client.call(CANCEL_TASK.with_path_param(name).flag("force", args.force));
-    let cancelled: Cancelled = response
+    let cancellation: CancelResponse = response
         .and_then(|value| client.deserialize(&value))
-        .map_err(|error| Failure::new(format!("unable to cancel '{shown}'\n{error}")))?;
-    print_stdout(&format!("==> Canceling '{shown}': {}\n", clean(&cancelled.message)))?;
-    let limit = grace(&cancelled.ends_within).saturating_add(WAIT_AFTER_GRACE);
-    let begun = clock::now().mono;
-    while clock::now().mono.saturating_sub(begun) < limit {
-        if let Some(outcome) = outcome(&client, name, &cancelled.run.id)? {
-            return print_stdout(&format!("==> '{shown}' cancel complete! {outcome}\n"));
+        .map_err(|error| Failure::new(format!("unable to cancel '{display_name}'\n{error}")))?;
+    print_stdout(&format!("==> Canceling '{display_name}': {}\n", clean(&cancellation.message)))?;
+    let limit = parse_grace(&cancellation.ends_within).saturating_add(WAIT_AFTER_GRACE);
+    let started_at = clock::now().mono;
+    while clock::now().mono.saturating_sub(started_at) < limit {
+        if let Some(outcome) = fetch_outcome(&client, name, &cancellation.run.id)? {
+            return print_stdout(&format!("==> '{display_name}' cancel complete! {outcome}\n"));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(Failure::new(format!(
-        "the run of '{shown}' was canceled, but has not exited yet\nuse 'task show' to check its status"
+        "the run of '{display_name}' was canceled, but has not exited yet\nuse 'task show' to check its status"
     )))
 }
 
 /// Describes the run's outcome. Returns `None` if the run is still active or the outcome is unknown.
-fn outcome(client: &Client, name: &str, run: &str) -> Result<Option<String>, Failure> {
+fn fetch_outcome(client: &Client, name: &str, run_id: &str) -> Result<Option<String>, Failure> {
     let tasks: ClusterTasksBody = match client.fetch(GET_CLUSTER_TASKS) {
         Ok(tasks) => tasks,
         // A leader change may be in progress. The run is terminated regardless.
@@ -79,26 +79,26 @@ fn outcome(client: &Client, name: &str, run: &str) -> Result<Option<String>, Fai
     if tasks.stale_since.is_some() {
         return Ok(None);
     }
-    if tasks.trials.iter().any(|trial| trial == run) {
+    if tasks.trials.iter().any(|trial| trial == run_id) {
         return Ok(None);
     }
     let task = tasks.tasks.iter().find(|task| task.name == name);
-    Ok(task.map_or_else(|| Some("The task no longer exists.".to_owned()), |task| describe_outcome(task, run)))
+    Ok(task.map_or_else(|| Some("The task no longer exists.".to_owned()), |task| describe_outcome(task, run_id)))
 }
 
-fn describe_outcome(task: &ClusterTaskBody, run: &str) -> Option<String> {
-    if let Some(event) = task.events.iter().find(|event| event.id == run) {
+fn describe_outcome(task: &ClusterTaskBody, run_id: &str) -> Option<String> {
+    if let Some(event) = task.events.iter().find(|event| event.id == run_id) {
         return Some(match event.outcome.as_str() {
             "success" => "The run had already finished successfully.".to_owned(),
             _ => format!("The run ended: {}.", clean(event.error.as_deref().unwrap_or(&event.outcome))),
         });
     }
-    let over = !matches!(task.activity.state.as_str(), "running" | "retrying" | "waiting");
-    over.then(|| "The run has ended.".to_owned())
+    let has_ended = !matches!(task.activity.state.as_str(), "running" | "retrying" | "waiting");
+    has_ended.then(|| "The run has ended.".to_owned())
 }
 
 /// Parses a grace period from the agent, such as `1m30s`.
-fn grace(text: &str) -> Duration {
+fn parse_grace(text: &str) -> Duration {
     quorate_core::definition::duration::parse(text).unwrap_or_default()
 }
 
@@ -115,6 +115,6 @@ mod tests {
         let event = &mut tasks[1].events[0];
         (event.outcome, event.error) = ("cancelled".to_owned(), Some("cancelled by a".to_owned()));
         assert_eq!(describe_outcome(&tasks[1], "8f0c").as_deref(), Some("The run ended: cancelled by a."));
-        assert_eq!(grace("1m30s"), Duration::from_secs(90));
+        assert_eq!(parse_grace("1m30s"), Duration::from_secs(90));
     }
 }

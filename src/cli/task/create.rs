@@ -40,7 +40,7 @@ pub(in super::super) struct CreateArgs {
 
 /// The response to `POST` with `run=inspect`.
 #[derive(Debug, Deserialize)]
-struct Inspected {
+struct InspectResponse {
     request_id: String,
     run: Plan,
 }
@@ -52,7 +52,7 @@ struct Plan {
 
 /// The response to `POST` with `run=now`.
 #[derive(Debug, Deserialize)]
-struct Created {
+struct CreateResponse {
     request_id: String,
 }
 
@@ -60,59 +60,65 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let Some(file) = &args.task_file else {
         let text =
             "unable to create request\nno task file provided\nFor additional help try 'quorate task create --help'";
-        return Err(Failure::with_exit(Exit::Missing, text));
+        return Err(Failure::with_exit(Exit::MissingArgument, text));
     };
     if !args.stray.is_empty() {
-        let stray = clean(&args.stray.join(", "));
-        print_stderr(&format!("==> Warning: this command takes no arguments, these are ignored: {stray}"));
+        let ignored_args = clean(&args.stray.join(", "));
+        print_stderr(&format!("==> Warning: this command takes no arguments, these are ignored: {ignored_args}"));
     }
     let task = read_task_file(file)?.object;
     let name = task.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let shown = clean(&name);
+    let display_name = clean(&name);
     let request = json!({"task": &task});
     let client = Client::without_timeout(&args.address)?;
-    let failed =
-        |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{}", error.with_reason()));
-    print_stdout(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
+    let to_failure = |action: &str, error: &ClientError| {
+        Failure::new(format!("unable to {action} '{display_name}'\n{}", error.to_cts_message()))
+    };
+    print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
     let response = client.send(CREATE_TASK.with("run", "inspect"), &request);
-    let inspected: Inspected =
-        response.and_then(|value| client.deserialize(&value)).map_err(|error| failed("generate plan for", &error))?;
+    let inspection: InspectResponse = response
+        .and_then(|value| client.deserialize(&value))
+        .map_err(|error| to_failure("generate plan for", &error))?;
     print_stdout(&format!(
         "    Request ID: '{}'\n    Request Payload:\n{}\n    Plan:\n{}\n",
-        clean(&inspected.request_id),
+        clean(&inspection.request_id),
         indented(&pretty(&json!({"task": without_secrets(task.clone())}))),
-        indented(&inspected.run.plan)
+        indented(&inspection.run.plan)
     ))?;
     let question = format!(
         "==> Creating the task will perform the actions described above.\n    Do you want to perform these actions for \
-         '{shown}'?\n     - Deleting the task does not undo them.\n     - They may differ if the task's inputs \
+         '{display_name}'?\n     - Deleting the task does not undo them.\n     - They may differ if the task's inputs \
          change in between.\n"
     );
     if !args.approval.confirm_task(&question, "creating", &name)? {
         return Ok(());
     }
-    let runs = task.get("enabled").and_then(Value::as_bool).unwrap_or(true);
-    let waits = runs && args.force.run_must_wait(&client)?;
-    print_stdout(&if runs && !waits {
+    let is_enabled = task.get("enabled").and_then(Value::as_bool).unwrap_or(true);
+    let is_deferred = is_enabled && args.force.run_must_wait(&client)?;
+    print_stdout(&if is_enabled && !is_deferred {
         format!(
-            "==> Creating and running task '{shown}'...\n    Waiting for the run to finish. Interrupting this command does not stop the run.\n\n"
+            "==> Creating and running task '{display_name}'...\n    Waiting for the run to finish. Interrupting this command does not stop the run.\n\n"
         )
     } else {
-        format!("==> Creating task '{shown}'...\n\n")
+        format!("==> Creating task '{display_name}'...\n\n")
     })?;
     let response = during_run(&name, || {
-        client.send(args.force.apply_to(if waits { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
+        client
+            .send(args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
     });
-    let created: Created =
-        response.and_then(|value| client.deserialize(&value)).map_err(|error| failed("create", &error))?;
-    let window = args.force.window_note(&client, &name);
-    print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n{window}", clean(&created.request_id)))
+    let created: CreateResponse =
+        response.and_then(|value| client.deserialize(&value)).map_err(|error| to_failure("create", &error))?;
+    let window_note = args.force.window_note(&client, &name);
+    print_stdout(&format!(
+        "==> Task '{display_name}' created\n    Request ID: '{}'\n{window_note}",
+        clean(&created.request_id)
+    ))
 }
 
 /// Reads a file with one task, and prints its warnings.
 pub(super) fn read_task_file(file: &Path) -> Result<TaskFile, Failure> {
     let task = task_file(file, &Environment::read().cwd)
-        .map_err(|why| Failure::with_exit(Exit::Config, format!("unable to read task file\n{why}")))?;
+        .map_err(|reason| Failure::with_exit(Exit::Config, format!("unable to read task file\n{reason}")))?;
     print_warnings(&task);
     Ok(task)
 }

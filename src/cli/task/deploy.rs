@@ -3,20 +3,20 @@
 mod directory;
 mod git;
 mod missing;
-mod sent;
+mod upload;
 
 use std::path::PathBuf;
 
 use clap::Args;
 use quorate_api::bodies::{DeployRequest, DeploymentBody};
 
-use self::sent::PackedTask;
+use self::upload::PackedTask;
 use super::super::exit::Exit;
 use super::super::output::Failure;
 use super::create::read_task_file;
 use super::dialogue::{Change, Flags, change_task};
 use super::history::{change_line, diff_lines};
-use super::names::one_name;
+use super::names::single_task_name;
 
 /// Flags of `task deploy`.
 #[derive(Debug, Args)]
@@ -56,9 +56,9 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
         if args.names.is_empty() {
             let text = "this command requires a task name, -task-file or -task-dir\n\
                         For additional help try 'quorate task deploy --help'";
-            return Err(Failure::with_exit(Exit::Missing, text));
+            return Err(Failure::with_exit(Exit::MissingArgument, text));
         }
-        return change_task(flags, Change::Deploy, one_name(&args.names, "deploy")?, &DeployRequest::default());
+        return change_task(flags, Change::Deploy, single_task_name(&args.names, "deploy")?, &DeployRequest::default());
     };
     let task = read_task_file(file).and_then(|task| PackedTask::pack(&task, std::slice::from_ref(&task)));
     let task = task.map_err(|failure| flags.report_failure(failure))?;
@@ -67,19 +67,19 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
-    let name = one_name(args.name.as_slice(), "rollback")?;
+    let name = single_task_name(args.name.as_slice(), "rollback")?;
     change_task(&args.flags, Change::Rollback(args.number), name, &DeployRequest::default())
 }
 
 /// Renders the revision change, one line per difference, and the file diffs.
-pub(super) fn differences(DeploymentBody { from, to, changes, diffs, warnings, .. }: &DeploymentBody) -> String {
-    let head = match from {
+pub(super) fn render_diff(DeploymentBody { from, to, changes, diffs, warnings, .. }: &DeploymentBody) -> String {
+    let heading = match from {
         None => "The task is new.".to_owned(),
         Some(from) if from == to => {
             format!("Revision {from} is unchanged. Sensitive values are not compared.")
         }
         Some(from) => format!("Revision {from} -> {to}"),
     };
-    let lines = [head].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs));
+    let lines = [heading].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs));
     lines.chain(warnings.iter().map(|text| format!("Warning: {text}"))).collect::<Vec<_>>().join("\n  ")
 }

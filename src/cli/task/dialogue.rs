@@ -32,7 +32,7 @@ const PLAN_RETRIES: usize = 2;
 const INTERRUPTED: &str = "error: it was interrupted: ";
 
 /// Part of the error from a 0.4 leader, which does not record task directories.
-const NO_DIRECTORIES: &str = "unknown field `directory`";
+const DIRECTORY_UNSUPPORTED: &str = "unknown field `directory`";
 
 /// Flags shared by `task deploy`, `rollback` and `upgrade`.
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(super) struct Flags {
 
 impl Flags {
     /// Whether the command exits after showing the plan.
-    pub(super) fn only_plans(&self) -> bool {
+    pub(super) fn is_plan_only(&self) -> bool {
         self.inspect || self.json && !self.approval.is_automatic()
     }
 
@@ -149,10 +149,10 @@ impl ChangeWorkflow<'_> {
     /// Shows the plan and applies it if approved. Returns `None` if the user declines.
     pub(super) fn run(&self, request: &DeployRequest) -> Result<Option<Report>, Failure> {
         let verb = self.change.verb();
-        let shown = clean(self.task);
-        self.flags.print(&format!("==> Planning to {verb} '{shown}'...\n\n"))?;
+        let display_name = clean(self.task);
+        self.flags.print(&format!("==> Planning to {verb} '{display_name}'...\n\n"))?;
         let mut report = if self.flags.approval.is_automatic() {
-            self.recover(during_run(self.task, || self.begin(self.endpoint(), request)))
+            self.recover(during_run(self.task, || self.submit(self.endpoint(), request)))
         } else {
             self.plan(request)
         };
@@ -163,12 +163,12 @@ impl ChangeWorkflow<'_> {
             report.outcome = ChangeOutcome::Unchanged;
         }
         self.show_plan(&report)?;
-        if report.outcome != ChangeOutcome::Planned || self.flags.only_plans() {
+        if report.outcome != ChangeOutcome::Planned || self.flags.is_plan_only() {
             return Ok(Some(report));
         }
-        let question = format!("==> Do you want to {verb} '{shown}' and perform the actions described above?\n");
+        let question = format!("==> Do you want to {verb} '{display_name}' and perform the actions described above?\n");
         let is_confirmed = self.flags.approval.confirm_task(&question, self.change.gerund(), self.task)?;
-        Ok(is_confirmed.then(|| self.confirm(&report)))
+        Ok(is_confirmed.then(|| self.apply_plan(&report)))
     }
 
     /// Requests the plan. This changes nothing, so it is safe to retry.
@@ -176,7 +176,7 @@ impl ChangeWorkflow<'_> {
         let mut retries = if self.flags.inspect || self.client.can_fail_over() { PLAN_RETRIES } else { 0 };
         loop {
             let endpoint = self.endpoint().with("run", "inspect").flag("speculative", self.flags.inspect);
-            let report = self.begin(endpoint, request);
+            let report = self.submit(endpoint, request);
             let was_interrupted = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(INTERRUPTED));
             if retries == 0 || !(was_interrupted || report.outcome == ChangeOutcome::Unknown) {
                 return report;
@@ -186,12 +186,12 @@ impl ChangeWorkflow<'_> {
     }
 
     /// Applies a plan that the user reviewed.
-    pub(super) fn confirm(&self, planned: &Report) -> Report {
+    pub(super) fn apply_plan(&self, plan_report: &Report) -> Report {
         let parameter = if self.change == Change::Upgrade { "revision" } else { "plan" };
         // An older leader identifies an upgrade plan only by its revision.
-        let id = planned.json["id"].as_str().or(planned.json["to"]["id"].as_str()).unwrap_or_default();
+        let id = plan_report.json["id"].as_str().or(plan_report.json["to"]["id"].as_str()).unwrap_or_default();
         let send = || self.send(&self.endpoint().with(parameter, id), &DeployRequest::default());
-        self.recover(self.report(during_run(self.task, send)))
+        self.recover(self.build_report(during_run(self.task, send)))
     }
 
     /// Replaces an unknown outcome with the real one, if the cluster has stored the revision.
@@ -199,7 +199,7 @@ impl ChangeWorkflow<'_> {
         if report.outcome != ChangeOutcome::Unknown {
             return report;
         }
-        during_run(self.task, || recovery::follow(self)).unwrap_or(report)
+        during_run(self.task, || recovery::recover_outcome(self)).unwrap_or(report)
     }
 
     /// Prints a report's plan and revision diff.
@@ -210,8 +210,8 @@ impl ChangeWorkflow<'_> {
         let differences = match self.change {
             // A recovered report does not know the earlier versions.
             Change::Upgrade if report.json["plan"].is_null() && report.json["from"].is_null() => return Ok(()),
-            Change::Upgrade => upgrade::differences(&self.client.deserialize(&report.json)?),
-            Change::Deploy | Change::Rollback(_) => deploy::differences(&self.client.deserialize(&report.json)?),
+            Change::Upgrade => upgrade::render_diff(&self.client.deserialize(&report.json)?),
+            Change::Deploy | Change::Rollback(_) => deploy::render_diff(&self.client.deserialize(&report.json)?),
         };
         let plan = report.json["plan"].as_str().unwrap_or_default();
         self.flags.print(&format!("{}\n{}\n", indented(plan), indented(&differences)))
@@ -266,62 +266,63 @@ impl ChangeWorkflow<'_> {
 
     /// Sends an idempotent `record_only` request. Returns `None` if the leader is too old to record deployments.
     pub(super) fn record(&self, request: &DeployRequest) -> Option<Report> {
-        let mut report = self.report(self.send(&self.endpoint(), request));
+        let mut report = self.build_report(self.send(&self.endpoint(), request));
         if report.outcome == ChangeOutcome::Unknown {
-            report = self.report(self.send(&self.endpoint(), request));
+            report = self.build_report(self.send(&self.endpoint(), request));
         }
-        let is_unsupported = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(NO_DIRECTORIES));
+        let is_unsupported =
+            report.json["error"]["message"].as_str().is_some_and(|it| it.contains(DIRECTORY_UNSUPPORTED));
         (!is_unsupported).then_some(report)
     }
 
     fn endpoint(&self) -> Endpoint {
         let endpoint = match self.change {
             Change::Deploy => DEPLOY_TASK,
-            Change::Rollback(number) => ROLL_BACK_TASK.with_some("revision", number),
+            Change::Rollback(number) => ROLL_BACK_TASK.with_optional("revision", number),
             Change::Upgrade => UPGRADE_TASK,
         };
         self.flags.force.apply_to(endpoint.with_path_param(self.task))
     }
 
     /// Sends the first request of a change.
-    fn begin(&self, endpoint: Endpoint, request: &DeployRequest) -> Report {
+    fn submit(&self, endpoint: Endpoint, request: &DeployRequest) -> Report {
         let request = DeployRequest { message: self.flags.message.clone(), ..request.clone() };
-        let is_refused = |response: &Result<Value, ClientError>, words: &str| match response {
-            Err(ClientError::Api { status: StatusCode::BAD_REQUEST, message, .. }) => message.contains(words),
+        let is_rejected_with = |response: &Result<Value, ClientError>, fragment: &str| match response {
+            Err(ClientError::Api { status: StatusCode::BAD_REQUEST, message, .. }) => message.contains(fragment),
             _ => false,
         };
         let mut endpoint = endpoint.with("change_id", &self.flags.change_id);
         let mut response = self.send(&endpoint, &request);
         // An older leader plans in the task's own run slot.
-        if self.flags.inspect && is_refused(&response, "takes run=inspect") {
+        if self.flags.inspect && is_rejected_with(&response, "takes run=inspect") {
             endpoint = endpoint.without("speculative");
             response = self.send(&endpoint, &request);
         }
         // An older leader may not support change IDs or commits. The user requested neither, so retry without them.
-        if is_refused(&response, "takes run=inspect") {
+        if is_rejected_with(&response, "takes run=inspect") {
             endpoint = endpoint.without("change_id");
             response = self.send(&endpoint, &request);
         }
-        if is_refused(&response, NO_DIRECTORIES) {
+        if is_rejected_with(&response, DIRECTORY_UNSUPPORTED) {
             let batch = request.batch.clone().map(|batch| BatchBody { directory: None, ..batch });
             response = self.send(&endpoint, &DeployRequest { batch, ..request.clone() });
         }
-        if is_refused(&response, "unknown field `commit`") {
+        if is_rejected_with(&response, "unknown field `commit`") {
             response = self.send(&endpoint, &DeployRequest { commit: None, ..request });
         }
-        self.report(response)
+        self.build_report(response)
     }
 
     /// Sends a request, retrying while the task has an active run.
     fn send(&self, endpoint: &Endpoint, request: &DeployRequest) -> Result<Value, ClientError> {
         let body = json!(request);
-        let mut is_told = false;
+        let mut has_notified = false;
         loop {
             match self.client.send(endpoint.clone(), &body) {
                 Err(error) if error.has_code(ErrorCode::TaskActive) => {}
                 response => return response,
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut has_notified, true) {
                 let task = clean(self.task);
                 print_stderr(&if self.flags.inspect {
                     format!("==> Waiting for a turn to plan '{task}'")
@@ -333,15 +334,15 @@ impl ChangeWorkflow<'_> {
         }
     }
 
-    fn report(&self, response: Result<Value, ClientError>) -> Report {
+    fn build_report(&self, response: Result<Value, ClientError>) -> Report {
         let mut json = match &response {
             Ok(json) if json.is_object() => json.clone(),
             Err(ClientError::Api { change: Some(json), .. }) => Value::clone(json),
             _ => json!({"task": self.task}),
         };
         let outcome = ChangeOutcome::deserialize(&json["outcome"]).unwrap_or_else(|_| match &response {
-            Ok(json) => self.outcome_of_older_leader(json),
-            Err(error) => outcome_of_error(error),
+            Ok(json) => self.legacy_outcome(json),
+            Err(error) => outcome_from_error(error),
         });
         json["outcome"] = json!(outcome);
         if let Err(error) = response {
@@ -353,7 +354,7 @@ impl ChangeWorkflow<'_> {
         Report { outcome, json }
     }
 
-    fn outcome_of_older_leader(&self, response: &Value) -> ChangeOutcome {
+    fn legacy_outcome(&self, response: &Value) -> ChangeOutcome {
         if response["deployed"] != true && response["upgraded"] != true {
             ChangeOutcome::Planned
         } else if response["ran"] == true && self.client.call(GET_PLAN.with_path_param(self.task)).is_err() {
@@ -365,7 +366,7 @@ impl ChangeWorkflow<'_> {
 }
 
 /// Infers the outcome from an error that has no report.
-fn outcome_of_error(error: &ClientError) -> ChangeOutcome {
+fn outcome_from_error(error: &ClientError) -> ChangeOutcome {
     match error {
         ClientError::Unreachable(..)
         | ClientError::InvalidResponse(..)

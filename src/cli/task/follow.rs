@@ -15,7 +15,7 @@ use super::logs;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
-use crate::cli::interrupt::StartedRun;
+use crate::cli::interrupt::InterruptWarning;
 use crate::cli::output::{Failure, print_stderr};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,27 +23,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const OUTAGE_MAX: Duration = Duration::from_mins(1);
 /// The maximum number of consecutive polls that find the task idle with no result. A restore, for example, drops
 /// requests.
-const IDLE_MAX: u32 = 50;
+const IDLE_POLLS_MAX: u32 = 50;
 
 /// A run that the leader has accepted.
 pub(super) struct RequestedRun {
     pub(super) response: Value,
     /// The fallback search, used if the response has no request handle.
-    search: Option<Search>,
-    _started: StartedRun,
+    search: Option<RunSearch>,
+    _interrupt_warning: InterruptWarning,
 }
 
 impl RequestedRun {
     /// Sends the request for a run of this task.
     pub(super) fn send(client: &Client, name: &str, endpoint: Endpoint) -> Result<Self, ClientError> {
-        let before = runs(client, name, None)?.runs;
-        let answer = client.call(endpoint)?;
-        let search = answer["request"].is_null().then(|| Search::after(&before));
-        Ok(Self { response: answer, search, _started: StartedRun::new(name) })
+        let earlier_runs = fetch_runs(client, name, None)?.runs;
+        let response = client.call(endpoint)?;
+        let search = response["request"].is_null().then(|| RunSearch::after(&earlier_runs));
+        Ok(Self { response, search, _interrupt_warning: InterruptWarning::new(name) })
     }
 
     /// The run that has served the request, or else the one that is serving it.
-    fn run<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
+    fn find_run<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
         let is_active = |run: &&RunBody| run.outcome.is_none();
         match &self.search {
             None => runs.iter().rfind(|run| is_finished(run)).or_else(|| runs.iter().find(is_active)),
@@ -69,49 +69,53 @@ pub(super) fn is_finished(run: &RunBody) -> bool {
 pub(super) fn follow(
     client: &Client,
     name: &str,
-    requested: &RequestedRun,
-    prints_logs: bool,
+    requested_run: &RequestedRun,
+    print_logs: bool,
 ) -> Result<RunBody, Failure> {
-    let (mut printed, mut told, mut idle) = (BTreeSet::new(), None, 0);
+    let (mut printed_logs, mut last_wait_reason, mut idle_polls) = (BTreeSet::new(), None, 0);
     let mut deadline = clock::now().mono + OUTAGE_MAX;
-    let lost = |why: String| Failure::new(format!("the run of '{}' was requested, but {why}", clean(name)));
+    let to_failure = |reason: String| Failure::new(format!("the run of '{}' was requested, but {reason}", clean(name)));
     loop {
         // The task is read first: if it was idle, the list has every run up to then.
-        let look = current(client, name)
-            .and_then(|task| Ok((task, runs(client, name, requested.response["request"].as_str())?)));
-        let (task, runs) = match look {
+        let poll_result = fetch_task(client, name)
+            .and_then(|task| Ok((task, fetch_runs(client, name, requested_run.response["request"].as_str())?)));
+        let (task, runs) = match poll_result {
             Ok((task, Runs { stale_since: None, runs, .. })) => (task, runs),
-            _ if clock::now().mono < deadline && !look.as_ref().is_err_and(ClientError::is_connection_refused) => {
+            _ if clock::now().mono < deadline
+                && !poll_result.as_ref().is_err_and(ClientError::is_connection_refused) =>
+            {
                 client.try_another_agent();
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
-            Ok(_) => return Err(lost("its result is unknown\nthe cluster has no leader".to_owned())),
-            Err(error) => return Err(lost(format!("its result is unknown\n{error}"))),
+            Ok(_) => return Err(to_failure("its result is unknown\nthe cluster has no leader".to_owned())),
+            Err(error) => return Err(to_failure(format!("its result is unknown\n{error}"))),
         };
-        let Some(task) = task else { return Err(lost("the task no longer exists".to_owned())) };
-        let shown = requested.run(&runs, task.activity.state == "idle");
-        let found = shown.filter(|run| is_finished(run));
-        if let Some(run) = shown.filter(|run| prints_logs && run.log.is_some() && printed.insert(run.id.clone())) {
+        let Some(task) = task else { return Err(to_failure("the task no longer exists".to_owned())) };
+        let matching_run = requested_run.find_run(&runs, task.activity.state == "idle");
+        let finished_run = matching_run.filter(|run| is_finished(run));
+        if let Some(run) =
+            matching_run.filter(|run| print_logs && run.log.is_some() && printed_logs.insert(run.id.clone()))
+        {
             // Report the result even if the log cannot be read.
-            if let Err(failure) = logs::print(client, &run.id, name, true) {
+            if let Err(failure) = logs::print_log(client, &run.id, name, true) {
                 failure.print_stderr();
             }
         }
         deadline = clock::now().mono + OUTAGE_MAX;
-        idle = if task.activity.state == "idle" { idle + 1 } else { 0 };
-        match (found, task.activity.state.as_str()) {
+        idle_polls = if task.activity.state == "idle" { idle_polls + 1 } else { 0 };
+        match (finished_run, task.activity.state.as_str()) {
             (Some(run), _) => return Ok(run.clone()),
-            (None, "idle") if !task.enabled => return Err(lost("the task was disabled".to_owned())),
-            (None, "idle") if idle > IDLE_MAX => {
-                return Err(lost("no run matches the request: see 'task show'".to_owned()));
+            (None, "idle") if !task.enabled => return Err(to_failure("the task was disabled".to_owned())),
+            (None, "idle") if idle_polls > IDLE_POLLS_MAX => {
+                return Err(to_failure("no run matches the request: see 'task show'".to_owned()));
             }
-            (None, "waiting") if told != task.activity.why => {
-                told = task.activity.why;
+            (None, "waiting") if last_wait_reason != task.activity.why => {
+                last_wait_reason = task.activity.why;
                 print_stderr(&format!(
                     "==> Task '{}' is pending: {}",
                     clean(name),
-                    clean(told.as_deref().unwrap_or_default())
+                    clean(last_wait_reason.as_deref().unwrap_or_default())
                 ));
             }
             _ => {}
@@ -122,22 +126,22 @@ pub(super) fn follow(
 
 /// Fails if a task's latest revision is still rejected after the given run. In that case the previous revision serves
 /// the request, so this waits for that run first.
-pub(super) fn check_not_rejected(client: &Client, name: &str, tried: &RunBody) -> Result<(), Failure> {
+pub(super) fn check_not_rejected(client: &Client, name: &str, attempted_run: &RunBody) -> Result<(), Failure> {
     loop {
-        let Some(task) = current(client, name)? else { return Ok(()) };
+        let Some(task) = fetch_task(client, name)? else { return Ok(()) };
         let Some(rejection) = task.obstacles.iter().find(|it| it.name == ObstacleKind::RevisionRejected.name()) else {
             return Ok(());
         };
-        let runs = runs(client, name, None)?.runs;
+        let runs = fetch_runs(client, name, None)?.runs;
         // A run has a revision only if the revision is valid.
-        let served = if tried.revision.is_some() {
-            Some(tried)
+        let serving_run = if attempted_run.revision.is_some() {
+            Some(attempted_run)
         } else {
-            runs.iter().take_while(|run| run.id != tried.id).filter(|run| is_finished(run)).last()
+            runs.iter().take_while(|run| run.id != attempted_run.id).filter(|run| is_finished(run)).last()
         };
         let is_stuck = task.obstacles.iter().any(|it| it != rejection && (it.chosen || it.command.is_some()));
-        if served.is_some() || task.activity.state == "idle" || task.activity.state == "waiting" && is_stuck {
-            let result = served.and_then(|run| run.outcome.as_deref()).unwrap_or("it has not run");
+        if serving_run.is_some() || task.activity.state == "idle" || task.activity.state == "waiting" && is_stuck {
+            let result = serving_run.and_then(|run| run.outcome.as_deref()).unwrap_or("it has not run");
             return Err(Failure::new(format!(
                 "the latest revision of '{}' was rejected and not applied\n{}\nThe run with the earlier \
                  revision: {result}",
@@ -150,40 +154,41 @@ pub(super) fn check_not_rejected(client: &Client, name: &str, tried: &RunBody) -
 }
 
 /// Infers which run serves a request. Clusters with an agent of version 0.2 or earlier return no request handle.
-struct Search {
+struct RunSearch {
     /// The runs from before the request.
-    known: BTreeSet<String>,
+    earlier_run_ids: BTreeSet<String>,
     /// The run that was active before the request, if any.
-    current: Option<String>,
+    active_run_id: Option<String>,
 }
 
-impl Search {
-    fn after(before: &[RunBody]) -> Self {
-        let current = before.iter().find(|run| run.outcome.is_none()).map(|run| run.id.clone());
-        Self { known: before.iter().map(|run| run.id.clone()).collect_set(), current }
+impl RunSearch {
+    fn after(earlier_runs: &[RunBody]) -> Self {
+        let active_run_id = earlier_runs.iter().find(|run| run.outcome.is_none()).map(|run| run.id.clone());
+        Self { earlier_run_ids: earlier_runs.iter().map(|run| run.id.clone()).collect_set(), active_run_id }
     }
 
     /// Returns the task's regular runs since the request, oldest first.
     fn new_runs<'a>(&self, runs: &'a [RunBody]) -> impl Iterator<Item = &'a RunBody> {
-        runs.iter().rev().filter(|run| is_regular(run) && !self.known.contains(&run.id))
+        runs.iter().rev().filter(|run| is_regular(run) && !self.earlier_run_ids.contains(&run.id))
     }
 
     /// Returns the first requested run that finished without interruption. If there is none and the task is idle, a
     /// retry of the previous run served the request.
     fn result<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
-        let ended = || self.new_runs(runs).filter(|run| is_finished(run));
-        let retried = || runs.iter().filter(|run| is_finished(run)).find(|run| Some(&run.id) == self.current.as_ref());
-        let otherwise = || ended().next().or_else(|| retried().filter(|run| run.asked_by.is_some()));
-        ended().find(|run| run.asked_by.is_some()).or_else(|| otherwise().filter(|_| is_idle))
+        let finished_runs = || self.new_runs(runs).filter(|run| is_finished(run));
+        let retried_run =
+            || runs.iter().filter(|run| is_finished(run)).find(|run| Some(&run.id) == self.active_run_id.as_ref());
+        let fallback = || finished_runs().next().or_else(|| retried_run().filter(|run| run.asked_by.is_some()));
+        finished_runs().find(|run| run.asked_by.is_some()).or_else(|| fallback().filter(|_| is_idle))
     }
 }
 
-pub(super) fn runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
-    client.fetch(GET_RUNS.with("limit", 1000).with("task", name).with_some("request", handle))
+pub(super) fn fetch_runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
+    client.fetch(GET_RUNS.with("limit", 1000).with("task", name).with_optional("request", handle))
 }
 
 /// Fetches a task and its current activity. Returns `None` if the task does not exist.
-pub(in crate::cli) fn current(client: &Client, name: &str) -> Result<Option<ClusterTaskBody>, ClientError> {
+pub(in crate::cli) fn fetch_task(client: &Client, name: &str) -> Result<Option<ClusterTaskBody>, ClientError> {
     let tasks: ClusterTasksBody = client.fetch(GET_CLUSTER_TASKS.with("task", name))?;
     Ok(tasks.tasks.into_iter().find(|task| task.name == name))
 }
@@ -199,15 +204,15 @@ mod tests {
 
     #[test]
     fn the_result_is_that_of_the_run_that_serves_the_request() {
-        let search = Search::after(&[run("current", None, false), run("old", Some("success"), true)]);
-        let found = |runs: &[RunBody], is_idle| search.result(runs, is_idle).map(|run| run.id.clone());
+        let search = RunSearch::after(&[run("current", None, false), run("old", Some("success"), true)]);
+        let finished_run = |runs: &[RunBody], is_idle| search.result(runs, is_idle).map(|run| run.id.clone());
         let mut runs = vec![run("current", Some("success"), true), run("old", Some("success"), true)];
-        assert_eq!(found(&runs, false), None, "it began before the request");
-        assert_eq!(found(&runs, true).as_deref(), Some("current"), "nothing follows, so it was its retry");
+        assert_eq!(finished_run(&runs, false), None, "it began before the request");
+        assert_eq!(finished_run(&runs, true).as_deref(), Some("current"), "nothing follows, so it was its retry");
         runs.insert(0, run("cut", Some("interrupted"), true));
-        assert_eq!(found(&runs, false), None);
+        assert_eq!(finished_run(&runs, false), None);
         runs.insert(0, run("again", Some("failure"), true));
         runs.insert(0, run("later", Some("success"), false));
-        assert_eq!(found(&runs, true).as_deref(), Some("again"));
+        assert_eq!(finished_run(&runs, true).as_deref(), Some("again"));
     }
 }

@@ -8,7 +8,7 @@ use super::super::client::Client;
 use super::super::color::clean;
 use super::super::confirm::Approval;
 use super::super::output::{Failure, print_stdout};
-use super::names::one_name;
+use super::names::single_task_name;
 
 /// Flags of `task accept-hidden`.
 #[derive(Debug, Args)]
@@ -23,15 +23,15 @@ pub(in super::super) struct AcceptArgs {
 }
 
 pub(super) fn accept(args: &AcceptArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "accept-hidden")?;
-    let (client, shown) = (Client::new(&args.address)?, clean(name));
+    let name = single_task_name(&args.names, "accept-hidden")?;
+    let (client, display_name) = (Client::new(&args.address)?, clean(name));
     let question = format!(
-        "==> '{shown}', and each task with the same queries, will run without the data that Consul hides\n    from the leader. Resources created from that data will be removed. Do you want to continue?"
+        "==> '{display_name}', and each task with the same queries, will run without the data that Consul hides\n    from the leader. Resources created from that data will be removed. Do you want to continue?"
     );
     if !args.approval.confirm_task(&question, "accepting hidden data for", name)? {
         return Ok(());
     }
     let response = client.call(ACCEPT_HIDDEN.with_path_param(name));
-    response.map_err(|error| Failure::new(format!("unable to accept hidden data for '{shown}'\n{error}")))?;
-    print_stdout(&format!("==> '{shown}' will continue with the data that the leader's token can read\n"))
+    response.map_err(|error| Failure::new(format!("unable to accept hidden data for '{display_name}'\n{error}")))?;
+    print_stdout(&format!("==> '{display_name}' will continue with the data that the leader's token can read\n"))
 }

@@ -11,7 +11,7 @@ use super::super::color::{Color, Style, clean, clean_lines};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::table::{Table, plain};
 use super::super::time;
-use super::names::one_name;
+use super::names::single_task_name;
 
 /// The maximum number of changes listed per revision.
 const CHANGES_MAX: usize = 10;
@@ -35,7 +35,7 @@ pub(in super::super) struct HistoryArgs {
 }
 
 pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "history")?;
+    let name = single_task_name(&args.names, "history")?;
     let client = Client::new(&args.address)?;
     let value = client.call(GET_TASK_HISTORY.with_path_param(name).flag("diff", true))?;
     if args.json {
@@ -44,16 +44,18 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let (mut table, now) =
         (Table::new(&["REVISION", "STATUS", "OUTCOME", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
     for revision in client.deserialize::<TaskHistory>(&value)?.revisions {
-        let when = time::parse(&revision.at, &now).map_or(revision.at, |at| time::format_time(at, now));
-        let row = [revision.number.to_string(), revision.status, revision.outcome, when, revision.cause, revision.by];
+        let created_at = time::parse(&revision.at, &now).map_or(revision.at, |at| time::format_time(at, now));
+        let row =
+            [revision.number.to_string(), revision.status, revision.outcome, created_at, revision.cause, revision.by];
         table.row(row.map(plain).into());
         let commit = revision.commit.map(|commit| format!("commit {commit}"));
         for line in revision.message.map(|message| format!("message: {message}")).into_iter().chain(commit) {
             table.note(Style::Plain, &line, LINES_MAX);
         }
-        let more = revision.changes.len().saturating_sub(CHANGES_MAX);
-        let more = (more > 0).then(|| format!("and {more} more, which -json lists"));
-        for line in revision.changes.iter().take(CHANGES_MAX).map(change_line).chain(more).chain(revision.error) {
+        let omitted = revision.changes.len().saturating_sub(CHANGES_MAX);
+        let omitted_note = (omitted > 0).then(|| format!("and {omitted} more, which -json lists"));
+        for line in revision.changes.iter().take(CHANGES_MAX).map(change_line).chain(omitted_note).chain(revision.error)
+        {
             table.note(Style::Plain, &line, LINES_MAX);
         }
         table.lines(Style::Plain, diff_lines(&revision.diffs));

@@ -13,26 +13,26 @@ use crate::cli::output::Failure;
 use crate::cli::table::{Table, WIDTH, plain, truncate};
 
 /// The maximum number of rows per variable. `-json` shows all.
-const ROWS: usize = 50;
+const ROWS_MAX: usize = 50;
 
 /// Fetches the task's current inputs.
 pub(super) fn fetch(client: &Client, name: &str) -> Result<(Value, InputsBody), Failure> {
     let value = client.call(GET_INPUTS.with_path_param(name))?;
-    let shown = client.deserialize(&value)?;
-    Ok((value, shown))
+    let body = client.deserialize(&value)?;
+    Ok((value, body))
 }
 
 /// Returns the causes of the latest runs, by run ID. Empty for older agents.
-pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, Vec<String>> {
-    let found = client.call(GET_RUNS.with("limit", 5).with("task", name));
-    let runs = found.ok().and_then(|value| client.deserialize::<Runs>(&value).ok());
+pub(super) fn fetch_run_causes(client: &Client, name: &str) -> BTreeMap<String, Vec<String>> {
+    let response = client.call(GET_RUNS.with("limit", 5).with("task", name));
+    let runs = response.ok().and_then(|value| client.deserialize::<Runs>(&value).ok());
     let runs = runs.into_iter().flat_map(|runs| runs.runs);
-    runs.map(|run| (run.id.clone(), causes(&run))).collect_map()
+    runs.map(|run| (run.id.clone(), format_causes(&run))).collect_map()
 }
 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
-fn causes(run: &RunBody) -> Vec<String> {
-    let named = run.causes.iter().map(|cause| {
+fn format_causes(run: &RunBody) -> Vec<String> {
+    let cause_lines = run.causes.iter().map(|cause| {
         let sign = match cause.change.as_str() {
             "added" => '+',
             "removed" => '-',
@@ -40,49 +40,49 @@ fn causes(run: &RunBody) -> Vec<String> {
         };
         format!("{sign} {} {}", cause.name, cause.address.as_deref().unwrap_or_default())
     });
-    let counts = run.changed.iter().map(|of| format!("inputs changed: {}", format_changed_inputs(of)));
-    let more = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
-    let skipped = run.skipped.then(|| "skipped: nothing had changed since the last apply".to_owned());
-    counts.chain(named).chain(more).chain(skipped).collect()
+    let counts = run.changed.iter().map(|changes| format!("inputs changed: {}", format_changed_inputs(changes)));
+    let omitted_note = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
+    let skipped_note = run.skipped.then(|| "skipped: nothing had changed since the last apply".to_owned());
+    counts.chain(cause_lines).chain(omitted_note).chain(skipped_note).collect()
 }
 
 /// The changed inputs as text, such as `service web +1 ~0 -2, key a/b changed`.
-fn format_changed_inputs(of: &ChangedInputsBody) -> String {
-    let names = of.inputs.iter().map(|it| {
-        let how = match it.kind.as_str() {
+fn format_changed_inputs(changes: &ChangedInputsBody) -> String {
+    let names = changes.inputs.iter().map(|it| {
+        let change = match it.kind.as_str() {
             "service" => format!("+{} ~{} -{}", it.added, it.changed, it.removed),
             _ if it.added > 0 => "new".to_owned(),
             _ if it.removed > 0 => "gone".to_owned(),
             _ => "changed".to_owned(),
         };
-        format!("{} {} {how}", it.kind, it.name)
+        format!("{} {} {change}", it.kind, it.name)
     });
-    let mut all: Vec<String> = names.collect();
-    all.extend((of.more > 0).then(|| format!("{} more", of.more)));
-    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+    let mut parts: Vec<String> = names.collect();
+    parts.extend((changes.more > 0).then(|| format!("{} more", changes.more)));
+    if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
 /// Every variable, with one line for each of its entries.
-pub(super) fn render(shown: &InputsBody, color: Color) -> String {
+pub(super) fn render(body: &InputsBody, color: Color) -> String {
     let mut text = String::new();
-    for query in &shown.missing {
+    for query in &body.missing {
         text.extend(["\nNo response yet for ", &clean(query), "\n"]);
     }
-    if shown.inputs.is_empty() && shown.missing.is_empty() {
+    if body.inputs.is_empty() && body.missing.is_empty() {
         return "\nThe task has no inputs except its variables.\n".to_owned();
     }
-    for (variable, value) in &shown.inputs {
-        let all: Vec<(&String, &Value)> = value.as_object().into_iter().flatten().collect();
+    for (variable, value) in &body.inputs {
+        let entries: Vec<(&String, &Value)> = value.as_object().into_iter().flatten().collect();
         let mut table = Table::new(&[variable.to_uppercase().as_str(), ""]);
-        for (key, of) in all.iter().take(ROWS) {
-            table.row(vec![plain(key), plain(truncate(&clean(&format_value(of)), WIDTH))]);
+        for (key, entry) in entries.iter().take(ROWS_MAX) {
+            table.row(vec![plain(key), plain(truncate(&clean(&format_value(entry)), WIDTH))]);
         }
         text.extend(["\n", &table.render(color)]);
-        if all.is_empty() {
+        if entries.is_empty() {
             text.push_str("none\n");
         }
-        if all.len() > ROWS {
-            text.extend(["and ", &(all.len() - ROWS).to_string(), " more: -json shows all\n"]);
+        if entries.len() > ROWS_MAX {
+            text.extend(["and ", &(entries.len() - ROWS_MAX).to_string(), " more: -json shows all\n"]);
         }
     }
     text
@@ -93,11 +93,11 @@ fn format_value(value: &Value) -> String {
     let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default();
     match value {
         Value::String(text) => text.clone(),
-        Value::Object(of) if of.contains_key("node") => {
+        Value::Object(object) if object.contains_key("node") => {
             let port = value.get("port").and_then(Value::as_u64).unwrap_or_default();
             format!("{} {}:{port} {}", text("name"), text("address"), text("status"))
         }
-        Value::Object(of) if of.contains_key("gossip_address") => {
+        Value::Object(object) if object.contains_key("gossip_address") => {
             format!("{} {}", text("address"), text("gossip_address")).trim().to_owned()
         }
         Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", "),
@@ -119,14 +119,14 @@ mod tests {
             "consul_kv": {"cfg/size": "big"},
             "catalog_services": {},
         });
-        let shown = InputsBody {
+        let body = InputsBody {
             request_id: String::new(),
             task: "t".to_owned(),
             answered_by: "a1".to_owned(),
             inputs: inputs.as_object().unwrap().clone(),
             missing: vec!["service \"api\"".to_owned()],
         };
-        let text = render(&shown, Color { enabled: false });
+        let text = render(&body, Color { enabled: false });
         assert!(text.contains("No response yet for service \"api\"\n"), "{text}");
         assert!(text.contains("web.n1.dc1  web 10.0.0.7:80 passing\n") && text.contains("cfg/size   big\n"), "{text}");
     }

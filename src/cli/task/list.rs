@@ -13,9 +13,9 @@ use super::{banner, names};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, Style};
 use crate::cli::list_args::ListArgs;
-use crate::cli::output::{Failure, on_terminal, pretty, print_message, print_stdout};
+use crate::cli::output::{Failure, pretty, print_message, print_stdout, stdout_is_terminal};
 use crate::cli::stale;
-use crate::cli::status::{activity, add_reason, format_end_time, holds, status, summary, sync};
+use crate::cli::status::{activity_cell, add_reason, format_end_time, holds, status_cell, summary, sync};
 use crate::cli::table::{Table, cell, plain, yes_no};
 
 /// Flags of `task list`.
@@ -39,9 +39,9 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     if args.behind {
         // An empty list would wrongly suggest that all tasks are in sync.
         if response.stale_since.is_some() || response.tasks.iter().any(|task| task.sync.is_none()) {
-            let why =
+            let reason =
                 if response.stale_since.is_some() { "no leader is reachable" } else { "the leader is older than 0.3" };
-            return Err(Failure::new(format!("cannot determine which tasks are behind, because {why}")));
+            return Err(Failure::new(format!("cannot determine which tasks are behind, because {reason}")));
         }
         response.tasks.retain(|task| sync::out_of_sync(task).is_some());
     }
@@ -55,7 +55,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     let now = clock::wall().fixed_offset();
     let color = Color::detect();
     // When piped, print only the header and one line per task. Explanations go to standard error.
-    let is_piped = !on_terminal();
+    let is_piped = !stdout_is_terminal();
     let print_prose = |text: &str| if text.is_empty() { Ok(()) } else { print_message(is_piped, text) };
     print_prose(&banner(&response, stale::unresponsive_leader(&client, &response).as_deref(), now))?;
     if response.tasks.is_empty() {
@@ -71,19 +71,19 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
 pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
     // Whether runs are delegated.
     let delegation_enabled = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
-    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
+    let mut headers = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
     if delegation_enabled {
-        head.insert(4, "WHERE");
+        headers.insert(4, "WHERE");
     }
-    let mut table = Table::new(&head).cutting_only_last_column();
+    let mut table = Table::new(&headers).truncate_last_column_only();
     for task in tasks {
-        let doing = if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) };
+        let now_cell = if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity_cell(task, now) };
         let mut row = vec![
             plain(&task.name),
             plain(yes_no(task.enabled)),
-            status(task),
+            status_cell(task),
             plain(task.events.first().map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            sync::with_sync_status(doing, task),
+            sync::with_sync_status(now_cell, task),
             plain(&task.source),
         ];
         if delegation_enabled {

@@ -15,8 +15,8 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_output};
-use super::super::output::{Failure, on_terminal, pretty, print_stderr, print_stdout};
-use super::one_name;
+use super::super::output::{Failure, pretty, print_stderr, print_stdout, stdout_is_terminal};
+use super::single_task_name;
 
 /// The retry count and interval for fetching a run's result after its log is complete.
 const RESULT_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
@@ -41,32 +41,32 @@ pub(in super::super) struct LogsArgs {
 }
 
 pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "logs")?;
+    let name = single_task_name(&args.names, "logs")?;
     let client = Client::new(&args.address)?;
-    let run = match args.run.as_deref().and_then(|requested| find_by_full_id(&client, requested, name)) {
+    let run = match args.run.as_deref().and_then(|run_id| find_by_full_id(&client, run_id, name)) {
         Some(run) => run,
-        None => choose_and_warn(&runs(&client, name)?, args.run.as_deref(), name)?,
+        None => choose_and_warn(&fetch_runs(&client, name)?, args.run.as_deref(), name)?,
     };
     if args.json {
         return print_stdout(&pretty(&client.call(GET_RUN.with_path_param(&run.id))?));
     }
-    let is_whole = print(&client, &run.id, name, args.follow)?;
-    if is_whole && args.follow { check_result(&client, &run) } else { Ok(()) }
+    let is_complete = print_log(&client, &run.id, name, args.follow)?;
+    if is_complete && args.follow { check_result(&client, &run) } else { Ok(()) }
 }
 
 /// Prints a run's log. Returns `false` if the reader closed the pipe early.
-pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Result<bool, Failure> {
-    let (mut out, for_people) = (std::io::stdout().lock(), on_terminal());
-    let mut characters = Vec::new();
-    let outcome = resume::read(client, GET_RUN_LOG.with_path_param(run).flag("follow", follows), |bytes| {
-        if !for_people {
+pub(super) fn print_log(client: &Client, run: &str, name: &str, follow: bool) -> Result<bool, Failure> {
+    let (mut out, is_terminal) = (std::io::stdout().lock(), stdout_is_terminal());
+    let mut buffer = Vec::new();
+    let outcome = resume::read(client, GET_RUN_LOG.with_path_param(run).flag("follow", follow), |bytes| {
+        if !is_terminal {
             return out.write_all(bytes).and_then(|()| out.flush());
         }
-        characters.extend_from_slice(bytes);
-        let whole = complete_utf8_len(&characters);
-        let text = String::from_utf8_lossy(&characters[..whole]);
+        buffer.extend_from_slice(bytes);
+        let complete_len = complete_utf8_len(&buffer);
+        let text = String::from_utf8_lossy(&buffer[..complete_len]);
         out.write_all(clean_output(&text).as_bytes()).and_then(|()| out.flush())?;
-        characters.drain(..whole);
+        buffer.drain(..complete_len);
         Ok(())
     });
     match outcome {
@@ -78,32 +78,32 @@ pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Re
 }
 
 /// Looks up a run by its full ID. This also finds drift checks, which are not in the run list.
-fn find_by_full_id(client: &Client, requested: &str, name: &str) -> Option<RunBody> {
-    let id = uuid::Uuid::parse_str(requested).ok()?;
-    let found: RunText = client.fetch(GET_RUN.with_path_param(&id.to_string())).ok()?;
-    Some(found.run).filter(|run| run.task == name)
+fn find_by_full_id(client: &Client, run_id: &str, name: &str) -> Option<RunBody> {
+    let id = uuid::Uuid::parse_str(run_id).ok()?;
+    let response: RunText = client.fetch(GET_RUN.with_path_param(&id.to_string())).ok()?;
+    Some(response.run).filter(|run| run.task == name)
 }
 
 /// Waits for a run's result, which is available shortly after its log ends, and fails if the run failed.
 fn check_result(client: &Client, run: &RunBody) -> Result<(), Failure> {
-    let is_look = |run: &RunBody| {
+    let is_inspection = |run: &RunBody| {
         run.state == "ended" && run.outcome.is_none()
             || run.trigger.as_deref().and_then(Trigger::parse) == Some(Trigger::DriftCheck)
     };
-    if is_look(run) {
+    if is_inspection(run) {
         return Ok(());
     }
-    let mut last = None;
+    let mut last_response = None;
     for _ in 0..RESULT_RETRIES.0 {
-        last = client.call(GET_RUN.with_path_param(&run.id)).ok();
-        let known: Option<RunText> = last.as_ref().and_then(|value| client.deserialize(value).ok());
-        if let Some(ended) = known.map(|known| known.run).filter(|run| run.outcome.is_some()) {
-            return require_success(&ended);
+        last_response = client.call(GET_RUN.with_path_param(&run.id)).ok();
+        let response: Option<RunText> = last_response.as_ref().and_then(|value| client.deserialize(value).ok());
+        if let Some(finished_run) = response.map(|response| response.run).filter(|run| run.outcome.is_some()) {
+            return require_success(&finished_run);
         }
         std::thread::sleep(RESULT_RETRIES.1);
     }
-    let why = if last.is_some() { "its result is unknown" } else { "no agent has its data anymore" };
-    Err(Failure::new(format!("the log of run {} has ended\n{why}", clean(&run.id))))
+    let reason = if last_response.is_some() { "its result is unknown" } else { "no agent has its data anymore" };
+    Err(Failure::new(format!("the log of run {} has ended\n{reason}", clean(&run.id))))
 }
 
 /// Fails if a finished run was unsuccessful. Includes the cause if the run failed before it produced a log.
@@ -112,7 +112,7 @@ pub(super) fn require_success(run: &RunBody) -> Result<(), Failure> {
     if matches!(outcome, "success" | "planned") {
         return Ok(());
     }
-    let cause = run.error.as_deref().filter(|_| run.log.is_none()).map(|why| format!("\n{}", clean(why)));
+    let cause = run.error.as_deref().filter(|_| run.log.is_none()).map(|reason| format!("\n{}", clean(reason)));
     Err(Failure::new(format!(
         "run {} was not successful: {}{}",
         clean(&run.id),
@@ -125,48 +125,49 @@ fn read_failure(error: &ClientError, name: &str) -> Failure {
     Failure::new(format!("unable to read the log of '{}'\n{error}", clean(name)))
 }
 
-fn runs(client: &Client, name: &str) -> Result<Vec<RunBody>, Failure> {
+fn fetch_runs(client: &Client, name: &str) -> Result<Vec<RunBody>, Failure> {
     let runs: Runs =
         client.fetch(GET_RUNS.with("limit", 1000).with("task", name)).map_err(|error| read_failure(&error, name))?;
     Ok(runs.runs)
 }
 
 /// Like [`choose`], but warns if the latest run failed without a log, so that an older log is not mistaken for it.
-fn choose_and_warn(runs: &[RunBody], requested: Option<&str>, name: &str) -> Result<RunBody, Failure> {
-    if let Some(warning) = unlogged_error(runs).filter(|_| requested.is_none()) {
+fn choose_and_warn(runs: &[RunBody], run_id: Option<&str>, name: &str) -> Result<RunBody, Failure> {
+    if let Some(warning) = unlogged_error(runs).filter(|_| run_id.is_none()) {
         print_stderr(&warning);
     }
-    choose(runs, requested, name)
+    choose(runs, run_id, name)
 }
 
 /// Returns a warning with the latest run's error, if that run has no log.
 fn unlogged_error(runs: &[RunBody]) -> Option<String> {
-    let newest = runs.first().filter(|run| run.log.is_none_or(|log| log.bytes == 0))?;
-    let error = clean(newest.error.as_deref()?);
+    let latest_run = runs.first().filter(|run| run.log.is_none_or(|log| log.bytes == 0))?;
+    let error = clean(latest_run.error.as_deref()?);
     Some(format!("==> Warning: the latest run ended without a log: {error}\n    Any log below is from an older run."))
 }
 
 /// Finds a run by ID or ID prefix. Defaults to the latest run that has a log.
-fn choose(runs: &[RunBody], requested: Option<&str>, name: &str) -> Result<RunBody, Failure> {
-    let shown = clean(name);
-    let Some(requested) = requested else {
+fn choose(runs: &[RunBody], run_id: Option<&str>, name: &str) -> Result<RunBody, Failure> {
+    let display_name = clean(name);
+    let Some(run_id) = run_id else {
         // A run that just started may have an empty log.
         let has_output = |run: &&RunBody| run.log.is_some_and(|log| log.bytes > 0);
-        let newest = runs.iter().find(has_output).or_else(|| runs.iter().find(|run| run.log.is_some()));
-        return match (newest, runs.is_empty()) {
+        let latest_run = runs.iter().find(has_output).or_else(|| runs.iter().find(|run| run.log.is_some()));
+        return match (latest_run, runs.is_empty()) {
             (Some(run), _) => Ok(run.clone()),
-            (None, true) => Err(Failure::new(format!("task '{shown}' does not exist, or has not run yet"))),
-            (None, false) => Err(Failure::new(format!("no logs are retained for task '{shown}'"))),
+            (None, true) => Err(Failure::new(format!("task '{display_name}' does not exist, or has not run yet"))),
+            (None, false) => Err(Failure::new(format!("no logs are retained for task '{display_name}'"))),
         };
     };
-    let found: Vec<&RunBody> =
-        runs.iter().filter(|run| !requested.is_empty() && run.id.starts_with(requested)).collect();
-    match found[..] {
+    let matches: Vec<&RunBody> = runs.iter().filter(|run| !run_id.is_empty() && run.id.starts_with(run_id)).collect();
+    match matches[..] {
         [run] => Ok(run.clone()),
-        [] => Err(Failure::new(format!("task '{shown}' has no run '{}'", clean(requested)))),
-        _ => {
-            Err(Failure::new(format!("{} runs of task '{shown}' match the prefix '{}'", found.len(), clean(requested))))
-        }
+        [] => Err(Failure::new(format!("task '{display_name}' has no run '{}'", clean(run_id)))),
+        _ => Err(Failure::new(format!(
+            "{} runs of task '{display_name}' match the prefix '{}'",
+            matches.len(),
+            clean(run_id)
+        ))),
     }
 }
 
@@ -195,7 +196,7 @@ mod tests {
         assert_eq!(choose(&runs, None, "web").unwrap().id, "1c3d");
         assert_eq!(choose(&runs, Some("9"), "web").unwrap().id, "9e8f");
         assert_eq!(choose(&runs, Some("1a2b"), "web").unwrap().id, "1a2b");
-        let refused = |runs: &[RunBody], requested| format!("{:?}", choose(runs, requested, "web").unwrap_err());
+        let refused = |runs: &[RunBody], run_id| format!("{:?}", choose(runs, run_id, "web").unwrap_err());
         assert!(refused(&runs, Some("1")).contains("2 runs of task 'web' match the prefix '1'"));
         assert!(refused(&runs, Some("")).contains("task 'web' has no run ''"));
         assert!(refused(&runs[..1], None).contains("no logs are retained for task 'web'"));
@@ -214,12 +215,12 @@ mod tests {
     #[test]
     fn only_a_run_that_went_well_is_a_success() {
         let outcomes = ["success", "planned", "failure", "cancelled", "timed-out", "interrupted"];
-        let ended = |outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new("1a2b", "web") };
+        let finished_run = |outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new("1a2b", "web") };
         assert_eq!(
-            outcomes.map(|outcome| require_success(&ended(outcome)).is_ok()),
+            outcomes.map(|outcome| require_success(&finished_run(outcome)).is_ok()),
             [true, true, false, false, false, false]
         );
-        let without_log = RunBody { error: Some("Vault is sealed".to_owned()), ..ended("failure") };
+        let without_log = RunBody { error: Some("Vault is sealed".to_owned()), ..finished_run("failure") };
         assert!(format!("{:?}", require_success(&without_log)).contains("Vault is sealed"));
     }
 

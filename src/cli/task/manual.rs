@@ -18,8 +18,8 @@ use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, StepResult};
-use super::current;
-use super::names::{has_pattern, one_name};
+use super::fetch_task;
+use super::names::{has_pattern, single_task_name};
 
 /// The poll count and interval when waiting for an active run to finish.
 const BUSY_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
@@ -78,13 +78,13 @@ pub(in super::super) struct DestroyArgs {
 pub(super) fn terraform(args: &TerraformArgs) -> Result<(), Failure> {
     if args.words.is_empty() {
         let text = "missing Terraform command: specify it after `--`\nquorate task terraform NAME -- state list";
-        return Err(Failure::with_exit(Exit::Missing, text));
+        return Err(Failure::with_exit(Exit::MissingArgument, text));
     }
-    let name = one_name(&args.names, "terraform")?;
+    let name = single_task_name(&args.names, "terraform")?;
     let client = Client::without_timeout(&args.address)?;
-    wait_briefly(&client, name);
+    wait_for_active_run(&client, name);
     let value = during_run(name, || client.send(RUN_TERRAFORM.with_path_param(name), &json!({"args": args.words})))
-        .map_err(|error| failed("run Terraform on", name, &error))?;
+        .map_err(|error| request_failure("run Terraform on", name, &error))?;
     let result: TerraformResult = client.deserialize(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { result.stdout })?;
     if !args.json && !result.stderr.is_empty() {
@@ -100,28 +100,28 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     if has_pattern(&args.names) {
         return inspect_all(args);
     }
-    let name = one_name(&args.names, "inspect")?;
+    let name = single_task_name(&args.names, "inspect")?;
     let client = Client::without_timeout(&args.address)?;
-    wait_briefly(&client, name);
-    let value = client.call(INSPECT_TASK.with_path_param(name)).map_err(|it| failed("inspect", name, &it))?;
+    wait_for_active_run(&client, name);
+    let value = client.call(INSPECT_TASK.with_path_param(name)).map_err(|it| request_failure("inspect", name, &it))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
     let InspectResult { changes_present, plan, .. } = client.deserialize(&value)?;
-    let would =
+    let verdict =
         if changes_present { "would perform the actions above. Nothing was applied" } else { "would change nothing" };
-    print_stdout(&format!("{}\n==> A run of '{}' {would}.\n", indented(&plan), clean(name)))
+    print_stdout(&format!("{}\n==> A run of '{}' {verdict}.\n", indented(&plan), clean(name)))
 }
 
 /// Inspects all matching tasks. Many plans put load on devices but change nothing, so this prompts only on a terminal.
 fn inspect_all(args: &InspectArgs) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     let mut batch = Batch::select(&client, &args.names, "inspect", args.json, |_| None)?;
-    if std::io::stdin().is_terminal() && !batch.is_approved(&args.approval, "")? {
+    if std::io::stdin().is_terminal() && !batch.confirm(&args.approval, "")? {
         return Ok(());
     }
     batch.run_step(|name, _| {
-        wait_briefly(&client, name);
+        wait_for_active_run(&client, name);
         Ok(StepResult::from_inspection(client.call(INSPECT_TASK.with_path_param(name))?))
     })?;
     batch.summarize_plans()?;
@@ -130,46 +130,46 @@ fn inspect_all(args: &InspectArgs) -> Result<(), Failure> {
 
 /// Shows the plan, prompts, and destroys exactly the resources in that plan.
 pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "destroy")?;
+    let name = single_task_name(&args.names, "destroy")?;
     let client = Client::without_timeout(&args.address)?;
-    let shown = clean(name);
-    wait_briefly(&client, name);
-    let planned = client.fetch::<DestroyResult>(DESTROY_TASK.with_path_param(name).with("run", "inspect"));
-    let planned = planned.map_err(|error| failed("plan the destruction of", name, &error))?;
-    let afterwards = if args.delete { "deleted" } else { "disabled" };
-    let count = planned.resources.len();
+    let display_name = clean(name);
+    wait_for_active_run(&client, name);
+    let destroy_plan = client.fetch::<DestroyResult>(DESTROY_TASK.with_path_param(name).with("run", "inspect"));
+    let destroy_plan = destroy_plan.map_err(|error| request_failure("plan the destruction of", name, &error))?;
+    let final_state = if args.delete { "deleted" } else { "disabled" };
+    let count = destroy_plan.resources.len();
     let resources = format!("{count} resource{}", if count == 1 { "" } else { "s" });
     let question = format!(
-        "==> Do you want to destroy {resources} of '{shown}'?\n     - This cannot be undone.\n     - The task will then be {afterwards}.\n"
+        "==> Do you want to destroy {resources} of '{display_name}'?\n     - This cannot be undone.\n     - The task will then be {final_state}.\n"
     );
-    let plan = format!("{}\n", indented(&planned.text));
-    if !args.approval.confirm_plan(&plan, &question, &format!("destroying task '{shown}'"), args.json)? {
+    let plan = format!("{}\n", indented(&destroy_plan.text));
+    if !args.approval.confirm_plan(&plan, &question, &format!("destroying task '{display_name}'"), args.json)? {
         return Ok(());
     }
-    wait_briefly(&client, name);
-    let value = during_run(name, || {
-        client.call(
-            args.force
-                .apply_to(DESTROY_TASK.with_path_param(name).with("plan", &planned.plan).flag("delete", args.delete)),
-        )
-    });
-    let value = value.map_err(|error| failed("destroy", name, &error))?;
+    wait_for_active_run(&client, name);
+    let value =
+        during_run(name, || {
+            client.call(args.force.apply_to(
+                DESTROY_TASK.with_path_param(name).with("plan", &destroy_plan.plan).flag("delete", args.delete),
+            ))
+        });
+    let value = value.map_err(|error| request_failure("destroy", name, &error))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&format!("==> Destroyed {resources} of '{shown}'. The task is {afterwards}.\n"))
+    print_stdout(&format!("==> Destroyed {resources} of '{display_name}'. The task is {final_state}.\n"))
 }
 
 /// Waits briefly for an active run to finish. If it does not, the next request is rejected with the reason.
-fn wait_briefly(client: &Client, name: &str) {
+fn wait_for_active_run(client: &Client, name: &str) {
     for _ in 0..BUSY_RETRIES.0 {
-        if current(client, name).ok().flatten().is_none_or(|task| task.activity.state != "running") {
+        if fetch_task(client, name).ok().flatten().is_none_or(|task| task.activity.state != "running") {
             return;
         }
         std::thread::sleep(BUSY_RETRIES.1);
     }
 }
 
-fn failed(what: &str, name: &str, error: &ClientError) -> Failure {
-    Failure::new(format!("unable to {what} '{}'\n{error}", clean(name)))
+fn request_failure(action: &str, name: &str, error: &ClientError) -> Failure {
+    Failure::new(format!("unable to {action} '{}'\n{error}", clean(name)))
 }

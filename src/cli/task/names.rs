@@ -8,7 +8,7 @@ use super::super::exit::Exit;
 use super::super::output::Failure;
 
 /// Returns the single task name argument. The error message matches CTS's.
-pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str, Failure> {
+pub(super) fn single_task_name<'a>(names: &'a [String], command: &str) -> Result<&'a str, Failure> {
     let [name] = names else {
         let text = format!(
             "this command requires one argument: [options] <task name>\n{}For additional help try 'quorate task {command} \
@@ -24,7 +24,7 @@ pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str
                 )
             }
         );
-        return Err(Failure::with_exit(Exit::Missing, text));
+        return Err(Failure::with_exit(Exit::MissingArgument, text));
     };
     Ok(name)
 }
@@ -41,19 +41,19 @@ pub(super) fn has_pattern(arguments: &[String]) -> bool {
 
 /// Filters `tasks` by these names and patterns, if any. Fails if one of them matches no task.
 pub(super) fn select(tasks: &mut Vec<ClusterTaskBody>, arguments: &[String]) -> Result<(), Failure> {
-    if let Some(unused) = arguments.iter().find(|it| !tasks.iter().any(|task| matches(it, &task.name))) {
-        return Err(unknown(unused));
+    if let Some(unmatched) = arguments.iter().find(|it| !tasks.iter().any(|task| matches(it, &task.name))) {
+        return Err(unknown_task_error(unmatched));
     }
     tasks.retain(|task| arguments.is_empty() || arguments.iter().any(|it| matches(it, &task.name)));
     Ok(())
 }
 
 /// The error for a name or pattern that selects no task.
-pub(super) fn unknown(argument: &str) -> Failure {
-    let shown = clean(argument);
+pub(super) fn unknown_task_error(argument: &str) -> Failure {
+    let display_name = clean(argument);
     Failure::new(if is_pattern(argument) {
-        format!("no task matches '{shown}'")
+        format!("no task matches '{display_name}'")
     } else {
-        format!("a task with name '{shown}' does not exist")
+        format!("a task with name '{display_name}' does not exist")
     })
 }

@@ -5,7 +5,7 @@ use quorate_api::bodies::{OutputBody, OutputsBody};
 use quorate_api::endpoints::GET_OUTPUTS;
 use quorate_core::definition::spec::REDACTED;
 
-use super::names::one_name;
+use super::names::single_task_name;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::color::clean;
@@ -26,16 +26,16 @@ pub(in crate::cli) struct OutputsArgs {
 
 /// Prints each output as `name = value`, with the value as JSON.
 pub(super) fn outputs(args: &OutputsArgs) -> Result<(), Failure> {
-    let name = one_name(&args.names, "outputs")?;
+    let name = single_task_name(&args.names, "outputs")?;
     let client = Client::new(&args.address)?;
     let value = client.call(GET_OUTPUTS.with_path_param(name))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
     let OutputsBody { outputs, .. } = client.deserialize(&value)?;
-    let line = |(name, OutputBody { value, sensitive })| {
+    let format_output = |(name, OutputBody { value, sensitive })| {
         clean(&format!("{name} = {}", if sensitive { REDACTED.to_owned() } else { value.to_string() })) + "\n"
     };
-    let text: String = outputs.into_iter().map(line).collect();
+    let text: String = outputs.into_iter().map(format_output).collect();
     print_stdout(if text.is_empty() { "The module has no outputs.\n" } else { &text })
 }

@@ -18,7 +18,7 @@ use super::super::pause::Force;
 use super::batch::{Batch, StepResult};
 use super::follow::{RequestedRun, check_not_rejected, follow};
 use super::logs;
-use super::names::{has_pattern, one_name};
+use super::names::{has_pattern, single_task_name};
 
 /// Flags of `task run`.
 #[derive(Debug, Args)]
@@ -44,31 +44,35 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     if has_pattern(&args.names) {
         return run_all(args);
     }
-    let name = one_name(&args.names, "run")?;
+    let name = single_task_name(&args.names, "run")?;
     let client = Client::new(&args.address)?;
-    let shown = clean(name);
-    let failed = |error: ClientError| Failure::new(format!("unable to run '{shown}'\n{error}"));
+    let display_name = clean(name);
+    let to_failure = |error: ClientError| Failure::new(format!("unable to run '{display_name}'\n{error}"));
     let endpoint = args.force.apply_to(RUN_TASK.with_path_param(name));
     if !args.wait {
-        let response = client.call(endpoint).map_err(failed)?;
-        let waits = if args.json { String::new() } else { args.force.window_note(&client, name) };
-        let text = format!("==> Task '{shown}' will run as soon as possible ('task show' shows the result).\n{waits}");
+        let response = client.call(endpoint).map_err(to_failure)?;
+        let window_note = if args.json { String::new() } else { args.force.window_note(&client, name) };
+        let text = format!(
+            "==> Task '{display_name}' will run as soon as possible ('task show' shows the result).\n{window_note}"
+        );
         return print_stdout(&if args.json { pretty(&response) } else { text });
     }
-    let requested = RequestedRun::send(&client, name, endpoint).map_err(failed)?;
-    let run = follow(&client, name, &requested, !args.json)?;
-    let rejection = check_not_rejected(&client, name, &run);
-    let verdict = logs::require_success(&run);
+    let requested_run = RequestedRun::send(&client, name, endpoint).map_err(to_failure)?;
+    let run = follow(&client, name, &requested_run, !args.json)?;
+    let rejection_check = check_not_rejected(&client, name, &run);
+    let run_result = logs::require_success(&run);
     if args.json {
-        let mut json = as_json(run, &requested);
-        if let Err(why) = &rejection {
-            json["rejection"] = why.to_string().into();
+        let mut json = as_json(run, &requested_run);
+        if let Err(error) = &rejection_check {
+            json["rejection"] = error.to_string().into();
         }
         print_stdout(&pretty(&json))?;
     } else if is_planned(&run) {
-        print_stdout(&format!("==> Nothing was applied: the plan is awaiting approval ('task approve {shown}').\n"))?;
+        print_stdout(&format!(
+            "==> Nothing was applied: the plan is awaiting approval ('task approve {display_name}').\n"
+        ))?;
     }
-    rejection.and(verdict)
+    rejection_check.and(run_result)
 }
 
 /// Requests all runs before it waits for any, so that the leader decides their order.
@@ -76,28 +80,28 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let mut batch =
         Batch::select(&client, &args.names, "run", args.json, |task| (!task.enabled).then_some("disabled"))?;
-    if !batch.is_approved(&args.approval, "")? {
+    if !batch.confirm(&args.approval, "")? {
         return Ok(());
     }
-    let all = Mutex::new(BTreeMap::new());
-    let all = || all.lock().unwrap_or_else(PoisonError::into_inner);
+    let requested_runs = Mutex::new(BTreeMap::new());
+    let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
     batch.run_step(|name, _| {
-        let requested = RequestedRun::send(&client, name, args.force.apply_to(RUN_TASK.with_path_param(name)))?;
-        let done = StepResult::new("requested", requested.response.clone());
-        all().insert(name.to_owned(), requested);
-        Ok(done)
+        let requested_run = RequestedRun::send(&client, name, args.force.apply_to(RUN_TASK.with_path_param(name)))?;
+        let step_result = StepResult::new("requested", requested_run.response.clone());
+        lock_runs().insert(name.to_owned(), requested_run);
+        Ok(step_result)
     })?;
     if !args.wait {
         return batch.finish("will run ('task list' shows the results)");
     }
     batch.run_step(|name, _| {
-        let requested = all().remove(name).expect("every task that has not failed has a request");
-        let run = follow(&client, name, &requested, false)?;
+        let requested_run = lock_runs().remove(name).expect("every task that has not failed has a request");
+        let run = follow(&client, name, &requested_run, false)?;
         check_not_rejected(&client, name, &run)?;
         logs::require_success(&run)
-            .map_err(|why| Failure::new(format!("{why}\nquorate task logs -run {} {name}", run.id)))?;
+            .map_err(|error| Failure::new(format!("{error}\nquorate task logs -run {} {name}", run.id)))?;
         let summary = if is_planned(&run) { "plan awaiting approval" } else { "success" };
-        Ok(StepResult::new(summary, as_json(run, &requested)))
+        Ok(StepResult::new(summary, as_json(run, &requested_run)))
     })?;
     batch.finish("ran")
 }
@@ -106,7 +110,7 @@ fn is_planned(run: &RunBody) -> bool {
     run.outcome.as_deref() == Some("planned")
 }
 
-fn as_json(run: RunBody, requested: &RequestedRun) -> Value {
-    let request_id = requested.response["request_id"].as_str().unwrap_or_default().to_owned();
+fn as_json(run: RunBody, requested_run: &RequestedRun) -> Value {
+    let request_id = requested_run.response["request_id"].as_str().unwrap_or_default().to_owned();
     json!(RunText { run, stale_since: None, request_id })
 }

@@ -9,7 +9,7 @@ use quorate_cluster::collections::Collect as _;
 use super::super::color::clean_lines;
 use super::super::output::Failure;
 use super::dialogue::{Change, Flags, change_task};
-use super::names::one_name;
+use super::names::single_task_name;
 
 /// Flags of `task upgrade`.
 #[derive(Debug, Args)]
@@ -22,7 +22,7 @@ pub(in super::super) struct UpgradeArgs {
 }
 
 pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
-    change_task(&args.flags, Change::Upgrade, one_name(&args.names, "upgrade")?, &DeployRequest::default())
+    change_task(&args.flags, Change::Upgrade, single_task_name(&args.names, "upgrade")?, &DeployRequest::default())
 }
 
 /// The version of each module and provider.
@@ -34,12 +34,12 @@ fn versions(revision: &RevisionBody) -> BTreeMap<String, String> {
 }
 
 /// One line for the revision, and one for each module or provider that differs.
-pub(super) fn differences(Upgrade { from, to, .. }: &Upgrade) -> String {
+pub(super) fn render_diff(Upgrade { from, to, .. }: &Upgrade) -> String {
     let from = from.as_ref();
-    let (before, after) = (from.map(versions).unwrap_or_default(), versions(to));
+    let (old_versions, new_versions) = (from.map(versions).unwrap_or_default(), versions(to));
     let mut lines = vec![format!("Revision {} -> {}", from.map_or("none", |from| &from.id), to.id)];
-    for name in before.keys().chain(after.keys()).collect_set() {
-        let [old, new] = [&before, &after].map(|all| all.get(name).map_or("none", String::as_str));
+    for name in old_versions.keys().chain(new_versions.keys()).collect_set() {
+        let [old, new] = [&old_versions, &new_versions].map(|by_name| by_name.get(name).map_or("none", String::as_str));
         if old != new {
             lines.push(format!("  {name}: {old} -> {new}"));
         }
@@ -48,10 +48,10 @@ pub(super) fn differences(Upgrade { from, to, .. }: &Upgrade) -> String {
 }
 
 /// Formats the `Revision` line of `task show`. `since` is the formatted creation time.
-pub(super) fn line(revision: &RevisionBody, since: &str) -> String {
+pub(super) fn revision_line(revision: &RevisionBody, since: &str) -> String {
     let RevisionBody { id, number, agent, cause, stored, .. } = revision;
-    let size = if *stored { "" } else { "; too large to be stored, so each agent needs the same files" };
-    format!("{id} (revision {number}, {cause}, created on {agent}, {since}){size}")
+    let size_note = if *stored { "" } else { "; too large to be stored, so each agent needs the same files" };
+    format!("{id} (revision {number}, {cause}, created on {agent}, {since}){size_note}")
 }
 
 /// The versions in one line.

@@ -7,7 +7,7 @@ use quorate_api::bodies::WaitBody;
 use quorate_api::endpoints::WAIT;
 use quorate_base::clock;
 use quorate_core::definition::duration;
-use quorate_core::rollout::wait::{InstanceName, Mistake, WaitError};
+use quorate_core::rollout::wait::{InstanceArgError, InstanceName, WaitError};
 use serde_json::json;
 
 use crate::cli::address::Address;
@@ -19,7 +19,7 @@ use crate::cli::status::sync;
 use crate::cli::table::WIDTH;
 
 /// The long-poll timeout. Short, so that the command can show progress.
-const STEP: &str = "1s";
+const POLL_TIMEOUT: &str = "1s";
 /// The retry interval while no leader responds.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -48,46 +48,48 @@ pub(in crate::cli) struct WaitArgs {
 
 /// Waits, and prints the outcome.
 pub(super) fn wait(args: &WaitArgs) -> Result<(), Failure> {
-    let body = follow(args)?;
+    let body = poll_until_done(args)?;
     // A 0.4.0 leader reports any unknown name as removed.
     if let Some(name) = args.removed.first().map(ToString::to_string)
         && body.done
         && body.seen == Some(false)
-        && let Some(mistake) = Mistake::in_syntax(&name)
+        && let Some(syntax_error) = InstanceArgError::from_syntax(&name)
     {
-        return Err(Failure::new(WaitError::NotAnInstance(name, mistake).to_string()));
+        return Err(Failure::new(WaitError::NotAnInstance(name, syntax_error).to_string()));
     }
     if args.json {
         print_stdout(&pretty(&json!(body)))?;
     } else if body.done {
-        print_stdout(&(clean(&success(args, &body)) + "\n"))?;
+        print_stdout(&(clean(&success_message(args, &body)) + "\n"))?;
     }
-    if body.done { Ok(()) } else { Err(Failure::new(timed_out(args, &body))) }
+    if body.done { Ok(()) } else { Err(Failure::new(timeout_message(args, &body))) }
 }
 
 /// Polls until the wait completes or times out, printing progress to standard error. Returns the last response.
-fn follow(args: &WaitArgs) -> Result<WaitBody, ClientError> {
+fn poll_until_done(args: &WaitArgs) -> Result<WaitBody, ClientError> {
     let client = Client::for_polling(&args.address)?;
     let deadline = clock::now().mono.saturating_add(args.timeout);
-    let mut last = WaitBody::default();
-    let mut shown = Vec::new();
+    let mut last_body = WaitBody::default();
+    let mut printed_lines = Vec::new();
     loop {
-        match poll(&client, args, &last.id) {
-            Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
+        match poll(&client, args, &last_body.id) {
+            Ok(body) => last_body = WaitBody { seen: body.seen.max(last_body.seen), ..body },
             // The very first connection was refused, so the address is probably wrong.
-            Err(error) if error.is_connection_refused() && shown.is_empty() => return Err(error),
-            Err(error) if error.is_transient() => last.unanswered = error.to_string().lines().next().map(str::to_owned),
+            Err(error) if error.is_connection_refused() && printed_lines.is_empty() => return Err(error),
+            Err(error) if error.is_transient() => {
+                last_body.unanswered = error.to_string().lines().next().map(str::to_owned)
+            }
             Err(error) => return Err(error),
         }
-        if last.done || clock::now().mono >= deadline {
-            return Ok(last);
+        if last_body.done || clock::now().mono >= deadline {
+            return Ok(last_body);
         }
-        let lines = progress(&last);
-        for line in lines.iter().filter(|line| !args.json && !shown.contains(*line)) {
+        let lines = pending_lines(&last_body);
+        for line in lines.iter().filter(|line| !args.json && !printed_lines.contains(*line)) {
             print_stderr(&format!("==> Waiting for {}", clean(line)));
         }
-        shown = lines;
-        if last.unanswered.is_some() {
+        printed_lines = lines;
+        if last_body.unanswered.is_some() {
             std::thread::sleep(RETRY_PAUSE);
             client.try_another_agent();
         }
@@ -97,33 +99,34 @@ fn follow(args: &WaitArgs) -> Result<WaitBody, ClientError> {
 /// Sends one poll. Includes every instance so that the agent rejects extra ones: dropping them would report a false
 /// success.
 fn poll(client: &Client, args: &WaitArgs, id: &str) -> Result<WaitBody, ClientError> {
-    let endpoint = WAIT.with("timeout", STEP).with_some("resume", (!id.is_empty()).then_some(id));
+    let endpoint = WAIT.with("timeout", POLL_TIMEOUT).with_optional("resume", (!id.is_empty()).then_some(id));
     let endpoint = args.added.iter().fold(endpoint, |it, name| it.with("added", name));
     let endpoint = args.removed.iter().fold(endpoint, |it, name| it.with("removed", name));
     let endpoint = args.patterns.iter().fold(endpoint, |it, pattern| it.with("task", pattern));
     let (_, value) = client.get_with_status(endpoint)?;
     // Without a leader, an agent cannot verify a token that it has not seen before.
     match value["error"]["message"].as_str() {
-        Some(why) => Ok(WaitBody { id: id.to_owned(), unanswered: Some(why.to_owned()), ..WaitBody::default() }),
+        Some(reason) => Ok(WaitBody { id: id.to_owned(), unanswered: Some(reason.to_owned()), ..WaitBody::default() }),
         None => client.deserialize(&value),
     }
 }
 
 /// Returns one line for each item that is still pending.
-fn progress(body: &WaitBody) -> Vec<String> {
-    if let Some(why) = &body.unanswered {
-        return vec![format!("a response: {why}")];
+fn pending_lines(body: &WaitBody) -> Vec<String> {
+    if let Some(reason) = &body.unanswered {
+        return vec![format!("a response: {reason}")];
     }
-    let open = body.tasks.iter().filter(|task| !task.done);
-    open.map(|task| match task.obstacles.first() {
-        Some(obstacle) => format!("task '{}': {} ({})", task.name, task.text, obstacle.text),
-        None => format!("task '{}': {}", task.name, task.text),
-    })
-    .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
-    .collect()
+    let pending_tasks = body.tasks.iter().filter(|task| !task.done);
+    pending_tasks
+        .map(|task| match task.obstacles.first() {
+            Some(obstacle) => format!("task '{}': {} ({})", task.name, task.text, obstacle.text),
+            None => format!("task '{}': {}", task.name, task.text),
+        })
+        .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
+        .collect()
 }
 
-fn success(args: &WaitArgs, body: &WaitBody) -> String {
+fn success_message(args: &WaitArgs, body: &WaitBody) -> String {
     let tasks = body.tasks.iter().map(|task| task.name.as_str()).collect::<Vec<_>>().join(", ");
     match (args.added.first(), args.removed.first()) {
         (Some(name), _) => format!("Instance '{name}' was added: {tasks}"),
@@ -136,7 +139,7 @@ fn success(args: &WaitArgs, body: &WaitBody) -> String {
     }
 }
 
-fn timed_out(args: &WaitArgs, body: &WaitBody) -> String {
+fn timeout_message(args: &WaitArgs, body: &WaitBody) -> String {
     let goal = match (args.added.first(), args.removed.first()) {
         (Some(name), _) => format!("instance '{name}' was not added"),
         (_, Some(name)) => format!("instance '{name}' was not removed"),
@@ -147,8 +150,10 @@ fn timed_out(args: &WaitArgs, body: &WaitBody) -> String {
     let now = clock::wall().fixed_offset();
     for task in body.tasks.iter().filter(|task| !task.done) {
         lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
-        let obstacles =
-            task.obstacles.iter().flat_map(|it| sync::obstacle(&format!("obstacle: {}", it.name), it, WIDTH - 8, now));
+        let obstacles = task
+            .obstacles
+            .iter()
+            .flat_map(|it| sync::format_obstacle(&format!("obstacle: {}", it.name), it, WIDTH - 8, now));
         lines.extend(obstacles.map(|line| format!("    {line}")));
     }
     lines.join("\n")

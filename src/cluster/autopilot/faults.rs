@@ -15,25 +15,27 @@ pub(super) fn attribute(
     is_voter: impl Fn(&MemberId) -> bool,
     leader: Option<&MemberId>,
 ) -> Vec<Fault> {
-    let broken: Vec<Fault> = faults.iter().filter(|fault| fault.cause != Cause::Storage).cloned().collect();
-    let suspicion = |id: &MemberId| {
-        let ends = broken.iter().filter(|fault| fault.involves(id)).flat_map(|fault| [&fault.member, &fault.peer]);
-        let mut voters: Vec<_> = ends.filter(|end| is_voter(end)).collect();
+    let network_faults: Vec<Fault> = faults.iter().filter(|fault| fault.cause != Cause::Storage).cloned().collect();
+    let blame_rank = |id: &MemberId| {
+        let endpoints =
+            network_faults.iter().filter(|fault| fault.involves(id)).flat_map(|fault| [&fault.member, &fault.peer]);
+        let mut voters: Vec<_> = endpoints.filter(|endpoint| is_voter(endpoint)).collect();
         voters.order();
         voters.dedup();
         (!is_voter(id), voters.len(), Some(id) != leader, id.clone())
     };
     // A broken path to the leader also explains why a member stores nothing.
-    let is_broken = |fault: &Fault| broken.iter().any(|it| it.involves(&fault.member) && it.involves(&fault.peer));
+    let is_broken =
+        |fault: &Fault| network_faults.iter().any(|it| it.involves(&fault.member) && it.involves(&fault.peer));
     faults.retain(|fault| fault.cause != Cause::Storage || !is_broken(fault));
     for fault in faults.iter_mut().filter(|fault| fault.cause != Cause::Storage) {
-        if suspicion(&fault.peer) > suspicion(&fault.member) {
+        if blame_rank(&fault.peer) > blame_rank(&fault.member) {
             std::mem::swap(&mut fault.member, &mut fault.peer);
         }
     }
     // A learner is not at fault for a voter that other voters cannot reach either.
-    let blamed: Vec<MemberId> = faults.iter().map(|fault| fault.member.clone()).collect();
-    faults.retain(|fault| is_voter(&fault.member) || !blamed.contains(&fault.peer));
+    let blamed_members: Vec<MemberId> = faults.iter().map(|fault| fault.member.clone()).collect();
+    faults.retain(|fault| is_voter(&fault.member) || !blamed_members.contains(&fault.peer));
     faults.order();
     faults.dedup();
     faults
@@ -41,26 +43,32 @@ pub(super) fn attribute(
 
 /// Returns the live voters that cannot reach a quorum (counting themselves) because of network faults. Storage faults
 /// are ignored, because a different leader would not fix them.
-pub(super) fn isolated_voters(faults: &[Fault], live: &[&MemberId], needed: usize) -> BTreeSet<MemberId> {
-    let broken = || faults.iter().filter(|fault| fault.cause != Cause::Storage);
-    let is_broken = |one, other| one != other && broken().any(|it| it.involves(one) && it.involves(other));
-    let reached = |id| live.iter().filter(|other| !is_broken(id, **other)).count();
-    live.iter().filter(|id| reached(**id) < needed.min(live.len())).map(|id| (*id).clone()).collect_set()
+pub(super) fn isolated_voters(faults: &[Fault], live_voters: &[&MemberId], quorum_size: usize) -> BTreeSet<MemberId> {
+    let network_faults = || faults.iter().filter(|fault| fault.cause != Cause::Storage);
+    let is_broken =
+        |first, other| first != other && network_faults().any(|it| it.involves(first) && it.involves(other));
+    let reachable_count = |id| live_voters.iter().filter(|other| !is_broken(id, **other)).count();
+    live_voters
+        .iter()
+        .filter(|id| reachable_count(**id) < quorum_size.min(live_voters.len()))
+        .map(|id| (*id).clone())
+        .collect_set()
 }
 
 /// Returns one message per member and cause, with the affected members, their addresses, the protocol, and what to
 /// check.
 pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
-    let named = |id: &MemberId| match view.member(id) {
+    let with_address = |id: &MemberId| match view.member(id) {
         Some(member) => format!("{id} ({})", member.gossip_addr),
         None => id.to_string(),
     };
     let mut faults: Vec<&Fault> = view.replication_faults.iter().collect();
     faults.order_by_key(|fault| (&fault.member, fault.cause));
-    let groups = faults.chunk_by(|one, next| (&one.member, one.cause) == (&next.member, next.cause));
-    let sentences = groups.map(|group| {
+    let groups = faults.chunk_by(|first, next| (&first.member, first.cause) == (&next.member, next.cause));
+    let messages = groups.map(|group| {
         let Fault { member: id, cause, .. } = group[0];
-        let (member, peers) = (named(id), group.iter().map(|fault| named(&fault.peer)).collect::<Vec<_>>().join(", "));
+        let (member, peers) =
+            (with_address(id), group.iter().map(|fault| with_address(&fault.peer)).collect::<Vec<_>>().join(", "));
         let text = match cause {
             Cause::Network(protocol) => format!(
                 "{member} cannot replicate with {peers} over {}: check that the firewall allows that port in both \
@@ -74,7 +82,7 @@ pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
         };
         (id, *cause, text)
     });
-    sentences.collect()
+    messages.collect()
 }
 
 pub(super) fn protocol_name(protocol: Protocol) -> &'static str {
@@ -91,8 +99,11 @@ mod tests {
 
     /// `a` is the leader of the voters `a`, `b` and `c`. Each word is a broken path.
     fn attributed(paths: &str) -> String {
-        let fault =
-            |ends: &str| Fault { member: id(&ends[..1]), peer: id(&ends[1..]), cause: Cause::Network(Protocol::Tcp) };
+        let fault = |endpoints: &str| Fault {
+            member: id(&endpoints[..1]),
+            peer: id(&endpoints[1..]),
+            cause: Cause::Network(Protocol::Tcp),
+        };
         let faults = attribute(paths.split(' ').map(fault).collect(), |it| it.as_str() <= "c", Some(&id("a")));
         faults.iter().map(|it| format!("{}{}", it.member, it.peer)).collect::<Vec<_>>().join(" ")
     }

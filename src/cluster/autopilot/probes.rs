@@ -22,8 +22,8 @@ const PROBES_PER_JUMBO: u32 = 12;
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Path {
-    answered: u32,
-    unanswered: u32,
+    echoes: u32,
+    missed_echoes: u32,
     next_probe: Duration,
 }
 
@@ -33,7 +33,7 @@ impl Path {
     fn padding(self, protocol: Protocol) -> Vec<u8> {
         match protocol {
             Protocol::Udp => vec![0; 960],
-            Protocol::Tcp if self.unanswered > 0 || self.answered.is_multiple_of(PROBES_PER_JUMBO) => vec![0; 9_000],
+            Protocol::Tcp if self.missed_echoes > 0 || self.echoes.is_multiple_of(PROBES_PER_JUMBO) => vec![0; 9_000],
             Protocol::Tcp => vec![0; 1_500],
         }
     }
@@ -59,42 +59,45 @@ impl Probes {
     ) -> Vec<(SocketAddr, AutopilotMessage)> {
         self.paths
             .retain(|id, (generation, _)| members.iter().any(|(it, peer)| *it == id && peer.generation == *generation));
-        let mut due = Vec::new();
+        let mut due_probes = Vec::new();
         for (id, peer) in members.iter().filter(|(_, peer)| peer.has_autopilot()) {
             let (_, paths) = self.paths.entry((*id).clone()).or_insert((peer.generation, Default::default()));
             for (protocol, path) in PROTOCOLS.into_iter().zip(paths).filter(|(_, path)| now >= path.next_probe) {
-                let confirmed = path.answered > 0 && path.unanswered == 0;
-                due.push((peer.addr, AutopilotMessage::Probe { protocol, confirmed, padding: path.padding(protocol) }));
-                path.unanswered = path.unanswered.saturating_add(1);
+                let confirmed = path.echoes > 0 && path.missed_echoes == 0;
+                due_probes.push((
+                    peer.addr,
+                    AutopilotMessage::Probe { protocol, confirmed, padding: path.padding(protocol) },
+                ));
+                path.missed_echoes = path.missed_echoes.saturating_add(1);
                 path.next_probe = now + self.interval;
             }
         }
-        due
+        due_probes
     }
 
     pub(super) fn handle_echo(&mut self, from: &MemberId, protocol: Protocol, now: Duration) {
         let next_probe = now + self.interval * INTERVALS_PER_PROBE;
         if let Some(path) = self.path(from, protocol) {
-            *path = Path { answered: path.answered.saturating_add(1), unanswered: 0, next_probe };
+            *path = Path { echoes: path.echoes.saturating_add(1), missed_echoes: 0, next_probe };
         }
     }
 
     /// Skips the next probe of a working path, because the other end has just tested it.
     pub(super) fn skip_next(&mut self, to: &MemberId, protocol: Protocol, now: Duration) {
         let next_probe = now + self.interval * (INTERVALS_PER_PROBE + 1);
-        if let Some(path) = self.path(to, protocol).filter(|path| path.unanswered == 0) {
+        if let Some(path) = self.path(to, protocol).filter(|path| path.missed_echoes == 0) {
             path.next_probe = next_probe;
         }
     }
 
     /// The paths that have failed.
     pub(super) fn failed(&self) -> impl Iterator<Item = (&MemberId, Protocol)> {
-        self.matching(|path| path.unanswered > ATTEMPTS)
+        self.matching(|path| path.missed_echoes > ATTEMPTS)
     }
 
     /// The paths that have never worked.
     pub(super) fn unverified(&self) -> impl Iterator<Item = (&MemberId, Protocol)> {
-        self.matching(|path| path.answered == 0)
+        self.matching(|path| path.echoes == 0)
     }
 
     fn matching(&self, matches: fn(&Path) -> bool) -> impl Iterator<Item = (&MemberId, Protocol)> {

@@ -7,17 +7,17 @@ use crate::settings::LeadershipMode;
 
 /// Whether this agent is about to become a voter. An operator who replaces data directories one at a time must wait for
 /// the promotion, or the next loss can stop the cluster permanently.
-pub(super) fn waits_for_vote(view: &View, is_swapping: bool) -> bool {
-    let Some(me) = view.members.iter().find(|member| member.id == view.observer) else { return false };
-    if !view.formed || view.mode == LeadershipMode::Alive || me.voter || is_swapping {
+pub(super) fn is_promotion_pending(view: &View, is_swapping: bool) -> bool {
+    let Some(local_member) = view.members.iter().find(|member| member.id == view.observer) else { return false };
+    if !view.formed || view.mode == LeadershipMode::Alive || local_member.voter || is_swapping {
         return false;
     }
     // A voter that is missing from the member list has lost its data directory.
-    let shown = || view.members.iter().filter(|member| member.voter);
+    let listed_voters = || view.members.iter().filter(|member| member.voter);
     // A complete voter set is a pair with a Consul witness, or has an odd size.
-    let complete = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
-    let witnesses = shown().filter(|member| member.role == AgentRole::Witness).count();
-    shown().count() < complete && (me.role == AgentRole::Agent || witnesses < (complete - 1) / 2)
+    let full_size = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
+    let witnesses = listed_voters().filter(|member| member.role == AgentRole::Witness).count();
+    listed_voters().count() < full_size && (local_member.role == AgentRole::Agent || witnesses < (full_size - 1) / 2)
 }
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ mod tests {
     }
 
     fn waits_for_vote(view: &View) -> bool {
-        super::waits_for_vote(view, false)
+        super::is_promotion_pending(view, false)
     }
 
     #[test]
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn with_a_witness_in_consul_only_the_second_agent_waits() {
         let consul =
-            TiebreakerView { listed_voters: Vec::new(), alone: false, leader_needs_me: false, last_error: None };
+            TiebreakerView { listed_voters: Vec::new(), is_solo: false, leader_needs_me: false, last_error: None };
         let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });
         assert!(waits(&[Agent; 2], 2) && waits(&[Agent; 2], 1) && !waits(&[Agent; 3], 2));
     }

@@ -16,19 +16,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::Epoch;
-use quorate_proto::message::{Body, Header, Process, RefuseReason, Round};
+use quorate_proto::message::{Body, Header, Process, RejectReason, Round};
 use rand::rngs::StdRng;
 
 pub(crate) use self::claim::{Claiming, Grant};
-pub(crate) use self::claimant::Refuse;
+pub(crate) use self::claimant::RejectionMessage;
 use self::known_leader::KnownLeader;
 use self::pre_claim::PreClaiming;
 use self::release::Releases;
 use self::succession::Succession;
-use self::tiebreaker::Tiebreaker;
+use self::tiebreaker::ConsulWitness;
 use self::window::millis;
 use super::leading::{LeadershipLost, LeadershipTerm};
-use super::node::acceptor::Refusal;
+use super::node::acceptor::Rejection;
 use super::node::{AfterPersist, Node};
 use super::{registers, version, witness};
 use crate::Now;
@@ -53,7 +53,7 @@ pub(crate) struct Election {
     pub(crate) succession: Succession,
     pub(crate) releases: Releases,
     pub(crate) leader: KnownLeader,
-    tiebreaker: Tiebreaker,
+    tiebreaker: ConsulWitness,
 }
 
 impl Election {
@@ -63,7 +63,7 @@ impl Election {
             succession: Succession::new(rng, now),
             releases: Releases::default(),
             leader: KnownLeader::default(),
-            tiebreaker: Tiebreaker::new(settings),
+            tiebreaker: ConsulWitness::new(settings),
         }
     }
 
@@ -89,7 +89,7 @@ impl Election {
     ) -> Option<T> {
         let Role::Leading(leader_state) = &mut self.role else { return None };
         step(leader_state, node, &mut self.succession)
-            .map_err(|LeadershipLost(why)| self.lose_leadership(node, &why, now))
+            .map_err(|LeadershipLost(reason)| self.lose_leadership(node, &reason, now))
             .ok()
     }
 
@@ -97,11 +97,11 @@ impl Election {
     pub(crate) fn advance(&mut self, node: &mut Node, now: Now) {
         self.succession.track_lease_expiry(node, now);
         self.check_disk_timeout(node, now);
-        let may_hand_over = self.tiebreaker.may_transfer_leadership(node);
-        let leads = self.with_leader_state(node, now, |leader_state, node, succession| {
-            leader_state.advance(node, succession, may_hand_over, now)
+        let may_transfer = self.tiebreaker.may_transfer_leadership(node);
+        let leader_result = self.with_leader_state(node, now, |leader_state, node, succession| {
+            leader_state.advance(node, succession, may_transfer, now)
         });
-        if leads.is_none() {
+        if leader_result.is_none() {
             witness::update_alarm(node, false);
         }
         self.advance_claim(node, now);
@@ -109,21 +109,21 @@ impl Election {
     }
 
     /// Reports changes to the peers and the driver.
-    pub(crate) fn report(&mut self, node: &mut Node, now: Now) {
+    pub(crate) fn publish_changes(&mut self, node: &mut Node, now: Now) {
         self.releases.resend_if_due(node, now);
         self.update_known_leader(node, now);
     }
 
     pub(crate) fn poll_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
-        let of_role = match &self.role {
+        let role_timeout = match &self.role {
             Role::PreClaiming(pre_claim) => Some(pre_claim.poll_timeout()),
             Role::Claiming(claiming) => claiming.poll_timeout(),
             Role::Leading(leader_state) => leader_state.poll_timeout(node),
             Role::Follower => self.succession.poll_timeout(node),
         };
-        let follows = self.leader.id.is_some() && self.leader_state().is_none();
-        let from_leader = follows.then(|| (node.acceptor.lease_until(), "lease of the leader ends"));
-        earliest([of_role, self.releases.poll_timeout(), from_leader, self.tiebreaker.poll_timeout(node, self)])
+        let is_follower = self.leader.id.is_some() && self.leader_state().is_none();
+        let lease_timeout = is_follower.then(|| (node.acceptor.lease_until(), "lease of the leader ends"));
+        earliest([role_timeout, self.releases.poll_timeout(), lease_timeout, self.tiebreaker.poll_timeout(node, self)])
     }
 
     /// Records the process that sent a message.
@@ -140,21 +140,21 @@ impl Election {
         let leader = match &self.role {
             Role::Leading(leader_state) => leader_state.is_active().then(|| node.me.id.clone()),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => {
-                let held = node.acceptor.lease_until() > now.mono;
-                let holder = node.acceptor.holder().filter(|_| held).map(|p| p.id.clone());
+                let is_lease_valid = node.acceptor.lease_until() > now.mono;
+                let holder = node.acceptor.holder().filter(|_| is_lease_valid).map(|p| p.id.clone());
                 holder.filter(|id| *id != node.me.id)
             }
         };
         if leader == self.leader.id {
             return;
         }
-        let gap = self.leader.replace(leader.clone(), now);
+        let leaderless_time = self.leader.replace(leader.clone(), now);
         if let Some(leader) = &leader {
             self.releases.clear_release_reason(leader);
             self.succession.record_new_leader();
         }
 
-        node.outputs.event(Event::LeaderChanged { leader, epoch: node.acceptor.highest_epoch(), gap });
+        node.outputs.event(Event::LeaderChanged { leader, epoch: node.acceptor.highest_epoch(), gap: leaderless_time });
     }
 
     // Voting.
@@ -174,7 +174,7 @@ impl Election {
                 self.defer_to(node, &header.from.id, epoch, now);
                 node.send(addr, Body::PreGrant { epoch, round });
             }
-            Err(refusal) => node.send_rejection(addr, epoch, round, refusal),
+            Err(rejection) => node.send_rejection(addr, epoch, round, rejection),
         }
     }
 
@@ -190,28 +190,28 @@ impl Election {
         if may_claim(node, header) && !version::is_too_old(node, &header.from.id) {
             self.yield_claim_to(node, &header.from.id, epoch, now);
         }
-        if let Err(refusal) = check_claimant(node, header, epoch, now) {
-            node.send_rejection(addr, epoch, round, refusal);
+        if let Err(rejection) = check_claimant(node, header, epoch, now) {
+            node.send_rejection(addr, epoch, round, rejection);
             return;
         }
         let claimant = header.from.clone();
         match node.acceptor.promise(epoch, &claimant, requested_lease, now.mono) {
             Ok((_, changes)) => {
                 self.yield_to(node, epoch, now);
-                let after = vec![
+                let next_steps = vec![
                     node.promise_persisted_step(),
-                    AfterPersist::Grant { to: addr, claimant, epoch, round, asked: requested_lease },
+                    AfterPersist::Grant { to: addr, claimant, epoch, round, requested_lease },
                 ];
-                if node.persist_then(changes, after, now).is_some() {
-                    self.grant(node, addr, &header.from, (epoch, round), requested_lease, now);
+                if node.persist_then(changes, next_steps, now).is_some() {
+                    self.send_grant(node, addr, &header.from, (epoch, round), requested_lease, now);
                 }
             }
-            Err(refusal) => node.send_rejection(addr, epoch, round, refusal),
+            Err(rejection) => node.send_rejection(addr, epoch, round, rejection),
         }
     }
 
     /// Sends the grant once the promise is durable. The lease starts now (R12).
-    pub(crate) fn grant(
+    pub(crate) fn send_grant(
         &mut self,
         node: &mut Node,
         to: SocketAddr,
@@ -225,9 +225,9 @@ impl Election {
         }
         self.tiebreaker.leave_solo_quorum(node);
         let lease_ms = millis(node.acceptor.extend_lease(requested_lease, now.mono));
-        let index = registers::index_hash(node.acceptor.registers());
-        node.send(to, Body::Grant { epoch, round, lease_ms, index });
-        node.outputs.event(Event::GrantGiven { epoch, to: claimant.id.clone() });
+        let index_hash = registers::index_hash(node.acceptor.registers());
+        node.send(to, Body::Grant { epoch, round, lease_ms, index_hash });
+        node.outputs.event(Event::GrantIssued { epoch, claimant: claimant.id.clone() });
     }
 
     /// Renews the lease of the leader that holds this voter's promise. Returns the lease duration.
@@ -256,22 +256,22 @@ impl Election {
     /// Abandons this agent's older claim or leadership term after it has promised `epoch` to another agent (R10).
     pub(crate) fn yield_to(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
         self.tiebreaker.leave_solo_quorum(node);
-        let below = match &self.role {
+        let is_superseded = match &self.role {
             Role::Leading(l) => l.epoch() < epoch,
             // Another agent may have won the same epoch.
             Role::Claiming(c) => c.epoch <= epoch,
             Role::PreClaiming(_) => true,
             Role::Follower => false,
         };
-        if !below {
+        if !is_superseded {
             return;
         }
-        let why = format!("this agent has promised epoch {epoch} to another agent");
+        let reason = format!("this agent has promised epoch {epoch} to another agent");
         if matches!(self.role, Role::Leading(_)) {
-            self.lose_leadership(node, &why, now);
+            self.lose_leadership(node, &reason, now);
         } else {
             self.role = Role::Follower;
-            node.outputs.event(Event::ClaimFailed { epoch, why });
+            node.outputs.event(Event::ClaimFailed { epoch, reason });
         }
     }
 
@@ -285,11 +285,11 @@ impl Election {
         epoch: Epoch,
         now: Now,
     ) -> bool {
-        let lower = node.me.id < from.id;
+        let has_lower_id = node.me.id < from.id;
         let Role::Leading(leader_state) = &self.role else { return false };
-        let mine = leader_state.epoch();
-        if lower {
-            if epoch >= mine {
+        let local_epoch = leader_state.epoch();
+        if has_lower_id {
+            if epoch >= local_epoch {
                 node.acceptor.observe_epoch(epoch);
                 self.lose_leadership(
                     node,
@@ -298,63 +298,63 @@ impl Election {
                 );
                 self.succession.cancel_backoff(now);
             } else {
-                let refusal = Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO };
-                node.send_rejection(addr, epoch, Round(0), refusal);
+                let rejection = Rejection { reason: RejectReason::Promised, remaining: Duration::ZERO };
+                node.send_rejection(addr, epoch, Round(0), rejection);
             }
             return true;
         }
-        if epoch < mine {
+        if epoch < local_epoch {
             // The leader with the lower ID has an older epoch. The rejection reports the newer one, so it claims a
             // higher epoch.
-            let refusal = Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO };
-            node.send_rejection(addr, epoch, Round(0), refusal);
+            let rejection = Rejection { reason: RejectReason::Promised, remaining: Duration::ZERO };
+            node.send_rejection(addr, epoch, Round(0), rejection);
         }
         self.lose_leadership(node, &format!("{} is alive and has a lower ID", from.id), now);
-        let me = node.me.clone();
-        node.acceptor.release(mine, &me, now.mono);
+        let local_process = node.me.clone();
+        node.acceptor.release(local_epoch, &local_process, now.mono);
         true
     }
 
     // Ending a leadership term.
 
     /// Steps down immediately (R10). Leases granted to this agent are left to expire.
-    pub(crate) fn lose_leadership(&mut self, node: &mut Node, why: &str, now: Now) {
+    pub(crate) fn lose_leadership(&mut self, node: &mut Node, reason: &str, now: Now) {
         let Role::Leading(leader_state) = std::mem::replace(&mut self.role, Role::Follower) else { return };
         for id in leader_state.writes().proposals() {
-            node.outputs.event(Event::Unknown(id));
+            node.outputs.event(Event::OutcomeUnknown(id));
         }
         self.succession.back_off(node, Duration::ZERO, now);
         if leader_state.is_active() {
             self.releases.lost_epoch = Some(leader_state.epoch());
-            node.outputs.event(Event::LeaseLost { epoch: leader_state.epoch(), why: why.to_owned() });
+            node.outputs.event(Event::LeaseLost { epoch: leader_state.epoch(), reason: reason.to_owned() });
         } else {
-            node.outputs.event(Event::ClaimFailed { epoch: leader_state.epoch(), why: why.to_owned() });
+            node.outputs.event(Event::ClaimFailed { epoch: leader_state.epoch(), reason: reason.to_owned() });
         }
     }
 
     /// Steps down immediately, and prevents this process from claiming again.
-    pub(crate) fn retire(&mut self, node: &mut Node, why: &str, now: Now) {
+    pub(crate) fn retire(&mut self, node: &mut Node, reason: &str, now: Now) {
         self.succession.retired = true;
-        self.lose_leadership(node, why, now);
+        self.lose_leadership(node, reason, now);
         self.role = Role::Follower;
     }
 
     /// Transfers leadership to the next candidate if this agent is the leader. With `leaving`, this agent never claims
     /// again.
-    pub(crate) fn step_down(&mut self, node: &mut Node, why: &str, leaving: bool, now: Now) {
+    pub(crate) fn step_down(&mut self, node: &mut Node, reason: &str, leaving: bool, now: Now) {
         self.succession.retired |= leaving;
         if leaving && !matches!(self.role, Role::Leading(_)) {
             // Release an unfinished claim, if any. Never release the current leader's epoch, or an earlier epoch of
             // this agent whose runs may still be terminating (R16).
-            let claimed = match &self.role {
+            let claimed_epoch = match &self.role {
                 Role::Claiming(claiming) if claiming.is_sent() => claiming.epoch,
                 Role::Claiming(_) | Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => Epoch(0),
             };
             self.role = Role::Follower;
-            self.releases.send(node, &mut self.succession, claimed, None, true, now);
+            self.releases.send(node, &mut self.succession, claimed_epoch, None, true, now);
         }
         self.with_leader_state(node, now, |leader_state, node, succession| {
-            leader_state.start_transfer(node, succession, why)
+            leader_state.start_transfer(node, succession, reason)
         });
     }
 
@@ -375,17 +375,17 @@ impl Election {
 
     /// Gives up the lease while runs may still be terminating, so that peers need not wait for it to expire. This
     /// process never becomes the leader again. Call `runs_ended` once all runs have exited.
-    pub(crate) fn end_lease(&mut self, node: &mut Node, why: &str, now: Now) {
+    pub(crate) fn end_lease(&mut self, node: &mut Node, reason: &str, now: Now) {
         self.succession.retired = true;
         match &self.role {
             Role::Leading(leader_state) => {
                 let (epoch, holder) = (leader_state.epoch(), node.me.clone());
-                self.lose_leadership(node, why, now);
+                self.lose_leadership(node, reason, now);
                 node.acceptor.release(epoch, &holder, now.mono);
                 self.succession.withdraw(node, &holder, None);
                 self.releases.begin_sending(node, Body::LeaseEnded { epoch, holder, dead: false }, now);
             }
-            Role::PreClaiming(_) | Role::Claiming(_) => self.fail_claim(node, why, Duration::ZERO, now),
+            Role::PreClaiming(_) | Role::Claiming(_) => self.fail_claim(node, reason, Duration::ZERO, now),
             Role::Follower => {}
         }
     }
@@ -393,8 +393,8 @@ impl Election {
     /// Reports that this agent's runs from a lost epoch have exited, so that the current leader need not wait for them
     /// (R16).
     pub(crate) fn runs_ended(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
-        let leads = matches!(&self.role, Role::Leading(leader_state) if leader_state.epoch() >= epoch);
-        if !leads
+        let is_leader = matches!(&self.role, Role::Leading(leader_state) if leader_state.epoch() >= epoch);
+        if !is_leader
             && epoch > Epoch(0)
             && epoch <= node.acceptor.highest_epoch()
             && self.releases.lost_epoch == Some(epoch)
@@ -424,10 +424,11 @@ impl Election {
     /// leadership transfer that waits for writes, so this also steps down if the other voters cannot commit those
     /// writes alone.
     fn check_disk_timeout(&mut self, node: &mut Node, now: Now) {
-        let is_late =
-            |leader_state: &&LeadershipTerm| leader_state.poll_disk_timeout(node).is_some_and(|(at, _)| now.mono >= at);
-        let Some(leader_state) = self.leader_state().filter(is_late) else { return };
-        let (epoch, acted) = (leader_state.epoch(), leader_state.is_active());
+        let is_disk_overdue = |leader_state: &&LeadershipTerm| {
+            leader_state.poll_disk_timeout(node).is_some_and(|(deadline, _)| now.mono >= deadline)
+        };
+        let Some(leader_state) = self.leader_state().filter(is_disk_overdue) else { return };
+        let (epoch, was_active) = (leader_state.epoch(), leader_state.is_active());
         if node.disk.is_full() {
             self.lose_leadership(node, "its disk is full, and no majority can store its writes", now);
         } else {
@@ -435,7 +436,7 @@ impl Election {
             // With a slow disk, the lowest ID would otherwise keep claiming.
             self.succession.withdraw_temporarily(node, now);
         }
-        if !acted {
+        if !was_active {
             self.releases.release_without_leaving(node, &mut self.succession, epoch, now);
         } // Otherwise, `runs_ended` sends the release once all runs have exited.
     }
@@ -449,13 +450,13 @@ fn may_claim(node: &Node, header: &Header) -> bool {
 }
 
 /// Checks whether this voter would grant `epoch` to the sender.
-fn check_claimant(node: &Node, header: &Header, epoch: Epoch, now: Now) -> Result<(), Refusal> {
+fn check_claimant(node: &Node, header: &Header, epoch: Epoch, now: Now) -> Result<(), Rejection> {
     if node.disk.is_full() {
-        return Err(Refusal { reason: RefuseReason::Disk, remaining: Duration::ZERO });
+        return Err(Rejection { reason: RejectReason::Disk, remaining: Duration::ZERO });
     }
     if !may_claim(node, header) {
-        return Err(Refusal { reason: RefuseReason::NotAVoter, remaining: Duration::ZERO });
+        return Err(Rejection { reason: RejectReason::NotAVoter, remaining: Duration::ZERO });
     }
     version::check_claimant(node, &header.from.id)?;
-    node.acceptor.would_promise(epoch, &header.from, now.mono)
+    node.acceptor.check_promise(epoch, &header.from, now.mono)
 }

@@ -26,7 +26,7 @@ impl Hash for Node {
             peers,
             assessment,
             processes,
-            is_alone,
+            is_solo,
             outputs,
             // The same in every machine of a model.
             voting: _,
@@ -36,7 +36,7 @@ impl Hash for Node {
             // For events; no decision of this machine reads them.
             past_leaders: _,
         } = self;
-        (me, acceptor, disk, blobs, peers, assessment, processes, is_alone, outputs).hash(state);
+        (me, acceptor, disk, blobs, peers, assessment, processes, is_solo, outputs).hash(state);
     }
 }
 
@@ -61,8 +61,8 @@ impl Hash for Succession {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
             withdrawn,
-            designated_successor: named,
-            deferred_epoch: went_first,
+            designated_successor,
+            deferred_epoch,
             backoff_until,
             leaderless_since,
             retired,
@@ -72,7 +72,8 @@ impl Hash for Succession {
             // Informational; affects no decision.
             last_failure: _,
         } = self;
-        (withdrawn, named, went_first, backoff_until, leaderless_since, retired, is_removed).hash(state);
+        (withdrawn, designated_successor, deferred_epoch, backoff_until, leaderless_since, retired, is_removed)
+            .hash(state);
     }
 }
 
@@ -81,7 +82,7 @@ impl Hash for KnownLeader {
         let Self {
             id,
             // For events; no decision of this machine reads it.
-            last_end: _,
+            lease_ended_at: _,
         } = self;
         id.hash(state);
     }
@@ -90,7 +91,7 @@ impl Hash for KnownLeader {
 impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
-            has_fatal_error: ended,
+            has_fatal_error,
             last_round,
             // Empty: the driver takes all outputs after each input.
             queue: _,
@@ -100,7 +101,7 @@ impl Hash for Outputs {
             alarms: _,
             alarm_expiry: _,
         } = self;
-        (ended, last_round).hash(state);
+        (has_fatal_error, last_round).hash(state);
     }
 }
 
@@ -108,7 +109,7 @@ impl Hash for Processes {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
             other_instances,
-            // The models leave `Rule::OldCopies` out, so nothing reads this field.
+            // The models leave `Rule::RejectStaleCopies` out, so nothing reads this field.
             directories: _,
             // For events; no decision of this machine reads them.
             latest_boot: _,
@@ -121,30 +122,30 @@ impl Hash for Processes {
 impl Hash for Releases {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
-            known,
-            last_received: heard,
-            sending,
-            lost_epoch: lost,
+            released_epochs,
+            last_received,
+            pending,
+            lost_epoch,
             // Informational.
-            last: _,
+            last_release: _,
         } = self;
-        (known, heard, sending, lost).hash(state);
+        (released_epochs, last_received, pending, lost_epoch).hash(state);
     }
 }
 
 impl Hash for Disk {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
-            full,
-            waiting,
+            full_reason,
+            pending_writes,
             busy_until,
-            // The models leave `Rule::OldCopies` out, so nothing reads this field.
+            // The models leave `Rule::RejectStaleCopies` out, so nothing reads this field.
             commits: _,
             // These numbers are only compared with each other. The order of the waiting writes is in `waiting`.
             next_ticket: _,
         } = self;
-        (full, busy_until, waiting.len()).hash(state);
-        for write in waiting.values() {
+        (full_reason, busy_until, pending_writes.len()).hash(state);
+        for write in pending_writes.values() {
             write.hash(state);
         }
     }

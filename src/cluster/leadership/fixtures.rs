@@ -24,8 +24,8 @@ pub fn id(text: &str) -> MemberId {
 }
 
 /// A time after the start of the machines.
-pub fn at(after: Duration) -> Now {
-    Now { mono: START + after, boot: START + after }
+pub fn at(elapsed: Duration) -> Now {
+    Now { mono: START + elapsed, boot: START + elapsed }
 }
 
 /// The settings of three voters.
@@ -42,7 +42,7 @@ pub fn settings() -> Settings {
         bootstraps_paused: false,
         role: AgentRole::Agent,
         tiebreaker: false,
-        version: Versions::OURS.max,
+        version: Versions::SUPPORTED.max,
     }
 }
 
@@ -63,8 +63,8 @@ pub fn machine(number: u8, promised: Option<Promise>) -> Leadership {
 
 /// Creates agent `a<number>` of three voters, with custom settings and rules.
 pub fn machine_with(number: u8, promised: Option<Promise>, settings: &Settings, rules: Rules) -> Leadership {
-    let me = process(number);
-    let mut durable = Durable::fresh(me.id, me.instance);
+    let local_process = process(number);
+    let mut durable = Durable::fresh(local_process.id, local_process.instance);
     let voters = (1..=3).map(|voter| Voter { id: process(voter).id, instance: process(voter).instance }).collect();
     let write_version = WriteVersion { epoch: Epoch(0), seq: Seq(1) };
     durable.cluster = Some(ClusterId([7; 16]));
@@ -72,7 +72,7 @@ pub fn machine_with(number: u8, promised: Option<Promise>, settings: &Settings, 
         .registers
         .insert(VOTERS_KEY.to_owned(), (write_version, codec::encode(&Voters(voters)).ok().map(Value::Inline)));
     durable.promised = promised;
-    Leadership::new(settings, durable, me.boot, rules, [number; 32], at(Duration::ZERO))
+    Leadership::new(settings, durable, local_process.boot, rules, [number; 32], at(Duration::ZERO))
 }
 
 /// Builds a peer list from agent numbers and their states.
@@ -85,7 +85,7 @@ pub fn peers(states: &[(u8, MemberState)]) -> BTreeMap<MemberId, Peer> {
             generation,
             state: *state,
             alive_since: Duration::ZERO,
-            versions: Versions::OURS,
+            versions: Versions::SUPPORTED,
             role: AgentRole::Agent,
         };
         (process(*number).id, peer)
@@ -97,21 +97,21 @@ pub fn peers(states: &[(u8, MemberState)]) -> BTreeMap<MemberId, Peer> {
 pub fn deliver_messages(machines: &mut [(u8, Leadership)], now: Now) -> Vec<(u8, Event)> {
     let mut events = Vec::new();
     loop {
-        let mut sent = Vec::new();
+        let mut in_flight = Vec::new();
         for (number, machine) in machines.iter_mut() {
             while let Some(output) = machine.poll_output() {
                 match output {
-                    Output::Send { to, message } => sent.push((*number, to, message)),
+                    Output::Send { to, message } => in_flight.push((*number, to, message)),
                     Output::Persist { ticket, .. } => machine.handle_persisted(ticket, now),
                     Output::Event(event) => events.push((*number, event)),
                     Output::Fetch { .. } | Output::DropBlob { .. } | Output::QueryWitness { .. } => {}
                 }
             }
         }
-        if sent.is_empty() {
+        if in_flight.is_empty() {
             return events;
         }
-        for (from, to, message) in sent {
+        for (from, to, message) in in_flight {
             for (_, machine) in machines.iter_mut().filter(|(number, _)| address(*number) == to) {
                 machine.handle_message(address(from), message.clone(), now);
             }
@@ -121,14 +121,14 @@ pub fn deliver_messages(machines: &mut [(u8, Leadership)], now: Now) -> Vec<(u8,
 
 /// Creates three voters, with the first as the leader.
 pub fn cluster_with_leader() -> Vec<(u8, Leadership)> {
-    let mut three: Vec<(u8, Leadership)> = (1..=3).map(|number| (number, machine(number, None))).collect();
-    for (number, machine) in &mut three {
+    let mut machines: Vec<(u8, Leadership)> = (1..=3).map(|number| (number, machine(number, None))).collect();
+    for (number, machine) in &mut machines {
         let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, MemberState::Alive)).collect();
         machine.handle_members(peers(&others), at(Duration::ZERO));
     }
-    let events = deliver_messages(&mut three, at(Duration::ZERO));
+    let events = deliver_messages(&mut machines, at(Duration::ZERO));
     assert_eq!(leaders(&events).len(), 1, "{events:?}");
-    three
+    machines
 }
 
 /// The first machine writes or deletes the keys `task/<name>`. Panics if that is not committed.
@@ -142,18 +142,18 @@ pub fn write_all(machines: &mut [(u8, Leadership)], names: std::ops::Range<u64>,
 
 /// The machines that gained a lease, each with its epoch.
 pub fn leaders(events: &[(u8, Event)]) -> Vec<(u8, Epoch)> {
-    let gained = |(number, event): &(u8, Event)| match event {
+    let lease_gained = |(number, event): &(u8, Event)| match event {
         Event::LeaseGained(lease) => Some((*number, lease.epoch())),
         _ => None,
     };
-    events.iter().filter_map(gained).collect()
+    events.iter().filter_map(lease_gained).collect()
 }
 
 /// Runs the agents for a limited number of messages or ten seconds. Returns whether the time ran out first.
 pub fn run_agents(
     machines: &mut [(u8, Leadership)],
     from_second: u64,
-    mut messages: usize,
+    mut message_budget: usize,
     mut on_lease: impl FnMut(&Leadership, Epoch),
 ) -> bool {
     let numbers: Vec<u8> = machines.iter().map(|(number, _)| *number).collect();
@@ -164,16 +164,16 @@ pub fn run_agents(
             let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, state(other))).collect();
             machine.handle_members(peers(&others), now);
         }
-        let next = |machines: &mut [(u8, Leadership)]| {
+        let next_output = |machines: &mut [(u8, Leadership)]| {
             machines.iter_mut().enumerate().find_map(|(index, (_, machine))| Some((index, machine.poll_output()?)))
         };
-        while let Some((index, output)) = next(machines) {
+        while let Some((index, output)) = next_output(machines) {
             let from = machines[index].0;
             match output {
                 Output::Persist { ticket, .. } => machines[index].1.handle_persisted(ticket, now),
-                Output::Send { .. } if messages == 0 => return false,
+                Output::Send { .. } if message_budget == 0 => return false,
                 Output::Send { to, message } => {
-                    messages -= 1;
+                    message_budget -= 1;
                     for (_, machine) in machines.iter_mut().filter(|(number, _)| address(*number) == to) {
                         machine.handle_message(address(from), message.clone(), now);
                     }

@@ -1,12 +1,12 @@
 //! One leadership term, from its recovery (R8) to its end (R10).
 //!
 //! This module combines the leader's state machines: [`Renewals`] maintains the lease, [`Writes`] replicates,
-//! [`VoterChanges`] and [`TombstoneCollector`] decide what to write next, and [`hand_over`] decides when to transfer
+//! [`VoterChanges`] and [`TombstoneCollector`] decide what to write next, and [`transfer`] decides when to transfer
 //! leadership. A step that ends the term returns [`LeadershipLost`].
 
 pub(super) mod followers;
-pub(super) mod hand_over;
 mod renewals;
+pub(super) mod transfer;
 
 use std::time::Duration;
 
@@ -14,21 +14,21 @@ use quorate_proto::message::{Process, Put, Round, Voter};
 use quorate_proto::{Epoch, Instance, MemberId, Seq, WriteVersion};
 
 use self::followers::Followers;
-use self::hand_over::{LeadershipTransfer, Postponement};
+pub(crate) use self::renewals::RenewalAck;
 use self::renewals::Renewals;
-pub(crate) use self::renewals::Renewed;
+use self::transfer::{LeadershipTransfer, Postponement};
 use super::election::Claiming;
 use super::election::succession::Succession;
 use super::node::{AfterPersist, Node};
 use super::quorum::Quorum;
 use super::registers::{RECOVERED_KEY, Registers};
-use super::replication::forgetting::TombstoneCollector;
 use super::replication::recovery_parts;
+use super::replication::tombstones::TombstoneCollector;
 use super::replication::writes::Writes;
 use super::voters;
 use super::voters::VoterChanges;
 use super::voters::selection::{Selection, Step};
-use super::{Rule, leftovers, registers, restore, version, witness};
+use super::{Rule, recovery_marker, registers, restore, version, witness};
 use crate::Now;
 use crate::clock::earliest;
 use crate::collections::Collect as _;
@@ -37,28 +37,28 @@ use crate::output::{Event, WriteId};
 use crate::settings::LeadershipMode;
 
 /// The number of lease durations after which probe results from before a leader became active have expired.
-const ISOLATION_AFTER_GRANTS: u32 = 12;
+const ISOLATION_GRACE_LEASES: u32 = 12;
 
 /// The reason why the leadership term must end immediately.
 #[derive(Debug)]
 pub(crate) struct LeadershipLost(pub(crate) String);
 
-fn lost<T>(why: &str) -> Result<T, LeadershipLost> {
-    Err(LeadershipLost(why.to_owned()))
+fn end_term<T>(reason: &str) -> Result<T, LeadershipLost> {
+    Err(LeadershipLost(reason.to_owned()))
 }
 
 /// A cluster version increase by this leader.
 #[derive(Debug, Clone, Copy, Hash)]
 struct VersionIncrease {
     /// The version that stays in force until the batch is committed.
-    from: u8,
+    previous: u8,
     batch: Seq,
 }
 
 /// The leader's state for one epoch.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct LeadershipTerm {
-    since: Duration,
+    started_at: Duration,
     /// When the recovery ended.
     active_since: Option<Duration>,
     followers: Followers,
@@ -72,7 +72,7 @@ pub(crate) struct LeadershipTerm {
     /// The successor of the transfer that was postponed.
     postponed_successor: Option<MemberId>,
     /// This leader's last cluster version increase after the recovery.
-    raise: Option<VersionIncrease>,
+    version_increase: Option<VersionIncrease>,
     /// The completion marker of a multi-batch recovery, which is sent once all batches are committed (R23).
     pending_recovery_marker: Option<Put>,
 }
@@ -81,14 +81,14 @@ impl LeadershipTerm {
     /// Starts a leadership term with the quorum and lease of a won claim. Call [`Self::recover`] next.
     pub(crate) fn new(node: &Node, claim: &Claiming, quorum: Quorum, lease: Lease, now: Now) -> Self {
         let mut rounds = claim.rounds.clone();
-        rounds.record_sent(Round(0), claim.responses.get(&node.me.id).map_or(now, |response| response.sent));
+        rounds.record_sent(Round(0), claim.responses.get(&node.me.id).map_or(now, |response| response.sent_at));
         let mut followers = Followers::new(quorum);
         for (id, response) in claim.responses.iter().filter(|(id, _)| **id != node.me.id) {
             let process = Process { id: id.clone(), instance: response.instance, boot: response.boot };
-            followers.record_contact(&process, now).last_grant = Some((response.sent, response.lease));
+            followers.record_contact(&process, now).last_grant = Some((response.sent_at, response.lease));
         }
         Self {
-            since: now.mono,
+            started_at: now.mono,
             active_since: None,
             followers,
             renewals: Renewals::new(lease, rounds, now),
@@ -98,7 +98,7 @@ impl LeadershipTerm {
             transfer: None,
             postponement: None,
             postponed_successor: None,
-            raise: None,
+            version_increase: None,
             pending_recovery_marker: None,
         }
     }
@@ -139,7 +139,9 @@ impl LeadershipTerm {
 
     /// Returns the cluster version that remains in effect while an increase is uncommitted.
     pub(crate) fn version_before_increase(&self) -> Option<u8> {
-        self.raise.filter(|raise| self.writes.committed < raise.batch).map(|raise| raise.from)
+        self.version_increase
+            .filter(|increase| self.writes.committed < increase.batch)
+            .map(|increase| increase.previous)
     }
 
     /// Whether this member is responsive and has all committed batches.
@@ -149,7 +151,13 @@ impl LeadershipTerm {
 
     /// Whether this voter is responsive and is missing only batches that may be in flight.
     pub(crate) fn is_nearly_caught_up(&self, node: &Node, voter: &Voter, now: Now) -> bool {
-        self.followers.has_replicated(&voter.id, voter.instance, self.writes.nearly_committed(), node.timing.grant, now)
+        self.followers.has_replicated(
+            &voter.id,
+            voter.instance,
+            self.writes.caught_up_threshold(),
+            node.timing.grant,
+            now,
+        )
     }
 
     /// Whether the other of two voters has been silent for half the lease, or does not acknowledge writes.
@@ -160,9 +168,10 @@ impl LeadershipTerm {
     }
 
     pub(crate) fn poll_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
-        let write = self.writes.next_send().map(|at| (at, "repeat write"));
-        let stall = self.writes.write_deadline(node, &self.followers.quorum).map(|at| (at, "writes take too long"));
-        earliest([self.renewals.poll_timeout(), write, stall, self.poll_disk_timeout(node)])
+        let resend_timeout = self.writes.next_send().map(|deadline| (deadline, "repeat write"));
+        let stall_timeout =
+            self.writes.write_deadline(node, &self.followers.quorum).map(|deadline| (deadline, "writes take too long"));
+        earliest([self.renewals.poll_timeout(), resend_timeout, stall_timeout, self.poll_disk_timeout(node)])
     }
 
     pub(crate) fn poll_disk_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
@@ -179,7 +188,7 @@ impl LeadershipTerm {
         &mut self,
         node: &mut Node,
         succession: &mut Succession,
-        may_hand_over: bool,
+        may_transfer: bool,
         now: Now,
     ) -> Result<(), LeadershipLost> {
         self.check_lease(now)?;
@@ -191,7 +200,7 @@ impl LeadershipTerm {
         }
         self.writes.send_due(node, |node| self.followers.direct_recipients(node), now);
         self.raise_version(node, now)?;
-        if may_hand_over {
+        if may_transfer {
             self.transfer_to_lower_id(node, succession, now)?;
         }
         self.change_voters(node, succession, now)?;
@@ -212,24 +221,24 @@ impl LeadershipTerm {
     /// (R8).
     pub(crate) fn recover(&mut self, node: &mut Node, merged: Registers, now: Now) -> Result<(), LeadershipLost> {
         let mut merged = if node.enforces(Rule::MergeOverQuorum) { merged } else { node.acceptor.registers().clone() };
-        leftovers::delete(node, &mut merged);
+        recovery_marker::delete(node, &mut merged);
         restore::complete(&mut merged);
         version::raise_during_recovery(node, &mut merged);
-        let is_marked = leftovers::uses_markers(node, &merged);
-        if is_marked {
+        let uses_markers = recovery_marker::uses_markers(node, &merged);
+        if uses_markers {
             merged.remove(RECOVERED_KEY);
         }
         let mut batches = registers::batches(merged, node.rules.batch_bytes());
-        if is_marked {
+        if uses_markers {
             match &mut batches[..] {
-                [whole] => whole.push(leftovers::recovery_marker(self.epoch())),
-                _ => self.pending_recovery_marker = Some(leftovers::recovery_marker(self.epoch())),
+                [only_batch] => only_batch.push(recovery_marker::recovery_marker(self.epoch())),
+                _ => self.pending_recovery_marker = Some(recovery_marker::recovery_marker(self.epoch())),
             }
         }
         let bytes = batches.iter().map(|batch| registers::estimated_batch_size(batch)).sum();
         node.disk.extend_deadline(registers::transfer_time(bytes), now);
         self.writes.extend_recovery(batches.len());
-        if self.pending_recovery_marker.is_some() && node.enforces(Rule::WholeRecovery) {
+        if self.pending_recovery_marker.is_some() && node.enforces(Rule::AtomicRecovery) {
             self.write_parts(node, batches, now)?;
         } else {
             batches.into_iter().try_for_each(|entries| self.write(node, entries, None, now))?;
@@ -244,15 +253,16 @@ impl LeadershipTerm {
     /// also store atomically (R24).
     fn write_parts(&mut self, node: &mut Node, batches: Vec<Vec<Put>>, now: Now) -> Result<(), LeadershipLost> {
         let epoch = self.epoch();
-        let me = node.me.clone();
+        let local_process = node.me.clone();
         let parts = (1..).map(Seq).zip(batches).collect_map();
-        let Ok((changes, mut after)) = recovery_parts::accept_all_parts(node, epoch, &parts, &me) else {
-            return lost("this agent has promised a newer epoch to another agent");
+        let Ok((changes, mut next_steps)) = recovery_parts::accept_all_parts(node, epoch, &parts, &local_process)
+        else {
+            return end_term("this agent has promised a newer epoch to another agent");
         };
         self.writes.append_parts(parts.into_values(), now);
-        let seq = self.writes.last;
-        after.push(AfterPersist::OwnAck { epoch, seq });
-        if node.persist_then(changes, after, now).is_some() {
+        let seq = self.writes.last_seq;
+        next_steps.push(AfterPersist::LocalAck { epoch, seq });
+        if node.persist_then(changes, next_steps, now).is_some() {
             self.handle_own_ack(node, epoch, seq, now)?;
         }
         self.writes.send_due(node, |node| self.followers.direct_recipients(node), now);
@@ -262,14 +272,14 @@ impl LeadershipTerm {
     /// Finishes the recovery once the write-back is committed. A restore must be marked complete before the leader
     /// acts, or the next leader would undo its writes (S3). Staged registers are deleted only after that (S4).
     fn end_recovery(&mut self, node: &mut Node, now: Now) -> Result<(), LeadershipLost> {
-        let mut completion = restore::completion(node).unwrap_or_default();
+        let mut completion = restore::completion_batch(node).unwrap_or_default();
         completion.extend(self.pending_recovery_marker.take());
         if !completion.is_empty() {
             self.writes.extend_recovery(1);
             return self.write(node, completion, None, now);
         }
         self.activate(node, now);
-        restore::clean_up(node).into_iter().try_for_each(|batch| self.write(node, batch, None, now))
+        restore::cleanup_batches(node).into_iter().try_for_each(|batch| self.write(node, batch, None, now))
     }
 
     fn activate(&mut self, node: &mut Node, now: Now) {
@@ -290,10 +300,10 @@ impl LeadershipTerm {
         else {
             return Ok(());
         };
-        let next = restore.epoch;
+        let restore_epoch = restore.epoch;
         node.acceptor.release(self.epoch(), &node.me, now.mono);
-        node.acceptor.observe_restore_epoch(next);
-        lost("a snapshot is restored")
+        node.acceptor.observe_restore_epoch(restore_epoch);
+        end_term("a snapshot is restored")
     }
 
     // The lease.
@@ -303,7 +313,7 @@ impl LeadershipTerm {
         if self.renewals.lease.is_live(Duration::ZERO, now) {
             return Ok(());
         }
-        lost("a majority of the voters did not renew its lease in time")
+        end_term("a majority of the voters did not renew its lease in time")
     }
 
     pub(crate) fn handle_renewed(
@@ -311,15 +321,15 @@ impl LeadershipTerm {
         node: &mut Node,
         succession: &Succession,
         from: &Process,
-        renewed: Renewed,
+        renewal_ack: RenewalAck,
         now: Now,
     ) -> Result<(), LeadershipLost> {
         let follower = self.followers.record_contact(from, now);
-        let Some(is_prompt) = self.renewals.handle_renewed(node, &from.id, follower, renewed, now) else {
+        let Some(is_timely) = self.renewals.handle_renewed(node, &from.id, follower, renewal_ack, now) else {
             return Ok(());
         };
-        if is_prompt
-            && follower.compare_clocks(node, &from.id, renewed.clock_ms, now)
+        if is_timely
+            && follower.compare_clocks(node, &from.id, renewal_ack.clock_ms, now)
             && self.followers.is_local_clock_outlier(node)
         {
             self.start_transfer(node, succession, "clock rates differ by more than leases tolerate")?;
@@ -355,10 +365,12 @@ impl LeadershipTerm {
         now: Now,
     ) -> Result<(), LeadershipLost> {
         let WriteVersion { epoch, seq } = self.writes.next_version();
-        let written = node.acceptor.write(epoch, seq, &entries, &node.me);
+        let write_result = node.acceptor.write(epoch, seq, &entries, &node.me);
         self.writes.append(entries, id, now);
-        let Ok(changes) = written else { return lost("this agent has promised a newer epoch to another agent") };
-        if node.persist_then(changes, vec![AfterPersist::OwnAck { epoch, seq }], now).is_some() {
+        let Ok(changes) = write_result else {
+            return end_term("this agent has promised a newer epoch to another agent");
+        };
+        if node.persist_then(changes, vec![AfterPersist::LocalAck { epoch, seq }], now).is_some() {
             self.handle_own_ack(node, epoch, seq, now)?;
         }
         self.writes.send_due(node, |node| self.followers.direct_recipients(node), now);
@@ -372,8 +384,8 @@ impl LeadershipTerm {
         seq: Seq,
         now: Now,
     ) -> Result<(), LeadershipLost> {
-        let me = node.me.clone();
-        self.count_ack(node, &me, epoch, seq, now)
+        let local_process = node.me.clone();
+        self.count_ack(node, &local_process, epoch, seq, now)
     }
 
     pub(crate) fn handle_ack(
@@ -424,11 +436,11 @@ impl LeadershipTerm {
     /// a leader would otherwise stay forever without starting any run. No release is sent, so the lease expires and the
     /// other agents record a failure.
     fn check_write_timeout(&self, node: &Node, succession: &mut Succession, now: Now) -> Result<(), LeadershipLost> {
-        if self.writes.write_deadline(node, &self.followers.quorum).is_none_or(|at| now.mono < at) {
+        if self.writes.write_deadline(node, &self.followers.quorum).is_none_or(|deadline| now.mono < deadline) {
             return Ok(());
         }
         succession.withdraw_temporarily(node, now);
-        lost(
+        end_term(
             "too few voters store its writes, although they renew its lease: check TCP connections to their \
              gossip addresses, and their disks",
         )
@@ -440,35 +452,35 @@ impl LeadershipTerm {
     fn check_isolation(&self, node: &Node, succession: &mut Succession, now: Now) -> Result<(), LeadershipLost> {
         let isolated = &node.assessment.isolated;
         if !isolated.contains(&node.me.id)
-            || self.active_since.is_none_or(|since| now.mono < since + node.timing.grant * ISOLATION_AFTER_GRANTS)
+            || self.active_since.is_none_or(|since| now.mono < since + node.timing.grant * ISOLATION_GRACE_LEASES)
             || succession.candidates(node).iter().all(|id| isolated.contains(*id))
         {
             return Ok(());
         }
         succession.withdraw_temporarily(node, now);
-        lost("it cannot replicate with a majority of the voters, and another voter can")
+        end_term("it cannot replicate with a majority of the voters, and another voter can")
     }
 
     /// Raises the cluster version as soon as all agents support a higher one (V1).
     fn raise_version(&mut self, node: &mut Node, now: Now) -> Result<(), LeadershipLost> {
-        let may = self.is_active() && self.version_before_increase().is_none();
-        let Some((from, to)) = version::possible_raise(node).filter(|_| may) else { return Ok(()) };
-        self.raise = Some(VersionIncrease { from, batch: self.writes.next_version().seq });
+        let may_raise = self.is_active() && self.version_before_increase().is_none();
+        let Some((previous, to)) = version::possible_raise(node).filter(|_| may_raise) else { return Ok(()) };
+        self.version_increase = Some(VersionIncrease { previous, batch: self.writes.next_version().seq });
         let mut batch = vec![version::put(to)];
-        batch.extend(leftovers::marker_for_version_increase(node, self.epoch(), to));
+        batch.extend(recovery_marker::marker_for_version_increase(node, self.epoch(), to));
         self.write(node, batch, None, now)
     }
 
     // The voters.
 
-    pub(crate) fn selection<'a>(&'a self, node: &'a Node, succession: &'a Succession) -> Selection<'a> {
+    pub(crate) fn voter_selection<'a>(&'a self, node: &'a Node, succession: &'a Succession) -> Selection<'a> {
         Selection {
             node,
             changes: &self.voter_changes,
             followers: &self.followers,
             succession,
             committed: self.writes.committed,
-            leader_since: self.since,
+            leader_since: self.started_at,
         }
     }
 
@@ -501,8 +513,8 @@ impl LeadershipTerm {
         id: &MemberId,
         now: Now,
     ) -> bool {
-        let selection = self.selection(node, succession);
-        let Some(learner) = selection.replacement_of(id, now) else { return true };
+        let selection = self.voter_selection(node, succession);
+        let Some(learner) = selection.replacement_for(id, now) else { return true };
         let is_ready = selection.is_ready(&learner, now);
         self.voter_changes.set_replacement(learner);
         is_ready
@@ -516,10 +528,10 @@ impl LeadershipTerm {
         // The voter set may have changed since the last membership update.
         node.track_voters(now);
         self.voter_changes.prune_outdated(node);
-        let batch = if node.is_tiebreaker_in_use() {
+        let batch = if node.uses_consul_witness() {
             // With a Consul witness, only a leader that decides alone may change the voters (K7).
-            let new = self.selection(node, succession).desired_pair(now).filter(|_| node.is_alone);
-            new.and_then(|new| voters::batch(node, new, None))
+            let new_voters = self.voter_selection(node, succession).desired_pair(now).filter(|_| node.is_solo);
+            new_voters.and_then(|new_voters| voters::batch(node, new_voters, None))
         } else {
             self.next_voters(node, succession, now)
         };
@@ -530,14 +542,14 @@ impl LeadershipTerm {
     /// voters are required (R18).
     fn next_voters(&mut self, node: &Node, succession: &Succession, now: Now) -> Option<Vec<Put>> {
         self.followers.next_quorum = None;
-        let (_, old) = node.acceptor.voters()?;
-        let step = self.selection(node, succession).next_step(old, now)?;
-        let new = step.applied_to(old);
-        let joint = Quorum::joint(old, &new);
+        let (_, old_voters) = node.acceptor.voters()?;
+        let step = self.voter_selection(node, succession).next_step(old_voters, now)?;
+        let new_voters = step.applied_to(old_voters);
+        let joint = Quorum::joint(old_voters, &new_voters);
         if !self.prepare_quorum_change(node, Some(&joint), now) {
             return None;
         }
-        let batch = voters::batch(node, new, if let Step::BeginSwap(swap) = step { Some(swap) } else { None })?;
+        let batch = voters::batch(node, new_voters, if let Step::BeginSwap(swap) = step { Some(swap) } else { None })?;
         self.set_quorum(joint);
         Some(batch)
     }
@@ -545,10 +557,11 @@ impl LeadershipTerm {
     /// Whether the leader may switch to this quorum, which must have granted the entire remaining lease. If it has not,
     /// subsequent renewals wait for it.
     pub(crate) fn prepare_quorum_change(&mut self, node: &Node, quorum: Option<&Quorum>, now: Now) -> bool {
-        let covers = |quorum| self.renewals.is_covered_by(node, &self.followers, quorum, now);
-        let may = quorum.is_some_and(|quorum| !node.enforces(Rule::WindowFirst) || covers(quorum));
-        self.followers.next_quorum = quorum.filter(|_| !may).cloned();
-        may
+        let covers_lease = |quorum| self.renewals.is_covered_by(node, &self.followers, quorum, now);
+        let may_switch =
+            quorum.is_some_and(|quorum| !node.enforces(Rule::LeaseBeforeVoterChange) || covers_lease(quorum));
+        self.followers.next_quorum = quorum.filter(|_| !may_switch).cloned();
+        may_switch
     }
 
     pub(crate) fn set_quorum(&mut self, quorum: Quorum) {
@@ -576,9 +589,9 @@ impl LeadershipTerm {
         if !self.is_idle() || self.postponement == Some(Postponement::ActiveRuns) {
             return Ok(());
         }
-        let Some(id) = hand_over::settled_successor(node, succession, self, now) else { return Ok(()) };
-        let why = format!("{id} has a lower ID, has been alive for long enough and has caught up");
-        self.initiate_transfer(node, LeadershipTransfer { successor: Some(id), after_runs: true }, &why)
+        let Some(id) = transfer::settled_successor(node, succession, self, now) else { return Ok(()) };
+        let reason = format!("{id} has a lower ID, has been alive for long enough and has caught up");
+        self.initiate_transfer(node, LeadershipTransfer { successor: Some(id), waits_for_runs: true }, &reason)
     }
 
     /// Transfers leadership to the next candidate. Runs that do not finish in time are interrupted.
@@ -586,42 +599,46 @@ impl LeadershipTerm {
         &mut self,
         node: &mut Node,
         succession: &Succession,
-        why: &str,
+        reason: &str,
     ) -> Result<(), LeadershipLost> {
         let successor = succession.candidates(node).into_iter().find(|id| **id != node.me.id).cloned();
-        self.initiate_transfer(node, LeadershipTransfer { successor, after_runs: false }, why)
+        self.initiate_transfer(node, LeadershipTransfer { successor, waits_for_runs: false }, reason)
     }
 
     fn initiate_transfer(
         &mut self,
         node: &mut Node,
         transfer: LeadershipTransfer,
-        why: &str,
+        reason: &str,
     ) -> Result<(), LeadershipLost> {
-        let LeadershipTransfer { successor, after_runs } = transfer.clone();
+        let LeadershipTransfer { successor, waits_for_runs } = transfer.clone();
         // An immediate transfer replaces one that waits for runs.
-        if self.transfer.as_ref().is_some_and(|present| after_runs || !present.after_runs) {
+        if self.transfer.as_ref().is_some_and(|current| waits_for_runs || !current.waits_for_runs) {
             return Ok(());
         }
         if !self.is_active() {
-            return lost(why);
+            return end_term(reason);
         }
         self.transfer = Some(transfer);
-        node.outputs.event(Event::TransferLeadership { successor, why: why.to_owned(), after_runs });
+        node.outputs.event(Event::TransferLeadership {
+            successor,
+            reason: reason.to_owned(),
+            wait_for_runs: waits_for_runs,
+        });
         Ok(())
     }
 
     /// Gives up a leadership transfer to a lower ID until the postponement is cleared.
     pub(crate) fn postpone_transfer(&mut self, postponement: Option<Postponement>) {
         self.postponement = postponement;
-        let given_up = self.transfer.take_if(|transfer| postponement.is_some() && transfer.after_runs);
-        self.postponed_successor = given_up.and_then(|transfer| transfer.successor);
+        let abandoned = self.transfer.take_if(|transfer| postponement.is_some() && transfer.waits_for_runs);
+        self.postponed_successor = abandoned.and_then(|transfer| transfer.successor);
     }
 
     /// Returns why a leadership transfer to this member is postponed. Active runs delay every successor; the other
     /// reasons apply to one member.
     fn postponement_of(&self, id: &MemberId) -> Option<Postponement> {
         self.postponement
-            .filter(|why| *why == Postponement::ActiveRuns || self.postponed_successor.as_ref() == Some(id))
+            .filter(|reason| *reason == Postponement::ActiveRuns || self.postponed_successor.as_ref() == Some(id))
     }
 }

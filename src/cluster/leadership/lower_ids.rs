@@ -5,7 +5,7 @@ use quorate_proto::message::Voter;
 
 use super::election::Election;
 use super::election::succession::is_ineligible;
-use super::leading::hand_over::{self, Delay, Postponement};
+use super::leading::transfer::{self, Postponement, TransferDelay};
 use super::node::Node;
 use super::voters::{selection, swap};
 use super::{Peer, version, witness};
@@ -23,11 +23,11 @@ const CANNOT_REPLICATE: &str = "cannot replicate";
 pub(super) fn explain(node: &Node, election: &Election, now: Now) -> Option<String> {
     let leader = election.leader.id.as_ref()?;
     let peers = node.peers.iter().take_while(|(id, _)| *id < leader).filter(|(_, it)| it.state == MemberState::Alive);
-    let me = (node.me.id < *leader).then_some((&node.me.id, None));
-    let mut lower: Vec<_> = peers.map(|(id, peer)| (id, Some(peer))).chain(me).collect();
-    lower.order_by_key(|(id, _)| (!witness::may_ever_lead(node, id), *id));
-    let text = |(id, peer)| format!("{id} has a lower ID, but {}", reason(node, election, id, peer, now));
-    let texts: Vec<String> = lower.into_iter().take(EXPLAINED_MAX).map(text).collect();
+    let local_member = (node.me.id < *leader).then_some((&node.me.id, None));
+    let mut lower_members: Vec<_> = peers.map(|(id, peer)| (id, Some(peer))).chain(local_member).collect();
+    lower_members.order_by_key(|(id, _)| (!witness::may_ever_lead(node, id), *id));
+    let describe = |(id, peer)| format!("{id} has a lower ID, but {}", reason(node, election, id, peer, now));
+    let texts: Vec<String> = lower_members.into_iter().take(EXPLAINED_MAX).map(describe).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
@@ -41,17 +41,21 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
     } else if !node.voters().contains(&member) {
         return explain_non_voter(node, election, &member, now);
     } else if let Some((leader_state, peer)) = election.leader_state().zip(peer) {
-        match hand_over::delay(node, &election.succession, leader_state, (id, peer), now) {
-            Some(Delay::Postponed(Postponement::ActiveRuns)) => "is waiting for the leader's active runs to finish",
-            Some(Delay::Postponed(Postponement::SteppedDown)) => "was asked to step down in the last ten minutes",
-            Some(Delay::Postponed(Postponement::Ineligible)) => INELIGIBLE,
-            Some(Delay::Withdrawn) => "has given up the leadership",
-            Some(Delay::ClockDiffers) => "its clock rate differs from the leader's",
-            Some(Delay::CannotReplicate) => CANNOT_REPLICATE,
-            Some(Delay::Settling) => {
+        match transfer::transfer_delay(node, &election.succession, leader_state, (id, peer), now) {
+            Some(TransferDelay::Postponed(Postponement::ActiveRuns)) => {
+                "is waiting for the leader's active runs to finish"
+            }
+            Some(TransferDelay::Postponed(Postponement::SteppedDown)) => {
+                "was asked to step down in the last ten minutes"
+            }
+            Some(TransferDelay::Postponed(Postponement::Ineligible)) => INELIGIBLE,
+            Some(TransferDelay::Withdrawn) => "has given up the leadership",
+            Some(TransferDelay::ClockDiffers) => "its clock rate differs from the leader's",
+            Some(TransferDelay::CannotReplicate) => CANNOT_REPLICATE,
+            Some(TransferDelay::Settling) => {
                 return format!("must first follow this leader for {}", settle_text(node, id, now));
             }
-            Some(Delay::CatchingUp) | None => "is catching up for the leadership transfer",
+            Some(TransferDelay::CatchingUp) | None => "is catching up for the leadership transfer",
         }
     } else if is_ineligible(node, id) {
         INELIGIBLE
@@ -63,15 +67,15 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
 
 /// Explains why a learner has not been promoted to voter.
 fn explain_non_voter(node: &Node, election: &Election, learner: &Voter, now: Now) -> String {
-    let is_older = |id: &MemberId| node.peers.get(id).is_some_and(|peer| !peer.has_autopilot());
+    let is_legacy = |id: &MemberId| node.peers.get(id).is_some_and(|peer| !peer.has_autopilot());
     if node.assessment.failing.contains(&learner.instance) {
         CANNOT_REPLICATE.to_owned()
     } else if node.voters().iter().any(|voter| voter.id == learner.id) {
         "its previous data directory still has the vote".to_owned()
-    } else if node.is_tiebreaker_in_use() {
+    } else if node.uses_consul_witness() {
         "has no vote: a pair with a Consul witness keeps its voters".to_owned()
-    } else if let Some(older) = election.leader.id.iter().chain([&learner.id]).find(|id| is_older(id)) {
-        format!("has no vote until {older} is upgraded")
+    } else if let Some(legacy_member) = election.leader.id.iter().chain([&learner.id]).find(|id| is_legacy(id)) {
+        format!("has no vote until {legacy_member} is upgraded")
     } else if let Some(lowest) = selection::lowest_voter(node).filter(|voter| voter.id < learner.id) {
         format!("has no vote while {}, which is lower still, is a voter", lowest.id)
     } else if swap::pending(node).is_some() {
@@ -84,6 +88,6 @@ fn explain_non_voter(node: &Node, election: &Election, learner: &Voter, now: Now
 /// Formats how long this member must be alive before it can be promoted, noting any extension after failures.
 pub(super) fn settle_text(node: &Node, id: &MemberId, now: Now) -> String {
     let time = node.peers.settle_time(id, node.timing.settle, now.mono);
-    let extended = if time > node.timing.settle { ", extended after repeated failures" } else { "" };
-    format!("{time:?} (`settle`{extended})")
+    let extension_note = if time > node.timing.settle { ", extended after repeated failures" } else { "" };
+    format!("{time:?} (`settle`{extension_note})")
 }

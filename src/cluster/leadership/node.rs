@@ -18,7 +18,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Body, Header, Message, Process, Put, Round, Value};
 use quorate_proto::{BlobHash, BootNonce, Epoch, Seq, WriteVersion};
 
-use self::acceptor::{Acceptor, Refusal};
+use self::acceptor::{Acceptor, Rejection};
 use self::blobs::Blobs;
 use self::disk::Disk;
 use self::outputs::Outputs;
@@ -37,7 +37,7 @@ pub(crate) enum AfterPersist {
     /// The promise of this number is durable.
     Promised(u64),
     /// Send the grant to the claimant.
-    Grant { to: SocketAddr, claimant: Process, epoch: Epoch, round: Round, asked: Duration },
+    Grant { to: SocketAddr, claimant: Process, epoch: Epoch, round: Round, requested_lease: Duration },
     /// The local promise is durable, so the claim may be sent (R4).
     Claim(Epoch),
     /// The batch is durable: acknowledge it.
@@ -47,9 +47,9 @@ pub(crate) enum AfterPersist {
     /// A batch is durable, and needs no acknowledgment.
     Applied { epoch: Epoch, seq: Seq },
     /// The registers of a catch-up are durable.
-    CaughtUp { epoch: Epoch, upto: Seq },
+    CaughtUp { epoch: Epoch, last_seq: Seq },
     /// The leader's batch is durable on its local disk.
-    OwnAck { epoch: Epoch, seq: Seq },
+    LocalAck { epoch: Epoch, seq: Seq },
     /// The accepted proposal is durable: notify the peers.
     Accepted,
     /// The record of the completed bootstrap is durable.
@@ -60,7 +60,7 @@ pub(crate) enum AfterPersist {
 
 /// Settings that determine which agents vote and may become the leader.
 #[derive(Debug, Clone)]
-pub(crate) struct Voting {
+pub(crate) struct VotingConfig {
     pub(crate) mode: LeadershipMode,
     /// The role of this agent.
     pub(crate) role: AgentRole,
@@ -75,7 +75,7 @@ pub(crate) struct Voting {
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) me: Process,
-    pub(crate) voting: Voting,
+    pub(crate) voting: VotingConfig,
     pub(crate) timing: LeaseTiming,
     pub(crate) rules: Rules,
     /// The highest cluster version that this agent announces.
@@ -89,7 +89,7 @@ pub(crate) struct Node {
     /// The known leadership terms, each with the time at which this agent first observed it.
     pub(crate) past_leaders: PastLeaders,
     /// Whether this agent alone is the quorum of a two-voter cluster (K4). Only `election::tiebreaker` changes this.
-    pub(crate) is_alone: bool,
+    pub(crate) is_solo: bool,
     pub(crate) outputs: Outputs,
 }
 
@@ -106,7 +106,13 @@ impl Node {
         let Settings { mode, role, max_voters, replace_after, .. } = *settings;
         Self {
             me: Process { id: durable.id.clone(), instance: durable.instance, boot },
-            voting: Voting { mode, role, max_voters, min_voters: usize::from(settings.expect).max(3), replace_after },
+            voting: VotingConfig {
+                mode,
+                role,
+                max_voters,
+                min_voters: usize::from(settings.expect).max(3),
+                replace_after,
+            },
             timing: settings.timing.lease.clone(),
             rules,
             version: version::announced(settings.version, &durable.registers),
@@ -117,7 +123,7 @@ impl Node {
             assessment: Assessment::default(),
             processes: Processes::default(),
             past_leaders: PastLeaders::default(),
-            is_alone: false,
+            is_solo: false,
             outputs: Outputs::new(last_round),
         }
     }
@@ -137,49 +143,50 @@ impl Node {
     // The disk.
 
     /// Stores changes, and runs the given steps once the changes are on disk.
-    pub(crate) fn persist(&mut self, changes: Vec<Change>, after: Vec<AfterPersist>, now: Now) {
-        let left = self.persist_then(changes, after, now);
-        assert!(left.is_none(), "another component's step may be due immediately, so it needs `persist_then`");
+    pub(crate) fn persist(&mut self, changes: Vec<Change>, next_steps: Vec<AfterPersist>, now: Now) {
+        let unhandled = self.persist_then(changes, next_steps, now);
+        assert!(unhandled.is_none(), "another component's step may be due immediately, so it needs `persist_then`");
     }
 
     /// Like [`Self::persist`], but the caller handles one of the steps. Returns that step if it is due immediately.
     pub(crate) fn persist_then(
         &mut self,
         changes: Vec<Change>,
-        after: Vec<AfterPersist>,
+        next_steps: Vec<AfterPersist>,
         now: Now,
     ) -> Option<AfterPersist> {
-        let (waiting, mut due): (Vec<_>, Vec<_>) = after.into_iter().partition(|after| self.must_wait(after));
+        let (deferred_steps, mut due_steps): (Vec<_>, Vec<_>) =
+            next_steps.into_iter().partition(|next_step| self.must_wait(next_step));
         if !changes.is_empty() {
-            let ticket = self.disk.request(waiting, now);
+            let ticket = self.disk.begin_write(deferred_steps, now);
             self.outputs.push(Output::Persist { ticket, changes });
-        } else if let Some(newest) = self.disk.last_write_steps() {
+        } else if let Some(last_steps) = self.disk.last_write_steps() {
             // There is nothing new to store, but this may be a retry of changes that are not on disk yet.
-            newest.extend(waiting);
+            last_steps.extend(deferred_steps);
         } else {
-            due.extend(waiting);
+            due_steps.extend(deferred_steps);
         }
-        due.into_iter().fold(None, |left, step| self.take_step(step).or(left))
+        due_steps.into_iter().fold(None, |unhandled, step| self.run_step(step).or(unhandled))
     }
 
     /// Whether the step must wait for the disk. Promises and writes must be durable before a message relies on them
     /// (R2, R4), unless the simulator has disabled the rule.
-    fn must_wait(&self, after: &AfterPersist) -> bool {
-        self.enforces(match after {
+    fn must_wait(&self, step: &AfterPersist) -> bool {
+        self.enforces(match step {
             AfterPersist::Promised(_) | AfterPersist::Grant { .. } | AfterPersist::Receipt { .. } => {
                 Rule::PromiseIsDurable
             }
             AfterPersist::Claim(_) => Rule::OwnPromiseFirst,
             AfterPersist::Ack { .. }
             | AfterPersist::Applied { .. }
-            | AfterPersist::OwnAck { .. }
+            | AfterPersist::LocalAck { .. }
             | AfterPersist::CaughtUp { .. } => Rule::WriteIsDurable,
             AfterPersist::Accepted | AfterPersist::Formed | AfterPersist::Replaced => return true,
         })
     }
 
     /// Performs the acceptor's part of a step. Returns the step if another component must continue it.
-    pub(crate) fn take_step(&mut self, step: AfterPersist) -> Option<AfterPersist> {
+    pub(crate) fn run_step(&mut self, step: AfterPersist) -> Option<AfterPersist> {
         match step {
             AfterPersist::Promised(number) => self.acceptor.handle_durable(number),
             AfterPersist::Ack { to, epoch, seq } => {
@@ -188,8 +195,8 @@ impl Node {
             }
             AfterPersist::Receipt { to, epoch, seq } => self.send(to, Body::Ack { epoch, seq }),
             AfterPersist::Applied { epoch, seq } => self.acceptor.handle_applied(epoch, seq),
-            AfterPersist::CaughtUp { epoch, upto } => self.acceptor.handle_caught_up(epoch, upto),
-            AfterPersist::OwnAck { epoch, seq } => {
+            AfterPersist::CaughtUp { epoch, last_seq } => self.acceptor.handle_caught_up(epoch, last_seq),
+            AfterPersist::LocalAck { epoch, seq } => {
                 self.acceptor.handle_applied(epoch, seq);
                 return Some(step);
             }
@@ -212,33 +219,33 @@ impl Node {
     /// Whether the value's blob, if it has one, is stored locally.
     pub(crate) fn has_blob(&self, value: Option<&Value>) -> bool {
         let Some((hash, _)) = value.and_then(Value::blob) else { return true };
-        self.acceptor.durable.blobs.contains(&hash) || !self.enforces(Rule::ContentsFirst)
+        self.acceptor.durable.blobs.contains(&hash) || !self.enforces(Rule::BlobsFirst)
     }
 
     /// Returns the blobs that a batch needs but that are missing locally.
     pub(crate) fn missing_blobs_for_batch(&self, write_version: WriteVersion, entries: &[Put]) -> Vec<(BlobHash, u32)> {
-        let newer =
+        let is_newer =
             |key: &String| self.acceptor.registers().get(key).is_none_or(|(existing, _)| *existing < write_version);
-        let missing = entries.iter().filter(|put| !self.has_blob(put.value.as_ref()) && newer(&put.key));
+        let missing = entries.iter().filter(|put| !self.has_blob(put.value.as_ref()) && is_newer(&put.key));
         missing.filter_map(|put| put.value.as_ref()?.blob()).collect()
     }
 
     /// Returns the blobs that these registers reference but that are missing locally.
     pub(crate) fn missing_blobs(&self, registers: &Registers) -> Vec<(BlobHash, u32)> {
-        let here = &self.acceptor.durable.blobs;
-        registers::blobs(registers).into_iter().filter(|(hash, _)| !here.contains(hash)).collect()
+        let local_blobs = &self.acceptor.durable.blobs;
+        registers::blobs(registers).into_iter().filter(|(hash, _)| !local_blobs.contains(hash)).collect()
     }
 
     /// Requests blobs, unless a request is already in progress.
-    pub(crate) fn request_blobs(&mut self, missing: Vec<(BlobHash, u32)>, from: &[SocketAddr], now: Now) {
-        self.blobs.add_missing(missing, from, now);
+    pub(crate) fn request_blobs(&mut self, missing: Vec<(BlobHash, u32)>, sources: &[SocketAddr], now: Now) {
+        self.blobs.add_missing(missing, sources, now);
         self.fetch_due(now);
     }
 
     /// Sends the blob requests that are due.
     pub(crate) fn fetch_due(&mut self, now: Now) {
-        let others = self.peer_addrs();
-        self.blobs.fetch_due(&others, &mut self.outputs, now);
+        let peer_addrs = self.peer_addrs();
+        self.blobs.fetch_due(&peer_addrs, &mut self.outputs, now);
     }
 
     // Messages.
@@ -257,14 +264,14 @@ impl Node {
         self.outputs.push(Output::Send { to, message });
     }
 
-    pub(crate) fn send_rejection(&mut self, to: SocketAddr, epoch: Epoch, round: Round, refusal: Refusal) {
+    pub(crate) fn send_rejection(&mut self, to: SocketAddr, epoch: Epoch, round: Round, rejection: Rejection) {
         let body = Body::Refuse {
             epoch,
             round,
-            promised: self.acceptor.promised(),
+            promised: self.acceptor.promised_epoch(),
             holder: self.acceptor.holder().map(|p| p.id.clone()),
-            remaining_ms: millis(refusal.remaining),
-            reason: refusal.reason,
+            remaining_ms: millis(rejection.remaining),
+            reason: rejection.reason,
         };
         self.send(to, body);
     }

@@ -11,36 +11,36 @@ use crate::collections::Collect as _;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Quorum {
     sets: Vec<Vec<Voter>>,
-    need: Option<usize>,
+    required_votes: Option<usize>,
 }
 
 impl Quorum {
     /// A majority of one set.
     pub(crate) fn majority(voters: &Voters) -> Self {
-        Self { sets: vec![voters.0.clone()], need: None }
+        Self { sets: vec![voters.0.clone()], required_votes: None }
     }
 
     /// A majority of the old and of the new set.
     pub(crate) fn joint(old: &Voters, new: &Voters) -> Self {
-        Self { sets: vec![old.0.clone(), new.0.clone()], need: None }
+        Self { sets: vec![old.0.clone(), new.0.clone()], required_votes: None }
     }
 
     /// Creates a quorum of any `required_votes` voters. Used by `alive` mode (one voter), and by the simulator to break
     /// the majority rule.
-    pub(crate) fn at_least(voters: &Voters, need: usize) -> Self {
-        Self { sets: vec![voters.0.clone()], need: Some(need) }
+    pub(crate) fn at_least(voters: &Voters, required_votes: usize) -> Self {
+        Self { sets: vec![voters.0.clone()], required_votes: Some(required_votes) }
     }
 
     /// Returns the number of votes required from a voter set of this size.
-    pub(crate) fn needed(&self, size: usize) -> usize {
-        self.need.unwrap_or(size / 2 + 1)
+    pub(crate) fn votes_needed(&self, size: usize) -> usize {
+        self.required_votes.unwrap_or(size / 2 + 1)
     }
 
     /// Whether these members form a quorum of every voter set.
     pub(crate) fn is_met_by(&self, members: &BTreeSet<MemberId>) -> bool {
         self.sets.iter().all(|set| {
-            let here = set.iter().filter(|voter| members.contains(&voter.id)).count();
-            !set.is_empty() && here >= self.needed(set.len())
+            let votes = set.iter().filter(|voter| members.contains(&voter.id)).count();
+            !set.is_empty() && votes >= self.votes_needed(set.len())
         })
     }
 
@@ -66,15 +66,15 @@ impl Quorum {
 
     /// Returns the highest `value` that a quorum of every voter set has reached, or `None` if too few voters have a
     /// value.
-    pub(crate) fn reached_by<T: Ord + Copy>(&self, value: impl Fn(&Voter) -> Option<T>) -> Option<T> {
-        let mut least: Option<T> = None;
+    pub(crate) fn agreed_value<T: Ord + Copy>(&self, value: impl Fn(&Voter) -> Option<T>) -> Option<T> {
+        let mut minimum: Option<T> = None;
         for set in &self.sets {
             let mut values: Vec<T> = set.iter().filter_map(&value).collect();
             values.sort_unstable_by(|a, b| b.cmp(a));
-            let reached = *values.get(self.needed(set.len()).checked_sub(1)?)?;
-            least = Some(least.map_or(reached, |l| l.min(reached)));
+            let quorum_value = *values.get(self.votes_needed(set.len()).checked_sub(1)?)?;
+            minimum = Some(minimum.map_or(quorum_value, |l| l.min(quorum_value)));
         }
-        least
+        minimum
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
             "c" => Some(5),
             _ => None,
         };
-        assert_eq!(quorum.reached_by(value), Some(5));
-        assert_eq!(quorum.reached_by(|v| (v.id.as_str() < "c").then_some(1)), None);
+        assert_eq!(quorum.agreed_value(value), Some(5));
+        assert_eq!(quorum.agreed_value(|v| (v.id.as_str() < "c").then_some(1)), None);
     }
 }

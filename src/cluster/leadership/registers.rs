@@ -34,7 +34,7 @@ pub const VERSION_KEY: &str = "access/cluster-version";
 /// The register that records a voter swap in progress. The prefix keeps earlier releases from encrypting it.
 pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
-pub const FORMER_VOTERS_KEY: &str = "access/former-voters";
+pub const PREVIOUS_VOTERS_KEY: &str = "access/former-voters";
 
 /// The maximum number of keys, including tombstones. That many use about 10 MB of memory.
 const KEYS_MAX: usize = 100_000;
@@ -72,9 +72,9 @@ fn hash_entry(hasher: &mut blake3::Hasher, key: &str, write_version: WriteVersio
 }
 
 fn truncated_hash<const N: usize>(hasher: &blake3::Hasher) -> [u8; N] {
-    let mut short = [0; N];
-    short.copy_from_slice(&hasher.finalize().as_bytes()[..N]);
-    short
+    let mut truncated = [0; N];
+    truncated.copy_from_slice(&hasher.finalize().as_bytes()[..N]);
+    truncated
 }
 
 fn bucket(key: &str) -> usize {
@@ -100,17 +100,19 @@ pub(crate) fn bucket_hashes(registers: &Registers) -> Vec<[u8; 12]> {
 
 /// Substitutes the sender's hashes for the buckets that were already received, so that older agents, which ignore the
 /// cursor, do not resend them.
-pub(crate) fn with_received_buckets(mut have: Vec<[u8; 12]>, received: &Registers) -> Vec<[u8; 12]> {
-    let empty = truncated_hash(&blake3::Hasher::new());
-    for (ours, theirs) in have.iter_mut().zip(bucket_hashes(received)).filter(|(_, theirs)| *theirs != empty) {
-        *ours = theirs;
+pub(crate) fn with_received_buckets(mut hashes: Vec<[u8; 12]>, received: &Registers) -> Vec<[u8; 12]> {
+    let empty_hash = truncated_hash(&blake3::Hasher::new());
+    for (local_hash, received_hash) in
+        hashes.iter_mut().zip(bucket_hashes(received)).filter(|(_, received_hash)| *received_hash != empty_hash)
+    {
+        *local_hash = received_hash;
     }
-    have
+    hashes
 }
 
 /// Appends a pagination cursor to the bucket hashes, so that the response starts at bucket `first_bucket`.
-pub(crate) fn with_cursor(mut index: Vec<[u8; 12]>, first: u8) -> Vec<[u8; 12]> {
-    index.extend((first > 0).then_some([first; 12]));
+pub(crate) fn with_cursor(mut index: Vec<[u8; 12]>, first_bucket: u8) -> Vec<[u8; 12]> {
+    index.extend((first_bucket > 0).then_some([first_bucket; 12]));
     index
 }
 
@@ -123,23 +125,27 @@ pub(crate) fn next_bucket(response: &[Register]) -> u8 {
 fn hash_buckets(registers: &Registers, buckets: impl Iterator<Item = usize>) -> Vec<[u8; 12]> {
     // A hasher has 2 kB, and most buckets of a small cluster are empty.
     let mut hashers: Vec<Option<Box<blake3::Hasher>>> = vec![None; BUCKETS];
-    for ((key, (write_version, _)), at) in registers.iter().zip(buckets) {
-        hash_entry(hashers[at].get_or_insert_default(), key, *write_version);
+    for ((key, (write_version, _)), bucket_index) in registers.iter().zip(buckets) {
+        hash_entry(hashers[bucket_index].get_or_insert_default(), key, *write_version);
     }
-    let empty = truncated_hash(&blake3::Hasher::new());
-    hashers.iter().map(|hasher| hasher.as_deref().map_or(empty, truncated_hash)).collect()
+    let empty_hash = truncated_hash(&blake3::Hasher::new());
+    hashers.iter().map(|hasher| hasher.as_deref().map_or(empty_hash, truncated_hash)).collect()
 }
 
 /// Returns the registers of the buckets that differ from `peer_hashes`, in bucket order from its cursor: as many whole
 /// buckets as fit into `bytes_max`, and at least one. Also returns whether no further bucket differs.
-pub(crate) fn differing_registers(registers: &Registers, have: &[[u8; 12]], bytes_max: usize) -> (Vec<Register>, bool) {
-    let first = have.get(BUCKETS).map_or(0, |cursor| usize::from(cursor[0]));
-    let of_keys: Vec<usize> = registers.keys().map(|key| bucket(key)).collect();
-    let ours = hash_buckets(registers, of_keys.iter().copied());
+pub(crate) fn differing_registers(
+    registers: &Registers,
+    peer_hashes: &[[u8; 12]],
+    bytes_max: usize,
+) -> (Vec<Register>, bool) {
+    let first_bucket = peer_hashes.get(BUCKETS).map_or(0, |cursor| usize::from(cursor[0]));
+    let key_buckets: Vec<usize> = registers.keys().map(|key| bucket(key)).collect();
+    let local_hashes = hash_buckets(registers, key_buckets.iter().copied());
     let mut buckets: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-    for ((key, (stamp, value)), at) in registers.iter().zip(of_keys) {
-        if at >= first && have.get(at) != Some(&ours[at]) {
-            buckets.entry(at).or_default().push((key, *stamp, value.as_ref()));
+    for ((key, (write_version, value)), bucket_index) in registers.iter().zip(key_buckets) {
+        if bucket_index >= first_bucket && peer_hashes.get(bucket_index) != Some(&local_hashes[bucket_index]) {
+            buckets.entry(bucket_index).or_default().push((key, *write_version, value.as_ref()));
         }
     }
     let mut response = Vec::new();
@@ -150,8 +156,8 @@ pub(crate) fn differing_registers(registers: &Registers, have: &[[u8; 12]], byte
             return (response, false);
         }
         bytes += size;
-        for (key, stamp, value) in bucket {
-            response.push(Register { key: key.clone(), stamp, value: value.cloned() });
+        for (key, write_version, value) in bucket {
+            response.push(Register { key: key.clone(), version: write_version, value: value.cloned() });
         }
     }
     (response, true)
@@ -210,14 +216,17 @@ pub(crate) fn voters(registers: &Registers, rules: Rules) -> Option<(WriteVersio
     let (voters, watermark) = decode_voters(value.as_ref()?.inline()?).ok()?;
     let readable = watermark == TombstoneWatermark::default()
         || rules.supports_watermark()
-        || !rules.enforces(Rule::HorizonWithVoters);
+        || !rules.enforces(Rule::WatermarkWithVoters);
     readable.then_some((*write_version, voters, watermark))
 }
 
 /// Deletes merged registers at or below the latest tombstone watermark, so that deleted keys cannot reappear (R22).
 pub(crate) fn delete_below_watermark(merged: &mut Registers, rules: Rules) {
-    let watermark = voters(merged, rules).map_or(WriteVersion::default(), |(_, _, watermark)| watermark.upto);
-    if watermark == WriteVersion::default() || !rules.supports_watermark() || !rules.enforces(Rule::BelowIsDeleted) {
+    let watermark = voters(merged, rules).map_or(WriteVersion::default(), |(_, _, watermark)| watermark.obsolete_up_to);
+    if watermark == WriteVersion::default()
+        || !rules.supports_watermark()
+        || !rules.enforces(Rule::DeleteBelowWatermark)
+    {
         return;
     }
     for (key, (write_version, value)) in merged {
@@ -231,19 +240,19 @@ pub(crate) fn delete_below_watermark(merged: &mut Registers, rules: Rules) {
 /// version stay together: their batch may be uncommitted, and a failed recovery must not leave half of it on a voter
 /// (R9).
 pub(crate) fn batches(registers: Registers, batch_bytes: usize) -> Vec<Vec<Put>> {
-    let mut by_stamp: BTreeMap<WriteVersion, Vec<Put>> = BTreeMap::new();
+    let mut by_version: BTreeMap<WriteVersion, Vec<Put>> = BTreeMap::new();
     for (key, (write_version, value)) in registers {
-        by_stamp.entry(write_version).or_default().push(Put { key, value });
+        by_version.entry(write_version).or_default().push(Put { key, value });
     }
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for together in by_stamp.into_values() {
-        let size = estimated_batch_size(&together);
+    for group in by_version.into_values() {
+        let size = estimated_batch_size(&group);
         if bytes + size > batch_bytes && bytes > 0 {
             batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }
         bytes += size;
-        batch.extend(together);
+        batch.extend(group);
     }
     batches.push(batch);
     batches

@@ -1,21 +1,21 @@
 //! Replication: a member stores its leader's batches, and [`pull`]s what it has missed. The leader's side is [`writes`]
-//! and [`forgetting`]. In a large cluster, most members get their batches from a [`relay`].
+//! and [`tombstones`]. In a large cluster, most members get their batches from a [`relay`].
 //!
 //! A register that references a blob is accepted only once the blob is on the local disk. Until then, the message is
 //! buffered: a write is not acknowledged, and a catch-up does not finish. A majority that stores a register therefore
 //! always has its blob too (I4, I5).
 
-pub(super) mod forgetting;
 mod pull;
 pub(super) mod recovery_parts;
 pub(super) mod relay;
+pub(super) mod tombstones;
 pub(super) mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Process, Put, RefuseReason, Register, Round, Value};
+use quorate_proto::message::{Body, Process, Put, Register, RejectReason, Round, Value};
 use quorate_proto::{BlobHash, Epoch, Seq, WriteVersion};
 
 use self::pull::{LargeResponses, PendingPull};
@@ -23,7 +23,7 @@ use self::recovery_parts::ReceivedParts;
 use self::relay::Relay;
 use super::election::window::millis;
 use super::election::{Election, Role};
-use super::node::acceptor::Refusal;
+use super::node::acceptor::Rejection;
 use super::node::{AfterPersist, Node};
 use super::{Output, registers};
 use crate::Now;
@@ -31,7 +31,7 @@ use crate::collections::Collect as _;
 
 /// The maximum number of writes that wait for blobs. Further writes are dropped: the leader retries them, or this
 /// member catches up later.
-const HELD_MAX: usize = 256;
+const BUFFERED_WRITES_MAX: usize = 256;
 
 /// A received batch.
 #[derive(Debug, Clone, Hash)]
@@ -54,7 +54,7 @@ struct CatchUpPage {
     /// The last batch that the leader had committed at the time of the request.
     upto: Seq,
     /// The hash bucket at which the next page starts, or `None` if this is the last page.
-    next: Option<u8>,
+    next_bucket: Option<u8>,
     /// Whether the whole response fits in this page.
     is_only_page: bool,
     /// The last batch that is known to be committed.
@@ -66,9 +66,9 @@ struct CatchUpPage {
 #[derive(Debug, Clone, Hash, Default)]
 pub(crate) struct Replication {
     /// The batches that are waiting for blobs.
-    writes: BTreeMap<(Epoch, Seq), Batch>,
+    buffered_writes: BTreeMap<(Epoch, Seq), Batch>,
     /// A catch-up response that is waiting for blobs or a commit.
-    values: Option<CatchUpPage>,
+    buffered_page: Option<CatchUpPage>,
     /// The last catch-up request that this agent sent as a follower.
     pending_pull: Option<PendingPull>,
     large_responses: LargeResponses,
@@ -101,14 +101,14 @@ impl Replication {
             if applied < committed {
                 self.pull_from_leader(node, addr, from, epoch, committed, now);
             }
-        } else if epoch < node.acceptor.promised() {
+        } else if epoch < node.acceptor.promised_epoch() {
             node.send_rejection(
                 addr,
                 epoch,
                 round,
-                Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO },
+                Rejection { reason: RejectReason::Promised, remaining: Duration::ZERO },
             );
-        } else if node.acceptor.holder() != Some(from) || epoch > node.acceptor.promised() {
+        } else if node.acceptor.holder() != Some(from) || epoch > node.acceptor.promised_epoch() {
             self.pull_from_leader(node, addr, from, epoch, committed, now);
         }
     }
@@ -124,17 +124,17 @@ impl Replication {
         now: Now,
     ) {
         let Some(addr) = node.peers.get(&leader.id).map(|peer| peer.addr) else { return };
-        if !election.observe_leader(node, addr, leader, epoch, now) || epoch < node.acceptor.promised() {
+        if !election.observe_leader(node, addr, leader, epoch, now) || epoch < node.acceptor.promised_epoch() {
             return;
         }
-        let pulls = if node.acceptor.has_durable_promise_to(epoch, leader) {
+        let should_pull = if node.acceptor.has_durable_promise_to(epoch, leader) {
             election.renew_grant(node, now);
             self.store_committed_values(node, election, epoch, committed, now);
             self.relay.is_lagging(node, epoch, committed, now)
         } else {
-            node.acceptor.holder() != Some(leader) || epoch > node.acceptor.promised()
+            node.acceptor.holder() != Some(leader) || epoch > node.acceptor.promised_epoch()
         };
-        if pulls {
+        if should_pull {
             self.pull_from_leader(node, addr, leader, epoch, committed, now);
         }
     }
@@ -148,18 +148,18 @@ impl Replication {
             return; // Neither stored nor rejected: the leader retries, or this member catches up.
         }
         let missing = node.missing_blobs_for_batch(WriteVersion { epoch, seq }, entries);
-        if epoch >= node.acceptor.promised() && !missing.is_empty() {
-            if self.writes.len() < HELD_MAX || self.writes.contains_key(&(epoch, seq)) {
-                self.writes.insert((epoch, seq), batch);
+        if epoch >= node.acceptor.promised_epoch() && !missing.is_empty() {
+            if self.buffered_writes.len() < BUFFERED_WRITES_MAX || self.buffered_writes.contains_key(&(epoch, seq)) {
+                self.buffered_writes.insert((epoch, seq), batch);
                 node.request_blobs(missing, &[addr], now);
             }
             return;
         }
         match self.recovery_parts.accept(node, &batch) {
-            Ok((changes, mut after)) => {
+            Ok((changes, mut after_persist)) => {
                 election.yield_to(node, epoch, now);
-                after.insert(0, node.promise_persisted_step());
-                node.persist(changes, after, now);
+                after_persist.insert(0, node.promise_persisted_step());
+                node.persist(changes, after_persist, now);
                 if !is_relayed {
                     let make_body =
                         || Body::RelayedWrite { leader: leader.clone(), epoch, seq, entries: entries.clone() };
@@ -167,7 +167,7 @@ impl Replication {
                 }
             }
             Err(_) if is_relayed => {}
-            Err(refusal) => node.send_rejection(addr, epoch, Round(0), refusal),
+            Err(rejection) => node.send_rejection(addr, epoch, Round(0), rejection),
         }
     }
 
@@ -175,28 +175,29 @@ impl Replication {
     ///
     /// Storing a response in pieces may split a batch (R9). That is harmless only if a majority has the whole batch, so
     /// registers are also buffered until their batch is committed.
-    fn store_values(&mut self, node: &mut Node, election: &mut Election, mut values: CatchUpPage, now: Now) {
-        let all = std::mem::take(&mut values.registers);
-        let newer =
-            |r: &Register| node.acceptor.registers().get(&r.key).is_none_or(|(existing, _)| *existing < r.stamp);
-        let is_missing_blob = |r: &Register| !node.has_blob(r.value.as_ref()) && newer(r);
+    fn store_page(&mut self, node: &mut Node, election: &mut Election, mut page: CatchUpPage, now: Now) {
+        let received = std::mem::take(&mut page.registers);
+        let is_newer =
+            |r: &Register| node.acceptor.registers().get(&r.key).is_none_or(|(existing, _)| *existing < r.version);
+        let is_missing_blob = |r: &Register| !node.has_blob(r.value.as_ref()) && is_newer(r);
         let missing: Vec<_> =
-            all.iter().filter(|r| is_missing_blob(r)).filter_map(|r| r.value.as_ref()?.blob()).collect();
-        let committed = WriteVersion { epoch: values.epoch, seq: values.committed };
-        let may_split = |r: &Register| (!values.is_only_page || !missing.is_empty()) && r.stamp > committed && newer(r);
-        let (waiting, ready): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| is_missing_blob(r) || may_split(r));
-        let CatchUpPage { addr, ref from, epoch, upto, next, .. } = values;
+            received.iter().filter(|r| is_missing_blob(r)).filter_map(|r| r.value.as_ref()?.blob()).collect();
+        let committed = WriteVersion { epoch: page.epoch, seq: page.committed };
+        let may_split =
+            |r: &Register| (!page.is_only_page || !missing.is_empty()) && r.version > committed && is_newer(r);
+        let (waiting, ready): (Vec<_>, Vec<_>) = received.into_iter().partition(|r| is_missing_blob(r) || may_split(r));
+        let CatchUpPage { addr, ref from, epoch, upto: last_seq, next_bucket, .. } = page;
         let Ok(changes) = node.acceptor.catch_up(epoch, ready, from) else { return };
         election.yield_to(node, epoch, now);
-        let mut after = vec![node.promise_persisted_step()];
-        if waiting.is_empty() && next.is_none() {
-            after.push(AfterPersist::CaughtUp { epoch, upto });
+        let mut after_persist = vec![node.promise_persisted_step()];
+        if waiting.is_empty() && next_bucket.is_none() {
+            after_persist.push(AfterPersist::CaughtUp { epoch, last_seq });
         }
-        node.persist(changes, after, now);
+        node.persist(changes, after_persist, now);
         if waiting.is_empty() {
-            self.pull_next_page(node, values, now);
+            self.pull_next_page(node, page, now);
         } else {
-            self.values = Some(CatchUpPage { registers: waiting, ..values });
+            self.buffered_page = Some(CatchUpPage { registers: waiting, ..page });
             node.request_blobs(missing, &[addr], now);
         }
     }
@@ -211,9 +212,9 @@ impl Replication {
         now: Now,
     ) {
         let has_space = !node.disk.is_full();
-        let waits = |held: &mut CatchUpPage| has_space && held.epoch == epoch && held.committed < committed;
-        if let Some(held) = self.values.take_if(waits) {
-            self.store_values(node, election, CatchUpPage { committed, ..held }, now);
+        let is_ready = |page: &mut CatchUpPage| has_space && page.epoch == epoch && page.committed < committed;
+        if let Some(page) = self.buffered_page.take_if(is_ready) {
+            self.store_page(node, election, CatchUpPage { committed, ..page }, now);
         }
     }
 
@@ -221,16 +222,21 @@ impl Replication {
     pub(crate) fn handle_blob(&mut self, node: &mut Node, election: &mut Election, hash: BlobHash, now: Now) {
         node.acceptor.durable.blobs.insert(hash);
         node.blobs.record_arrival(hash, now);
-        let names = |put: &Put| put.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
-        let ready: Vec<(Epoch, Seq)> =
-            self.writes.iter().filter(|(_, w)| w.entries.iter().any(names)).map(|(at, _)| *at).collect();
-        for at in ready {
-            if let Some(batch) = self.writes.remove(&at) {
+        let references_blob =
+            |put: &Put| put.value.as_ref().and_then(Value::blob).is_some_and(|(blob_hash, _)| blob_hash == hash);
+        let ready: Vec<(Epoch, Seq)> = self
+            .buffered_writes
+            .iter()
+            .filter(|(_, w)| w.entries.iter().any(references_blob))
+            .map(|(batch_id, _)| *batch_id)
+            .collect();
+        for batch_id in ready {
+            if let Some(batch) = self.buffered_writes.remove(&batch_id) {
                 self.handle_write(node, election, batch, now);
             }
         }
-        if let Some(held) = self.values.take() {
-            self.store_values(node, election, held, now);
+        if let Some(page) = self.buffered_page.take() {
+            self.store_page(node, election, page, now);
         }
     }
 
@@ -240,32 +246,37 @@ impl Replication {
         node: &mut Node,
         hash: BlobHash,
         from: SocketAddr,
-        gone: bool,
+        not_found: bool,
         now: Now,
     ) {
         let named = |r: &Register| r.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
-        if gone && self.values.as_ref().is_some_and(|held| held.addr == from && held.registers.iter().any(named)) {
+        if not_found
+            && self.buffered_page.as_ref().is_some_and(|page| page.addr == from && page.registers.iter().any(named))
+        {
             // The leader has since replaced that value. The new one is requested at the next renewal.
-            self.values = None;
+            self.buffered_page = None;
         }
-        let others = node.peer_addrs();
-        node.blobs.record_failure(hash, &others, node.timing.retry, now);
+        let peer_addrs = node.peer_addrs();
+        node.blobs.record_failure(hash, &peer_addrs, node.timing.retry, now);
     }
 
     /// Retries missing blobs, and deletes unused ones.
     pub(crate) fn advance(&mut self, node: &mut Node, role: &Role, now: Now) {
         self.recovery_parts.drop_outdated(node);
-        for hash in node.acceptor.take_replaced() {
+        for hash in node.acceptor.take_replaced_blobs() {
             node.blobs.mark_unreferenced(hash, now);
         }
         if node.blobs.poll_timeout().is_none_or(|(at, _)| now.mono < at) {
             return;
         }
-        let promised = node.acceptor.promised();
-        self.writes.retain(|(epoch, _), _| *epoch >= promised);
-        self.values.take_if(|held| held.epoch < promised);
-        let kept = registers::blobs(node.acceptor.registers()).into_iter().map(|(hash, _)| hash).collect_set();
-        for hash in node.blobs.sweep(&kept, &self.in_flight_blobs(role), node.disk.oldest_pending_since(), now) {
+        let promised = node.acceptor.promised_epoch();
+        self.buffered_writes.retain(|(epoch, _), _| *epoch >= promised);
+        self.buffered_page.take_if(|page| page.epoch < promised);
+        let referenced_blobs =
+            registers::blobs(node.acceptor.registers()).into_iter().map(|(hash, _)| hash).collect_set();
+        for hash in
+            node.blobs.sweep(&referenced_blobs, &self.in_flight_blobs(role), node.disk.oldest_pending_since(), now)
+        {
             if node.acceptor.durable.blobs.remove(&hash) {
                 node.outputs.push(Output::DropBlob { hash });
             }
@@ -275,19 +286,19 @@ impl Replication {
 
     /// Returns the blobs that buffered messages, pending writes or a claim reference before a local register does.
     fn in_flight_blobs(&self, role: &Role) -> BTreeSet<BlobHash> {
-        let held = self.writes.values().flat_map(|w| &w.entries).chain(self.recovery_parts.puts());
+        let buffered_puts = self.buffered_writes.values().flat_map(|w| &w.entries).chain(self.recovery_parts.puts());
         let pending = match role {
             Role::Leading(leader_state) => leader_state.writes().pending_puts().collect(),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => Vec::new(),
         };
-        let puts = held.chain(pending).filter_map(|put| put.value.as_ref()?.blob());
-        let values = self.values.iter().flat_map(|held| &held.registers);
+        let puts = buffered_puts.chain(pending).filter_map(|put| put.value.as_ref()?.blob());
+        let values = self.buffered_page.iter().flat_map(|page| &page.registers);
         let values = values.filter_map(|register| register.value.as_ref()?.blob());
-        let claimed = match role {
+        let claim_blobs = match role {
             Role::Claiming(claiming) => registers::blobs(&claiming.merged),
             Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => BTreeSet::new(),
         };
-        puts.chain(values).chain(claimed).map(|(hash, _)| hash).collect_set()
+        puts.chain(values).chain(claim_blobs).map(|(hash, _)| hash).collect_set()
     }
 }
 

@@ -41,13 +41,13 @@ pub struct Restore {
     /// A random number that is part of the staged registers' keys.
     pub id: u64,
     /// The number of staged registers.
-    pub staged: u64,
+    pub staged_count: u64,
     /// No leader acts under a lower epoch.
     pub epoch: Epoch,
     /// The keys and slash-terminated prefixes whose current values are retained.
-    pub kept: Vec<String>,
+    pub retained_keys: Vec<String>,
     /// The clusters that this one replaces, the newest first.
-    pub lost: Vec<LostCluster>,
+    pub lost_clusters: Vec<LostCluster>,
 }
 
 /// A cluster whose snapshot another cluster has restored.
@@ -69,11 +69,12 @@ impl Restore {
         Some((*write_version, codec::decode_frame(value.as_ref()?.inline()?).ok()?))
     }
 
-    fn keeps(&self, key: &str) -> bool {
-        let is_listed = |kept: &String| if kept.ends_with('/') { key.starts_with(kept) } else { key == kept };
+    fn retains(&self, key: &str) -> bool {
+        let is_listed =
+            |pattern: &String| if pattern.ends_with('/') { key.starts_with(pattern) } else { key == pattern };
         [VOTERS_KEY, TIEBREAKER_KEY, VERSION_KEY, PENDING_KEY, DONE_KEY].contains(&key)
             || key.starts_with(STAGED_PREFIX)
-            || self.kept.iter().any(is_listed)
+            || self.retained_keys.iter().any(is_listed)
     }
 }
 
@@ -87,8 +88,8 @@ fn with_prefix<'a>(
     registers: &'a Registers,
     prefix: &'a str,
 ) -> impl Iterator<Item = (&'a String, WriteVersion, &'a Value)> {
-    let found = registers.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix));
-    found.filter_map(|(key, (write_version, value))| Some((key, *write_version, value.as_ref()?)))
+    let entries = registers.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix));
+    entries.filter_map(|(key, (write_version, value))| Some((key, *write_version, value.as_ref()?)))
 }
 
 /// Moves the staged registers of a pending restore into place, and deletes keys that are not in the snapshot (S2). This
@@ -99,18 +100,18 @@ fn with_prefix<'a>(
 pub fn complete(registers: &mut Registers) {
     let Some((restore, staged)) = Restore::read(registers, PENDING_KEY).and_then(|(_, restore)| {
         let prefix = staged_key(restore.id, "");
-        let moved = |(key, write_version, value): (&String, WriteVersion, &Value)| {
+        let unstage = |(key, write_version, value): (&String, WriteVersion, &Value)| {
             (key[prefix.len()..].to_owned(), (write_version, Some(value.clone())))
         };
-        let staged: Registers = with_prefix(registers, &prefix).map(moved).collect_map();
-        (staged.len() as u64 == restore.staged).then_some((restore, staged))
+        let staged: Registers = with_prefix(registers, &prefix).map(unstage).collect_map();
+        (staged.len() as u64 == restore.staged_count).then_some((restore, staged))
     }) else {
         if registers.contains_key(PENDING_KEY) || with_prefix(registers, STAGED_PREFIX).next().is_some() {
             registers.entry(PENDING_KEY.to_owned()).or_default().1 = None;
         }
         return;
     };
-    for (_, (_, value)) in registers.iter_mut().filter(|(key, _)| !restore.keeps(key)) {
+    for (_, (_, value)) in registers.iter_mut().filter(|(key, _)| !restore.retains(key)) {
         *value = None;
     }
     for (key, register) in staged {
@@ -122,22 +123,26 @@ pub fn complete(registers: &mut Registers) {
 
 /// Whether the merged registers contain a restore that needs a higher epoch, which the next claim then uses (S2).
 pub(crate) fn needs_higher_epoch(node: &mut Node, epoch: Epoch, merged: &Registers) -> bool {
-    let needed = Restore::read(merged, PENDING_KEY).map(|(_, restore)| restore.epoch);
-    needed.filter(|needed| *needed > epoch).inspect(|needed| node.acceptor.observe_restore_epoch(*needed)).is_some()
+    let required_epoch = Restore::read(merged, PENDING_KEY).map(|(_, restore)| restore.epoch);
+    required_epoch
+        .filter(|required_epoch| *required_epoch > epoch)
+        .inspect(|required_epoch| node.acceptor.observe_restore_epoch(*required_epoch))
+        .is_some()
 }
 
 /// Returns the batch that marks a pending restore as complete, so that no later leader repeats it (S3).
-pub(crate) fn completion(node: &Node) -> Option<Vec<Put>> {
+pub(crate) fn completion_batch(node: &Node) -> Option<Vec<Put>> {
     let (_, restore) = node.acceptor.pending_restore()?;
-    let done = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::Inline) };
-    Some(vec![done, Put { key: PENDING_KEY.to_owned(), value: None }])
+    let done_marker = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::Inline) };
+    Some(vec![done_marker, Put { key: PENDING_KEY.to_owned(), value: None }])
 }
 
 /// Returns the batches that delete the staged registers (S4).
-pub(crate) fn clean_up(node: &Node) -> Vec<Vec<Put>> {
+pub(crate) fn cleanup_batches(node: &Node) -> Vec<Vec<Put>> {
     let staged = with_prefix(node.acceptor.registers(), STAGED_PREFIX);
-    let deleted: Registers = staged.map(|(key, write_version, _)| (key.clone(), (write_version, None))).collect_map();
-    if deleted.is_empty() { Vec::new() } else { registers::batches(deleted, node.rules.batch_bytes()) }
+    let tombstones: Registers =
+        staged.map(|(key, write_version, _)| (key.clone(), (write_version, None))).collect_map();
+    if tombstones.is_empty() { Vec::new() } else { registers::batches(tombstones, node.rules.batch_bytes()) }
 }
 
 #[cfg(test)]

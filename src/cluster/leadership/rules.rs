@@ -5,7 +5,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Rule {
     /// An agent accepts a register, or becomes the leader, only once it has the referenced blobs (R2, R8).
-    ContentsFirst,
+    BlobsFirst,
     /// A voter promises each epoch to only one claimant (R1).
     OneClaimantPerEpoch,
     /// A promise is made to a process, so a restarted agent waits for its previous process's lease (R1).
@@ -15,13 +15,13 @@ pub enum Rule {
     /// A write is on disk before it is acknowledged (R2).
     WriteIsDurable,
     /// A voter rejects writes from an older epoch (R3).
-    StaleEpochIsRefused,
+    RejectStaleEpoch,
     /// The claimant's own promise is on disk before it claims (R4).
     OwnPromiseFirst,
     /// An epoch is claimed only if a majority would grant it (R5).
     PreClaimFirst,
     /// An abandoned claim is never acted on (docs/protocol.md, "Giving up a claim").
-    GivenUpIsOver,
+    DropAbandonedClaim,
     /// A new leader merges the registers of the granting quorum (R8).
     MergeOverQuorum,
     /// A new leader writes the merged registers back before it acts (R8).
@@ -31,7 +31,7 @@ pub enum Rule {
     /// A restarted voter waits for the leases that it granted to expire (R12).
     QuietPeriod,
     /// A holder measures its lease from before it sent the request (R13).
-    CountFromSending,
+    LeaseFromSendTime,
     /// A holder shortens its lease to allow for clock rate differences (R13).
     RateMargin,
     /// The latest voter set seen decides a claim (R7, R17).
@@ -39,55 +39,55 @@ pub enum Rule {
     /// The voter set changes by one voter at a time (R18).
     OneVoterAtATime,
     /// Members must have the data before a voter change relies on them (R19).
-    StateFirst,
+    CatchUpBeforeVoterChange,
     /// Majorities of both voter sets have granted the entire remaining lease before the voters change (R13, R18).
-    WindowFirst,
+    LeaseBeforeVoterChange,
     /// An agent accepts only a bootstrap proposal that includes all of its seeds (F3).
     SeedsInProposal,
     /// Bootstrap requires all initial voters, not just a majority (F4).
-    AllFounders,
+    UnanimousBootstrap,
     /// Stale copies of a data directory, and duplicate processes on one, are rejected (docs/protocol.md, "Special
     /// cases").
-    OldCopies,
+    RejectStaleCopies,
     /// Candidates do not wait for a leader that stopped renewing, regardless of its gossip state. This is for speed,
     /// not safety.
     SkipSilentLeader,
     /// Registers at or below the tombstone watermark are treated as deleted, even if an agent still has them (R22).
-    BelowIsDeleted,
+    DeleteBelowWatermark,
     /// All live registers are rewritten above a watermark before it is written (R22).
     RewriteFirst,
     /// Tombstones are collected only once a majority stores the watermark (R22).
-    HorizonFirst,
+    WatermarkFirst,
     /// Numbers that no correct member can reach are rejected (R5).
-    NumbersAreChecked,
+    RejectImplausibleNumbers,
     /// An agent without watermark support cannot decode a voter set that has one, and so cannot become the leader
     /// (R22).
-    HorizonWithVoters,
+    WatermarkWithVoters,
     /// A witness never becomes the leader, and no agent waits for it to claim.
     WitnessNeverLeads,
     /// A witness persists what it acknowledges, like any other voter.
-    WitnessKeeps,
+    WitnessPersists,
     /// Changing the Consul witness to list only one voter does not override a lease granted to the other (K2).
-    TakeWaits,
+    SoloWaitsForLease,
     /// Only a voter that the Consul witness lists may remove the other voter from it (K3).
-    NamedTakes,
+    SoloRequiresListing,
     /// A voter stops acting as a quorum of one when the witness lists both voters, or when it follows another leader
     /// (K4).
-    AloneEnds,
+    ExitSoloMode,
     /// The Consul witness lists both voters only after the other voter has all data (K5).
-    CopyFirst,
+    CatchUpBeforeListing,
     /// The other voter must have responded after the read whose index the change uses (K5).
-    ReadFirst,
+    ResponseAfterRead,
     /// A change with an unknown outcome is not treated as successful (K1).
     OutcomeIsKnown,
     /// A record is recreated only under a new generation (K8).
-    OneRegister,
+    RecreateWithNewGeneration,
     /// The cluster stores a version, and an older agent cannot become the leader (V1 to V3).
     ClusterVersion,
     /// Registers from before the last complete recovery are treated as deleted (R23).
     NoLeftovers,
     /// A member stores all parts of a recovery in one transaction (R24).
-    WholeRecovery,
+    AtomicRecovery,
 }
 
 /// The number of tombstones that triggers garbage collection: about 400 KB.
@@ -102,16 +102,16 @@ const NEAR_LEARNERS: usize = 8;
 pub struct Rules {
     /// One bit for each rule.
     #[cfg(feature = "testing")]
-    removed: u64,
+    disabled_rules: u64,
     /// Whether to use small limits: few tombstones are retained, and batches have one key each.
     #[cfg(feature = "testing")]
-    small: bool,
+    small_limits: bool,
     /// Whether the leader serves only two learners directly, so that a small cluster has relays.
     #[cfg(feature = "testing")]
-    crowded: bool,
+    force_relays: bool,
     /// Whether the agent behaves like older versions without tombstone watermarks.
     #[cfg(feature = "testing")]
-    older: bool,
+    lacks_watermark: bool,
 }
 
 impl Rules {
@@ -125,36 +125,36 @@ impl Rules {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn and_without(self, rule: Rule) -> Self {
-        Self { removed: self.removed | (1 << rule as u32), ..self }
+        Self { disabled_rules: self.disabled_rules | (1 << rule as u32), ..self }
     }
 
     /// Uses small limits, so that tombstones are collected early, a recovery takes many batches, and catching up takes
     /// many responses.
     #[cfg(feature = "testing")]
     #[must_use]
-    pub fn small(self) -> Self {
-        Self { small: true, ..self }
+    pub fn with_small_limits(self) -> Self {
+        Self { small_limits: true, ..self }
     }
 
     /// Enables relays in a small cluster.
     #[cfg(feature = "testing")]
     #[must_use]
-    pub fn crowded(self) -> Self {
-        Self { crowded: true, ..self }
+    pub fn with_relays(self) -> Self {
+        Self { force_relays: true, ..self }
     }
 
     /// Emulates the previous version, which has no tombstone watermark.
     #[cfg(feature = "testing")]
     #[must_use]
-    pub fn older(self) -> Self {
-        Self { older: true, ..self }
+    pub fn without_watermark(self) -> Self {
+        Self { lacks_watermark: true, ..self }
     }
 
     /// Whether this agent supports tombstone watermarks. Always `true` in production builds.
     #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
     pub(crate) fn supports_watermark(self) -> bool {
         #[cfg(feature = "testing")]
-        return !self.older;
+        return !self.lacks_watermark;
         #[cfg(not(feature = "testing"))]
         true
     }
@@ -163,7 +163,7 @@ impl Rules {
     #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
     pub(crate) fn tombstone_gc_threshold(self) -> usize {
         #[cfg(feature = "testing")]
-        if self.small {
+        if self.small_limits {
             return 3;
         }
         TOMBSTONE_GC_THRESHOLD
@@ -173,7 +173,7 @@ impl Rules {
     #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
     pub(crate) fn batch_bytes(self) -> usize {
         #[cfg(feature = "testing")]
-        if self.small {
+        if self.small_limits {
             return 1;
         }
         BATCH_BYTES
@@ -183,7 +183,7 @@ impl Rules {
     #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
     pub(crate) fn near_learners(self) -> usize {
         #[cfg(feature = "testing")]
-        if self.crowded {
+        if self.force_relays {
             return 2;
         }
         NEAR_LEARNERS
@@ -192,7 +192,7 @@ impl Rules {
     /// Whether the rule is enforced. Always `true` in production builds.
     pub(crate) fn enforces(self, rule: Rule) -> bool {
         #[cfg(feature = "testing")]
-        return self.removed & (1 << rule as u32) == 0;
+        return self.disabled_rules & (1 << rule as u32) == 0;
         #[cfg(not(feature = "testing"))]
         {
             let _: (Self, Rule) = (self, rule);

@@ -102,11 +102,11 @@ fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
     three[0].1.handle_members(mixed, at(Duration::ZERO));
     write_all(&mut three, 0..6_000, Some(b"a task"));
     write_all(&mut three, 0..6_000, None);
-    assert_eq!(three[0].1.deleted_keys(), 6_000);
+    assert_eq!(three[0].1.tombstone_count(), 6_000);
     let upgraded = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
     three[0].1.handle_members(upgraded, at(Duration::ZERO));
     deliver_messages(&mut three, at(Duration::ZERO));
-    assert!(three.iter().all(|(_, machine)| machine.deleted_keys() == 0));
+    assert!(three.iter().all(|(_, machine)| machine.tombstone_count() == 0));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
         promised: Epoch(1 << 62),
         holder: None,
         remaining_ms: u32::MAX,
-        reason: quorate_proto::message::RefuseReason::Promised,
+        reason: quorate_proto::message::RejectReason::Promised,
     };
     let header = three[2].1.node.header();
     for _ in 0..3 {
@@ -142,7 +142,11 @@ fn a_follower_that_stops_does_not_release_the_epoch_of_the_leader() {
     let promise = Promise { epoch: Epoch(6), holder: process(1), lease: Duration::from_secs(1) };
     let mut follower = machine(2, Some(promise));
     follower.step_down("this agent stops", true, at(Duration::ZERO));
-    assert!(follower.released().is_empty(), "runs of epoch 6 may still be alive: {:?}", follower.released());
+    assert!(
+        follower.released_epochs().is_empty(),
+        "runs of epoch 6 may still be alive: {:?}",
+        follower.released_epochs()
+    );
 }
 
 #[test]
@@ -156,8 +160,9 @@ fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoc
         machine.election.claim(&mut machine.node, Epoch(1), at(Duration::ZERO));
     }
     let events = deliver_messages(&mut both, at(Duration::ZERO));
-    let given_up =
-        |(number, event): &(u8, Event)| matches!(event, Event::ClaimGivenUp { epoch: Epoch(1), .. }).then_some(*number);
+    let given_up = |(number, event): &(u8, Event)| {
+        matches!(event, Event::ClaimAbandoned { epoch: Epoch(1), .. }).then_some(*number)
+    };
     assert_eq!(events.iter().filter_map(given_up).collect::<Vec<_>>(), [2], "{events:?}");
     assert_eq!(leaders(&events), [(1, Epoch(2))], "no time passes: {events:?}");
     let promised = both[1].1.durable().promised.clone().unwrap();
@@ -206,12 +211,12 @@ fn a_member_that_came_back_as_another_process_is_a_candidate_again_for_everybody
     let header = Header { from: dead.clone(), ..survivor.node.header() };
     let body = Body::Release { epoch: Epoch(4), holder: dead, successor: None, leaving: true };
     survivor.handle_message(address(1), Message { header, body }, at(Duration::ZERO));
-    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a2")), "a1 is dead");
+    assert_eq!(survivor.election.succession.first_candidate(&survivor.node), Some(id("a2")), "a1 is dead");
     // So far only gossip shows this.
     let mut back = peers(&all);
     back.get_mut(&id("a1")).unwrap().generation = Generation(2);
     survivor.handle_members(back, at(Duration::from_secs(1)));
-    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a1")));
+    assert_eq!(survivor.election.succession.first_candidate(&survivor.node), Some(id("a1")));
 }
 
 #[test]
@@ -225,10 +230,10 @@ fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
     let later = at(Duration::from_millis(500) + leader.node.timing.grant);
     leader.handle_timeout(later);
     assert!(leader.lease(later).is_none());
-    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a2")));
+    assert_eq!(leader.election.succession.first_candidate(&leader.node), Some(id("a2")));
     let settled = at(later.mono + leader.node.timing.settle);
     leader.handle_timeout(settled);
-    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a1")), "it may try again");
+    assert_eq!(leader.election.succession.first_candidate(&leader.node), Some(id("a1")), "it may try again");
 }
 
 /// Lets time pass for all machines, in steps that are shorter than a lease. Returns the events.
@@ -247,7 +252,7 @@ fn pass(machines: &mut [(u8, Leadership)], from: Duration, length: Duration) -> 
 /// Returns, for each leadership transfer of the second agent, whether it waits for runs.
 fn hand_overs(events: &[(u8, Event)]) -> Vec<bool> {
     let transfer = |(number, event): &(u8, Event)| match event {
-        Event::TransferLeadership { after_runs, .. } if *number == 2 => Some(*after_runs),
+        Event::TransferLeadership { wait_for_runs, .. } if *number == 2 => Some(*wait_for_runs),
         _ => None,
     };
     events.iter().filter_map(transfer).collect()

@@ -8,11 +8,11 @@
 
 use std::time::Duration;
 
-use quorate_proto::message::{Put, RefuseReason, VOTERS_KEY, Value, Voter};
+use quorate_proto::message::{Put, RejectReason, VOTERS_KEY, Value, Voter};
 use quorate_proto::{Epoch, MemberId, WriteVersion};
 
 use super::node::Node;
-use super::node::acceptor::Refusal;
+use super::node::acceptor::Rejection;
 use super::node::peer::is_live;
 use super::registers::{Registers, VERSION_KEY};
 use super::{Rule, registers};
@@ -21,7 +21,7 @@ use crate::settings::LeadershipMode;
 use crate::version::{NEWEST, OLDEST};
 
 /// Every leader of version 5 writes a register with this prefix, and no leader of version 1 does. Neither stores a version.
-const MARK_OF_VERSION_5: &str = "epochs/";
+const VERSION_5_KEY_PREFIX: &str = "epochs/";
 
 /// Returns the version that an agent announces. The configuration can cap it, but not below the stored version.
 pub(crate) fn announced(configured: u8, registers: &Registers) -> u8 {
@@ -30,14 +30,14 @@ pub(crate) fn announced(configured: u8, registers: &Registers) -> u8 {
 
 /// Returns the stored version (`alive` mode stores none). `version_before_increase` is the version that remains in
 /// effect until an increase is committed.
-pub(crate) fn stored(node: &Node, raising: Option<u8>) -> u8 {
-    if is_stored(node) { raising.unwrap_or_else(|| on_disk(node)) } else { lowest_member_version(node) }
+pub(crate) fn stored(node: &Node, version_before_increase: Option<u8>) -> u8 {
+    if is_stored(node) { version_before_increase.unwrap_or_else(|| on_disk(node)) } else { lowest_member_version(node) }
 }
 
 /// Returns the effective cluster version. A majority of older voters could elect a leader on its own, so its version
 /// overrides the stored one (V4).
-pub(crate) fn effective(node: &Node, raising: Option<u8>) -> u8 {
-    let stored = stored(node, raising);
+pub(crate) fn effective(node: &Node, version_before_increase: Option<u8>) -> u8 {
+    let stored = stored(node, version_before_increase);
     let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
     let versions = || voters.iter().filter_map(|voter| voter_version(node, voter));
     let is_majority = |version: &u8| versions().filter(|other| other <= version).count() > voters.len() / 2;
@@ -67,14 +67,14 @@ fn member_version(node: &Node, id: &MemberId) -> Option<u8> {
 
 /// Returns the version last announced from this voter's data directory, even if the voter is now down.
 fn voter_version(node: &Node, voter: &Voter) -> Option<u8> {
-    let is_another = node.peers.get(&voter.id).is_some_and(|peer| peer.instance != voter.instance);
-    member_version(node, &voter.id).filter(|_| !is_another)
+    let is_other_instance = node.peers.get(&voter.id).is_some_and(|peer| peer.instance != voter.instance);
+    member_version(node, &voter.id).filter(|_| !is_other_instance)
 }
 
 /// Returns the highest version that these voters and all live members support (V1). `fallback` is assumed for an
 /// unknown voter.
-fn highest_common_version(node: &Node, voters: &[Voter], unknown: u8) -> u8 {
-    let voters = voters.iter().map(|voter| voter_version(node, voter).unwrap_or(unknown));
+fn highest_common_version(node: &Node, voters: &[Voter], fallback: u8) -> u8 {
+    let voters = voters.iter().map(|voter| voter_version(node, voter).unwrap_or(fallback));
     let live = node.peers.iter().filter(|(_, peer)| is_live(peer.state));
     voters.chain(live.map(|(_, peer)| peer.versions.max)).fold(node.version, u8::min)
 }
@@ -85,13 +85,13 @@ pub(crate) fn is_too_old(node: &Node, id: &MemberId) -> bool {
 }
 
 /// Rejects a claimant that is older than the cluster version (V3), using only reasons that every release understands.
-pub(crate) fn check_claimant(node: &Node, claimant: &MemberId) -> Result<(), Refusal> {
+pub(crate) fn check_claimant(node: &Node, claimant: &MemberId) -> Result<(), Rejection> {
     if is_too_old(node, claimant) {
-        return Err(Refusal { reason: RefuseReason::NotAVoter, remaining: Duration::ZERO });
+        return Err(Rejection { reason: RejectReason::NotAVoter, remaining: Duration::ZERO });
     }
     if is_stored(node) && on_disk(node) > OLDEST && member_version(node, claimant).is_none() {
         // Gossip will report the claimant's version shortly.
-        return Err(Refusal { reason: RefuseReason::Quiet, remaining: node.timing.retry });
+        return Err(Rejection { reason: RejectReason::Quiet, remaining: node.timing.retry });
     }
     Ok(())
 }
@@ -104,9 +104,9 @@ pub(crate) fn is_too_old_for(node: &Node, merged: &Registers) -> bool {
 /// Returns the earliest time for a new cluster's first claim, which waits briefly for gossip to report all initial
 /// voters. The leader would otherwise start at the oldest version, and store its first values unencrypted.
 pub(crate) fn first_claim_at(node: &Node, leaderless_since: Option<Duration>) -> Duration {
-    let is_new = is_stored(node) && node.acceptor.promised() == Epoch(0);
-    let waits = is_new && node.voters().iter().any(|voter| member_version(node, &voter.id).is_none());
-    let since = leaderless_since.filter(|_| waits);
+    let is_new = is_stored(node) && node.acceptor.promised_epoch() == Epoch(0);
+    let has_unknown_voter = is_new && node.voters().iter().any(|voter| member_version(node, &voter.id).is_none());
+    let since = leaderless_since.filter(|_| has_unknown_voter);
     since.map_or(Duration::ZERO, |since| since + node.timing.grant)
 }
 
@@ -115,11 +115,12 @@ pub(crate) fn raise_during_recovery(node: &Node, merged: &mut Registers) {
     let Some((_, voters, _)) = registers::voters(merged, node.rules) else { return };
     let stored = registers::version(merged);
     // A cluster of version 5 must not lose its features because a voter is offline during the upgrade.
-    let was_5 = || merged.keys().any(|key| key.starts_with(MARK_OF_VERSION_5));
-    let common = highest_common_version(node, &voters.0, stored.unwrap_or_else(|| if was_5() { 5 } else { OLDEST }));
-    if is_stored(node) && stored < Some(common) {
+    let was_version_5 = || merged.keys().any(|key| key.starts_with(VERSION_5_KEY_PREFIX));
+    let common_version =
+        highest_common_version(node, &voters.0, stored.unwrap_or_else(|| if was_version_5() { 5 } else { OLDEST }));
+    if is_stored(node) && stored < Some(common_version) {
         let write_version = merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);
-        merged.insert(VERSION_KEY.to_owned(), (write_version, Some(Value::Inline(vec![common]))));
+        merged.insert(VERSION_KEY.to_owned(), (write_version, Some(Value::Inline(vec![common_version]))));
     }
 }
 
@@ -140,10 +141,11 @@ pub(crate) fn put(version: u8) -> Put {
 /// Explains that the live voters are too old to become the leader.
 pub(crate) fn explain_too_old(node: &Node) -> Option<String> {
     let voters = node.voters();
-    let old = voters.iter().filter(|voter| node.is_member_live(&voter.id) && is_too_old(node, &voter.id));
-    let old: Vec<&str> = old.map(|voter| voter.id.as_str()).collect();
+    let outdated_voters = voters.iter().filter(|voter| node.is_member_live(&voter.id) && is_too_old(node, &voter.id));
+    let outdated_voters: Vec<&str> = outdated_voters.map(|voter| voter.id.as_str()).collect();
     let version = on_disk(node);
-    (!old.is_empty()).then(|| format!("too old to lead under cluster version {version}: {}", old.join(", ")))
+    (!outdated_voters.is_empty())
+        .then(|| format!("too old to lead under cluster version {version}: {}", outdated_voters.join(", ")))
 }
 
 #[cfg(test)]

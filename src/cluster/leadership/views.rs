@@ -13,11 +13,11 @@ use super::leading::LeadershipTerm;
 use super::replication::relay;
 use super::restore::LostCluster;
 use super::voters::{former, readiness, swap};
-use super::{DeathNotification, Leadership, Released};
+use super::{DeathNotification, Leadership, ReleasedEpochs};
 use super::{PastLeaders, lower_ids, version};
 use crate::Feature;
 use crate::Now;
-use crate::Success;
+use crate::RunSuccess;
 use crate::durable::Durable;
 use crate::lease::Lease;
 use crate::view::TiebreakerView;
@@ -34,8 +34,8 @@ impl Leadership {
     }
 
     /// Returns the released epochs, each with the releasing agent, which has no runs left under it.
-    pub fn released(&self) -> &Released {
-        &self.election.releases.known
+    pub fn released_epochs(&self) -> &ReleasedEpochs {
+        &self.election.releases.released_epochs
     }
 
     /// Returns the known leadership terms, each with the time at which this agent first observed it.
@@ -45,7 +45,7 @@ impl Leadership {
 
     /// Returns the last member to release a lease, and a human-readable reason.
     pub fn last_release(&self) -> Option<&(MemberId, &'static str)> {
-        self.election.releases.last.as_ref()
+        self.election.releases.last_release.as_ref()
     }
 
     /// The holder of a live lease, as far as this agent knows.
@@ -140,7 +140,7 @@ impl Leadership {
     }
 
     /// The version that this agent announces.
-    pub fn own_version(&self) -> u8 {
+    pub fn local_version(&self) -> u8 {
         self.node.version
     }
 
@@ -161,7 +161,7 @@ impl Leadership {
     }
 
     /// Returns the number of tombstones that have not been garbage-collected.
-    pub fn deleted_keys(&self) -> usize {
+    pub fn tombstone_count(&self) -> usize {
         self.node.acceptor.tombstone_count()
     }
 
@@ -172,7 +172,7 @@ impl Leadership {
 
     /// Why nothing can be written, while the disk is full.
     pub fn disk_full(&self) -> Option<&str> {
-        self.node.disk.full.as_deref()
+        self.node.disk.full_reason.as_deref()
     }
 
     /// Returns the messages of the active alarms.
@@ -199,7 +199,7 @@ impl Leadership {
     }
 
     /// Returns the message that reports a successful run, and the voter addresses to send it to.
-    pub fn success_message(&self, Success { run, ticket }: Success) -> (Message, Vec<SocketAddr>) {
+    pub fn success_message(&self, RunSuccess { run, ticket }: RunSuccess) -> (Message, Vec<SocketAddr>) {
         let body = Body::RunSucceeded { run: run.into_bytes(), ticket };
         let is_allowed = self.version() >= Feature::LateSuccess.since();
         let voters = self.node.voter_addrs(&self.node.quorum()).into_iter().filter(|_| is_allowed);

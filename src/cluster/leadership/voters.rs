@@ -1,11 +1,11 @@
-//! The voter set: bootstrap ([`founding`]), duplicate IDs ([`id_conflicts`]), and voter changes, which happen one at a
+//! The voter set: bootstrap ([`bootstrap`]), duplicate IDs ([`id_conflicts`]), and voter changes, which happen one at a
 //! time and only after the data is replicated (docs/protocol.md, R17 to R21).
 //!
 //! [`selection`] chooses the next change, [`swap`] stores a two-step change, and [`readiness`] decides when a rollout
 //! may stop the next machine.
 
+pub(super) mod bootstrap;
 pub(super) mod former;
-pub(super) mod founding;
 pub(super) mod id_conflicts;
 pub(super) mod readiness;
 pub(super) mod selection;
@@ -24,9 +24,9 @@ use super::{version, witness};
 pub(crate) struct VoterChanges {
     /// Voters that requested removal, each with its process (`None` if not seen in this term). A voter repeats the
     /// request to the next leader, because a stale request must not remove a restarted process.
-    leavers: BTreeMap<MemberId, Option<BootNonce>>,
+    leaving_voters: BTreeMap<MemberId, Option<BootNonce>>,
     /// Voters that an operator has declared lost, which are removed unless they return first.
-    lost: Vec<Voter>,
+    lost_voters: Vec<Voter>,
     /// The learner that takes the place of a removed voter. It need not wait for `settle`.
     replacement: Option<Voter>,
 }
@@ -41,22 +41,22 @@ impl VoterChanges {
         if voters.len() == 1 {
             return Err("the last voter cannot leave: stop it instead");
         }
-        let leads = |voter: &&Voter| voter.id != *id && witness::may_ever_lead(node, &voter.id);
-        if !voters.iter().any(|voter| leads(&voter)) {
+        let is_possible_successor = |voter: &&Voter| voter.id != *id && witness::may_ever_lead(node, &voter.id);
+        if !voters.iter().any(|voter| is_possible_successor(&voter)) {
             return Err("the last voter that can lead cannot leave, because the others are witnesses: stop it instead");
         }
-        if voters.iter().filter(leads).all(|voter| version::is_too_old(node, &voter.id)) {
+        if voters.iter().filter(is_possible_successor).all(|voter| version::is_too_old(node, &voter.id)) {
             return Err(
                 "the last voter that can lead cannot leave, because the others are too old: upgrade them first",
             );
         }
-        self.leavers.insert(id.clone(), boot);
+        self.leaving_voters.insert(id.clone(), boot);
         Ok(true)
     }
 
     pub(crate) fn mark_lost(&mut self, voter: Voter) {
-        if !self.lost.contains(&voter) {
-            self.lost.push(voter);
+        if !self.lost_voters.contains(&voter) {
+            self.lost_voters.push(voter);
         }
     }
 
@@ -66,15 +66,15 @@ impl VoterChanges {
 
     /// Cancels the removal request of a member that has restarted. A returning member is a learner like any other.
     pub(crate) fn record_process(&mut self, from: &Process) {
-        if self.leavers.get(&from.id).is_some_and(|leaver| *leaver != Some(from.boot)) {
-            self.leavers.remove(&from.id);
+        if self.leaving_voters.get(&from.id).is_some_and(|boot| *boot != Some(from.boot)) {
+            self.leaving_voters.remove(&from.id);
         }
     }
 
     /// Prunes completed changes, and lost voters that have returned.
     pub(crate) fn prune_outdated(&mut self, node: &Node) {
         let Some((_, voters)) = node.acceptor.voters() else { return };
-        self.lost.retain(|voter| voters.0.contains(voter) && !node.peers.is_voter_live(voter));
+        self.lost_voters.retain(|voter| voters.0.contains(voter) && !node.peers.is_voter_live(voter));
         self.replacement.take_if(|learner| voters.0.contains(learner));
     }
 }
@@ -86,7 +86,7 @@ pub(crate) fn put(voters: &Voters, watermark: TombstoneWatermark) -> Option<Put>
 }
 
 /// Returns the batch that changes the voters. `swap` is the swap that this change starts.
-pub(crate) fn batch(node: &Node, new: Voters, swap: Option<swap::Swap>) -> Option<Vec<Put>> {
-    let voters = put(&new, node.acceptor.tombstone_watermark())?;
-    Some([voters].into_iter().chain(former::put(node, &new)).chain(swap::put(node, swap, new)).collect())
+pub(crate) fn batch(node: &Node, new_voters: Voters, swap: Option<swap::Swap>) -> Option<Vec<Put>> {
+    let voters = put(&new_voters, node.acceptor.tombstone_watermark())?;
+    Some([voters].into_iter().chain(former::put(node, &new_voters)).chain(swap::put(node, swap, new_voters)).collect())
 }

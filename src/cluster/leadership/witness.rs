@@ -56,14 +56,14 @@ pub(crate) fn may_ever_lead(node: &Node, id: &MemberId) -> bool {
 
 /// Returns the largest size that the voter set can reach with these learners, before rounding to an odd size. The size
 /// is at most `max_voters`, and every majority must include a non-witness.
-pub(crate) fn max_set_size(node: &Node, old: &Voters, learners: &[Voter]) -> usize {
-    let agents = old.0.iter().chain(learners).filter(|voter| !is_witness(node, &voter.id)).count();
-    (old.0.len() + learners.len()).min(node.voting.max_voters).min((2 * agents).saturating_sub(1))
+pub(crate) fn max_set_size(node: &Node, current: &Voters, learners: &[Voter]) -> usize {
+    let agents = current.0.iter().chain(learners).filter(|voter| !is_witness(node, &voter.id)).count();
+    (current.0.len() + learners.len()).min(node.voting.max_voters).min((2 * agents).saturating_sub(1))
 }
 
 /// Returns a witness to replace with a regular agent, if there are too many witnesses for a set of `target` voters.
-pub(crate) fn surplus_witness<'a>(node: &Node, old: &'a Voters, target: usize) -> Option<&'a Voter> {
-    let mut witnesses = old.0.iter().filter(|voter| is_witness(node, &voter.id));
+pub(crate) fn surplus_witness<'a>(node: &Node, current: &'a Voters, target: usize) -> Option<&'a Voter> {
+    let mut witnesses = current.0.iter().filter(|voter| is_witness(node, &voter.id));
     let last = witnesses.next_back()?;
     // A set of one or two voters is not made smaller because of a witness.
     (target >= 3 && witnesses.count() + 1 > target / 2).then_some(last)
@@ -73,19 +73,22 @@ pub(crate) fn surplus_witness<'a>(node: &Node, old: &'a Voters, target: usize) -
 /// replaced.
 pub(crate) fn next_voter(
     node: &Node,
-    old: &Voters,
+    current: &Voters,
     learners: Vec<Voter>,
-    going: Option<&Voter>,
+    outgoing: Option<&Voter>,
     target: usize,
 ) -> Option<Voter> {
     let (witnesses, agents): (Vec<_>, Vec<_>) = learners.into_iter().partition(|voter| is_witness(node, &voter.id));
-    let staying = old.0.iter().filter(|voter| Some(*voter) != going && is_witness(node, &voter.id)).count();
-    agents.into_iter().next().or_else(|| witnesses.into_iter().next().filter(|_| staying < target / 2))
+    let remaining_witnesses =
+        current.0.iter().filter(|voter| Some(*voter) != outgoing && is_witness(node, &voter.id)).count();
+    agents.into_iter().next().or_else(|| witnesses.into_iter().next().filter(|_| remaining_witnesses < target / 2))
 }
 
 /// Raises an alarm on the leader if the loss of a minority could leave only witnesses.
-pub(crate) fn update_alarm(node: &mut Node, leads: bool) {
-    let Some((_, voters)) = node.acceptor.voters().filter(|_| leads) else { return node.outputs.clear_alarm(ALARM) };
+pub(crate) fn update_alarm(node: &mut Node, is_leader: bool) {
+    let Some((_, voters)) = node.acceptor.voters().filter(|_| is_leader) else {
+        return node.outputs.clear_alarm(ALARM);
+    };
     if voters.0.iter().filter(|voter| is_witness(node, &voter.id)).count() <= voters.0.len() / 2 {
         return node.outputs.clear_alarm(ALARM);
     }
@@ -104,13 +107,13 @@ pub(crate) fn update_alarm(node: &mut Node, leads: bool) {
 /// Rejects a proposal that contains only witnesses, because that cluster could never have a leader. Only witnesses need
 /// to check: a regular agent is itself an initial voter, and one rejection blocks bootstrap.
 pub(crate) fn check_initial_voters(node: &Node, initial_voters: &[Voter]) -> Result<(), String> {
-    let leads = |voter: &Voter| node.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
-    if !is_witness(node, &node.me.id) || initial_voters.iter().any(leads) {
+    let can_lead = |voter: &Voter| node.peers.get(&voter.id).is_some_and(|peer| peer.role == AgentRole::Agent);
+    if !is_witness(node, &node.me.id) || initial_voters.iter().any(can_lead) {
         return Ok(());
     }
-    let unknown: Vec<&Voter> =
+    let unknown_voters: Vec<&Voter> =
         initial_voters.iter().filter(|v| v.id != node.me.id && node.peers.get(&v.id).is_none()).collect();
-    if unknown.is_empty() {
+    if unknown_voters.is_empty() {
         return Err(format!(
             "bootstrapping: all {} initial voters are witnesses ({}), and a witness never becomes the \
              leader; start at least one of them without role = \"witness\"",
@@ -120,16 +123,16 @@ pub(crate) fn check_initial_voters(node: &Node, initial_voters: &[Voter]) -> Res
     }
     Err(format!(
         "bootstrapping: this witness does not know yet whether {} can become the leader",
-        names(unknown.into_iter())
+        names(unknown_voters.into_iter())
     ))
 }
 
 /// Explains why no live voter can become the leader.
 pub(crate) fn explain_no_candidate(node: &Node) -> String {
     let voters = node.voters();
-    let here = |v: &&Voter| node.is_member_live(&v.id);
+    let is_live = |v: &&Voter| node.is_member_live(&v.id);
     let (witnesses, agents): (Vec<&Voter>, Vec<&Voter>) = voters.iter().partition(|v| is_witness(node, &v.id));
-    if !witnesses.iter().any(here) {
+    if !witnesses.iter().any(is_live) {
         return "no voter is alive".to_owned();
     }
     if agents.is_empty() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_proto::Identity;
 use quorate_proto::message::{Body, Message};
 
-use super::own_address::{Arrivals, Routes, has_family};
+use super::own_address::{Arrivals, Routes, supports_family};
 use super::peer::Peer;
 use super::swim::Swim;
 use super::table::is_active;
@@ -31,21 +31,21 @@ impl Membership {
     /// Updates the routes, and reselects the advertised address. Returns whether the result of
     /// [`Self::with_own_address`] changed.
     pub fn handle_routes(&mut self, routes: Routes, now: Now) -> bool {
-        let has_other_seeds = routes.own_seeds != self.own_address.routes.own_seeds;
+        let own_seeds_changed = routes.own_seeds != self.own_address.routes.own_seeds;
         self.own_address.routes = routes;
-        let Some(own) = self.identity().filter(|_| !self.is_leaving()).cloned() else { return false };
-        let patience = self.silence_timeout();
-        let arrivals = self.arrivals.arrivals(patience, now.mono);
-        let next = self.own_address.choose(own.gossip_addr, arrivals, patience, now.mono);
-        if let Some(next) = next {
-            self.change_advertised_address(next, own, now.mono);
+        let Some(identity) = self.identity().filter(|_| !self.is_leaving()).cloned() else { return false };
+        let timeout = self.silence_timeout();
+        let arrivals = self.arrivals.arrivals(timeout, now.mono);
+        let new_addr = self.own_address.choose(identity.gossip_addr, arrivals, timeout, now.mono);
+        if let Some(new_addr) = new_addr {
+            self.change_advertised_address(new_addr, identity, now.mono);
         }
-        has_other_seeds || next.is_some()
+        own_seeds_changed || new_addr.is_some()
     }
 
     /// The address that this agent advertises.
     pub fn advertised(&self) -> SocketAddr {
-        self.identity().map_or(self.own_address.routes.bound, |own| own.gossip_addr)
+        self.identity().map_or(self.own_address.routes.bind_addr, |identity| identity.gossip_addr)
     }
 
     /// Returns the seeds, with this agent's own addresses replaced by its advertised address.
@@ -65,11 +65,11 @@ impl Membership {
         let sender = self.arrivals.sender(&process.id).filter(|it| it.from == from && it.instance == process.instance);
         let Some(advertised) = sender.map(|sender| sender.advertised) else { return from };
         let seeds = &self.maintenance.join_addresses;
-        let is_better = match message.body {
+        let prefer_advertised = match message.body {
             Body::Found { .. } => !seeds.is_seed(from) && seeds.is_seed(advertised),
             _ => self.table.is_present(&process.id),
         };
-        if is_better { advertised } else { from }
+        if prefer_advertised { advertised } else { from }
     }
 
     /// Returns alarms about one-way UDP connectivity.
@@ -81,9 +81,10 @@ impl Membership {
                 self.describe_self()
             )];
         }
-        let heard = self.arrivals.senders_marked_down(now.mono);
-        let down = heard.filter(|(id, _)| self.member(id).is_some_and(|member| member.state == MemberState::Down));
-        let alarms = down.take(LISTED_MAX).map(|(id, sender)| {
+        let senders = self.arrivals.senders_marked_down(now.mono);
+        let down_members =
+            senders.filter(|(id, _)| self.member(id).is_some_and(|member| member.state == MemberState::Down));
+        let alarms = down_members.take(LISTED_MAX).map(|(id, sender)| {
             let advertised = self.describe(sender.advertised);
             format!(
                 "{id} sends from {}, but does not respond at its advertised address {advertised}: {advice}",
@@ -95,36 +96,41 @@ impl Membership {
 
     /// Lists the unresponsive members and seeds with their addresses, or returns `None` if all respond.
     pub fn describe_unresponsive(&self, seeds: &Seeds, members: &[MemberView]) -> Option<String> {
-        let down =
+        let down_members =
             || members.iter().filter(|member| member.state == MemberState::Down && member.gossip_addr.port() != 0);
-        let mut silent: Vec<String> =
-            down().map(|member| format!("{} at {}", member.id, self.describe(member.gossip_addr))).collect();
-        let present = self.table.present_addresses();
-        let missing = self.maintenance.join_addresses.missing_seeds(&present, |id| self.table.is_present(id));
-        let is_unnamed = |addr: &SocketAddr| missing.contains(addr) && down().all(|it| it.gossip_addr != *addr);
-        let of_members = silent.len();
-        for (name, addrs) in seeds.iter().filter(|(_, addrs)| addrs.iter().all(is_unnamed)) {
-            silent.extend(addrs.iter().map(|addr| {
-                let at = self.describe(*addr);
-                if *name == addr.to_string() { at } else { format!("{name} at {at}") }
+        let mut unresponsive: Vec<String> =
+            down_members().map(|member| format!("{} at {}", member.id, self.describe(member.gossip_addr))).collect();
+        let live_addrs = self.table.present_addresses();
+        let missing = self.maintenance.join_addresses.missing_seeds(&live_addrs, |id| self.table.is_present(id));
+        let is_unlisted_seed =
+            |addr: &SocketAddr| missing.contains(addr) && down_members().all(|it| it.gossip_addr != *addr);
+        let member_count = unresponsive.len();
+        for (name, addrs) in seeds.iter().filter(|(_, addrs)| addrs.iter().all(is_unlisted_seed)) {
+            unresponsive.extend(addrs.iter().map(|addr| {
+                let location = self.describe(*addr);
+                if *name == addr.to_string() { location } else { format!("{name} at {location}") }
             }));
         }
-        if silent.is_empty() {
+        if unresponsive.is_empty() {
             return None;
         }
         // One of the live members may be the seed, without knowing that the seed address refers to it.
-        let heard = self.table.others().filter(|(_, member)| silent.len() > of_members && is_active(member.state));
-        let heard = heard.map(|(_, member)| {
+        let live_members =
+            self.table.others().filter(|(_, member)| unresponsive.len() > member_count && is_active(member.state));
+        let live_members = live_members.map(|(_, member)| {
             let Identity { id, gossip_addr, .. } = &member.identity;
             match self.arrivals.sender(id).filter(|sender| sender.from != *gossip_addr) {
                 Some(sender) => format!("{id} at {gossip_addr} (from {})", sender.from),
                 None => format!("{id} at {gossip_addr}"),
             }
         });
-        let heard: Vec<String> = heard.collect();
-        let but =
-            if heard.is_empty() { String::new() } else { format!(", but receives traffic from {}", list(&heard)) };
-        Some(format!("{} gets no response from {}{but}", self.describe_self(), list(&silent)))
+        let live_members: Vec<String> = live_members.collect();
+        let suffix = if live_members.is_empty() {
+            String::new()
+        } else {
+            format!(", but receives traffic from {}", format_list(&live_members))
+        };
+        Some(format!("{} gets no response from {}{suffix}", self.describe_self(), format_list(&unresponsive)))
     }
 
     fn silence_timeout(&self) -> Duration {
@@ -132,15 +138,15 @@ impl Membership {
     }
 
     /// Advertises a new address, and increments the rejoin counter (`bump`) so that all members replace the old one.
-    fn change_advertised_address(&mut self, addr: SocketAddr, own: Identity, now: Duration) {
-        let bump = own.bump.max(std::mem::take(&mut self.maintenance.rounds.bump_known)).saturating_add(1);
-        let api_ip = if self.own_address.routes.api_follows { addr.ip() } else { own.api_addr.ip() };
-        let api_addr = SocketAddr::new(api_ip, own.api_addr.port());
-        let next = Peer::new(Identity { bump, gossip_addr: addr, api_addr, ..own });
+    fn change_advertised_address(&mut self, addr: SocketAddr, identity: Identity, now: Duration) {
+        let bump = identity.bump.max(std::mem::take(&mut self.maintenance.rounds.remembered_bump)).saturating_add(1);
+        let api_ip = if self.own_address.routes.api_follows_gossip { addr.ip() } else { identity.api_addr.ip() };
+        let api_addr = SocketAddr::new(api_ip, identity.api_addr.port());
+        let new_peer = Peer::new(Identity { bump, gossip_addr: addr, api_addr, ..identity });
         // The codec holds the address too, and foca cannot change its codec.
         let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
         let config = scale::config(&self.settings.timing, 1, &self.settings.rules);
-        self.swim = Swim::new(next, config, &mut self.maintenance.rng);
+        self.swim = Swim::new(new_peer, config, &mut self.maintenance.rng);
         self.timers.clear_swim();
         self.timers.cancel(MaintenanceTimer::Renew);
         self.arrivals.restart();
@@ -150,29 +156,29 @@ impl Membership {
 
     /// Describes this agent and its addresses for a message.
     fn describe_self(&self) -> String {
-        let (advertised, bound) = (self.advertised(), self.own_address.routes.bound);
-        if advertised == bound {
-            format!("this agent at {bound}")
+        let (advertised, bind_addr) = (self.advertised(), self.own_address.routes.bind_addr);
+        if advertised == bind_addr {
+            format!("this agent at {bind_addr}")
         } else {
-            format!("this agent (advertised as {advertised}, listening on {bound})")
+            format!("this agent (advertised as {advertised}, listening on {bind_addr})")
         }
     }
 
     /// Describes another agent's address for a message.
     fn describe(&self, addr: SocketAddr) -> String {
-        let bound = self.own_address.routes.bound;
-        if has_family(bound, addr) {
+        let bind_addr = self.own_address.routes.bind_addr;
+        if supports_family(bind_addr, addr) {
             return addr.to_string();
         }
         let family = if addr.is_ipv4() { "IPv4" } else { "IPv6" };
-        format!("{addr} (this agent does not listen on {family}: set bind = \"[::]:{}\")", bound.port())
+        format!("{addr} (this agent does not listen on {family}: set bind = \"[::]:{}\")", bind_addr.port())
     }
 }
 
-fn list(items: &[String]) -> String {
-    let named = items[..items.len().min(LISTED_MAX)].join(", ");
+fn format_list(items: &[String]) -> String {
+    let listed = items[..items.len().min(LISTED_MAX)].join(", ");
     match items.len().saturating_sub(LISTED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => listed,
+        omitted => format!("{listed} and {omitted} more"),
     }
 }

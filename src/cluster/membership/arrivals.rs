@@ -15,20 +15,20 @@ use super::table::MEMBERS_MAX;
 /// The maximum gap between datagrams of one streak. Agents retry missing members more often than this.
 const GAP_MAX: Duration = Duration::from_secs(15);
 /// The time within which a down member that is sending rejoins, provided that it receives the responses.
-const COMEBACK_MAX: Duration = Duration::from_secs(8);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The first and last arrival times of an uninterrupted sequence of datagrams.
 #[derive(Debug, Clone, Copy, Default)]
-struct Series(Option<(Duration, Duration)>);
+struct Streak(Option<(Duration, Duration)>);
 
-impl Series {
+impl Streak {
     fn add(&mut self, now: Duration) {
         let first = self.0.filter(|(_, last)| now < *last + GAP_MAX).map_or(now, |(first, _)| first);
         self.0 = Some((first, now));
     }
 
     /// Whether the streak has lasted at least `length` and is ongoing.
-    fn lasts(self, length: Duration, now: Duration) -> bool {
+    fn has_lasted(self, length: Duration, now: Duration) -> bool {
         self.0.is_some_and(|(first, last)| last >= first + length && now < last + GAP_MAX)
     }
 }
@@ -40,7 +40,7 @@ pub(super) struct Sender {
     /// The source address on the network.
     pub(super) from: SocketAddr,
     pub(super) advertised: SocketAddr,
-    while_down: Series,
+    down_streak: Streak,
 }
 
 /// The senders and destinations of the datagrams that have arrived.
@@ -50,7 +50,7 @@ pub(super) struct ArrivalLog {
     /// When a datagram last arrived at the advertised address.
     last_reached_at: Option<Duration>,
     /// The Announces received since `last_reached_at`.
-    announces: Series,
+    announces: Streak,
 }
 
 impl ArrivalLog {
@@ -66,35 +66,35 @@ impl ArrivalLog {
         if is_announce {
             self.announces.add(now);
         } else {
-            (self.last_reached_at, self.announces) = (Some(now), Series::default());
+            (self.last_reached_at, self.announces) = (Some(now), Streak::default());
         }
-        let mut heard =
-            Sender { instance: src.instance, from, advertised: src.gossip_addr, while_down: Series::default() };
+        let mut sender =
+            Sender { instance: src.instance, from, advertised: src.gossip_addr, down_streak: Streak::default() };
         if is_down {
-            heard.while_down = self.senders.get(&src.id).map(|known| known.while_down).unwrap_or_default();
-            heard.while_down.add(now);
+            sender.down_streak = self.senders.get(&src.id).map(|existing| existing.down_streak).unwrap_or_default();
+            sender.down_streak.add(now);
         }
-        if let Some(known) = self.senders.get_mut(&src.id) {
-            *known = heard;
+        if let Some(existing) = self.senders.get_mut(&src.id) {
+            *existing = sender;
         } else {
             if self.senders.len() >= MEMBERS_MAX {
                 // Live senders are recorded again with their next datagram.
                 self.senders.clear();
             }
-            self.senders.insert(src.id.clone(), heard);
+            self.senders.insert(src.id.clone(), sender);
         }
     }
 
     /// Resets the log after this agent has changed its advertised address.
     pub(super) fn restart(&mut self) {
-        (self.last_reached_at, self.announces) = (None, Series::default());
+        (self.last_reached_at, self.announces) = (None, Streak::default());
     }
 
     /// Classifies the traffic to the advertised address. `timeout` is the longest tolerated silence.
-    pub(super) fn arrivals(&self, patience: Duration, now: Duration) -> Arrivals {
+    pub(super) fn arrivals(&self, timeout: Duration, now: Duration) -> Arrivals {
         match self.last_reached_at {
-            Some(at) if now < at + patience => Arrivals::Recent,
-            _ if self.announces.lasts(patience, now) => Arrivals::Elsewhere,
+            Some(at) if now < at + timeout => Arrivals::Recent,
+            _ if self.announces.has_lasted(timeout, now) => Arrivals::Elsewhere,
             Some(_) => Arrivals::Ceased,
             None => Arrivals::Never,
         }
@@ -106,6 +106,6 @@ impl ArrivalLog {
 
     /// Returns the members that kept sending while they were considered down.
     pub(super) fn senders_marked_down(&self, now: Duration) -> impl Iterator<Item = (&MemberId, &Sender)> {
-        self.senders.iter().filter(move |(_, sender)| sender.while_down.lasts(COMEBACK_MAX, now))
+        self.senders.iter().filter(move |(_, sender)| sender.down_streak.has_lasted(REJOIN_TIMEOUT, now))
     }
 }

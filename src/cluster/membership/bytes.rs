@@ -18,24 +18,24 @@ use quorate_proto::{Generation, Identity, Instance, MemberId};
 pub(super) const GENERATION_LIMIT: u64 = 1 << 48;
 
 const GOSSIP_V6: u8 = 1;
-const API_ELSEWHERE: u8 = 1 << 1;
+const SEPARATE_API_IP: u8 = 1 << 1;
 const API_V6: u8 = 1 << 2;
 const ADDRESS: u8 = 1 << 3;
 const BUMP: u8 = 1 << 4;
 const VERSIONS: u8 = 1 << 5;
 const WITNESS: u8 = 1 << 6;
-const KNOWN_FLAGS: u8 = GOSSIP_V6 | API_ELSEWHERE | API_V6 | ADDRESS | BUMP | VERSIONS | WITNESS;
-const USUAL_VERSIONS: Versions = Versions { min: 1, max: 1 };
+const KNOWN_FLAGS: u8 = GOSSIP_V6 | SEPARATE_API_IP | API_V6 | ADDRESS | BUMP | VERSIONS | WITNESS;
+const DEFAULT_VERSIONS: Versions = Versions { min: 1, max: 1 };
 
 /// Why a packet cannot be decoded or encoded. The failure changes no state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BytesError {
     /// The input is truncated.
     #[error("the packet is truncated")]
-    Short,
+    Truncated,
     /// A byte or field has a value that is unknown to this version, or invalid at this position.
     #[error("invalid field {0}")]
-    Field(&'static str),
+    InvalidField(&'static str),
     /// The packet is full. Expected while packing.
     #[error("the packet is full")]
     Full,
@@ -58,15 +58,15 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn slice(&mut self, length: usize) -> Result<&'a [u8], BytesError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(BytesError::Short)?;
+        let (head, rest) = self.rest.split_at_checked(length).ok_or(BytesError::Truncated)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(head)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], BytesError> {
-        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(BytesError::Short)?;
+        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(BytesError::Truncated)?;
         self.rest = rest;
-        Ok(*taken)
+        Ok(*head)
     }
 
     pub(super) fn byte(&mut self) -> Result<u8, BytesError> {
@@ -84,11 +84,11 @@ impl<'a> Reader<'a> {
             let byte = self.byte()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
-                let shortest = shift == 0 || byte != 0;
-                return u32::try_from(value).ok().filter(|_| shortest).ok_or(BytesError::Field(name));
+                let is_canonical = shift == 0 || byte != 0;
+                return u32::try_from(value).ok().filter(|_| is_canonical).ok_or(BytesError::InvalidField(name));
             }
         }
-        Err(BytesError::Field(name))
+        Err(BytesError::InvalidField(name))
     }
 
     /// A varint that is written only when it is not zero.
@@ -96,61 +96,62 @@ impl<'a> Reader<'a> {
         if !present {
             return Ok(0);
         }
-        Some(self.varint(name)?).filter(|value| *value != 0).ok_or(BytesError::Field(name))
+        Some(self.varint(name)?).filter(|value| *value != 0).ok_or(BytesError::InvalidField(name))
     }
 
     pub(super) fn generation(&mut self) -> Result<Generation, BytesError> {
-        let mut all = [0; 8];
-        all[2..].copy_from_slice(&self.array::<6>()?);
-        Ok(Generation(u64::from_be_bytes(all)))
+        let mut bytes = [0; 8];
+        bytes[2..].copy_from_slice(&self.array::<6>()?);
+        Ok(Generation(u64::from_be_bytes(bytes)))
     }
 
-    fn ip(&mut self, six: bool) -> Result<IpAddr, BytesError> {
-        Ok(if six { Ipv6Addr::from(self.array::<16>()?).into() } else { Ipv4Addr::from(self.array::<4>()?).into() })
+    fn ip(&mut self, is_v6: bool) -> Result<IpAddr, BytesError> {
+        Ok(if is_v6 { Ipv6Addr::from(self.array::<16>()?).into() } else { Ipv4Addr::from(self.array::<4>()?).into() })
     }
 
-    fn text(&mut self, longest: usize, name: &'static str) -> Result<&'a str, BytesError> {
+    fn text(&mut self, max_len: usize, name: &'static str) -> Result<&'a str, BytesError> {
         let length = usize::from(self.byte()?);
-        if length == 0 || length > longest {
-            return Err(BytesError::Field(name));
+        if length == 0 || length > max_len {
+            return Err(BytesError::InvalidField(name));
         }
-        std::str::from_utf8(self.slice(length)?).map_err(|_| BytesError::Field(name))
+        std::str::from_utf8(self.slice(length)?).map_err(|_| BytesError::InvalidField(name))
     }
 
     pub(super) fn identity(&mut self) -> Result<Identity, BytesError> {
-        let before = self.remaining();
+        let initial_len = self.remaining();
         let flags = self.byte()?;
-        let has = |flag: u8| flags & flag != 0;
-        if flags & !KNOWN_FLAGS != 0 || (has(API_V6) && !has(API_ELSEWHERE)) {
-            return Err(BytesError::Field("identity flags"));
+        let has_flag = |flag: u8| flags & flag != 0;
+        if flags & !KNOWN_FLAGS != 0 || (has_flag(API_V6) && !has_flag(SEPARATE_API_IP)) {
+            return Err(BytesError::InvalidField("identity flags"));
         }
-        let id = MemberId::new(self.text(MEMBER_ID_MAX, "id")?).map_err(|_| BytesError::Field("id"))?;
+        let id = MemberId::new(self.text(MEMBER_ID_MAX, "id")?).map_err(|_| BytesError::InvalidField("id"))?;
         let instance = Instance(self.array()?);
         let generation = self.generation()?;
-        let bump = self.nonzero(has(BUMP), "bump")?;
-        let gossip_addr = SocketAddr::new(self.ip(has(GOSSIP_V6))?, self.u16()?);
+        let bump = self.nonzero(has_flag(BUMP), "bump")?;
+        let gossip_addr = SocketAddr::new(self.ip(has_flag(GOSSIP_V6))?, self.u16()?);
         if !is_reachable(gossip_addr) {
-            return Err(BytesError::Field("gossip address"));
+            return Err(BytesError::InvalidField("gossip address"));
         }
-        let api_ip = if has(API_ELSEWHERE) { self.ip(has(API_V6))? } else { gossip_addr.ip() };
-        if has(API_ELSEWHERE) && api_ip == gossip_addr.ip() {
-            return Err(BytesError::Field("api address"));
+        let api_ip = if has_flag(SEPARATE_API_IP) { self.ip(has_flag(API_V6))? } else { gossip_addr.ip() };
+        if has_flag(SEPARATE_API_IP) && api_ip == gossip_addr.ip() {
+            return Err(BytesError::InvalidField("api address"));
         }
         let api_addr = SocketAddr::new(api_ip, self.u16()?);
-        let address = if has(ADDRESS) { self.text(ADDRESS_MAX, "address")?.to_owned() } else { String::new() };
+        let address = if has_flag(ADDRESS) { self.text(ADDRESS_MAX, "address")?.to_owned() } else { String::new() };
         if !is_printable(&address) {
-            return Err(BytesError::Field("address"));
+            return Err(BytesError::InvalidField("address"));
         }
-        let versions = if has(VERSIONS) { Versions { min: self.byte()?, max: self.byte()? } } else { USUAL_VERSIONS };
-        if versions.min > versions.max || (has(VERSIONS) && versions == USUAL_VERSIONS) {
-            return Err(BytesError::Field("versions"));
+        let versions =
+            if has_flag(VERSIONS) { Versions { min: self.byte()?, max: self.byte()? } } else { DEFAULT_VERSIONS };
+        if versions.min > versions.max || (has_flag(VERSIONS) && versions == DEFAULT_VERSIONS) {
+            return Err(BytesError::InvalidField("versions"));
         }
-        let mut number = || u16::try_from(self.varint("software")?).map_err(|_| BytesError::Field("software"));
+        let mut number = || u16::try_from(self.varint("software")?).map_err(|_| BytesError::InvalidField("software"));
         let software = (number()?, number()?, number()?);
-        if before - self.remaining() > IDENTITY_MAX {
-            return Err(BytesError::Field("identity size"));
+        if initial_len - self.remaining() > IDENTITY_MAX {
+            return Err(BytesError::InvalidField("identity size"));
         }
-        let role = if has(WITNESS) { AgentRole::Witness } else { AgentRole::Agent };
+        let role = if has_flag(WITNESS) { AgentRole::Witness } else { AgentRole::Agent };
         Ok(Identity { id, instance, generation, bump, gossip_addr, api_addr, address, versions, software, role })
     }
 }
@@ -166,7 +167,7 @@ pub(super) fn is_printable(address: &str) -> bool {
 
 pub(super) fn put_generation(out: &mut Vec<u8>, generation: Generation) -> Result<(), BytesError> {
     if generation.0 >= GENERATION_LIMIT {
-        return Err(BytesError::Field("generation"));
+        return Err(BytesError::InvalidField("generation"));
     }
     out.extend_from_slice(&generation.0.to_be_bytes()[2..]);
     Ok(())
@@ -188,25 +189,25 @@ fn put_ip(out: &mut Vec<u8>, ip: IpAddr) {
 }
 
 fn put_text(out: &mut Vec<u8>, text: &str, name: &'static str) -> Result<(), BytesError> {
-    out.push(u8::try_from(text.len()).map_err(|_| BytesError::Field(name))?);
+    out.push(u8::try_from(text.len()).map_err(|_| BytesError::InvalidField(name))?);
     out.extend_from_slice(text.as_bytes());
     Ok(())
 }
 
 pub(super) fn put_identity(out: &mut Vec<u8>, identity: &Identity) -> Result<(), BytesError> {
     let (gossip, api) = (identity.gossip_addr, identity.api_addr);
-    let elsewhere = gossip.ip() != api.ip();
+    let has_separate_api_ip = gossip.ip() != api.ip();
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     if !is_printable(&identity.address) {
-        return Err(BytesError::Field("address"));
+        return Err(BytesError::InvalidField("address"));
     }
     out.push(
         flag(gossip.is_ipv6(), GOSSIP_V6)
-            | flag(elsewhere, API_ELSEWHERE)
-            | flag(elsewhere && api.is_ipv6(), API_V6)
+            | flag(has_separate_api_ip, SEPARATE_API_IP)
+            | flag(has_separate_api_ip && api.is_ipv6(), API_V6)
             | flag(!identity.address.is_empty(), ADDRESS)
             | flag(identity.bump != 0, BUMP)
-            | flag(identity.versions != USUAL_VERSIONS, VERSIONS)
+            | flag(identity.versions != DEFAULT_VERSIONS, VERSIONS)
             | flag(identity.role == AgentRole::Witness, WITNESS),
     );
     put_text(out, identity.id.as_str(), "id")?;
@@ -217,14 +218,14 @@ pub(super) fn put_identity(out: &mut Vec<u8>, identity: &Identity) -> Result<(),
     }
     put_ip(out, gossip.ip());
     out.extend_from_slice(&gossip.port().to_be_bytes());
-    if elsewhere {
+    if has_separate_api_ip {
         put_ip(out, api.ip());
     }
     out.extend_from_slice(&api.port().to_be_bytes());
     if !identity.address.is_empty() {
         put_text(out, &identity.address, "address")?;
     }
-    if identity.versions != USUAL_VERSIONS {
+    if identity.versions != DEFAULT_VERSIONS {
         out.extend_from_slice(&[identity.versions.min, identity.versions.max]);
     }
     for number in [identity.software.0, identity.software.1, identity.software.2] {

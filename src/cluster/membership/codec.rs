@@ -46,19 +46,19 @@ const RECORD_INCARNATION: u8 = 1 << 2;
 /// The packet codec of one member, identified by ID and instance.
 #[derive(Debug, Clone)]
 pub(super) struct Codec {
-    own: Peer,
+    local_peer: Peer,
 }
 
 impl Codec {
-    pub(super) fn new(own: Peer) -> Self {
-        Self { own }
+    pub(super) fn new(local_peer: Peer) -> Self {
+        Self { local_peer }
     }
 
     pub(super) fn put_header(header: &Header<Peer>, out: &mut Vec<u8>) -> Result<(), BytesError> {
-        let src = header.src.identity().ok_or(BytesError::Field("source"))?;
+        let src = header.src.identity().ok_or(BytesError::InvalidField("source"))?;
         let is_to_any = matches!(header.dst, Peer::Address(_));
         if is_to_any && header.message != Message::Announce {
-            return Err(BytesError::Field("destination"));
+            return Err(BytesError::InvalidField("destination"));
         }
         let dst = header.dst.identity();
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
@@ -73,8 +73,8 @@ impl Codec {
             out.extend_from_slice(&header.src_incarnation.to_be_bytes());
         }
         if !is_to_any {
-            let dst = dst.ok_or(BytesError::Field("destination"))?;
-            out.extend_from_slice(&header.dst.tag().ok_or(BytesError::Field("destination"))?);
+            let dst = dst.ok_or(BytesError::InvalidField("destination"))?;
+            out.extend_from_slice(&header.dst.tag().ok_or(BytesError::InvalidField("destination"))?);
             put_generation(out, dst.generation)?;
             if dst.bump != 0 {
                 put_varint(out, dst.bump);
@@ -87,7 +87,7 @@ impl Codec {
             | Message::IndirectAck { target: third, probe_number }
             | Message::ForwardedAck { origin: third, probe_number } => {
                 out.push(*probe_number);
-                put_identity(out, third.identity().ok_or(BytesError::Field("third"))?)?;
+                put_identity(out, third.identity().ok_or(BytesError::InvalidField("third"))?)?;
             }
             Message::Announce | Message::Feed | Message::Gossip | Message::Broadcast | Message::TurnUndead => {}
         }
@@ -95,21 +95,25 @@ impl Codec {
     }
 
     pub(super) fn read_header(&self, reader: &mut Reader<'_>) -> Result<Header<Peer>, BytesError> {
-        let first = reader.byte()?;
-        let (kind, has) = (first & KIND_MASK, |flag: u8| first & flag != 0);
-        let is_invalid = has(BY_TAG) || (has(TO_ANY) && (has(DST_BUMP) || kind != ANNOUNCE));
+        let first_byte = reader.byte()?;
+        let (kind, has_flag) = (first_byte & KIND_MASK, |flag: u8| first_byte & flag != 0);
+        let is_invalid = has_flag(BY_TAG) || (has_flag(TO_ANY) && (has_flag(DST_BUMP) || kind != ANNOUNCE));
         if is_invalid {
-            return Err(BytesError::Field("kind"));
+            return Err(BytesError::InvalidField("kind"));
         }
         let src = Peer::new(reader.identity()?);
-        let src_incarnation = read_incarnation(reader, has(INCARNATION))?;
-        let dst = if has(TO_ANY) {
-            self.own.clone()
+        let src_incarnation = read_incarnation(reader, has_flag(INCARNATION))?;
+        let dst = if has_flag(TO_ANY) {
+            self.local_peer.clone()
         } else {
             let tag = reader.array()?;
             let generation = reader.generation()?;
-            let bump = reader.nonzero(has(DST_BUMP), "bump")?;
-            if self.own.tag() == Some(tag) { self.own.with_generation(generation, bump) } else { Peer::OtherReceiver }
+            let bump = reader.nonzero(has_flag(DST_BUMP), "bump")?;
+            if self.local_peer.tag() == Some(tag) {
+                self.local_peer.with_generation(generation, bump)
+            } else {
+                Peer::OtherReceiver
+            }
         };
         let message = read_message(kind, reader)?;
         Ok(Header { src, src_incarnation, dst, message })
@@ -126,21 +130,21 @@ impl Codec {
         if incarnation != 0 {
             out.extend_from_slice(&incarnation.to_be_bytes());
         }
-        put_identity(out, member.id().identity().ok_or(BytesError::Field("member"))?)
+        put_identity(out, member.id().identity().ok_or(BytesError::InvalidField("member"))?)
     }
 
     pub(super) fn read_member(reader: &mut Reader<'_>) -> Result<foca::Member<Peer>, BytesError> {
-        let first = reader.byte()?;
-        if first & !(STATE_MASK | RECORD_INCARNATION) != 0 {
-            return Err(BytesError::Field("state"));
+        let first_byte = reader.byte()?;
+        if first_byte & !(STATE_MASK | RECORD_INCARNATION) != 0 {
+            return Err(BytesError::InvalidField("state"));
         }
-        let incarnation = read_incarnation(reader, first & RECORD_INCARNATION != 0)?;
-        let (state, incarnation) = match (first & STATE_MASK, incarnation) {
+        let incarnation = read_incarnation(reader, first_byte & RECORD_INCARNATION != 0)?;
+        let (state, incarnation) = match (first_byte & STATE_MASK, incarnation) {
             (STATE_ALIVE, incarnation) => (State::Alive, incarnation),
             (STATE_SUSPECT, incarnation) => (State::Suspect, incarnation),
             (STATE_DOWN, incarnation) if incarnation != LEFT => (State::Down, incarnation),
             (STATE_LEFT, 0) => (State::Down, LEFT),
-            _ => return Err(BytesError::Field("state")),
+            _ => return Err(BytesError::InvalidField("state")),
         };
         Ok(foca::Member::new(Peer::new(reader.identity()?), incarnation, state))
     }
@@ -150,7 +154,7 @@ fn read_incarnation(reader: &mut Reader<'_>, present: bool) -> Result<Incarnatio
     if !present {
         return Ok(0);
     }
-    Some(reader.u16()?).filter(|number| *number != 0).ok_or(BytesError::Field("incarnation"))
+    Some(reader.u16()?).filter(|number| *number != 0).ok_or(BytesError::InvalidField("incarnation"))
 }
 
 fn kind(message: &Message<Peer>) -> u8 {
@@ -171,20 +175,20 @@ fn kind(message: &Message<Peer>) -> u8 {
 
 fn read_message(kind: u8, reader: &mut Reader<'_>) -> Result<Message<Peer>, BytesError> {
     let probe_number = if kind <= FORWARDED_ACK { reader.byte()? } else { 0 };
-    let mut third = || reader.identity().map(Peer::new);
+    let mut read_peer = || reader.identity().map(Peer::new);
     Ok(match kind {
         PING => Message::Ping(probe_number),
         ACK => Message::Ack(probe_number),
-        PING_REQ => Message::PingReq { target: third()?, probe_number },
-        INDIRECT_PING => Message::IndirectPing { origin: third()?, probe_number },
-        INDIRECT_ACK => Message::IndirectAck { target: third()?, probe_number },
-        FORWARDED_ACK => Message::ForwardedAck { origin: third()?, probe_number },
+        PING_REQ => Message::PingReq { target: read_peer()?, probe_number },
+        INDIRECT_PING => Message::IndirectPing { origin: read_peer()?, probe_number },
+        INDIRECT_ACK => Message::IndirectAck { target: read_peer()?, probe_number },
+        FORWARDED_ACK => Message::ForwardedAck { origin: read_peer()?, probe_number },
         ANNOUNCE => Message::Announce,
         FEED => Message::Feed,
         GOSSIP => Message::Gossip,
         BROADCAST => Message::Broadcast,
         TURN_UNDEAD => Message::TurnUndead,
-        _ => return Err(BytesError::Field("kind")),
+        _ => return Err(BytesError::InvalidField("kind")),
     })
 }
 
@@ -202,10 +206,10 @@ fn read_one<T>(
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, BytesError>,
 ) -> Result<T, BytesError> {
     let mut reader = Reader::new(buf.chunk());
-    let before = reader.remaining();
+    let initial_len = reader.remaining();
     let value = read(&mut reader)?;
-    let used = before - reader.remaining();
-    buf.advance(used);
+    let consumed = initial_len - reader.remaining();
+    buf.advance(consumed);
     Ok(value)
 }
 

@@ -51,7 +51,7 @@ impl Runtime<Peer> for Effects {
                 }
                 self.events.push(FocaEvent::Sent(header.src_incarnation));
             }
-            Notification::MemberDown(member) => self.short_probes.forget(member),
+            Notification::MemberDown(member) => self.short_probes.remove(member),
             Notification::MemberUp(_)
             | Notification::Rename(..)
             | Notification::Rejoin(_)
@@ -65,10 +65,10 @@ impl Runtime<Peer> for Effects {
         }
     }
 
-    fn submit_after(&mut self, event: Timer<Peer>, after: Duration) {
+    fn submit_after(&mut self, event: Timer<Peer>, delay: Duration) {
         // The table has its own rule for pruning members, and foca is configured never to request this.
         if !matches!(event, Timer::RemoveDown(_)) {
-            self.timers.push((event, after));
+            self.timers.push((event, delay));
         }
     }
 }

@@ -16,20 +16,20 @@ use super::{Event, Membership, Output, Phase, scale};
 impl Membership {
     /// Measures timer delay, and postpones failure detection if this agent was stalled.
     pub(super) fn measure_lateness(&mut self, now: Duration) {
-        let late = self.timers.next().map_or(Duration::ZERO, |(at, _)| now.saturating_sub(at));
-        self.stats.late_last = late;
-        self.stats.late_max = self.stats.late_max.max(late);
-        if late > self.settings.timing.probe_rtt
+        let delay = self.timers.next().map_or(Duration::ZERO, |(at, _)| now.saturating_sub(at));
+        self.stats.last_timer_delay = delay;
+        self.stats.max_timer_delay = self.stats.max_timer_delay.max(delay);
+        if delay > self.settings.timing.probe_rtt
             && self.phase == Phase::Active
             && self.settings.rules.enforces(Rule::Lateness)
         {
-            self.timers.postpone_failure_detection(late, now.saturating_sub(late));
-            self.health.handle_lateness(late);
-            self.outputs.push_back(Output::Event(Event::Late { by: late }));
+            self.timers.postpone_failure_detection(delay, now.saturating_sub(delay));
+            self.health.handle_lateness(delay);
+            self.outputs.push_back(Output::Event(Event::Late { delay }));
         }
     }
 
-    pub(super) fn fire(&mut self, timer: Timer<Peer>, now: Duration) {
+    pub(super) fn fire_swim_timer(&mut self, timer: Timer<Peer>, now: Duration) {
         if matches!(timer, Timer::PeriodicGossip(_)) && self.swim.foca.updates_backlog() == 0 {
             return self.timers.suspend_gossip(timer);
         }
@@ -48,15 +48,15 @@ impl Membership {
     /// Handles the effects of a call into foca, whether it failed or not, and the changes of the members.
     pub(super) fn process_effects(&mut self, result: Result<(), foca::Error>, now: Duration) {
         if let Err(error) = result {
-            self.stats.count_foca(&error);
+            self.stats.count_foca_error(&error);
         }
         for event in std::mem::take(&mut self.swim.effects.events) {
             self.handle_foca_event(event, now);
         }
-        for (timer, after) in std::mem::take(&mut self.swim.effects.timers) {
+        for (timer, delay) in std::mem::take(&mut self.swim.effects.timers) {
             let is_probe = matches!(timer, Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. });
-            let after = if is_probe { self.health.scale_timeout(after) } else { after };
-            self.timers.submit(timer, after, now);
+            let delay = if is_probe { self.health.scale_timeout(delay) } else { delay };
+            self.timers.submit(timer, delay, now);
         }
         for (to, payload) in std::mem::take(&mut self.swim.effects.sends) {
             self.transmit(to, payload);
@@ -114,8 +114,8 @@ impl Membership {
         }
         if self.stats.members[1] == 0 {
             self.maintenance.rounds.suspected.clear();
-        } else if self.phase == Phase::Active && !self.timers.is_set(MaintenanceTimer::Buddy) {
-            self.timers.set(MaintenanceTimer::Buddy, now);
+        } else if self.phase == Phase::Active && !self.timers.is_set(MaintenanceTimer::NotifySuspects) {
+            self.timers.set(MaintenanceTimer::NotifySuspects, now);
         }
         self.rescale();
     }
@@ -123,12 +123,12 @@ impl Membership {
     /// Scales update retransmissions and the suspicion timeout to the cluster size (G10).
     pub(super) fn rescale(&mut self) {
         let members = self.swim.foca.num_members() + 1;
-        if members != self.swim.scaled_for {
-            self.swim.scaled_for = members;
+        if members != self.swim.cluster_size {
+            self.swim.cluster_size = members;
             if let Err(error) =
                 self.swim.foca.set_config(scale::config(&self.settings.timing, members, &self.settings.rules))
             {
-                self.stats.count_foca(&error);
+                self.stats.count_foca_error(&error);
             }
         }
     }

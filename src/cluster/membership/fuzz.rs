@@ -7,7 +7,7 @@ use quorate_proto::{Generation, Identity, Instance, MemberId};
 
 use super::bytes::Reader;
 use super::codec::Codec;
-use super::packet_filter::Parsed;
+use super::packet_filter::ParsedPacket;
 use super::peer::Peer;
 use super::{Membership, Output};
 use crate::clock::Now;
@@ -18,31 +18,31 @@ use crate::settings::Profile;
 /// The bytes are used twice: whole, as one datagram, and as a list of datagrams, each preceded by its length in one
 /// byte. An accepted packet must encode to the same bytes. Returns whether the whole input was a valid packet.
 pub fn fuzz_datagram(bytes: &[u8]) -> bool {
-    let (Some(mut one), Some(mut other)) = (agent(1), agent(2)) else { return false };
+    let (Some(mut local), Some(mut remote)) = (agent(1), agent(2)) else { return false };
     let mut now = Now::default();
-    let addr = |agent: &Membership| agent.identity().map(|own| own.gossip_addr);
-    let (Some(here), Some(there)) = (addr(&one), addr(&other)) else { return false };
-    one.handle_seeds(vec![there], now);
+    let addr = |agent: &Membership| agent.identity().map(|identity| identity.gossip_addr);
+    let (Some(local_addr), Some(remote_addr)) = (addr(&local), addr(&remote)) else { return false };
+    local.handle_seeds(vec![remote_addr], now);
     for _ in 0..20 {
-        exchange(&mut one, &mut other, now);
+        exchange(&mut local, &mut remote, now);
         now.mono += Duration::from_millis(50);
     }
-    let accepted = check_canonical(&one.swim.codec, bytes);
-    one.handle_datagram(there, bytes, now);
+    let accepted = check_canonical(&local.swim.codec, bytes);
+    local.handle_datagram(remote_addr, bytes, now);
     let mut reader = Reader::new(bytes);
     while let Ok(length) = reader.byte() {
         let Ok(datagram) = reader.slice(usize::from(length)) else { break };
-        one.handle_datagram(there, datagram, now);
+        local.handle_datagram(remote_addr, datagram, now);
         now.mono += Duration::from_millis(30);
-        exchange(&mut one, &mut other, now);
+        exchange(&mut local, &mut remote, now);
     }
     for _ in 0..20 {
         now.mono += Duration::from_millis(200);
-        exchange(&mut one, &mut other, now);
+        exchange(&mut local, &mut remote, now);
     }
-    one.leave(now);
-    one.handle_datagram(here, bytes, now);
-    exchange(&mut one, &mut other, now);
+    local.leave(now);
+    local.handle_datagram(local_addr, bytes, now);
+    exchange(&mut local, &mut remote, now);
     accepted
 }
 
@@ -56,7 +56,7 @@ fn agent(number: u8) -> Option<Membership> {
         gossip_addr: addr,
         api_addr: addr,
         address: String::new(),
-        versions: Versions::OURS,
+        versions: Versions::SUPPORTED,
         software: (0, 1, 0),
         role: AgentRole::Agent,
     };
@@ -64,14 +64,15 @@ fn agent(number: u8) -> Option<Membership> {
 }
 
 /// Fires the due timers and delivers packets between the two. Packets to other addresses are lost.
-fn exchange(one: &mut Membership, other: &mut Membership, now: Now) {
+fn exchange(local: &mut Membership, remote: &mut Membership, now: Now) {
     for _ in 0..8 {
-        one.handle_timeout(now);
-        other.handle_timeout(now);
-        for there in [true, false] {
-            let (sender, receiver) = if there { (&mut *one, &mut *other) } else { (&mut *other, &mut *one) };
-            let Some(source) = sender.identity().map(|own| own.gossip_addr) else { return };
-            let target = receiver.identity().map(|own| own.gossip_addr);
+        local.handle_timeout(now);
+        remote.handle_timeout(now);
+        for is_outbound in [true, false] {
+            let (sender, receiver) =
+                if is_outbound { (&mut *local, &mut *remote) } else { (&mut *remote, &mut *local) };
+            let Some(source) = sender.identity().map(|identity| identity.gossip_addr) else { return };
+            let target = receiver.identity().map(|identity| identity.gossip_addr);
             while let Some(output) = sender.poll_output() {
                 match output {
                     Output::Transmit { to, payload } if Some(to) == target => {
@@ -86,16 +87,19 @@ fn exchange(one: &mut Membership, other: &mut Membership, now: Now) {
 }
 
 fn check_canonical(codec: &Codec, bytes: &[u8]) -> bool {
-    let Ok(parsed) = Parsed::read(codec, bytes) else { return false };
+    let Ok(parsed) = ParsedPacket::read(codec, bytes) else { return false };
     for record in &parsed.records {
-        let mut again = Vec::new();
-        let put = Codec::put_member(&record.member, &mut again);
-        assert!(put.is_ok() && bytes.windows(again.len()).any(|window| window == again), "a record has one encoding");
+        let mut reencoded = Vec::new();
+        let result = Codec::put_member(&record.member, &mut reencoded);
+        assert!(
+            result.is_ok() && bytes.windows(reencoded.len()).any(|window| window == reencoded),
+            "a record has one encoding"
+        );
     }
     if !matches!(parsed.header.dst, Peer::OtherReceiver) && parsed.header.message != foca::Message::Announce {
-        let mut again = Vec::new();
-        let put = Codec::put_header(&parsed.header, &mut again);
-        assert!(put.is_ok() && bytes.starts_with(&again), "a header has one encoding");
+        let mut reencoded = Vec::new();
+        let result = Codec::put_header(&parsed.header, &mut reencoded);
+        assert!(result.is_ok() && bytes.starts_with(&reencoded), "a header has one encoding");
     }
     true
 }

@@ -16,7 +16,7 @@ const INDIRECT_SCORE_MAX: u8 = 2;
 pub(super) struct Health {
     score: u8,
     probing: bool,
-    failed_before: bool,
+    last_probe_failed: bool,
     last_probe: Duration,
 }
 
@@ -26,15 +26,15 @@ impl Health {
     }
 
     /// Scales the probe timer duration `timeout` by the current score.
-    pub(super) fn scale_timeout(&self, after: Duration) -> Duration {
-        after * (u32::from(self.score) + 1)
+    pub(super) fn scale_timeout(&self, timeout: Duration) -> Duration {
+        timeout * (u32::from(self.score) + 1)
     }
 
     /// Records the start of a probe. The previous probe succeeded unless it was reported as failed.
     pub(super) fn handle_probe(&mut self, now: Duration) {
         if self.probing {
             self.score = self.score.saturating_sub(1);
-            self.failed_before = false;
+            self.last_probe_failed = false;
         }
         self.probing = true;
         self.last_probe = now;
@@ -42,10 +42,10 @@ impl Health {
 
     /// Records that the current probe failed.
     pub(super) fn handle_failure(&mut self) {
-        if self.failed_before {
+        if self.last_probe_failed {
             self.increment_score(INDIRECT_SCORE_MAX);
         }
-        self.failed_before = true;
+        self.last_probe_failed = true;
         self.probing = false;
     }
 
@@ -55,10 +55,10 @@ impl Health {
     }
 
     /// Records that this agent was stalled for `delay`.
-    pub(super) fn handle_lateness(&mut self, by: Duration) {
+    pub(super) fn handle_lateness(&mut self, delay: Duration) {
         self.increment_score(SCORE_MAX);
         self.probing = false;
-        self.last_probe += by;
+        self.last_probe += delay;
     }
 
     /// Records that probing has restarted.
@@ -72,8 +72,8 @@ impl Health {
         now.saturating_sub(self.last_probe)
     }
 
-    fn increment_score(&mut self, at_most: u8) {
-        if self.score < at_most {
+    fn increment_score(&mut self, max_score: u8) {
+        if self.score < max_score {
             self.score += 1;
         }
     }

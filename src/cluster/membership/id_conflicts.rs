@@ -25,57 +25,57 @@ const WATCHED_MAX: usize = 64;
 type Process = (Instance, Generation);
 
 #[derive(Debug)]
-struct Watch {
+struct SuspectedConflict {
     loser: Process,
     winner: Process,
-    loser_heard: Duration,
-    winner_heard_after: bool,
+    loser_seen_at: Duration,
+    winner_seen_since: bool,
 }
 
 /// The IDs that two processes may be using.
 #[derive(Debug, Default)]
 pub(super) struct IdConflicts {
     /// When this process started.
-    started: Duration,
-    watched: BTreeMap<MemberId, Watch>,
-    quiet_until: BTreeMap<MemberId, Duration>,
+    started_at: Duration,
+    watched: BTreeMap<MemberId, SuspectedConflict>,
+    suppressed_until: BTreeMap<MemberId, Duration>,
 }
 
 impl IdConflicts {
-    pub(super) fn new(started: Duration) -> Self {
-        Self { started, ..Self::default() }
+    pub(super) fn new(started_at: Duration) -> Self {
+        Self { started_at, ..Self::default() }
     }
 
     /// Handles a packet from `sender`. `stored` is the stored identity with that ID before the packet is applied, and
     /// `keep_stored` is set if the packet cannot replace it.
     pub(super) fn handle_packet(
         &mut self,
-        heard: &Identity,
-        known: &Identity,
-        stays: bool,
+        sender: &Identity,
+        stored: &Identity,
+        keep_stored: bool,
         now: Duration,
     ) -> Option<Event> {
-        let (loser, winner) = (process(heard), process(known));
+        let (loser, winner) = (process(sender), process(stored));
         if loser == winner {
-            if let Some(watch) = self.watched.get_mut(&heard.id).filter(|watch| watch.winner == winner) {
-                watch.winner_heard_after |= now.saturating_sub(watch.loser_heard) >= PACKET_LIFETIME;
+            if let Some(conflict) = self.watched.get_mut(&sender.id).filter(|conflict| conflict.winner == winner) {
+                conflict.winner_seen_since |= now.saturating_sub(conflict.loser_seen_at) >= PACKET_LIFETIME;
             }
             return None;
         }
-        if heard.generation > known.generation && !stays {
+        if sender.generation > stored.generation && !keep_stored {
             return None;
         }
-        match self.watched.get_mut(&heard.id).filter(|watch| (watch.loser, watch.winner) == (loser, winner)) {
-            Some(watch) if watch.winner_heard_after => {
-                watch.winner_heard_after = false;
-                watch.loser_heard = now;
-                self.alarm(known, heard, now)
+        match self.watched.get_mut(&sender.id).filter(|conflict| (conflict.loser, conflict.winner) == (loser, winner)) {
+            Some(conflict) if conflict.winner_seen_since => {
+                conflict.winner_seen_since = false;
+                conflict.loser_seen_at = now;
+                self.alarm(stored, sender, now)
             }
             Some(_) => None,
             None => {
-                if self.watched.len() < WATCHED_MAX || self.watched.contains_key(&heard.id) {
-                    let watch = Watch { loser, winner, loser_heard: now, winner_heard_after: false };
-                    self.watched.insert(heard.id.clone(), watch);
+                if self.watched.len() < WATCHED_MAX || self.watched.contains_key(&sender.id) {
+                    let conflict = SuspectedConflict { loser, winner, loser_seen_at: now, winner_seen_since: false };
+                    self.watched.insert(sender.id.clone(), conflict);
                 }
                 None
             }
@@ -83,31 +83,31 @@ impl IdConflicts {
     }
 
     /// Handles a packet from another process that uses this agent's ID.
-    pub(super) fn handle_own_id(&mut self, own: &Identity, other: &Identity, now: Duration) -> Option<Event> {
-        let may_be_echo = now.saturating_sub(self.started) < PACKET_LIFETIME;
-        if process(own) == process(other) || may_be_echo { None } else { self.alarm(own, other, now) }
+    pub(super) fn handle_own_id(&mut self, local: &Identity, other: &Identity, now: Duration) -> Option<Event> {
+        let may_be_stale = now.saturating_sub(self.started_at) < PACKET_LIFETIME;
+        if process(local) == process(other) || may_be_stale { None } else { self.alarm(local, other, now) }
     }
 
     /// Returns the event for two live processes with one ID, or `None` if it was reported recently.
-    pub(super) fn alarm(&mut self, one: &Identity, other: &Identity, now: Duration) -> Option<Event> {
-        if self.quiet_until.get(&one.id).is_some_and(|until| now < *until) {
+    pub(super) fn alarm(&mut self, first: &Identity, second: &Identity, now: Duration) -> Option<Event> {
+        if self.suppressed_until.get(&first.id).is_some_and(|until| now < *until) {
             return None;
         }
-        self.quiet_until.retain(|_, until| now < *until);
-        self.quiet_until.insert(one.id.clone(), now + ALARM_INTERVAL);
-        let id = one.id.clone();
-        Some(if one.instance == other.instance {
-            Event::Twin {
+        self.suppressed_until.retain(|_, until| now < *until);
+        self.suppressed_until.insert(first.id.clone(), now + ALARM_INTERVAL);
+        let id = first.id.clone();
+        Some(if first.instance == second.instance {
+            Event::DuplicateProcess {
                 id,
-                instance: one.instance,
-                generations: [one.generation, other.generation],
-                addresses: [one.gossip_addr, other.gossip_addr],
+                instance: first.instance,
+                generations: [first.generation, second.generation],
+                addresses: [first.gossip_addr, second.gossip_addr],
             }
         } else {
             Event::Conflict {
                 id,
-                instances: [one.instance, other.instance],
-                addresses: [one.gossip_addr, other.gossip_addr],
+                instances: [first.instance, second.instance],
+                addresses: [first.gossip_addr, second.gossip_addr],
             }
         })
     }
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(conflicts.handle_packet(&old, &new, false, ms(20)), None);
         assert_eq!(conflicts.handle_packet(&new, &new, false, ms(900)), None);
         let alarm = conflicts.handle_packet(&old, &new, false, ms(1_000));
-        assert!(matches!(alarm, Some(Event::Twin { .. })), "{alarm:?}");
+        assert!(matches!(alarm, Some(Event::DuplicateProcess { .. })), "{alarm:?}");
         assert_eq!(conflicts.handle_packet(&new, &new, false, ms(2_000)), None);
         assert_eq!(conflicts.handle_packet(&old, &new, false, ms(2_100)), None, "said a moment ago");
     }

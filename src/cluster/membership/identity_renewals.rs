@@ -18,7 +18,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The backoff resets after this long without a repetition.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_mins(1);
 /// More generation changes than this without a quiet minute mean that another process uses the same ID and data.
-const ADOPTIONS_ALLOWED: u32 = 3;
+const ADOPTIONS_MAX: u32 = 3;
 /// The maximum plausible rejoin counter (`bump`).
 pub(super) const BUMP_MAX: u32 = u32::MAX / 2;
 /// The maximum plausible generation. No clock yields a higher one, and too few generations could follow it.
@@ -27,24 +27,24 @@ const GENERATION_MAX: u64 = super::bytes::GENERATION_LIMIT / 2;
 /// Exponential backoff for a recurring event.
 #[derive(Debug, Default)]
 struct Backoff {
-    wait: Duration,
-    last: Option<Duration>,
+    delay: Duration,
+    scheduled_at: Option<Duration>,
 }
 
 impl Backoff {
     /// Schedules the next repetition, and returns its time.
     fn next(&mut self, now: Duration) -> Duration {
-        self.wait = if self.has_reset(now) { BACKOFF_MIN } else { (self.wait * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
-        self.last = Some(now + self.wait);
-        now + self.wait
+        self.delay = if self.has_reset(now) { BACKOFF_MIN } else { (self.delay * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
+        self.scheduled_at = Some(now + self.delay);
+        now + self.delay
     }
 
     fn has_reset(&self, now: Duration) -> bool {
-        self.last.is_none_or(|last| now.saturating_sub(last) > BACKOFF_RESET_AFTER)
+        self.scheduled_at.is_none_or(|scheduled_at| now.saturating_sub(scheduled_at) > BACKOFF_RESET_AFTER)
     }
 
     fn is_waiting(&self, now: Duration) -> bool {
-        self.last.is_some_and(|last| now < last)
+        self.scheduled_at.is_some_and(|scheduled_at| now < scheduled_at)
     }
 }
 
@@ -66,13 +66,16 @@ impl IdentityRenewals {
 
     /// Returns the generation to adopt, if the backoff allows it. `remembered` is the generation that peers remember
     /// for this agent.
-    pub(super) fn adopt(&mut self, theirs: Generation, now: Duration) -> Option<Generation> {
-        if self.pending_generation.is_some() || self.generation_backoff.is_waiting(now) || theirs.0 >= GENERATION_MAX {
+    pub(super) fn adopt(&mut self, remembered: Generation, now: Duration) -> Option<Generation> {
+        if self.pending_generation.is_some()
+            || self.generation_backoff.is_waiting(now)
+            || remembered.0 >= GENERATION_MAX
+        {
             return None;
         }
         self.adoptions = if self.generation_backoff.has_reset(now) { 1 } else { self.adoptions + 1 };
         self.generation_backoff.next(now);
-        self.pending_generation = Some(theirs.next());
+        self.pending_generation = Some(remembered.next());
         self.pending_generation
     }
 
@@ -83,7 +86,7 @@ impl IdentityRenewals {
 
     /// Whether generation changes are so frequent that another process must be using the same ID and data.
     pub(super) fn is_contested(&self) -> bool {
-        self.adoptions > ADOPTIONS_ALLOWED
+        self.adoptions > ADOPTIONS_MAX
     }
 }
 

@@ -14,7 +14,7 @@ use quorate_proto::{Generation, Identity};
 
 use super::identity_renewals::BUMP_MAX;
 use super::owners::Claim;
-use super::packet_filter::{Parsed, Record};
+use super::packet_filter::{ParsedPacket, Record};
 use super::peer::Peer;
 use super::rules::Rule;
 use super::timers::MaintenanceTimer;
@@ -23,7 +23,7 @@ use crate::Now;
 use crate::member::MemberState;
 
 /// The number of gossip rounds after which a member has finished retransmitting its updates.
-const SPREADING_ROUNDS: u32 = 30;
+const RETRANSMIT_ROUNDS: u32 = 30;
 
 impl Membership {
     /// Handles a decrypted SWIM datagram without its kind byte. `from` is the source address. Returns the sender's
@@ -36,17 +36,17 @@ impl Membership {
         self.stats.packets_in += 1;
         self.stats.bytes_in += payload.len() as u64;
         if payload.len() > PACKET_MAX {
-            self.stats.count("too_big");
+            self.stats.count_error("too_big");
             return None;
         }
         let Some(payload) = short_probes::expand(payload, |tag, generation| self.table.find_by_tag(tag, generation))
         else {
-            self.stats.count("unknown_sender");
+            self.stats.count_error("unknown_sender");
             return None;
         };
         let payload = &*payload;
-        let Ok(parsed) = Parsed::read(&self.swim.codec, payload) else {
-            self.stats.count("decode");
+        let Ok(parsed) = ParsedPacket::read(&self.swim.codec, payload) else {
+            self.stats.count_error("decode");
             return None;
         };
         if self.check_sender(from, &parsed, now.mono) {
@@ -61,7 +61,7 @@ impl Membership {
             if matches!(parsed.header.message, Message::Ack(_))
                 && let Some(timer) = self.timers.take_indirect_probe(&parsed.header.src)
             {
-                self.fire(timer, now.mono);
+                self.fire_swim_timer(timer, now.mono);
                 self.swim.effects.short_probes.handle_ack(&parsed.header.src, &parsed.header.dst);
             }
         }
@@ -69,10 +69,10 @@ impl Membership {
     }
 
     /// Checks the sender. Returns `false` if the datagram must be ignored.
-    fn check_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
-        let own = self.swim.identity().clone();
-        let (Some(src), Some(ours)) = (parsed.header.src.identity(), own.identity()) else { return false };
-        let is_lost = self.identities.lost.contains(&src.instance);
+    fn check_sender(&mut self, from: SocketAddr, parsed: &ParsedPacket, now: Duration) -> bool {
+        let local_peer = self.swim.identity().clone();
+        let (Some(src), Some(local)) = (parsed.header.src.identity(), local_peer.identity()) else { return false };
+        let is_lost = self.identities.lost_instances.contains(&src.instance);
         if is_lost || self.member(&src.id).is_none_or(|member| member.identity.instance != src.instance) {
             self.identities.unknown_sender = Some((src.id.clone(), src.instance));
         }
@@ -80,72 +80,73 @@ impl Membership {
             return false;
         }
         self.maintenance.join_addresses.handle_response(from, &src.id);
-        if parsed.header.src.key() == own.key() {
-            self.stats.count("from_ourselves");
-            let alarm = self.identities.conflicts.handle_own_id(ours, src, now);
+        if parsed.header.src.key() == local_peer.key() {
+            self.stats.count_error("from_ourselves");
+            let alarm = self.identities.conflicts.handle_own_id(local, src, now);
             self.outputs.extend(alarm.map(Output::Event));
-            if src.instance == ours.instance {
+            if src.instance == local.instance {
                 self.handle_remembered_identity(src.generation, src.bump, now);
             }
             return false;
         }
         if parsed.header.dst == Peer::OtherReceiver {
-            self.stats.count("not_for_us");
+            self.stats.count_error("not_for_us");
             return false;
         }
         if let Some(remembered) = parsed.header.dst.identity() {
             self.handle_remembered_identity(remembered.generation, remembered.bump, now);
         }
-        if matches!(&parsed.header.message, Message::PingReq { target, .. } if target.key() == own.key()) {
+        if matches!(&parsed.header.message, Message::PingReq { target, .. } if target.key() == local_peer.key()) {
             // A peer remembers an earlier identity of this agent and asks it to probe itself. There is nothing to do.
-            self.stats.count("indirect_for_ourselves");
+            self.stats.count_error("indirect_for_ourselves");
             return false;
         }
         let Some((peer, member)) = self.table.get(&src.id) else { return self.make_room(0, now) };
         let claim = self.identities.owners.classify(src, member);
-        let alarm = self.identities.conflicts.handle_packet(src, &member.identity, claim == Claim::Refused, now);
+        let alarm = self.identities.conflicts.handle_packet(src, &member.identity, claim == Claim::Rejected, now);
         // The old data directory is gone. Its generations cannot be compared with those of the new one.
-        let obsolete = member.identity.instance != src.instance && !table::is_active(member.state);
-        let obsolete = (obsolete || claim == Claim::Returned).then(|| peer.clone());
+        let is_obsolete = member.identity.instance != src.instance && !table::is_active(member.state);
+        let obsolete_peer = (is_obsolete || claim == Claim::Reclaimed).then(|| peer.clone());
         self.outputs.extend(alarm.map(Output::Event));
-        if claim == Claim::Refused {
-            self.stats.count("id_taken");
+        if claim == Claim::Rejected {
+            self.stats.count_error("id_taken");
             return false;
         }
-        if let Some(peer) = obsolete {
+        if let Some(peer) = obsolete_peer {
             self.evict(peer, now);
         }
         true
     }
 
     /// Checks a datagram's member records. Returns a filtered copy if any must be withheld from foca.
-    fn check_records(&mut self, parsed: &Parsed, payload: &[u8], now: Duration) -> Option<Vec<u8>> {
-        let own = self.swim.identity().clone();
+    fn check_records(&mut self, parsed: &ParsedPacket, payload: &[u8], now: Duration) -> Option<Vec<u8>> {
+        let local_peer = self.swim.identity().clone();
         let mut events = Vec::new();
         let mut admitted = BTreeSet::new();
         for peer in std::iter::once(&parsed.header.src).chain(parsed.records.iter().map(|record| record.member.id())) {
-            let unknown = peer.key() != own.key() && !self.is_known_member(peer) && !admitted.contains(&peer.key());
-            if unknown && self.make_room(admitted.len(), now) {
+            let is_unknown =
+                peer.key() != local_peer.key() && !self.is_known_member(peer) && !admitted.contains(&peer.key());
+            if is_unknown && self.make_room(admitted.len(), now) {
                 admitted.insert(peer.key());
             }
         }
         for record in &parsed.records {
             let peer = record.member.id();
-            if peer.key() == own.key() {
+            if peer.key() == local_peer.key() {
                 self.handle_own_record(peer, now);
             } else if record.is_leave() {
                 self.table.observe_leave(peer, &mut events);
             }
         }
         self.outputs.extend(events.into_iter().map(Output::Event));
-        let has_returned =
-            self.settings.rules.enforces(Rule::OldVerdicts) && self.has_just_returned(&parsed.header.src, now);
+        let recently_rejoined = self.settings.rules.enforces(Rule::IgnoreStaleVerdicts)
+            && self.has_recently_rejoined(&parsed.header.src, now);
         parsed.retain_records(payload, |record| {
             let peer = record.member.id();
-            if peer.key() == own.key() {
-                return *peer == own;
+            if peer.key() == local_peer.key() {
+                return *peer == local_peer;
             }
-            if has_returned && self.declares_live_member_down(record) {
+            if recently_rejoined && self.declares_live_member_down(record) {
                 return false;
             }
             !self.uses_live_voter_id(peer) && (admitted.contains(&peer.key()) || self.is_known_member(peer))
@@ -154,28 +155,28 @@ impl Membership {
 
     /// Whether the sender is considered down, or recently was. While partitioned, it declared all others down, and
     /// those stale verdicts are still queued for gossip (G14).
-    fn has_just_returned(&self, sender: &Peer, now: Duration) -> bool {
-        let Some((sender, known)) = sender.identity().and_then(|it| Some((it, self.member(&it.id)?))) else {
+    fn has_recently_rejoined(&self, sender: &Peer, now: Duration) -> bool {
+        let Some((sender, member)) = sender.identity().and_then(|it| Some((it, self.member(&it.id)?))) else {
             return false;
         };
-        let spreads_until = known.alive_since + self.settings.timing.gossip_period * SPREADING_ROUNDS;
-        !table::is_active(known.state) || sender.bump > 0 && now < spreads_until
+        let retransmit_deadline = member.alive_since + self.settings.timing.gossip_period * RETRANSMIT_ROUNDS;
+        !table::is_active(member.state) || sender.bump > 0 && now < retransmit_deadline
     }
 
     /// Whether a record declares a member down that this agent does not even suspect.
     fn declares_live_member_down(&self, record: &Record) -> bool {
-        let known = record.member.id().identity().and_then(|identity| self.member(&identity.id));
+        let member = record.member.id().identity().and_then(|identity| self.member(&identity.id));
         record.member.state() == State::Down
             && !record.is_leave()
-            && known.is_some_and(|it| it.state == MemberState::Alive)
+            && member.is_some_and(|it| it.state == MemberState::Alive)
     }
 
     /// Whether a record is about another agent that uses a live voter's ID.
     fn uses_live_voter_id(&self, peer: &Peer) -> bool {
-        let Some(heard) = peer.identity() else { return true };
+        let Some(identity) = peer.identity() else { return true };
         self.table
-            .get(&heard.id)
-            .is_some_and(|(_, known)| self.identities.owners.classify(heard, known) == Claim::Refused)
+            .get(&identity.id)
+            .is_some_and(|(_, member)| self.identities.owners.classify(identity, member) == Claim::Rejected)
     }
 
     fn is_known_member(&self, peer: &Peer) -> bool {
@@ -185,31 +186,31 @@ impl Membership {
     /// Handles a record about this agent's ID. A record about another data directory proves nothing, because that
     /// directory may be long gone.
     fn handle_own_record(&mut self, peer: &Peer, now: Duration) {
-        let (Some(theirs), Some(ours)) = (peer.identity(), self.identity()) else { return };
-        if theirs.instance == ours.instance {
-            self.handle_remembered_identity(theirs.generation, theirs.bump, now);
+        let (Some(remembered), Some(local)) = (peer.identity(), self.identity()) else { return };
+        if remembered.instance == local.instance {
+            self.handle_remembered_identity(remembered.generation, remembered.bump, now);
         }
     }
 
     /// Ensures that this agent's generation and rejoin counter (`bump`) are not older than those that a peer remembers
     /// (G8).
     fn handle_remembered_identity(&mut self, generation: Generation, bump: u32, now: Duration) {
-        let Some(own) = self.swim.identity().identity() else { return };
-        let (ours, our_bump, own) = (own.generation, own.bump, own.clone());
-        if !self.settings.rules.enforces(Rule::Adopt) {
+        let Some(identity) = self.swim.identity().identity() else { return };
+        let (local_generation, local_bump, identity) = (identity.generation, identity.bump, identity.clone());
+        if !self.settings.rules.enforces(Rule::AdoptGeneration) {
             return;
         }
-        if generation > ours {
+        if generation > local_generation {
             if let Some(next) = self.identities.renewals.adopt(generation, now) {
                 self.outputs.push_back(Output::AdoptGeneration(next));
             }
             if self.identities.renewals.is_contested() {
-                let other = Identity { generation, ..own.clone() };
-                let alarm = self.identities.conflicts.alarm(&own, &other, now);
+                let other = Identity { generation, ..identity.clone() };
+                let alarm = self.identities.conflicts.alarm(&identity, &other, now);
                 self.outputs.extend(alarm.map(Output::Event));
             }
-        } else if generation == ours && (our_bump.saturating_add(1)..BUMP_MAX).contains(&bump) {
-            self.maintenance.rounds.bump_known = self.maintenance.rounds.bump_known.max(bump);
+        } else if generation == local_generation && (local_bump.saturating_add(1)..BUMP_MAX).contains(&bump) {
+            self.maintenance.rounds.remembered_bump = self.maintenance.rounds.remembered_bump.max(bump);
             if !self.timers.is_set(MaintenanceTimer::Renew) {
                 let at = self.identities.renewals.schedule(self.settings.rules.enforces(Rule::Backoff), now);
                 self.timers.set(MaintenanceTimer::Renew, at);
@@ -223,9 +224,9 @@ impl Membership {
         if self.table.has_capacity(admitted) {
             return true;
         }
-        match self.table.longest_gone() {
+        match self.table.oldest_departed() {
             Some(peer) => self.remove_member(peer, now),
-            None => self.stats.count("table_full"),
+            None => self.stats.count_error("table_full"),
         }
         self.table.has_capacity(admitted)
     }

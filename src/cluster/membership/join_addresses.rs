@@ -58,11 +58,11 @@ impl JoinAddresses {
     /// Returns the seed addresses without a known live member.
     pub(super) fn missing_seeds(
         &self,
-        present: &BTreeSet<SocketAddr>,
+        live_addrs: &BTreeSet<SocketAddr>,
         is_present: impl Fn(&MemberId) -> bool,
     ) -> BTreeSet<SocketAddr> {
-        let answered = |addr: &SocketAddr| self.seed_members.get(addr).is_some_and(&is_present);
-        self.seeds.iter().filter(|addr| !present.contains(addr) && !answered(addr)).copied().collect_set()
+        let has_responded = |addr: &SocketAddr| self.seed_members.get(addr).is_some_and(&is_present);
+        self.seeds.iter().filter(|addr| !live_addrs.contains(addr) && !has_responded(addr)).copied().collect_set()
     }
 
     /// Remembered members that are not present.

@@ -17,7 +17,7 @@ use super::codec::{Codec, LEFT};
 use super::join_addresses::JoinAddresses;
 use super::peer::Peer;
 use super::rules::Rule;
-use super::table::{GONE_MEMBER_TTL, MEMBERS_MAX, is_active};
+use super::table::{DEPARTED_MEMBER_TTL, MEMBERS_MAX, is_active};
 use super::timers::MaintenanceTimer;
 use super::{Event, Membership, Output, Phase};
 use crate::collections::Collect as _;
@@ -31,12 +31,12 @@ const fn ms(n: u64) -> Duration {
 pub(super) const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The initial backoff between join attempts. It is short because the seeds may be starting at the same time.
-const REJOIN_FIRST: Duration = ms(100);
-const REJOIN_SLOW: (Duration, Duration) = (ms(500), ms(1_000));
+const REJOIN_BACKOFF_MIN: Duration = ms(100);
+const REJOIN_BACKOFF_MAX: (Duration, Duration) = (ms(500), ms(1_000));
 /// Remembered members tried in each round, besides all seeds.
-const REJOIN_REMEMBERED: usize = 2;
+const REJOIN_TARGETS: usize = 2;
 /// How many missing members are tried per round, in rotation, besides all missing seeds.
-const RESEED_REMEMBERED: usize = 8;
+const RESEED_TARGETS: usize = 8;
 const BURST_INTERVAL: (Duration, Duration) = (ms(100), ms(200));
 const BURST_TARGETS: usize = 3;
 /// The join burst ends after this many rounds without a new member.
@@ -48,7 +48,7 @@ const LEAVE_TARGETS: usize = 8;
 /// The maximum number of suspects notified per round. More simultaneous suspects indicate a fault elsewhere.
 const SUSPECTS_PER_ROUND: usize = 16;
 /// In a large cluster about this many members inform a suspect at a time, besides those that suspect it themselves.
-const BUDDIES: u32 = 10;
+const SUSPECT_NOTIFIERS: u32 = 10;
 
 /// The state of the periodic work: its progress, the addresses to try, and its random choices.
 pub(super) struct Maintenance {
@@ -63,9 +63,9 @@ impl Maintenance {
     }
 
     /// Retains `count` random items.
-    fn choose<T: Clone>(&mut self, from: &mut Vec<T>, count: usize) {
-        let (chosen, _) = rand::seq::SliceRandom::partial_shuffle(from.as_mut_slice(), &mut self.rng, count);
-        *from = chosen.to_vec();
+    fn retain_random<T: Clone>(&mut self, items: &mut Vec<T>, count: usize) {
+        let (chosen, _) = rand::seq::SliceRandom::partial_shuffle(items.as_mut_slice(), &mut self.rng, count);
+        *items = chosen.to_vec();
     }
 
     /// Returns a random duration between `from` and `to`.
@@ -83,39 +83,39 @@ impl Maintenance {
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     /// How many times the leave was sent.
-    pub(super) leave: u8,
+    pub(super) leaves_sent: u8,
     /// The highest rejoin counter that peers remember for this agent.
-    pub(super) bump_known: u32,
+    pub(super) remembered_bump: u32,
     /// Members that failed this agent's probes. Cleared when there are no suspects.
     pub(super) suspected: BTreeSet<u128>,
-    rejoin_wait: Duration,
-    burst_quiet: u8,
-    burst_best: usize,
+    rejoin_backoff: Duration,
+    burst_idle_rounds: u8,
+    burst_max_members: usize,
     reseed_cursor: usize,
 }
 
 impl Membership {
-    pub(super) fn run(&mut self, timer: MaintenanceTimer, now: Duration) {
+    pub(super) fn run_maintenance(&mut self, timer: MaintenanceTimer, now: Duration) {
         match timer {
             MaintenanceTimer::Rejoin => self.rejoin(now),
             MaintenanceTimer::Reseed => self.reseed(now),
             MaintenanceTimer::Burst => self.burst(now),
             MaintenanceTimer::Renew => self.renew(now),
             MaintenanceTimer::Leave => self.announce_leave(now),
-            MaintenanceTimer::Buddy => self.notify_suspects(now),
-            MaintenanceTimer::Watch => self.run_probe_watchdog(now),
-            MaintenanceTimer::Forget => self.prune_departed(now),
+            MaintenanceTimer::NotifySuspects => self.notify_suspects(now),
+            MaintenanceTimer::ProbeWatchdog => self.run_probe_watchdog(now),
+            MaintenanceTimer::Prune => self.prune_departed(now),
         }
     }
 
     pub(super) fn become_active(&mut self, now: Duration) {
-        self.enter(Phase::Active);
+        self.set_phase(Phase::Active);
         self.health.restart(now);
         self.timers.cancel(MaintenanceTimer::Rejoin);
-        self.timers.set(MaintenanceTimer::Watch, now + self.settings.timing.probe_period);
+        self.timers.set(MaintenanceTimer::ProbeWatchdog, now + self.settings.timing.probe_period);
         if self.settings.rules.enforces(Rule::Burst) {
-            self.maintenance.rounds.burst_quiet = 0;
-            self.maintenance.rounds.burst_best = 0;
+            self.maintenance.rounds.burst_idle_rounds = 0;
+            self.maintenance.rounds.burst_max_members = 0;
             self.timers.set(MaintenanceTimer::Burst, now + BURST_INTERVAL.0);
         }
         if self.settings.rules.enforces(Rule::Reseed) {
@@ -125,10 +125,13 @@ impl Membership {
     }
 
     pub(super) fn become_alone(&mut self, now: Duration) {
-        self.enter(Phase::Alone);
-        for timer in
-            [MaintenanceTimer::Reseed, MaintenanceTimer::Burst, MaintenanceTimer::Buddy, MaintenanceTimer::Watch]
-        {
+        self.set_phase(Phase::Alone);
+        for timer in [
+            MaintenanceTimer::Reseed,
+            MaintenanceTimer::Burst,
+            MaintenanceTimer::NotifySuspects,
+            MaintenanceTimer::ProbeWatchdog,
+        ] {
             self.timers.cancel(timer);
         }
         self.rejoin_soon(now);
@@ -136,7 +139,7 @@ impl Membership {
 
     pub(super) fn become_defunct(&mut self, now: Duration) {
         self.become_alone(now);
-        self.enter(Phase::Defunct);
+        self.set_phase(Phase::Defunct);
         self.timers.cancel(MaintenanceTimer::Rejoin);
         if !self.timers.is_set(MaintenanceTimer::Renew) {
             let at = self.identities.renewals.schedule(self.settings.rules.enforces(Rule::Backoff), now);
@@ -155,7 +158,7 @@ impl Membership {
     /// Starts the next join round now, and resets the backoff (G3).
     pub(super) fn rejoin_soon(&mut self, now: Duration) {
         if self.phase == Phase::Alone && self.settings.rules.enforces(Rule::Rejoin) {
-            self.maintenance.rounds.rejoin_wait = REJOIN_FIRST;
+            self.maintenance.rounds.rejoin_backoff = REJOIN_BACKOFF_MIN;
             self.timers.set(MaintenanceTimer::Rejoin, now);
         } else if self.phase == Phase::Active && self.settings.rules.enforces(Rule::Reseed) {
             self.timers.set(MaintenanceTimer::Reseed, now);
@@ -163,29 +166,30 @@ impl Membership {
     }
 
     fn rejoin(&mut self, now: Duration) {
-        let own_addr = self.swim.identity().destination();
+        let local_addr = self.swim.identity().destination();
         let seeds = self
             .maintenance
             .join_addresses
-            .missing_seeds(&own_addr.into_iter().collect_set(), |id| Some(id) == self.own_id());
-        let (alive, gone): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
+            .missing_seeds(&local_addr.into_iter().collect_set(), |id| Some(id) == self.local_id());
+        let (alive, departed): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
         let address_book = self.maintenance.join_addresses.missing_from_address_book(|id| self.table.get(id).is_some());
         let groups = [
             seeds.into_iter().map(Peer::Address).collect::<Vec<_>>(),
             alive.into_iter().map(|(peer, _)| peer.clone()).collect(),
-            gone.into_iter().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone()).collect(),
+            departed.into_iter().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone()).collect(),
             address_book.into_iter().map(Peer::Address).collect(),
         ];
-        for (nth, mut group) in groups.into_iter().enumerate() {
-            if nth > 0 {
-                self.maintenance.choose(&mut group, REJOIN_REMEMBERED);
+        for (index, mut group) in groups.into_iter().enumerate() {
+            if index > 0 {
+                self.maintenance.retain_random(&mut group, REJOIN_TARGETS);
             }
             self.announce(group, now);
         }
         if self.phase == Phase::Alone {
-            let slow = self.maintenance.random_duration(REJOIN_SLOW.0, REJOIN_SLOW.1);
-            let wait = self.maintenance.rounds.rejoin_wait.min(slow);
-            self.maintenance.rounds.rejoin_wait = (self.maintenance.rounds.rejoin_wait * 2).min(REJOIN_SLOW.1);
+            let max_backoff = self.maintenance.random_duration(REJOIN_BACKOFF_MAX.0, REJOIN_BACKOFF_MAX.1);
+            let wait = self.maintenance.rounds.rejoin_backoff.min(max_backoff);
+            self.maintenance.rounds.rejoin_backoff =
+                (self.maintenance.rounds.rejoin_backoff * 2).min(REJOIN_BACKOFF_MAX.1);
             self.timers.set(MaintenanceTimer::Rejoin, now + wait);
         }
     }
@@ -193,32 +197,33 @@ impl Membership {
     /// Retries missing members indefinitely, because SWIM drops dead members, and partitions that never met do not
     /// merge on their own (G4).
     fn reseed(&mut self, now: Duration) {
-        let present = self.table.present_addresses();
+        let live_addrs = self.table.present_addresses();
         let is_present = |id: &_| self.table.is_present(id);
         let mut targets: Vec<_> = self
             .maintenance
             .join_addresses
-            .missing_seeds(&present, is_present)
+            .missing_seeds(&live_addrs, is_present)
             .into_iter()
             .map(Peer::Address)
             .collect();
-        let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect_set();
+        let seed_addrs: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect_set();
         // The Announce includes the receiver's remembered generation, so that the receiver learns it (G8).
-        let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
+        let down_peers =
+            self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
         let address_book = self
             .maintenance
             .join_addresses
             .missing_from_address_book(|id| self.table.get(id).is_some())
             .into_iter()
             .map(Peer::Address);
-        let others: Vec<_> = gone
+        let candidates: Vec<_> = down_peers
             .chain(address_book)
-            .filter(|peer| peer.destination().is_some_and(|addr| !covered.contains(&addr)))
+            .filter(|peer| peer.destination().is_some_and(|addr| !seed_addrs.contains(&addr)))
             .collect();
-        if !others.is_empty() {
-            let start = self.maintenance.rounds.reseed_cursor % others.len();
-            targets.extend(others.iter().cycle().skip(start).take(RESEED_REMEMBERED.min(others.len())).cloned());
-            self.maintenance.rounds.reseed_cursor = start + RESEED_REMEMBERED;
+        if !candidates.is_empty() {
+            let start = self.maintenance.rounds.reseed_cursor % candidates.len();
+            targets.extend(candidates.iter().cycle().skip(start).take(RESEED_TARGETS.min(candidates.len())).cloned());
+            self.maintenance.rounds.reseed_cursor = start + RESEED_TARGETS;
         }
         self.announce(targets, now);
         let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
@@ -228,13 +233,13 @@ impl Membership {
     /// Requests member lists until no new members appear, because each response lists only about twenty (G5).
     fn burst(&mut self, now: Duration) {
         let members = self.swim.foca.num_members();
-        if members > self.maintenance.rounds.burst_best {
-            self.maintenance.rounds.burst_best = members;
-            self.maintenance.rounds.burst_quiet = 0;
+        if members > self.maintenance.rounds.burst_max_members {
+            self.maintenance.rounds.burst_max_members = members;
+            self.maintenance.rounds.burst_idle_rounds = 0;
         } else {
-            self.maintenance.rounds.burst_quiet += 1;
+            self.maintenance.rounds.burst_idle_rounds += 1;
         }
-        if self.maintenance.rounds.burst_quiet < BURST_IDLE_ROUNDS {
+        if self.maintenance.rounds.burst_idle_rounds < BURST_IDLE_ROUNDS {
             let targets = self.random_live_peers(BURST_TARGETS);
             self.announce(targets, now);
             let at = now + self.maintenance.random_duration(BURST_INTERVAL.0, BURST_INTERVAL.1);
@@ -244,29 +249,31 @@ impl Membership {
 
     /// Rejoins with an incremented rejoin counter (`bump`) after the backoff (G7).
     fn renew(&mut self, now: Duration) {
-        let Some((generation, bump)) = self.identity().map(|own| (own.generation, own.bump)) else { return };
-        let bump = bump.max(self.maintenance.rounds.bump_known).saturating_add(1);
-        self.maintenance.rounds.bump_known = 0;
+        let Some((generation, bump)) = self.identity().map(|identity| (identity.generation, identity.bump)) else {
+            return;
+        };
+        let bump = bump.max(self.maintenance.rounds.remembered_bump).saturating_add(1);
+        self.maintenance.rounds.remembered_bump = 0;
         self.stats.renewals += 1;
         self.outputs.push_back(Output::Event(Event::Renewed { bump }));
-        let next = self.swim.identity().with_generation(generation, bump);
-        self.rejoin_as(next, now);
+        let renewed_peer = self.swim.identity().with_generation(generation, bump);
+        self.rejoin_as(renewed_peer, now);
     }
 
     /// Sends one round of the leave, which is repeated in case of packet loss (G9). Members gossip the record as "left"
     /// rather than "down".
     fn announce_leave(&mut self, now: Duration) {
         let rounds = if self.settings.rules.enforces(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
-        if self.maintenance.rounds.leave >= rounds {
-            self.enter(Phase::Left);
+        if self.maintenance.rounds.leaves_sent >= rounds {
+            self.set_phase(Phase::Left);
             self.timers.clear();
             self.outputs.push_back(Output::Left);
             return;
         }
-        self.maintenance.rounds.leave += 1;
-        let gone = foca::Member::new(self.swim.identity().clone(), LEFT, State::Down);
+        self.maintenance.rounds.leaves_sent += 1;
+        let leave_record = foca::Member::new(self.swim.identity().clone(), LEFT, State::Down);
         for peer in self.random_live_peers(LEAVE_TARGETS) {
-            self.gossip_one(peer, &gone);
+            self.send_record(peer, &leave_record);
         }
         self.timers.set(MaintenanceTimer::Leave, now + LEAVE_PERIOD);
     }
@@ -275,17 +282,17 @@ impl Membership {
     /// down member.
     pub fn force_leave(&mut self, id: &MemberId) {
         let Some((peer, _)) = self.table.get(id).filter(|(_, member)| !is_active(member.state)) else { return };
-        let (gone, mut events) = (foca::Member::new(peer.clone(), LEFT, State::Down), Vec::new());
-        self.table.observe_leave(gone.id(), &mut events);
+        let (leave_record, mut events) = (foca::Member::new(peer.clone(), LEFT, State::Down), Vec::new());
+        self.table.observe_leave(leave_record.id(), &mut events);
         self.outputs.extend(events.into_iter().map(Output::Event));
         for peer in self.random_live_peers(MEMBERS_MAX) {
-            self.gossip_one(peer, &gone);
+            self.send_record(peer, &leave_record);
         }
     }
 
     /// Notifies suspects directly, because only they can refute a suspicion and gossip does not prioritize them (G11).
     fn notify_suspects(&mut self, now: Duration) {
-        if !self.settings.rules.enforces(Rule::Buddy) || self.phase != Phase::Active {
+        if !self.settings.rules.enforces(Rule::NotifySuspects) || self.phase != Phase::Active {
             return;
         }
         let mut suspects: Vec<_> =
@@ -293,15 +300,18 @@ impl Membership {
         if suspects.is_empty() {
             return;
         }
-        self.maintenance.choose(&mut suspects, SUSPECTS_PER_ROUND);
-        let members = u32::try_from(self.swim.scaled_for).unwrap_or(u32::MAX);
+        self.maintenance.retain_random(&mut suspects, SUSPECTS_PER_ROUND);
+        let members = u32::try_from(self.swim.cluster_size).unwrap_or(u32::MAX);
         for suspect in suspects {
-            let ours = self.maintenance.rounds.suspected.contains(&suspect.id().key());
-            if ours || members <= BUDDIES || self.maintenance.rng.random_range(0..members) < BUDDIES {
-                self.gossip_one(suspect.id().clone(), &suspect);
+            let failed_local_probe = self.maintenance.rounds.suspected.contains(&suspect.id().key());
+            if failed_local_probe
+                || members <= SUSPECT_NOTIFIERS
+                || self.maintenance.rng.random_range(0..members) < SUSPECT_NOTIFIERS
+            {
+                self.send_record(suspect.id().clone(), &suspect);
             }
         }
-        self.timers.set(MaintenanceTimer::Buddy, now + self.settings.timing.buddy_period);
+        self.timers.set(MaintenanceTimer::NotifySuspects, now + self.settings.timing.buddy_period);
     }
 
     /// Restarts probing if it has stopped, because an error while preparing a probe loses the next probe's timer (G12).
@@ -326,21 +336,21 @@ impl Membership {
     /// agent.
     pub(super) fn schedule_probe_watchdog(&mut self, now: Duration) {
         if self.phase == Phase::Active {
-            let rest = self
+            let remaining = self
                 .probe_gap_max()
                 .saturating_sub(self.health.time_since_probe(now))
                 .max(self.settings.timing.probe_period);
-            self.timers.set(MaintenanceTimer::Watch, now + rest);
+            self.timers.set(MaintenanceTimer::ProbeWatchdog, now + remaining);
         }
     }
 
     fn prune_departed(&mut self, now: Duration) {
-        if let Some(deadline) = now.checked_sub(GONE_MEMBER_TTL) {
-            for peer in self.table.gone_before(deadline) {
+        if let Some(deadline) = now.checked_sub(DEPARTED_MEMBER_TTL) {
+            for peer in self.table.departed_before(deadline) {
                 self.remove_member(peer, now);
             }
         }
-        self.timers.set(MaintenanceTimer::Forget, now + PRUNE_INTERVAL);
+        self.timers.set(MaintenanceTimer::Prune, now + PRUNE_INTERVAL);
     }
 
     fn announce(&mut self, targets: Vec<Peer>, now: Duration) {
@@ -351,7 +361,7 @@ impl Membership {
     }
 
     /// Sends a Gossip packet with one record, without foca. The receiver sees no difference.
-    fn gossip_one(&mut self, to: Peer, record: &foca::Member<Peer>) {
+    fn send_record(&mut self, to: Peer, record: &foca::Member<Peer>) {
         let Some(addr) = to.destination() else { return };
         let header = Header {
             src: self.swim.identity().clone(),
@@ -360,25 +370,25 @@ impl Membership {
             message: Message::Gossip,
         };
         let mut payload = Vec::with_capacity(192);
-        let put = Codec::put_header(&header, &mut payload).and_then(|()| {
+        let result = Codec::put_header(&header, &mut payload).and_then(|()| {
             payload.extend_from_slice(&1u16.to_be_bytes());
             Codec::put_member(record, &mut payload)
         });
-        match put {
+        match result {
             Ok(()) => self.transmit(addr, payload),
-            Err(_) => self.stats.count("encode"),
+            Err(_) => self.stats.count_error("encode"),
         }
     }
 
-    fn own_id(&self) -> Option<&quorate_proto::MemberId> {
-        self.identity().map(|own| &own.id)
+    fn local_id(&self) -> Option<&quorate_proto::MemberId> {
+        self.identity().map(|identity| &identity.id)
     }
 
     /// Returns up to `count` random members that are alive or suspect.
     fn random_live_peers(&mut self, count: usize) -> Vec<Peer> {
-        let mut all: Vec<_> = self.swim.foca.iter_members().map(|member| member.id().clone()).collect();
-        self.maintenance.choose(&mut all, count);
-        all
+        let mut peers: Vec<_> = self.swim.foca.iter_members().map(|member| member.id().clone()).collect();
+        self.maintenance.retain_random(&mut peers, count);
+        peers
     }
 }
 

@@ -46,7 +46,7 @@ pub enum Event {
         addresses: [SocketAddr; 2],
     },
     /// Two live processes use one ID and one data directory, or copies of it. Repeated like a conflict.
-    Twin {
+    DuplicateProcess {
         /// The duplicate ID.
         id: MemberId,
         /// The data directory.
@@ -64,7 +64,7 @@ pub enum Event {
     /// This agent stalled, because its process or machine was paused.
     Late {
         /// The duration of the pause.
-        by: Duration,
+        delay: Duration,
     },
     /// Probing stopped because of a bug, and was restarted.
     Rebuilt,

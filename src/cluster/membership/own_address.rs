@@ -12,33 +12,39 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routes {
     /// Where the agent listens.
-    pub bound: SocketAddr,
+    pub bind_addr: SocketAddr,
     /// The local addresses with a route to the seeds, best first. Empty if the address is configured.
-    pub by_seeds: Vec<SocketAddr>,
+    pub seed_facing: Vec<SocketAddr>,
     /// Fallback addresses with a route to members, or else those of the default routes. Empty if the address is
     /// configured.
-    pub others: Vec<SocketAddr>,
+    pub fallbacks: Vec<SocketAddr>,
     /// The addresses of seeds that are this agent.
     pub own_seeds: BTreeSet<SocketAddr>,
     /// The API listens on all addresses, so its advertised address follows that of gossip.
-    pub api_follows: bool,
+    pub api_follows_gossip: bool,
 }
 
 impl Routes {
     /// Returns the routes of an agent that listens on its advertised address.
-    pub fn fixed(bound: SocketAddr) -> Self {
-        Self { bound, by_seeds: Vec::new(), others: Vec::new(), own_seeds: BTreeSet::new(), api_follows: false }
+    pub fn fixed(bind_addr: SocketAddr) -> Self {
+        Self {
+            bind_addr,
+            seed_facing: Vec::new(),
+            fallbacks: Vec::new(),
+            own_seeds: BTreeSet::new(),
+            api_follows_gossip: false,
+        }
     }
 
     /// All possible addresses, the best first.
     pub fn candidates(&self) -> impl Iterator<Item = SocketAddr> {
-        self.by_seeds.iter().chain(&self.others).copied()
+        self.seed_facing.iter().chain(&self.fallbacks).copied()
     }
 }
 
 /// Whether a socket that is bound to `bind_addr` can exchange datagrams with `peer`. `[::]` has both families.
-pub fn has_family(bound: SocketAddr, peer: SocketAddr) -> bool {
-    bound.is_ipv4() == peer.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
+pub fn supports_family(bind_addr: SocketAddr, peer: SocketAddr) -> bool {
+    bind_addr.is_ipv4() == peer.is_ipv4() || bind_addr.is_ipv6() && bind_addr.ip().is_unspecified()
 }
 
 /// The traffic received at the current advertised address.
@@ -58,13 +64,13 @@ pub(super) enum Arrivals {
 #[derive(Debug)]
 pub(super) struct OwnAddress {
     pub(super) routes: Routes,
-    knows_seeds: bool,
+    has_seed_routes: bool,
     chosen_at: Duration,
 }
 
 impl OwnAddress {
     pub(super) fn new(addr: SocketAddr, now: Duration) -> Self {
-        Self { routes: Routes::fixed(addr), knows_seeds: false, chosen_at: now }
+        Self { routes: Routes::fixed(addr), has_seed_routes: false, chosen_at: now }
     }
 
     /// Returns the address to switch to, if any. Each address is tried for `timeout`.
@@ -72,20 +78,21 @@ impl OwnAddress {
         &mut self,
         current: SocketAddr,
         arrivals: Arrivals,
-        patience: Duration,
+        timeout: Duration,
         now: Duration,
     ) -> Option<SocketAddr> {
         let candidates: Vec<SocketAddr> = self.routes.candidates().collect();
-        let first_seeds = !self.routes.by_seeds.is_empty() && !std::mem::replace(&mut self.knows_seeds, true);
-        let has_timed_out = now >= self.chosen_at + patience || current.ip().is_loopback();
-        let next = match (candidates.iter().position(|addr| *addr == current), arrivals) {
-            _ if first_seeds && !self.routes.by_seeds.contains(&current) => 0,
+        let seeds_just_resolved =
+            !self.routes.seed_facing.is_empty() && !std::mem::replace(&mut self.has_seed_routes, true);
+        let has_timed_out = now >= self.chosen_at + timeout || current.ip().is_loopback();
+        let next_index = match (candidates.iter().position(|addr| *addr == current), arrivals) {
+            _ if seeds_just_resolved && !self.routes.seed_facing.contains(&current) => 0,
             (_, Arrivals::Recent) | (Some(_), Arrivals::Ceased) => return None,
             _ if !has_timed_out => return None,
             (None, _) => 0,
-            (Some(at), _) => (at + 1) % candidates.len(),
+            (Some(index), _) => (index + 1) % candidates.len(),
         };
-        let next = candidates.get(next).copied().filter(|next| *next != current)?;
+        let next = candidates.get(next_index).copied().filter(|next| *next != current)?;
         self.chosen_at = now;
         Some(next)
     }
@@ -101,13 +108,13 @@ mod tests {
     }
 
     /// An agent at address 1 since second 0, which had the routes `before`. Returns its choice at second `at`.
-    fn choice(before: &[u8], by_seeds: &[u8], others: &[u8], arrivals: Arrivals, at: u64) -> Option<SocketAddr> {
+    fn choice(before: &[u8], by_seeds: &[u8], others: &[u8], arrivals: Arrivals, index: u64) -> Option<SocketAddr> {
         let list = |numbers: &[u8]| numbers.iter().copied().map(addr).collect::<Vec<_>>();
-        let (mut own, patience) = (OwnAddress::new(addr(1), Duration::ZERO), Duration::from_secs(5));
-        own.routes.by_seeds = list(before);
-        assert_eq!(own.choose(addr(1), Never, patience, Duration::ZERO), None);
-        (own.routes.by_seeds, own.routes.others) = (list(by_seeds), list(others));
-        own.choose(addr(1), arrivals, patience, Duration::from_secs(at))
+        let (mut own, timeout) = (OwnAddress::new(addr(1), Duration::ZERO), Duration::from_secs(5));
+        own.routes.seed_facing = list(before);
+        assert_eq!(own.choose(addr(1), Never, timeout, Duration::ZERO), None);
+        (own.routes.seed_facing, own.routes.fallbacks) = (list(by_seeds), list(others));
+        own.choose(addr(1), arrivals, timeout, Duration::from_secs(index))
     }
 
     #[test]

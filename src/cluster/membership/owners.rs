@@ -23,11 +23,11 @@ pub(super) struct Owners(BTreeMap<MemberId, Instance>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
     /// Either the data directory is unchanged, or the later start takes precedence.
-    Usual,
+    Uncontested,
     /// A newcomer, which is ignored while the voter responds.
-    Refused,
+    Rejected,
     /// The voter, returning after a newcomer took its place.
-    Returned,
+    Reclaimed,
 }
 
 impl Owners {
@@ -39,17 +39,17 @@ impl Owners {
         }
     }
 
-    pub(super) fn classify(&self, received: &Identity, known: &Member) -> Claim {
-        let Some(owner) = self.0.get(&received.id) else { return Claim::Usual };
-        let other = &known.identity;
+    pub(super) fn classify(&self, received: &Identity, member: &Member) -> Claim {
+        let Some(owner) = self.0.get(&received.id) else { return Claim::Uncontested };
+        let stored = &member.identity;
         // Only one process can hold an address, so the previous one has exited and its disk is lost.
-        if received.instance == other.instance || received.gossip_addr == other.gossip_addr {
-            return Claim::Usual;
+        if received.instance == stored.instance || received.gossip_addr == stored.gossip_addr {
+            return Claim::Uncontested;
         }
         match *owner {
-            owner if owner == other.instance && is_active(known.state) => Claim::Refused,
-            owner if owner == received.instance => Claim::Returned,
-            _ => Claim::Usual,
+            owner if owner == stored.instance && is_active(member.state) => Claim::Rejected,
+            owner if owner == received.instance => Claim::Reclaimed,
+            _ => Claim::Uncontested,
         }
     }
 }

@@ -43,7 +43,7 @@ impl Peer {
     /// The identity, unless it is a placeholder.
     pub(super) fn identity(&self) -> Option<&Identity> {
         match self {
-            Self::Known(known) => Some(&known.identity),
+            Self::Known(member) => Some(&member.identity),
             Self::Address(_) | Self::OtherReceiver => None,
         }
     }
@@ -51,14 +51,14 @@ impl Peer {
     /// Returns the hash of the member ID, or zero for a placeholder.
     pub(super) fn key(&self) -> u128 {
         match self {
-            Self::Known(known) => known.key,
+            Self::Known(member) => member.key,
             Self::Address(_) | Self::OtherReceiver => 0,
         }
     }
 
     pub(super) fn tag(&self) -> Option<Tag> {
         match self {
-            Self::Known(known) => Some(known.tag),
+            Self::Known(member) => Some(member.tag),
             Self::Address(_) | Self::OtherReceiver => None,
         }
     }
@@ -66,7 +66,7 @@ impl Peer {
     /// Returns the address to send this peer's packets to.
     pub(super) fn destination(&self) -> Option<SocketAddr> {
         match self {
-            Self::Known(known) => Some(known.identity.gossip_addr),
+            Self::Known(member) => Some(member.identity.gossip_addr),
             Self::Address(addr) => Some(*addr),
             Self::OtherReceiver => None,
         }
@@ -75,9 +75,9 @@ impl Peer {
     /// Returns this member with another generation and rejoin counter (`bump`).
     pub(super) fn with_generation(&self, generation: Generation, bump: u32) -> Self {
         match self {
-            Self::Known(known) if (known.identity.generation, known.identity.bump) != (generation, bump) => {
-                let identity = Identity { generation, bump, ..known.identity.clone() };
-                Self::Known(Arc::new(HashedIdentity { key: known.key, tag: known.tag, identity }))
+            Self::Known(member) if (member.identity.generation, member.identity.bump) != (generation, bump) => {
+                let identity = Identity { generation, bump, ..member.identity.clone() };
+                Self::Known(Arc::new(HashedIdentity { key: member.key, tag: member.tag, identity }))
             }
             Self::Known(_) | Self::Address(_) | Self::OtherReceiver => self.clone(),
         }
@@ -98,8 +98,8 @@ impl foca::Identity for Peer {
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
         match (self.identity(), adversary.identity()) {
-            (Some(ours), Some(theirs)) => rank(ours, theirs) == Ordering::Greater,
-            (known, _) => known.is_some(),
+            (Some(identity), Some(other)) => rank(identity, other) == Ordering::Greater,
+            (member, _) => member.is_some(),
         }
     }
 }
@@ -110,9 +110,9 @@ fn rank(a: &Identity, b: &Identity) -> Ordering {
 
 /// Returns a 128-bit hash of a member ID, which foca compares for every member and packet.
 pub(super) fn key_of(id: &MemberId) -> u128 {
-    let mut first = [0; 16];
-    first.copy_from_slice(&blake3::hash(id.as_str().as_bytes()).as_bytes()[..16]);
-    u128::from_be_bytes(first)
+    let mut prefix = [0; 16];
+    prefix.copy_from_slice(&blake3::hash(id.as_str().as_bytes()).as_bytes()[..16]);
+    u128::from_be_bytes(prefix)
 }
 
 fn tag_of(id: &MemberId, instance: Instance) -> Tag {

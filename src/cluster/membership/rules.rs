@@ -18,17 +18,17 @@ pub enum Rule {
     /// A member that was declared down backs off before it renews its identity (G7).
     Backoff,
     /// A member adopts a newer generation of itself that peers remember (G8).
-    Adopt,
+    AdoptGeneration,
     /// A leave is sent several times (G9).
     LeaveRepeats,
     /// An update is retransmitted often enough for the cluster size (G10).
-    Budget,
+    RetransmitBudget,
     /// A suspect is notified, so that it can refute (G11).
-    Buddy,
+    NotifySuspects,
     /// Stalled probing is restarted (G12).
     Watchdog,
     /// A member that has just returned cannot declare a healthy member down (G14).
-    OldVerdicts,
+    IgnoreStaleVerdicts,
     /// Other members are not suspected because of time in which this agent did not run.
     Lateness,
 }

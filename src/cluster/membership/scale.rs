@@ -46,11 +46,11 @@ pub(super) fn config(timing: &GossipTiming, members: usize, rules: &Rules) -> Co
 /// How often an update is sent. Small clusters need far more than the usual formula gives, because a suspicion must
 /// reach the suspect itself. In large ones that would delay other updates.
 fn transmissions(timing: &GossipTiming, members: usize, rules: &Rules) -> NonZeroU8 {
-    let formula = four_log10(members + 1);
+    let baseline = four_log10(members + 1);
     let budget = match members {
-        _ if !rules.enforces(Rule::Budget) => formula.saturating_sub(1),
-        0..50 => formula.max(timing.transmissions),
-        _ => (2 * formula).max(16),
+        _ if !rules.enforces(Rule::RetransmitBudget) => baseline.saturating_sub(1),
+        0..50 => baseline.max(timing.transmissions),
+        _ => (2 * baseline).max(16),
     };
     NonZeroU8::new(budget).unwrap_or(NonZeroU8::MIN)
 }
@@ -58,10 +58,10 @@ fn transmissions(timing: &GossipTiming, members: usize, rules: &Rules) -> NonZer
 /// Four times the decimal logarithm, rounded up, without floating point.
 fn four_log10(n: usize) -> u8 {
     let power = u128::try_from(n).unwrap_or(u128::MAX).saturating_pow(4);
-    let mut reached = 1u128;
+    let mut power_of_ten = 1u128;
     let mut steps = 0;
-    while reached < power {
-        reached = reached.saturating_mul(10);
+    while power_of_ten < power {
+        power_of_ten = power_of_ten.saturating_mul(10);
         steps += 1;
     }
     steps

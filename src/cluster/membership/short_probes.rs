@@ -26,13 +26,13 @@ pub(super) struct ShortProbes {
 impl ShortProbes {
     /// Records that `from` acknowledged a Ping. `to` is this agent as that member knows it.
     pub(super) fn handle_ack(&mut self, from: &Peer, to: &Peer) {
-        if let Some(own) = to.identity() {
-            self.acknowledged.insert(from.key(), (from.clone(), own.generation));
+        if let Some(local) = to.identity() {
+            self.acknowledged.insert(from.key(), (from.clone(), local.generation));
         }
     }
 
     /// Drops the state of a member that gets no more Pings.
-    pub(super) fn forget(&mut self, member: &Peer) {
+    pub(super) fn remove(&mut self, member: &Peer) {
         self.acknowledged.remove(&member.key());
     }
 
@@ -44,10 +44,10 @@ impl ShortProbes {
     fn short_form(&mut self, to: &Peer, packet: &[u8]) -> Option<Vec<u8>> {
         let versions = to.identity()?.versions;
         match packet.first()? & (KIND_MASK | TO_ANY) {
-            ACK if versions.has_short_forms() => replace_sender_with_tag(packet, |_| true),
+            ACK if versions.has_compact_messages() => replace_sender_with_tag(packet, |_| true),
             PING if versions.has_short_pings() => {
-                let (_, known) = self.acknowledged.remove(&to.key()).filter(|(member, _)| member == to)?;
-                replace_sender_with_tag(packet, |generation| generation == known)
+                let (_, acked_generation) = self.acknowledged.remove(&to.key()).filter(|(member, _)| member == to)?;
+                replace_sender_with_tag(packet, |generation| generation == acked_generation)
             }
             _ => None,
         }
@@ -56,7 +56,7 @@ impl ShortProbes {
 
 /// Replaces the sender's full identity with a short hash, if the receiver knows the sender's generation.
 fn replace_sender_with_tag(packet: &[u8], is_known: impl FnOnce(Generation) -> bool) -> Option<Vec<u8>> {
-    let (&first, rest) = packet.split_first()?;
+    let (&first_byte, rest) = packet.split_first()?;
     let mut reader = Reader::new(rest);
     let sender = reader.identity().ok()?;
     // The short form cannot carry a rejoin counter, which is rarely nonzero.
@@ -65,7 +65,7 @@ fn replace_sender_with_tag(packet: &[u8], is_known: impl FnOnce(Generation) -> b
     }
     let rest = &rest[rest.len() - reader.remaining()..];
     let mut short = Vec::with_capacity(packet.len());
-    short.push(first | BY_TAG);
+    short.push(first_byte | BY_TAG);
     let generation = sender.generation;
     short.extend_from_slice(&Peer::new(sender).tag()?);
     put_generation(&mut short, generation).ok()?;
@@ -75,15 +75,15 @@ fn replace_sender_with_tag(packet: &[u8], is_known: impl FnOnce(Generation) -> b
 
 /// Expands a packet to its full form. Returns `None` if `find` cannot resolve the sender.
 pub(super) fn expand(packet: &[u8], find: impl FnOnce(Tag, Generation) -> Option<Identity>) -> Option<Cow<'_, [u8]>> {
-    let Some((&first, rest)) = packet.split_first() else { return Some(Cow::Borrowed(packet)) };
-    if first & BY_TAG == 0 || !matches!(first & (KIND_MASK | TO_ANY), PING | ACK) {
+    let Some((&first_byte, rest)) = packet.split_first() else { return Some(Cow::Borrowed(packet)) };
+    if first_byte & BY_TAG == 0 || !matches!(first_byte & (KIND_MASK | TO_ANY), PING | ACK) {
         return Some(Cow::Borrowed(packet));
     }
     let mut reader = Reader::new(rest);
     let (tag, generation) = (reader.array().ok()?, reader.generation().ok()?);
     let sender = find(tag, generation)?;
     let mut full = Vec::with_capacity(packet.len() + 64);
-    full.push(first & !BY_TAG);
+    full.push(first_byte & !BY_TAG);
     put_identity(&mut full, &sender).ok()?;
     full.extend_from_slice(&rest[rest.len() - reader.remaining()..]);
     Some(Cow::Owned(full))
@@ -109,8 +109,8 @@ mod tests {
     fn known(sender: &Identity) -> impl Fn(Tag, Generation) -> Option<Identity> {
         let sender = sender.clone();
         move |tag, generation| {
-            let known = Peer::new(sender.clone()).tag() == Some(tag) && sender.generation == generation;
-            known.then(|| sender.clone())
+            let acked_generation = Peer::new(sender.clone()).tag() == Some(tag) && sender.generation == generation;
+            acked_generation.then(|| sender.clone())
         }
     }
 
@@ -131,19 +131,19 @@ mod tests {
     #[test]
     fn a_ping_is_short_only_after_an_answer_between_the_same_processes() {
         let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
-        let (own, mut probes) = (Peer::new(sender.clone()), ShortProbes::default());
+        let (local, mut probes) = (Peer::new(sender.clone()), ShortProbes::default());
         let full = packet(&sender, &to, Message::Ping(7));
-        probes.handle_ack(&to, &own);
+        probes.handle_ack(&to, &local);
         let short = probes.shorten(&to, &full);
         assert!(short.len() + 20 < full.len(), "{} of {}", short.len(), full.len());
         assert_eq!(expand(&short, known(&sender)).as_deref(), Some(&full[..]));
         assert_eq!(probes.shorten(&to, &full), full, "the short one got no answer");
-        probes.handle_ack(&Peer::new(identity("b", 5)), &own);
+        probes.handle_ack(&Peer::new(identity("b", 5)), &local);
         assert_eq!(probes.shorten(&to, &full), full, "the receiver has restarted");
         probes.handle_ack(&to, &Peer::new(identity("a", 4)));
         assert_eq!(probes.shorten(&to, &full), full, "the sender has a new generation");
         let old = Peer::new(Identity { versions: Versions { min: 1, max: 4 }, ..identity("b", 6) });
-        probes.handle_ack(&old, &own);
+        probes.handle_ack(&old, &local);
         assert_eq!(probes.shorten(&old, &full), full, "the receiver is too old");
     }
 

@@ -39,18 +39,18 @@ pub struct Stats {
     /// The local health score, from 0 (healthy) to 8. Probe timers are multiplied by the score plus one.
     pub health: u8,
     /// How late the last timer was handled.
-    pub late_last: Duration,
+    pub last_timer_delay: Duration,
     /// The maximum timer delay.
-    pub late_max: Duration,
+    pub max_timer_delay: Duration,
 }
 
 impl Stats {
-    pub(super) fn count(&mut self, error: &'static str) {
+    pub(super) fn count_error(&mut self, error: &'static str) {
         *self.errors.entry(error).or_default() += 1;
     }
 
-    pub(super) fn count_foca(&mut self, error: &foca::Error) {
-        self.count(match error {
+    pub(super) fn count_foca_error(&mut self, error: &foca::Error) {
+        self.count_error(match error {
             foca::Error::DataTooBig => "too_big",
             foca::Error::NotUndead | foca::Error::SameIdentity | foca::Error::InvalidConfig => "misuse",
             foca::Error::NotConnected => "not_connected",

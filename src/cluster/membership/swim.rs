@@ -19,19 +19,19 @@ pub(super) struct Swim {
     /// The incarnation of this agent in its newest packet.
     pub(super) incarnation: Incarnation,
     /// The size of the cluster that foca is configured for.
-    pub(super) scaled_for: usize,
+    pub(super) cluster_size: usize,
 }
 
 impl Swim {
     /// Creates the protocol for a member that is alone.
-    pub(super) fn new(own: Peer, config: foca::Config, rng: &mut StdRng) -> Self {
-        let codec = Codec::new(own.clone());
+    pub(super) fn new(local_peer: Peer, config: foca::Config, rng: &mut StdRng) -> Self {
+        let codec = Codec::new(local_peer.clone());
         Self {
-            foca: new_foca(own, config, codec.clone(), rng),
+            foca: new_foca(local_peer, config, codec.clone(), rng),
             codec,
             effects: Effects::default(),
             incarnation: 0,
-            scaled_for: 1,
+            cluster_size: 1,
         }
     }
 
@@ -46,7 +46,7 @@ impl Swim {
     }
 }
 
-fn new_foca(own: Peer, config: foca::Config, codec: Codec, rng: &mut StdRng) -> Foca {
+fn new_foca(local_peer: Peer, config: foca::Config, codec: Codec, rng: &mut StdRng) -> Foca {
     let seed: [u8; 32] = rng.random();
-    Foca::with_custom_broadcast(own, config, StdRng::from_seed(seed), codec, IgnoreBroadcasts)
+    Foca::with_custom_broadcast(local_peer, config, StdRng::from_seed(seed), codec, IgnoreBroadcasts)
 }

@@ -21,7 +21,7 @@ use crate::member::{Member, MemberState};
 /// size.
 pub const MEMBERS_MAX: usize = 1_024;
 /// How long a member that is gone is remembered.
-pub(super) const GONE_MEMBER_TTL: Duration = Duration::from_hours(24);
+pub(super) const DEPARTED_MEMBER_TTL: Duration = Duration::from_hours(24);
 
 #[derive(Debug)]
 struct Entry {
@@ -32,16 +32,16 @@ struct Entry {
 /// All members by ID, including this agent.
 #[derive(Debug)]
 pub(super) struct Table {
-    own: MemberId,
+    local_id: MemberId,
     entries: BTreeMap<MemberId, Entry>,
     /// The table of foca at the last comparison, in its order.
-    compared: Vec<foca::Member<Peer>>,
+    foca_snapshot: Vec<foca::Member<Peer>>,
     /// Increases whenever an entry changes.
     revision: u64,
 }
 
 impl Table {
-    pub(super) fn new(own: &Peer, identity: &Identity, now: Duration) -> Self {
+    pub(super) fn new(local_peer: &Peer, identity: &Identity, now: Duration) -> Self {
         let member = Member {
             identity: identity.clone(),
             state: MemberState::Alive,
@@ -49,9 +49,9 @@ impl Table {
             since: now,
             alive_since: now,
         };
-        let entry = Entry { peer: own.clone(), member };
+        let entry = Entry { peer: local_peer.clone(), member };
         let entries = BTreeMap::from([(identity.id.clone(), entry)]);
-        Self { own: identity.id.clone(), entries, compared: Vec::new(), revision: 1 }
+        Self { local_id: identity.id.clone(), entries, foca_snapshot: Vec::new(), revision: 1 }
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -63,7 +63,7 @@ impl Table {
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = (&Peer, &Member)> {
-        self.entries.values().filter(|entry| entry.member.identity.id != self.own).map(|e| (&e.peer, &e.member))
+        self.entries.values().filter(|entry| entry.member.identity.id != self.local_id).map(|e| (&e.peer, &e.member))
     }
 
     pub(super) fn get(&self, id: &MemberId) -> Option<(&Peer, &Member)> {
@@ -72,8 +72,8 @@ impl Table {
 
     /// Looks up a member by its short hash and generation. Matches only if its rejoin counter (`bump`) is zero.
     pub(super) fn find_by_tag(&self, tag: Tag, generation: Generation) -> Option<Identity> {
-        let mut known = self.others().map(|(peer, _)| peer).filter(|peer| peer.tag() == Some(tag));
-        let identity = known.next()?.identity()?;
+        let mut matches = self.others().map(|(peer, _)| peer).filter(|peer| peer.tag() == Some(tag));
+        let identity = matches.next()?.identity()?;
         (identity.generation == generation && identity.bump == 0).then(|| identity.clone())
     }
 
@@ -107,23 +107,23 @@ impl Table {
     }
 
     /// The member that has been gone longest.
-    pub(super) fn longest_gone(&self) -> Option<Peer> {
-        let gone = self.others().filter(|(_, member)| !is_active(member.state));
-        gone.min_by_key(|(_, member)| member.since).map(|(peer, _)| peer.clone())
+    pub(super) fn oldest_departed(&self) -> Option<Peer> {
+        let departed = self.others().filter(|(_, member)| !is_active(member.state));
+        departed.min_by_key(|(_, member)| member.since).map(|(peer, _)| peer.clone())
     }
 
     /// Members that have been gone since before `deadline`.
-    pub(super) fn gone_before(&self, deadline: Duration) -> Vec<Peer> {
-        let gone = self.others().filter(|(_, member)| !is_active(member.state) && member.since <= deadline);
-        gone.map(|(peer, _)| peer.clone()).collect()
+    pub(super) fn departed_before(&self, deadline: Duration) -> Vec<Peer> {
+        let departed = self.others().filter(|(_, member)| !is_active(member.state) && member.since <= deadline);
+        departed.map(|(peer, _)| peer.clone()).collect()
     }
 
     /// Updates this agent's own entry.
-    pub(super) fn observe_self(&mut self, own: &Peer, incarnation: u16) {
-        if let (Some(entry), Some(identity)) = (self.entries.get_mut(&self.own), own.identity()) {
-            self.revision += u64::from(entry.peer != *own || entry.member.incarnation != incarnation);
-            if entry.peer != *own {
-                entry.peer = own.clone();
+    pub(super) fn observe_self(&mut self, local_peer: &Peer, incarnation: u16) {
+        if let (Some(entry), Some(identity)) = (self.entries.get_mut(&self.local_id), local_peer.identity()) {
+            self.revision += u64::from(entry.peer != *local_peer || entry.member.incarnation != incarnation);
+            if entry.peer != *local_peer {
+                entry.peer = local_peer.clone();
                 entry.member.identity = identity.clone();
             }
             entry.member.incarnation = incarnation;
@@ -133,41 +133,41 @@ impl Table {
     /// Synchronizes with foca's table. Most entries are unchanged and in the same position, and need no lookup.
     pub(super) fn observe_all<'a>(
         &mut self,
-        known: impl Iterator<Item = &'a foca::Member<Peer>>,
+        foca_members: impl Iterator<Item = &'a foca::Member<Peer>>,
         now: Duration,
         events: &mut Vec<Event>,
     ) {
         let mut count = 0;
-        for member in known {
-            if self.compared.get(count) != Some(member) {
+        for member in foca_members {
+            if self.foca_snapshot.get(count) != Some(member) {
                 self.observe(member, now, events);
-                match self.compared.get_mut(count) {
-                    Some(before) => before.clone_from(member),
-                    None => self.compared.push(member.clone()),
+                match self.foca_snapshot.get_mut(count) {
+                    Some(previous) => previous.clone_from(member),
+                    None => self.foca_snapshot.push(member.clone()),
                 }
             }
             count += 1;
         }
-        self.compared.truncate(count);
+        self.foca_snapshot.truncate(count);
         if count + 1 < self.entries.len() {
-            let ids = self.compared.iter().filter_map(|it| it.id().identity()).map(|it| &it.id).collect_set();
-            self.entries.retain(|id, _| *id == self.own || ids.contains(id));
+            let ids = self.foca_snapshot.iter().filter_map(|it| it.id().identity()).map(|it| &it.id).collect_set();
+            self.entries.retain(|id, _| *id == self.local_id || ids.contains(id));
             self.revision += 1;
         }
     }
 
     /// Applies one entry of foca's table.
-    fn observe(&mut self, known: &foca::Member<Peer>, now: Duration, events: &mut Vec<Event>) {
-        let Some(identity) = known.id().identity() else { return };
-        let state = match known.state() {
+    fn observe(&mut self, record: &foca::Member<Peer>, now: Duration, events: &mut Vec<Event>) {
+        let Some(identity) = record.id().identity() else { return };
+        let state = match record.state() {
             State::Alive => MemberState::Alive,
             State::Suspect => MemberState::Suspect,
-            State::Down if known.incarnation() == LEFT => MemberState::Left,
+            State::Down if record.incarnation() == LEFT => MemberState::Left,
             State::Down => MemberState::Down,
         };
-        let incarnation = if state == MemberState::Left { 0 } else { known.incarnation() };
+        let incarnation = if state == MemberState::Left { 0 } else { record.incarnation() };
         let Some(entry) = self.entries.get_mut(&identity.id) else {
-            let peer = known.id().clone();
+            let peer = record.id().clone();
             let member = Member { identity: identity.clone(), state, incarnation, since: now, alive_since: now };
             self.entries.insert(identity.id.clone(), Entry { peer, member });
             self.revision += 1;
@@ -176,29 +176,29 @@ impl Table {
             }
             return;
         };
-        let same = entry.peer == *known.id();
+        let same_identity = entry.peer == *record.id();
         // Retain a leave that arrived after the member was declared down, although foca only records it as down.
-        let same_end =
+        let same_state =
             state == entry.member.state || (state, entry.member.state) == (MemberState::Down, MemberState::Left);
-        if same && same_end && (entry.member.incarnation == incarnation || !is_active(state)) {
+        if same_identity && same_state && (entry.member.incarnation == incarnation || !is_active(state)) {
             return;
         }
         self.revision += 1;
-        let was = entry.member.state;
-        let restarted = !same && is_another_process(&entry.member.identity, identity);
-        if !same {
-            entry.peer = known.id().clone();
+        let old_state = entry.member.state;
+        let restarted = !same_identity && is_another_process(&entry.member.identity, identity);
+        if !same_identity {
+            entry.peer = record.id().clone();
             entry.member.identity = identity.clone();
         }
         entry.member.incarnation = incarnation;
-        if was != state || restarted {
+        if old_state != state || restarted {
             entry.member.since = now;
         }
         entry.member.state = state;
-        if is_active(state) && (!is_active(was) || restarted) {
+        if is_active(state) && (!is_active(old_state) || restarted) {
             entry.member.alive_since = now;
         }
-        events.extend(event(&identity.id, was, state, restarted));
+        events.extend(event(&identity.id, old_state, state, restarted));
     }
 
     /// Records the leave of a member that was already declared down.
@@ -216,14 +216,14 @@ pub(super) fn is_active(state: MemberState) -> bool {
     matches!(state, MemberState::Alive | MemberState::Suspect)
 }
 
-fn is_another_process(one: &Identity, other: &Identity) -> bool {
-    (one.instance, one.generation) != (other.instance, other.generation)
+fn is_another_process(a: &Identity, b: &Identity) -> bool {
+    (a.instance, a.generation) != (b.instance, b.generation)
 }
 
-fn event(id: &MemberId, was: MemberState, state: MemberState, restarted: bool) -> Option<Event> {
+fn event(id: &MemberId, old_state: MemberState, state: MemberState, restarted: bool) -> Option<Event> {
     use MemberState::{Alive, Down, Left, Suspect};
     let id = id.clone();
-    Some(match (was, state) {
+    Some(match (old_state, state) {
         (Down | Left, Alive | Suspect) => Event::Up { id, restarted },
         (Alive | Suspect, Alive | Suspect) if restarted => Event::Up { id, restarted },
         (Alive, Suspect) => Event::Suspect { id },

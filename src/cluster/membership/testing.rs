@@ -14,7 +14,7 @@ pub(super) fn identity(id: &str, generation: u64) -> Identity {
         gossip_addr: format!("10.0.0.{last}:8559").parse().unwrap(),
         api_addr: format!("10.0.0.{last}:8558").parse().unwrap(),
         address: String::new(),
-        versions: Versions::OURS,
+        versions: Versions::SUPPORTED,
         software: (0, 1, 0),
         role: AgentRole::Agent,
     }

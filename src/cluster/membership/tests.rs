@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use quorate_proto::{Generation, Identity, Instance, MemberId};
 
 use super::codec::Codec;
-use super::packet_filter::Parsed;
+use super::packet_filter::ParsedPacket;
 use super::testing::identity;
 use super::*;
 use crate::member::MemberState;
@@ -95,7 +95,7 @@ fn a_late_agent_suspects_no_member() {
     agent.handle_timeout(at(5_080));
     assert_eq!(agent.stats().suspicions, 0);
     assert!(events(&drain(&mut agent)).iter().any(|event| matches!(event, Event::Late { .. })));
-    assert!(agent.stats().late_max > Duration::from_secs(4));
+    assert!(agent.stats().max_timer_delay > Duration::from_secs(4));
     assert_eq!(agent.stats().health, 1, "and probes more slowly");
     run(&mut agent, at(6_000));
     assert!(agent.stats().suspicions > 0, "afterwards it does its work");
@@ -123,7 +123,7 @@ fn a_suspect_is_told_at_once_and_again_every_buddy_period() {
     let told = outputs.iter().filter(|output| match output {
         Output::Transmit { to, payload } => {
             let b = Codec::new(Peer::new(identity("b", 10)));
-            let parsed = Parsed::read(&b, payload).unwrap();
+            let parsed = ParsedPacket::read(&b, payload).unwrap();
             let gossip = parsed.header.message == Message::Gossip && parsed.records.len() == 1;
             *to == identity("b", 10).gossip_addr && gossip && parsed.records[0].member == record("b", State::Suspect)
         }

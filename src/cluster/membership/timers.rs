@@ -24,11 +24,11 @@ pub(super) enum MaintenanceTimer {
     /// Resend the leave (G9).
     Leave,
     /// Notify suspects (G11).
-    Buddy,
+    NotifySuspects,
     /// Check that probing continues (G12).
-    Watch,
+    ProbeWatchdog,
     /// Prune members that departed long ago.
-    Forget,
+    Prune,
 }
 
 impl MaintenanceTimer {
@@ -39,24 +39,24 @@ impl MaintenanceTimer {
             Self::Burst => "join burst",
             Self::Renew => "renew",
             Self::Leave => "leave",
-            Self::Buddy => "tell suspects",
-            Self::Watch => "watch probing",
-            Self::Forget => "forget the gone",
+            Self::NotifySuspects => "tell suspects",
+            Self::ProbeWatchdog => "watch probing",
+            Self::Prune => "forget the gone",
         }
     }
 }
 
 /// A due timer.
 #[derive(Debug)]
-pub(super) enum Due {
+pub(super) enum DueTimer {
     Swim(Timer<Peer>),
     Maintenance(MaintenanceTimer),
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingTimer {
     timer: Timer<Peer>,
-    since: Duration,
+    scheduled_at: Duration,
 }
 
 /// All deadlines.
@@ -65,16 +65,16 @@ pub(super) struct Timers {
     /// The gossip timer, suspended while there are no updates, so that an idle agent does not wake up every gossip
     /// period.
     suspended_gossip: Option<Timer<Peer>>,
-    swim: BTreeMap<(Duration, u8, u64), Pending>,
+    swim: BTreeMap<(Duration, u8, u64), PendingTimer>,
     maintenance: BTreeMap<MaintenanceTimer, Duration>,
-    count: u64,
+    sequence: u64,
 }
 
 impl Timers {
     /// Adds a timer of foca.
-    pub(super) fn submit(&mut self, timer: Timer<Peer>, after: Duration, now: Duration) {
-        self.count += 1;
-        self.swim.insert((now + after, class(&timer), self.count), Pending { timer, since: now });
+    pub(super) fn submit(&mut self, timer: Timer<Peer>, delay: Duration, now: Duration) {
+        self.sequence += 1;
+        self.swim.insert((now + delay, class(&timer), self.sequence), PendingTimer { timer, scheduled_at: now });
     }
 
     /// Keeps the gossip timer until [`Self::wake_gossip`].
@@ -83,16 +83,16 @@ impl Timers {
     }
 
     /// Resumes the suspended gossip timer when there are updates to send.
-    pub(super) fn wake_gossip(&mut self, after: Duration, now: Duration) {
+    pub(super) fn wake_gossip(&mut self, delay: Duration, now: Duration) {
         if let Some(timer) = self.suspended_gossip.take() {
-            self.submit(timer, after, now);
+            self.submit(timer, delay, now);
         }
     }
 
     /// Removes and returns the timer of the indirect probe of this member.
     pub(super) fn take_indirect_probe(&mut self, member: &Peer) -> Option<Timer<Peer>> {
-        let is_it = |_: &_, pending: &mut Pending| matches!(&pending.timer, Timer::SendIndirectProbe { probed_id, .. } if probed_id == member);
-        self.swim.extract_if(.., is_it).next().map(|(_, pending)| pending.timer)
+        let is_member_probe = |_: &_, pending: &mut PendingTimer| matches!(&pending.timer, Timer::SendIndirectProbe { probed_id, .. } if probed_id == member);
+        self.swim.extract_if(.., is_member_probe).next().map(|(_, pending)| pending.timer)
     }
 
     /// Sets or replaces the deadline of a job.
@@ -131,31 +131,31 @@ impl Timers {
     }
 
     /// Removes and returns the earliest due timer.
-    pub(super) fn pop(&mut self, now: Duration) -> Option<Due> {
+    pub(super) fn pop(&mut self, now: Duration) -> Option<DueTimer> {
         let timer = self.maintenance.iter().map(|(timer, at)| (*at, *timer)).min().filter(|(at, _)| *at <= now);
         let swim = self.swim.first_key_value().map(|((at, ..), _)| *at).filter(|at| *at <= now);
         match (swim, timer) {
             (swim, Some((at, timer))) if swim.is_none_or(|swim| at < swim) => {
                 self.maintenance.remove(&timer);
-                Some(Due::Maintenance(timer))
+                Some(DueTimer::Maintenance(timer))
             }
-            (Some(_), _) => self.swim.pop_first().map(|(_, pending)| Due::Swim(pending.timer)),
+            (Some(_), _) => self.swim.pop_first().map(|(_, pending)| DueTimer::Swim(pending.timer)),
             (None, _) => None,
         }
     }
 
     /// Postpones the probes and suspicions that were pending when this agent stalled, by the duration of the stall.
     /// Responses could not be received during that time.
-    pub(super) fn postpone_failure_detection(&mut self, by: Duration, asleep_since: Duration) {
-        let moved: Vec<_> = self
+    pub(super) fn postpone_failure_detection(&mut self, delay: Duration, stalled_at: Duration) {
+        let affected_keys: Vec<_> = self
             .swim
             .iter()
-            .filter(|((_, class, _), pending)| *class <= VERDICTS && pending.since <= asleep_since)
+            .filter(|((_, class, _), pending)| *class <= SUSPICION_CLASS && pending.scheduled_at <= stalled_at)
             .map(|(key, _)| *key)
             .collect();
-        for key in moved {
+        for key in affected_keys {
             if let Some(pending) = self.swim.remove(&key) {
-                self.swim.insert((key.0 + by, key.1, key.2), pending);
+                self.swim.insert((key.0 + delay, key.1, key.2), pending);
             }
         }
     }
@@ -167,18 +167,18 @@ impl Timers {
 
     #[cfg(test)]
     pub(super) fn suspicions(&self) -> Vec<Duration> {
-        self.swim.keys().filter(|(_, class, _)| *class == VERDICTS).map(|(at, ..)| *at).collect()
+        self.swim.keys().filter(|(_, class, _)| *class == SUSPICION_CLASS).map(|(at, ..)| *at).collect()
     }
 }
 
 /// The highest class of the failure detection timers, which cover probes and suspicion timeouts.
-const VERDICTS: u8 = 2;
+const SUSPICION_CLASS: u8 = 2;
 
 fn class(timer: &Timer<Peer>) -> u8 {
     match timer {
         Timer::SendIndirectProbe { .. } => 0,
         Timer::ProbeRandomMember(_) => 1,
-        Timer::ChangeSuspectToDown { .. } => VERDICTS,
+        Timer::ChangeSuspectToDown { .. } => SUSPICION_CLASS,
         Timer::PeriodicAnnounce(_) => 3,
         Timer::PeriodicGossip(_) => 4,
         Timer::RemoveDown(_) => 5,
@@ -211,12 +211,12 @@ mod tests {
         let mut timers = Timers::default();
         timers.submit(Timer::ProbeRandomMember(0), ms(20), ms(0));
         timers.submit(Timer::SendIndirectProbe { probed_id: Peer::OtherReceiver, token: 0 }, ms(10), ms(10));
-        timers.set(MaintenanceTimer::Watch, ms(20));
+        timers.set(MaintenanceTimer::ProbeWatchdog, ms(20));
         assert_eq!(timers.next(), Some((ms(20), "indirect probe")));
         assert!(timers.pop(ms(19)).is_none());
-        assert!(matches!(timers.pop(ms(20)), Some(Due::Swim(Timer::SendIndirectProbe { .. }))));
-        assert!(matches!(timers.pop(ms(20)), Some(Due::Swim(Timer::ProbeRandomMember(_)))));
-        assert!(matches!(timers.pop(ms(20)), Some(Due::Maintenance(MaintenanceTimer::Watch))));
+        assert!(matches!(timers.pop(ms(20)), Some(DueTimer::Swim(Timer::SendIndirectProbe { .. }))));
+        assert!(matches!(timers.pop(ms(20)), Some(DueTimer::Swim(Timer::ProbeRandomMember(_)))));
+        assert!(matches!(timers.pop(ms(20)), Some(DueTimer::Maintenance(MaintenanceTimer::ProbeWatchdog))));
         assert!(timers.next().is_none());
     }
 

@@ -12,7 +12,7 @@ use quorate_core::rollout::{RolloutBlocks, Target, Window};
 use serde::Serialize;
 
 /// Three openings are enough to show how a window recurs.
-const OPENINGS: usize = 3;
+const OPENINGS_SHOWN: usize = 3;
 
 /// The `target` and `window` blocks.
 #[derive(Debug, Clone, Serialize)]
@@ -48,8 +48,8 @@ impl BlocksSummary {
     pub(super) fn new(blocks: &RolloutBlocks) -> Self {
         let target = |it: &Target| TargetSummary { max_parallel: it.max_parallel, min_interval: show(it.min_interval) };
         let openings = |window: &Window| {
-            let next = window.openings(clock::wall().to_utc()).take(OPENINGS);
-            next.map(|[from, until]| Opening { from: time(from), until: time(until) }).collect()
+            let upcoming = window.openings(clock::wall().to_utc()).take(OPENINGS_SHOWN);
+            upcoming.map(|[from, until]| Opening { from: format_time(from), until: format_time(until) }).collect()
         };
         Self {
             targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(it))).collect_map(),
@@ -76,25 +76,25 @@ impl BlocksSummary {
 }
 
 impl RolloutSummary {
-    pub(super) fn new(keys: &Rollout, blocks: &RolloutBlocks) -> Self {
-        let next = |_| match blocks
-            .task_windows(keys)
+    pub(super) fn new(rollout: &Rollout, blocks: &RolloutBlocks) -> Self {
+        let describe_next_opening = |_| match blocks
+            .task_windows(rollout)
             .blocked_at(clock::wall().to_utc())
-            .map(|it| it.until.filter(|_| it.opens))
+            .map(|it| it.until.filter(|_| it.is_exact))
         {
             None => "now".to_owned(),
             Some(None) => "none".to_owned(),
-            Some(Some(at)) => time(at.with_timezone(&Local).fixed_offset()),
+            Some(Some(at)) => format_time(at.with_timezone(&Local).fixed_offset()),
         };
-        Self { keys: keys.clone(), next_opening: keys.windows().next().map(next) }
+        Self { keys: rollout.clone(), next_opening: rollout.windows().next().map(describe_next_opening) }
     }
 
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        let next = self.next_opening.iter().map(|at| format!("next opening: {}", at.replace('T', " ")));
-        (!self.keys.is_default()).then(|| self.keys.to_string()).into_iter().chain(next)
+        let next_opening = self.next_opening.iter().map(|at| format!("next opening: {}", at.replace('T', " ")));
+        (!self.keys.is_default()).then(|| self.keys.to_string()).into_iter().chain(next_opening)
     }
 }
 
-fn time(at: DateTime<FixedOffset>) -> String {
+fn format_time(at: DateTime<FixedOffset>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Secs, false)
 }

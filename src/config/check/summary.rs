@@ -209,23 +209,23 @@ impl TaskSummary {
 
 impl Summary {
     pub(super) fn write(&self, out: &mut String) -> std::fmt::Result {
-        let (scheme, clients) = match self.http_tls {
+        let (scheme, mtls_note) = match self.http_tls {
             _ if self.http_addr.starts_with("unix://") => ("", ""),
             "off" => ("http://", ""),
             "on" => ("https://", ""),
             _ => ("https://", " (client certificate required)"),
         };
-        writeln!(out, "agent    {}, API on {scheme}{}{clients}", self.id, self.http_addr)?;
+        writeln!(out, "agent    {}, API on {scheme}{}{mtls_note}", self.id, self.http_addr)?;
         if self.role == AgentRole::Witness.as_str() {
             writeln!(out, "         a witness: votes and replicates data, never becomes the leader, runs no tasks")?;
         }
         if self.tokens {
-            let anybody = match self.access {
+            let anonymous_access = match self.access {
                 "deny" => "anonymous callers are denied",
                 "read" => "anonymous callers may read",
                 _ => "anonymous callers may do everything except manage tokens",
             };
-            writeln!(out, "         access control is enabled, {anybody}")?;
+            writeln!(out, "         access control is enabled, {anonymous_access}")?;
         }
         writeln!(out, "         data in {}", self.data_dir)?;
         writeln!(out, "         tasks in {}", self.working_dir)?;
@@ -233,8 +233,8 @@ impl Summary {
             None => writeln!(out, "cluster  none: a single agent, which is always the leader")?,
             Some(cluster) => cluster.write(out)?,
         }
-        let shared = self.cluster.is_some() && self.executors == "members";
-        if shared {
+        let delegates_runs = self.cluster.is_some() && self.executors == "members";
+        if delegates_runs {
             self.write_executors(out)?;
         }
         self.blocks.write(out)?;
@@ -242,19 +242,23 @@ impl Summary {
             return writeln!(out, "tasks    none");
         }
         let width = self.tasks.iter().map(|task| task.name.len()).max().unwrap_or_default();
-        let middle = self.tasks.iter().map(|task| task.condition.len()).max().unwrap_or_default();
+        let condition_width = self.tasks.iter().map(|task| task.condition.len()).max().unwrap_or_default();
         for (i, task) in self.tasks.iter().enumerate() {
-            let head = if i == 0 { "tasks" } else { "" };
-            let off = if task.enabled { "" } else { " (disabled)" };
-            writeln!(out, "{head:8} {:width$}  {:middle$}  {}{off}", task.name, task.condition, task.runs)?;
+            let heading = if i == 0 { "tasks" } else { "" };
+            let disabled_note = if task.enabled { "" } else { " (disabled)" };
+            writeln!(
+                out,
+                "{heading:8} {:width$}  {:condition_width$}  {}{disabled_note}",
+                task.name, task.condition, task.runs
+            )?;
             if let Some(schedule) = &task.schedule {
-                writeln!(out, "{:8} {:width$}  {}", "", "", schedule.zone())?;
-                writeln!(out, "{:8} {:width$}  next: {}", "", "", schedule.times())?;
+                writeln!(out, "{:8} {:width$}  {}", "", "", schedule.describe_zone())?;
+                writeln!(out, "{:8} {:width$}  next: {}", "", "", schedule.format_times())?;
             }
             for line in task.rollout.lines() {
                 writeln!(out, "{:8} {:width$}  {line}", "", "")?;
             }
-            if shared && task.run_on != RunOn::default() {
+            if delegates_runs && task.run_on != RunOn::default() {
                 let spread = if task.run_on.spread { ", on the member with the fewest runs" } else { "" };
                 writeln!(out, "{:8} {:width$}  on {}{spread}", "", "", task.run_on)?;
             }
@@ -273,18 +277,18 @@ impl Summary {
 
 impl ClusterSummary {
     fn write(&self, out: &mut String) -> std::fmt::Result {
-        let sealed = if self.encrypted { "encrypted" } else { "not encrypted" };
-        writeln!(out, "cluster  {}, gossip on {} ({sealed})", self.name, self.bind)?;
+        let encryption = if self.encrypted { "encrypted" } else { "not encrypted" };
+        writeln!(out, "cluster  {}, gossip on {} ({encryption})", self.name, self.bind)?;
         let advertise = self.advertise.as_deref().unwrap_or("the local address that routes to the seeds");
         writeln!(out, "         advertises {advertise}")?;
-        let founders = if self.expect == 1 {
+        let bootstrap = if self.expect == 1 {
             "bootstraps with 1 agent".to_owned()
         } else {
             format!("bootstraps with {} agents", self.expect)
         };
         let join = if self.join.is_empty() { "no seeds".to_owned() } else { self.join.join(", ") };
         if self.contacts.is_empty() {
-            writeln!(out, "         {founders}, joins {join}")?;
+            writeln!(out, "         {bootstrap}, joins {join}")?;
         } else {
             let addresses = [self.join.as_slice(), self.contacts.as_slice()].concat().join(", ");
             writeln!(out, "         joins an existing cluster through {addresses}")?;
@@ -292,19 +296,20 @@ impl ClusterSummary {
                 writeln!(out, "         `contacts` is set: bootstraps a new cluster only with -paused, for a restore")?;
             }
         }
-        let survives = match self.leadership {
+        let tolerance = match self.leadership {
             "quorum" if self.witness.is_some() => "survives the loss of either 1 agent or Consul".to_owned(),
             "quorum" => format!("survives the loss of {} of the initial voters", (self.expect.max(1) - 1) / 2),
             _ => "two leaders are possible during a network partition".to_owned(),
         };
         let election = if self.leadership == "quorum" { "requires a quorum" } else { "requires no quorum" };
-        writeln!(out, "         leader election {election}: {survives}")?;
+        writeln!(out, "         leader election {election}: {tolerance}")?;
         if let Some(path) = &self.witness {
             writeln!(out, "         Consul witness key: {path}")?;
         }
-        let kept = if self.leadership == "quorum" { "tasks, events and Terraform state" } else { "tasks and events" };
-        let how = if self.state_encrypted { "encrypted (at_rest)" } else { "in plain text (see at_rest)" };
-        writeln!(out, "         {kept} are on the disk of each agent, {how}")?;
+        let stored_data =
+            if self.leadership == "quorum" { "tasks, events and Terraform state" } else { "tasks and events" };
+        let at_rest = if self.state_encrypted { "encrypted (at_rest)" } else { "in plain text (see at_rest)" };
+        writeln!(out, "         {stored_data} are on the disk of each agent, {at_rest}")?;
         writeln!(
             out,
             "         profile {}: a failure is detected after about {}, lease {}, settle {}",

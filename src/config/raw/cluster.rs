@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::read::{Labelled, Spanned, raw};
+use crate::read::{Labeled, Spanned, raw};
 
 raw! {
     /// `high_availability`
@@ -19,8 +19,8 @@ raw! {
         version: u8 = "version",
         take_over: String = "take_over",
         executors: String = "executors",
-        storage: Labelled = "storage",
-        witness: Labelled = "witness",
+        storage: Labeled = "storage",
+        witness: Labeled = "witness",
         at_rest: RawAtRest = "at_rest",
         gossip: RawGossip = "gossip",
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::RawBuffer;
 use crate::diagnostic::Problems;
-use crate::read::{Labelled, Many, Read, Spanned, raw};
+use crate::read::{Labeled, Read, Repeated, Spanned, raw};
 use crate::tree::{Kind, Value};
 
 /// A variable's value, as Terraform source. Unlike in other strings, `true` stays `true`.
@@ -31,8 +31,8 @@ raw! {
         command: Value = "command",
         version: String = "version",
         providers: Vec<Spanned<String>> = "providers",
-        condition: Many<Labelled> = "condition",
-        module_input: Many<Labelled> = "module_input",
+        condition: Repeated<Labeled> = "condition",
+        module_input: Repeated<Labeled> = "module_input",
         variable_files: Vec<Spanned<String>> = "variable_files",
         variables: BTreeMap<String, Spanned<Literal>> = "variables",
         parallelism: u16 = "parallelism",
@@ -62,7 +62,7 @@ raw! {
         ignore_data_sources: bool = "ignore_data_sources",
         services: Vec<Spanned<String>> = "services",
         source: String = "source",
-        source_input: Many<Labelled> = "source_input",
+        source_input: Repeated<Labeled> = "source_input",
         terraform_version: String = "terraform_version",
         terraform_cloud_workspace: Value = "terraform_cloud_workspace",
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Read, Spanned, mismatch, spanned, warn_converted};
+use super::{Read, Spanned, report_type_mismatch, spanned, warn_converted};
 use crate::diagnostic::Problems;
 use crate::tree::{Entry, Kind, Value};
 
@@ -26,14 +26,14 @@ impl<T: Read> Read for Vec<Spanned<T>> {
                 std::slice::from_ref(value)
             }
         };
-        let read: Vec<_> = items
+        let parsed: Vec<_> = items
             .iter()
             .map(|item| {
                 let span = item.span.clone();
                 T::read(item, path, problems).map(|value| Spanned { value, key: span.clone(), span })
             })
             .collect();
-        read.into_iter().collect()
+        parsed.into_iter().collect()
     }
 }
 
@@ -47,61 +47,67 @@ impl<T: Read> Read for BTreeMap<String, Spanned<T>> {
                 let mut map = Self::new();
                 for entry in &object.entries {
                     let path = format!("{path}.{}", entry.key);
-                    if let Some(read) = T::read(&entry.value, &path, problems) {
+                    if let Some(parsed) = T::read(&entry.value, &path, problems) {
                         let (span, key) = (entry.value.span.clone(), entry.key_span.clone());
-                        map.insert(entry.key.clone(), Spanned { value: read, span, key });
+                        map.insert(entry.key.clone(), Spanned { value: parsed, span, key });
                     }
                 }
                 Some(map)
             }
             Kind::List(items) if items.iter().all(|item| matches!(item.kind, Kind::Object(_))) => {
                 let mut map = Self::new();
-                items.iter().filter_map(|item| Self::read(item, path, problems)).for_each(|more| map.absorb(more));
+                items
+                    .iter()
+                    .filter_map(|item| Self::read(item, path, problems))
+                    .for_each(|other| map.merge_from(other));
                 Some(map)
             }
-            _ => mismatch(value, path, "a block", None, problems),
+            _ => report_type_mismatch(value, path, "a block", None, problems),
         }
     }
 
-    fn absorb(&mut self, later: Self) {
-        self.extend(later);
+    fn merge_from(&mut self, other: Self) {
+        self.extend(other);
     }
 
     fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
-        let (first, more) = entries.split_first()?;
+        let (first, other_entries) = entries.split_first()?;
         let mut map = Self::read(&first.value, path, problems)?;
-        more.iter().filter_map(|entry| Self::read(&entry.value, path, problems)).for_each(|more| map.absorb(more));
+        other_entries
+            .iter()
+            .filter_map(|entry| Self::read(&entry.value, path, problems))
+            .for_each(|other| map.merge_from(other));
         Some(spanned(first, map))
     }
 }
 
 /// Blocks that may be repeated. Later files append.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Many<T>(pub(crate) Vec<Spanned<T>>);
+pub(crate) struct Repeated<T>(pub(crate) Vec<Spanned<T>>);
 
-impl<T: Read> Read for Many<T> {
+impl<T: Read> Read for Repeated<T> {
     const TAKES_LISTS: bool = true;
 
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
         Vec::read(value, path, problems).map(Self)
     }
 
-    fn absorb(&mut self, later: Self) {
-        self.0.extend(later.0);
+    fn merge_from(&mut self, other: Self) {
+        self.0.extend(other.0);
     }
 
     fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
         let first = entries.first()?;
-        let mut all = Vec::new();
+        let mut blocks = Vec::new();
         for entry in entries {
-            if let Some(mut read) = Self::read(&entry.value, path, problems) {
+            if let Some(mut parsed) = Self::read(&entry.value, path, problems) {
                 // Diagnostics about a block point to its keyword.
-                if let (Kind::Object(_), Some(only)) = (&entry.value.kind, read.0.first_mut()) {
-                    only.key = entry.key_span.clone();
+                if let (Kind::Object(_), Some(block)) = (&entry.value.kind, parsed.0.first_mut()) {
+                    block.key = entry.key_span.clone();
                 }
-                all.append(&mut read.0);
+                blocks.append(&mut parsed.0);
             }
         }
-        Some(spanned(first, Self(all)))
+        Some(spanned(first, Self(blocks)))
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::definition::duration::{self, DurationError};
 
-use super::{Read, mismatch, unwrap_single_item, warn_converted};
+use super::{Read, report_type_mismatch, unwrap_single_item, warn_converted};
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::tree::{Kind, Value};
 
@@ -17,7 +17,7 @@ impl Read for String {
             Kind::Text(text) => Some(text.clone()),
             Kind::Number(text) => {
                 warn_converted(value, path, "a string", "its digits are used", "write it in quotes", problems);
-                Some(digits(text))
+                Some(format_number(text))
             }
             Kind::Bool(flag) => {
                 let text = if *flag { "1" } else { "0" };
@@ -25,13 +25,15 @@ impl Read for String {
                 warn_converted(value, path, "a string", &meaning, "write the value in quotes", problems);
                 Some(text.to_owned())
             }
-            Kind::Null | Kind::List(_) | Kind::Object(_) => mismatch(value, path, "a string", None, problems),
+            Kind::Null | Kind::List(_) | Kind::Object(_) => {
+                report_type_mismatch(value, path, "a string", None, problems)
+            }
         }
     }
 }
 
 /// Formats a number as Go does, without an exponent or trailing zeros.
-fn digits(text: &str) -> String {
+fn format_number(text: &str) -> String {
     if text.parse::<i64>().is_ok() {
         return text.to_owned();
     }
@@ -52,7 +54,7 @@ impl Read for bool {
             },
             Kind::Null | Kind::List(_) | Kind::Object(_) => None,
         };
-        let Some(flag) = flag else { return mismatch(value, path, expected, None, problems) };
+        let Some(flag) = flag else { return report_type_mismatch(value, path, expected, None, problems) };
         warn_converted(value, path, expected, &format!("it is read as {flag}"), &format!("write {flag}"), problems);
         Some(flag)
     }
@@ -62,10 +64,10 @@ impl Read for bool {
 fn integer<T: TryFrom<i64> + ToString + Copy>(
     value: &Value,
     path: &str,
-    most: &str,
+    max: &str,
     problems: &mut Problems,
 ) -> Option<T> {
-    let expected = format!("a whole number from 0 to {most}");
+    let expected = format!("a whole number from 0 to {max}");
     let value = unwrap_single_item(value, path, &expected, problems);
     let number = match &value.kind {
         Kind::Bool(flag) => Some(i64::from(*flag)),
@@ -74,10 +76,10 @@ fn integer<T: TryFrom<i64> + ToString + Copy>(
         Kind::Null | Kind::List(_) | Kind::Object(_) => None,
     };
     let Some(number) = number.and_then(|number| T::try_from(number).ok()) else {
-        return mismatch(value, path, &expected, None, problems);
+        return report_type_mismatch(value, path, &expected, None, problems);
     };
-    let as_it_is = matches!(&value.kind, Kind::Number(text) if *text == number.to_string());
-    if !as_it_is {
+    let is_exact = matches!(&value.kind, Kind::Number(text) if *text == number.to_string());
+    if !is_exact {
         let meaning = format!("it is read as {}", number.to_string());
         warn_converted(value, path, &expected, &meaning, &format!("write {}", number.to_string()), problems);
     }
@@ -130,13 +132,13 @@ impl Read for Duration {
             if nanos > 0 {
                 let message = format!("`{name}` has no unit: {nanos} means {nanos} nanoseconds");
                 let help = format!("add a unit: \"{nanos}s\" for seconds, \"{nanos}ms\" for milliseconds");
-                problems.add(Diagnostic::weak(message).at(&value.span, "nanoseconds").help(help));
+                problems.add(Diagnostic::coercion(message).at(&value.span, "nanoseconds").help(help));
             }
             return Some(Self::from_nanos(nanos));
         }
         let (Kind::Text(text) | Kind::Number(text)) = &value.kind else {
             let help = "durations look like \"300ms\", \"5s\" or \"1h2m\"";
-            return mismatch(value, path, "a duration", Some(help), problems);
+            return report_type_mismatch(value, path, "a duration", Some(help), problems);
         };
         match duration::parse(text) {
             Ok(duration) => Some(duration),

@@ -6,14 +6,16 @@ use std::path::Path;
 use quorate_base::listener::Addr;
 use quorate_base::tls::server::Tls;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::access::{AccessRules, Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, check_pattern};
+use quorate_core::access::{
+    AccessRules, AnonymousPolicy, CertificateRule, OPENABLE_PATHS, PATTERNS_MAX, Role, check_pattern,
+};
 
-use super::choice;
-use super::http_addr::SOCKET_MAX;
+use super::http_addr::SOCKET_PATH_MAX;
+use super::parse_choice;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::raw::access::{RawAccess, RawByCertificate};
-use crate::read::{Spanned, nearest};
+use crate::read::{Spanned, closest_match};
 
 /// Converts the block to rules. Returns `None` if access control is disabled.
 pub(super) fn access(
@@ -27,19 +29,19 @@ pub(super) fn access(
     if access.enabled.as_ref().is_some_and(|enabled| !enabled.value) {
         return None;
     }
-    let words = [("deny", Anonymous::Deny), ("read", Anonymous::Read), ("write", Anonymous::Write)];
+    let choices = [("deny", AnonymousPolicy::Deny), ("read", AnonymousPolicy::Read), ("write", AnonymousPolicy::Write)];
     let socket = data_dir.join(crate::ADMIN_SOCKET);
     let length = socket.as_os_str().len();
-    if length > SOCKET_MAX {
+    if length > SOCKET_PATH_MAX {
         let message = format!(
-            "the path of {} in `data_dir` is {length} bytes long, but the system allows {SOCKET_MAX}",
+            "the path of {} in `data_dir` is {length} bytes long, but the system allows {SOCKET_PATH_MAX}",
             crate::ADMIN_SOCKET
         );
-        let at = raw.data_dir.as_ref().map_or(&block.key, |dir| &dir.span);
-        problems.add(Diagnostic::error(message).at(at, "too long").help("choose a shorter `data_dir`"));
+        let span = raw.data_dir.as_ref().map_or(&block.key, |dir| &dir.span);
+        problems.add(Diagnostic::error(message).at(span, "too long").help("choose a shorter `data_dir`"));
     }
     Some(AccessRules {
-        default: choice(access.default.as_ref(), "default", &words, Anonymous::Deny, problems),
+        default: parse_choice(access.default.as_ref(), "default", &choices, AnonymousPolicy::Deny, problems),
         open: open_paths(access, problems),
         certificates: access.by_certificate.as_ref().map_or_else(Vec::new, |rules| certificates(rules, tls, problems)),
     })
@@ -49,11 +51,11 @@ pub(super) fn access(
 fn open_paths(access: &RawAccess, problems: &mut Problems) -> std::collections::BTreeSet<String> {
     let Some(open) = &access.open else { return AccessRules::default().open };
     for path in &open.value {
-        if OPENABLE.contains(&path.value.as_str()) {
+        if OPENABLE_PATHS.contains(&path.value.as_str()) {
             continue;
         }
-        let closest = nearest(&path.value, &OPENABLE).map(|closest| format!("did you mean \"{closest}\"?"));
-        let help = closest.unwrap_or_else(|| format!("these can be left open: {}", OPENABLE.join(", ")));
+        let closest = closest_match(&path.value, &OPENABLE_PATHS).map(|closest| format!("did you mean \"{closest}\"?"));
+        let help = closest.unwrap_or_else(|| format!("these can be left open: {}", OPENABLE_PATHS.join(", ")));
         let message = format!("{:?} cannot be left open", path.value);
         problems.add(Diagnostic::error(message).at(&path.span, "unsupported path").help(help));
     }
@@ -72,20 +74,21 @@ fn certificates(
     }
     let mut resolved = Vec::new();
     for (pattern, rule) in &rules.value {
-        if let Err(why) = check_pattern(pattern) {
-            problems.add(Diagnostic::error(format!("the pattern {pattern:?} {why}")).at(&rule.key, "invalid pattern"));
+        if let Err(reason) = check_pattern(pattern) {
+            problems
+                .add(Diagnostic::error(format!("the pattern {pattern:?} {reason}")).at(&rule.key, "invalid pattern"));
         }
         let role = rule.value.role.as_ref().and_then(|role| {
-            let known = Role::parse(&role.value);
-            if known.is_none() {
+            let parsed = Role::parse(&role.value);
+            if parsed.is_none() {
                 let message = format!("unknown role {:?}", role.value);
                 let diagnostic = Diagnostic::error(message).at(&role.span, "expected one of: read, operate, admin");
                 let help = "read can view tasks; operate can also run, enable and cancel them; admin can do everything";
                 problems.add(diagnostic.help(help));
             }
-            known
+            parsed
         });
-        if rule.value.role.is_none() && !rule.value.broken.contains(&"role") {
+        if rule.value.role.is_none() && !rule.value.invalid_keys.contains(&"role") {
             let message = format!("`by_certificate {pattern:?}` has no role");
             problems.add(
                 Diagnostic::error(message).at(&rule.key, "here").help("role = \"read\", \"operate\" or \"admin\""),
@@ -104,8 +107,9 @@ fn tasks(rule: &RawByCertificate, problems: &mut Problems) -> Vec<String> {
         problems.add(Diagnostic::error(message).at(&tasks.span, "here").help("omit it to allow all tasks"));
     }
     for pattern in &tasks.value {
-        if let Err(why) = check_pattern(&pattern.value) {
-            problems.add(Diagnostic::error(format!("the pattern {:?} {why}", pattern.value)).at(&pattern.span, "here"));
+        if let Err(reason) = check_pattern(&pattern.value) {
+            problems
+                .add(Diagnostic::error(format!("the pattern {:?} {reason}", pattern.value)).at(&pattern.span, "here"));
         }
     }
     tasks.value.iter().map(|pattern| pattern.value.clone()).collect()
@@ -121,36 +125,36 @@ pub(super) fn check_unauthenticated_access(
     problems: &mut Problems,
 ) -> bool {
     let Some(addr) = addr.tcp().filter(|addr| !addr.ip().to_canonical().is_loopback()) else { return false };
-    let Some(text) = &raw.http_addr else { return false };
+    let Some(http_addr) = &raw.http_addr else { return false };
     // A `tls` block with an error may be meant to require certificates. The error is already reported.
-    let is_meant = tls.is_none() && raw.tls.is_some() && problems.any_error();
-    if is_meant || tls.is_some_and(|tls| tls.client_cas.is_some()) {
+    let has_invalid_tls = tls.is_none() && raw.tls.is_some() && problems.has_errors();
+    if has_invalid_tls || tls.is_some_and(|tls| tls.client_cas.is_some()) {
         return false;
     }
     match rules.map(|rules| rules.default) {
-        Some(Anonymous::Deny | Anonymous::Read) => {
+        Some(AnonymousPolicy::Deny | AnonymousPolicy::Read) => {
             if tls.is_none() {
                 let message = format!("the API listens on {addr} without TLS: tokens are sent in plain text");
                 let warning = Diagnostic::warning(message)
-                    .at(&text.span, "anyone who can read the network's traffic can steal them");
+                    .at(&http_addr.span, "anyone who can read the network's traffic can steal them");
                 problems.add(warning.help("add a `tls` block, or listen on 127.0.0.1"));
             }
             return false;
         }
-        Some(Anonymous::Write) | None => {}
+        Some(AnonymousPolicy::Write) | None => {}
     }
     let insecure = raw.insecure.as_ref().filter(|insecure| insecure.value);
-    let reach = "anyone who reaches this address can control every task";
+    let risk = "anyone who reaches this address can control every task";
     if let Some(insecure) = insecure {
         let message = format!("the API listens on {addr} without authentication");
-        let warning = Diagnostic::warning(message).at(&text.span, reach).at(&insecure.key, "allowed here");
+        let warning = Diagnostic::warning(message).at(&http_addr.span, risk).at(&insecure.key, "allowed here");
         problems.add(warning.help("followers forward requests to the leader, so 127.0.0.1 serves the whole cluster"));
         return true;
     }
     let message = format!("the API would listen on {addr} without authentication");
-    let why =
-        if rules.is_some() { "anonymous callers have write access: access { default = \"write\" }" } else { reach };
-    let error = Diagnostic::error(message).at(&text.span, why);
+    let label =
+        if rules.is_some() { "anonymous callers have write access: access { default = \"write\" }" } else { risk };
+    let error = Diagnostic::error(message).at(&http_addr.span, label);
     problems.add(error.help(
         "listen on 127.0.0.1 (followers forward requests to the leader), require client certificates (`tls` \
          with verify_incoming) or tokens (`access { default = \"deny\" }`), or set insecure = true",

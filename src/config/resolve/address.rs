@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Parses a socket address, with `ip` and `port` as defaults. `localhost` is 127.0.0.1.
 pub(super) fn socket(text: &str, ip: IpAddr, port: u16) -> Result<SocketAddr, String> {
-    let (host, configured) = split(text)?;
-    let port = configured.unwrap_or(port);
+    let (host, explicit_port) = split(text)?;
+    let port = explicit_port.unwrap_or(port);
     let ip = match host {
         "" => ip,
         "localhost" => IpAddr::from([127, 0, 0, 1]),
@@ -16,8 +16,8 @@ pub(super) fn socket(text: &str, ip: IpAddr, port: u16) -> Result<SocketAddr, St
 
 /// Normalizes a host name or IP address with an optional port to `host:port`.
 pub(crate) fn seed(text: &str, port: u16) -> Result<String, String> {
-    let (host, configured) = split(text)?;
-    let port = configured.unwrap_or(port);
+    let (host, explicit_port) = split(text)?;
+    let port = explicit_port.unwrap_or(port);
     if port == 0 {
         return Err("must not use port 0".to_owned());
     }
@@ -32,8 +32,8 @@ pub(crate) fn seed(text: &str, port: u16) -> Result<String, String> {
     };
     let name = host.strip_suffix('.').unwrap_or(host);
     // Only digits and dots means a malformed IP address, not a name.
-    let numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
-    if name.len() <= 253 && name.split('.').all(label) && !numeric {
+    let is_numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
+    if name.len() <= 253 && name.split('.').all(label) && !is_numeric {
         return Ok(format!("{}:{port}", host.to_ascii_lowercase()));
     }
     Err(format!("has an invalid host name or IP address {host:?}"))

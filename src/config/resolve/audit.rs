@@ -8,11 +8,11 @@ use crate::raw::RawAudit;
 use crate::read::Spanned;
 
 /// The default rotation size, about 250,000 lines.
-const ROTATE_BYTES: u64 = 100 << 20;
+const DEFAULT_ROTATE_BYTES: u64 = 100 << 20;
 /// Minimum size for a rotation. A smaller file would have only a few lines.
 const ROTATE_BYTES_MIN: u64 = 4 << 10;
 /// The default number of rotated files to retain.
-const ROTATE_MAX_FILES: u16 = 10;
+const DEFAULT_ROTATE_MAX_FILES: u16 = 10;
 
 /// Resolves the `audit` block. Auditing is enabled if the block specifies a destination.
 pub(super) fn audit(
@@ -50,20 +50,20 @@ pub(super) fn audit(
     let file = raw.file.as_ref().map(|file| FileSettings {
         path: config_context.path(&file.value),
         rotate_bytes: rotate_bytes(raw, problems),
-        rotate_max_files: u32::from(raw.rotate_max_files.as_ref().map_or(ROTATE_MAX_FILES, |it| it.value)),
+        rotate_max_files: u32::from(raw.rotate_max_files.as_ref().map_or(DEFAULT_ROTATE_MAX_FILES, |it| it.value)),
     });
     Some(Settings { file, syslog, required: raw.required.as_ref().is_some_and(|required| required.value) })
 }
 
 /// Returns the rotation size, or `None` (configured as 0) if the file is rotated externally.
 fn rotate_bytes(raw: &RawAudit, problems: &mut Problems) -> Option<u64> {
-    let Some(configured) = &raw.rotate_bytes else { return Some(ROTATE_BYTES) };
+    let Some(configured) = &raw.rotate_bytes else { return Some(DEFAULT_ROTATE_BYTES) };
     let bytes = u64::from(configured.value);
     if bytes != 0 && bytes < ROTATE_BYTES_MIN {
         problems.add(
             Diagnostic::error(format!("`rotate_bytes` {bytes} is too small: each line is a few hundred bytes"))
                 .at(&configured.span, format!("expected at least {ROTATE_BYTES_MIN}, or 0 to disable rotation"))
-                .help(format!("omit it to use the default of {ROTATE_BYTES}")),
+                .help(format!("omit it to use the default of {DEFAULT_ROTATE_BYTES}")),
         );
     }
     (bytes != 0).then_some(bytes)

@@ -9,17 +9,17 @@ use crate::raw::RawBuffer;
 use crate::read::Spanned;
 
 /// The default buffer period, as in CTS.
-const BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
+const DEFAULT_BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
 
 /// Resolves the top-level `buffer_period`. If only `min` is set, `max` is four times `min`, as CTS documents. (CTS
 /// itself keeps 20 s because of a merge bug.)
 pub(super) fn global(raw: Option<&Spanned<RawBuffer>>, problems: &mut Problems) -> Option<Buffer> {
-    let Some(raw) = raw else { return Some(BUFFER) };
+    let Some(raw) = raw else { return Some(DEFAULT_BUFFER) };
     let bounds = &raw.value;
-    let on = bounds.enabled.as_ref().is_none_or(|it| it.value);
-    on.then(|| {
-        let min = bounds.min.as_ref().map_or(BUFFER.min, |it| it.value);
-        let max = bounds.min.as_ref().map_or(BUFFER.max, |min| min.value.saturating_mul(4));
+    let is_enabled = bounds.enabled.as_ref().is_none_or(|it| it.value);
+    is_enabled.then(|| {
+        let min = bounds.min.as_ref().map_or(DEFAULT_BUFFER.min, |it| it.value);
+        let max = bounds.min.as_ref().map_or(DEFAULT_BUFFER.max, |min| min.value.saturating_mul(4));
         clamp_max(bounds, min, bounds.max.as_ref().map_or(max, |it| it.value), problems)
     })
 }
@@ -32,22 +32,22 @@ pub(super) fn task(
     condition: &Condition,
     problems: &mut Problems,
 ) -> Option<Buffer> {
-    let off = raw.is_some_and(|raw| raw.value.enabled.as_ref().is_some_and(|it| !it.value));
+    let is_disabled = raw.is_some_and(|raw| raw.value.enabled.as_ref().is_some_and(|it| !it.value));
     if let Condition::Schedule { .. } = condition {
-        if let Some(raw) = raw.filter(|_| !off) {
+        if let Some(raw) = raw.filter(|_| !is_disabled) {
             let warning = Diagnostic::warning("`buffer_period` has no effect on a task with a schedule");
             problems.add(warning.at(&raw.key, "the task only runs at its scheduled times"));
         }
         return None;
     }
     let Some(bounds) = raw.map(|raw| &raw.value) else { return global };
-    if off {
+    if is_disabled {
         return None;
     }
     if bounds.enabled.is_none() && bounds.min.is_none() && bounds.max.is_none() {
         return global;
     }
-    let min = bounds.min.as_ref().map_or(global.unwrap_or(BUFFER).min, |it| it.value);
+    let min = bounds.min.as_ref().map_or(global.unwrap_or(DEFAULT_BUFFER).min, |it| it.value);
     let max = bounds.max.as_ref().map_or(min.saturating_mul(4), |it| it.value);
     Some(clamp_max(bounds, min, max, problems))
 }
@@ -55,7 +55,7 @@ pub(super) fn task(
 /// Returns which part of a task's buffer period [`task`] inherits from the top-level `buffer_period`, if any.
 pub(super) fn inherited(raw: Option<&Spanned<RawBuffer>>) -> Option<GlobalDefault> {
     match raw.map(|raw| &raw.value) {
-        Some(own) if own.min.is_some() || own.enabled.as_ref().is_some_and(|it| !it.value) => None,
+        Some(bounds) if bounds.min.is_some() || bounds.enabled.as_ref().is_some_and(|it| !it.value) => None,
         Some(RawBuffer { max: Some(max), .. }) => Some(GlobalDefault::BufferMin { own_max: max.value }),
         _ => Some(GlobalDefault::BufferPeriod),
     }
@@ -69,9 +69,9 @@ pub(crate) fn api(enabled: Option<bool>, min: Option<Duration>, max: Option<Dura
 
 /// Raises `max` to at least `min`, with a warning if both were set explicitly.
 fn clamp_max(bounds: &RawBuffer, min: Duration, max: Duration, problems: &mut Problems) -> Buffer {
-    if let (true, Some(low), Some(high)) = (max < min, &bounds.min, &bounds.max) {
+    if let (true, Some(raw_min), Some(raw_max)) = (max < min, &bounds.min, &bounds.max) {
         let warning = Diagnostic::warning("`max` in `buffer_period` is below `min`: `min` is used for both");
-        problems.add(warning.at(&high.span, "raised to `min`").at(&low.span, "`min`"));
+        problems.add(warning.at(&raw_max.span, "raised to `min`").at(&raw_min.span, "`min`"));
     }
     Buffer { min, max: max.max(min) }
 }

@@ -9,7 +9,7 @@ use quorate_cluster::settings::{LeadershipMode, Profile};
 use quorate_cluster::version::{NEWEST, OLDEST};
 
 use super::seal::{GossipEncryption, gossip_encryption};
-use super::{ConfigContext, address, at_rest, choice, timing, witness};
+use super::{ConfigContext, address, at_rest, parse_choice, timing, witness};
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
@@ -34,46 +34,46 @@ pub(super) fn high_availability(
     problems: &mut Problems,
 ) -> Option<HighAvailability> {
     let block = raw.high_availability.as_ref()?;
-    let (no_cluster, no_gossip) = (RawCluster::default(), RawGossip::default());
+    let (default_cluster, default_gossip) = (RawCluster::default(), RawGossip::default());
     let cluster = block.value.cluster.as_ref();
     let gossip = cluster.and_then(|cluster| cluster.value.gossip.as_ref());
-    let unread = block.value.broken.contains(&"cluster")
-        || cluster.is_some_and(|cluster| cluster.value.broken.contains(&"gossip"));
-    if gossip.is_none() && !unread {
-        let at = cluster.map_or(&block.key, |cluster| &cluster.key);
+    let has_read_error = block.value.invalid_keys.contains(&"cluster")
+        || cluster.is_some_and(|cluster| cluster.value.invalid_keys.contains(&"gossip"));
+    if gossip.is_none() && !has_read_error {
+        let span = cluster.map_or(&block.key, |cluster| &cluster.key);
         let message = "`high_availability` without `gossip`: this agent cannot discover the others";
-        problems.add(Diagnostic::error(message).at(at, "`gossip` is missing in `cluster`").help(
+        problems.add(Diagnostic::error(message).at(span, "`gossip` is missing in `cluster`").help(
             "without it every agent would be a leader; add to `cluster`:\ngossip { join = \
              [\"10.0.0.1:8559\", ..] expect = 3 encrypt_file = \"..\" }",
         ));
     }
-    let name = name(cluster.map_or(&no_cluster, |cluster| &cluster.value), problems);
-    warn_unused_storage(cluster.map_or(&no_cluster, |cluster| &cluster.value), problems);
-    let head = gossip.map_or(&block.key, |gossip| &gossip.key);
-    let gossip = gossip.map_or(&no_gossip, |gossip| &gossip.value);
+    let name = name(cluster.map_or(&default_cluster, |cluster| &cluster.value), problems);
+    warn_unused_storage(cluster.map_or(&default_cluster, |cluster| &cluster.value), problems);
+    let block_span = gossip.map_or(&block.key, |gossip| &gossip.key);
+    let gossip = gossip.map_or(&default_gossip, |gossip| &gossip.value);
 
     let profiles = [("local", Profile::Local), ("lan", Profile::Lan), ("calm", Profile::Calm), ("wan", Profile::Wan)];
     let modes = [("quorum", LeadershipMode::Quorum), ("alive", LeadershipMode::Alive)];
-    let profile = choice(gossip.profile.as_ref(), "profile", &profiles, Profile::Lan, problems);
-    let mode = choice(gossip.leadership.as_ref(), "leadership", &modes, LeadershipMode::Quorum, problems);
-    if let (LeadershipMode::Alive, Some(at)) = (mode, &gossip.leadership) {
+    let profile = parse_choice(gossip.profile.as_ref(), "profile", &profiles, Profile::Lan, problems);
+    let mode = parse_choice(gossip.leadership.as_ref(), "leadership", &modes, LeadershipMode::Quorum, problems);
+    if let (LeadershipMode::Alive, Some(leadership)) = (mode, &gossip.leadership) {
         let message = "with `leadership = \"alive\"`, a network partition results in two leaders";
-        problems.add(Diagnostic::warning(message).at(&at.span, "no quorum is required").help(
+        problems.add(Diagnostic::warning(message).at(&leadership.span, "no quorum is required").help(
             "use it only if a task may safely run twice concurrently, or its resource checks the epoch; \
                  \"quorum\" is safe",
         ));
     }
 
-    let seal = gossip_encryption(gossip, config_context, problems);
+    let encryption = gossip_encryption(gossip, config_context, problems);
     let seeds = addresses("join", gossip.join.as_ref(), problems);
-    let bind = bind(gossip, head, &seal, &seeds, problems);
+    let bind = bind(gossip, block_span, &encryption, &seeds, problems);
     let contacts = contacts(gossip, &seeds, bind, problems);
     let advertise = advertise(gossip, bind, problems);
     let has_witness = cluster.is_some_and(|cluster| cluster.value.witness.is_some());
-    let expect = expect(gossip, head, &seeds, bind, advertise, has_witness, problems);
-    let keys = match seal {
+    let expect = expect(gossip, block_span, &seeds, bind, advertise, has_witness, problems);
+    let keys = match encryption {
         GossipEncryption::Keys(keys) => keys,
-        GossipEncryption::Missing | GossipEncryption::Disabled | GossipEncryption::Broken => Vec::new(),
+        GossipEncryption::Missing | GossipEncryption::Disabled | GossipEncryption::Invalid => Vec::new(),
     };
     let at_rest = cluster.and_then(|cluster| cluster.value.at_rest.as_ref());
     let settings = quorate_cluster::Settings {
@@ -82,13 +82,13 @@ pub(super) fn high_availability(
         seeds: seeds.into_iter().map(|(seed, _)| seed).collect_set().into_iter().collect(),
         contacts,
         mode,
-        timing: timing::timing(gossip, profile, head, problems),
+        timing: timing::timing(gossip, profile, block_span, problems),
         max_voters: MAX_VOTERS,
         replace_after: REPLACE_AFTER,
         bootstraps_paused: false,
         role: super::role::role(raw, mode, problems),
         tiebreaker: false,
-        version: version(cluster.map_or(&no_cluster, |cluster| &cluster.value), problems),
+        version: version(cluster.map_or(&default_cluster, |cluster| &cluster.value), problems),
     };
     let witness = cluster.and_then(|cluster| witness::witness(&cluster.value, &settings, problems));
     Some(HighAvailability {
@@ -99,7 +99,7 @@ pub(super) fn high_availability(
         bind,
         advertise,
         keys,
-        take_over_all: choice(
+        run_all_on_failover: parse_choice(
             cluster.and_then(|cluster| cluster.value.take_over.as_ref()),
             "take_over",
             &[("changed", false), ("all", true)],
@@ -107,7 +107,7 @@ pub(super) fn high_availability(
             problems,
         ),
         instance_address: instance_address(&block.value, problems),
-        follower_requests: choice(
+        follower_requests: parse_choice(
             block.value.follower_requests.as_ref(),
             "follower_requests",
             &[("forward", FollowerRequests::Forward), ("redirect", FollowerRequests::Redirect)],
@@ -169,35 +169,36 @@ fn instance_address(block: &RawHighAvailability, problems: &mut Problems) -> Str
 /// could depose the leader.
 fn bind(
     gossip: &RawGossip,
-    head: &Span,
-    seal: &GossipEncryption,
+    block_span: &Span,
+    encryption: &GossipEncryption,
     seeds: &[(String, Span)],
     problems: &mut Problems,
 ) -> SocketAddr {
-    let open = !matches!(seal, GossipEncryption::Missing);
-    let everywhere = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-    let default = SocketAddr::new(if open { everywhere } else { IpAddr::V4(Ipv4Addr::LOCALHOST) }, GOSSIP_PORT);
+    let allows_remote = !matches!(encryption, GossipEncryption::Missing);
+    let wildcard_ip = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    let default =
+        SocketAddr::new(if allows_remote { wildcard_ip } else { IpAddr::V4(Ipv4Addr::LOCALHOST) }, GOSSIP_PORT);
     let Some(text) = &gossip.bind else {
         reject_unreachable_seeds(default, seeds, problems);
         return default;
     };
-    let bind = match address::socket(&text.value, everywhere, GOSSIP_PORT) {
+    let bind = match address::socket(&text.value, wildcard_ip, GOSSIP_PORT) {
         Ok(bind) => bind,
-        Err(why) => {
-            let message = format!("`bind` {:?} {why}", text.value);
+        Err(reason) => {
+            let message = format!("`bind` {:?} {reason}", text.value);
             let help = "for example \"0.0.0.0:8559\" for all interfaces, or \"10.0.0.1:8559\" for one";
             let label = "expected an IP address and a port";
             problems.add(Diagnostic::error(message).at(&text.span, label).help(help));
             return default;
         }
     };
-    if !open && !bind.ip().is_loopback() {
+    if !allows_remote && !bind.ip().is_loopback() {
         problems.add(
             Diagnostic::error(format!(
                 "`bind` {bind} is reachable from other machines, but there is no gossip encryption key"
             ))
             .at(&text.span, "only a loopback address is allowed without `encrypt`")
-            .at(head, "`encrypt` or `encrypt_file` is missing here")
+            .at(block_span, "`encrypt` or `encrypt_file` is missing here")
             .help(if is_flag(&text.span) {
                 KEY_FLAG_HELP
             } else {
@@ -213,8 +214,8 @@ fn bind(
 
 /// Rejects remote seeds if gossip is bound to a loopback address, because the agent would wait for them forever.
 fn reject_unreachable_seeds(bind: SocketAddr, seeds: &[(String, Span)], problems: &mut Problems) {
-    let elsewhere = |seed: &str| seed.parse::<SocketAddr>().is_ok_and(|addr| !addr.ip().is_loopback());
-    let Some((seed, span)) = seeds.iter().find(|(seed, _)| bind.ip().is_loopback() && elsewhere(seed)) else { return };
+    let is_remote = |seed: &str| seed.parse::<SocketAddr>().is_ok_and(|addr| !addr.ip().is_loopback());
+    let Some((seed, span)) = seeds.iter().find(|(seed, _)| bind.ip().is_loopback() && is_remote(seed)) else { return };
     problems.add(
         Diagnostic::error(format!("{seed} cannot be reached from {bind}"))
             .at(span, "a remote address, but gossip is bound to loopback")
@@ -233,9 +234,9 @@ fn is_flag(span: &Span) -> bool {
 }
 
 fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> Option<SocketAddr> {
-    let derived = (!bind.ip().is_unspecified()).then_some(bind);
-    let Some(text) = &gossip.advertise else { return derived };
-    let wrong = match address::socket(&text.value, IpAddr::V4(Ipv4Addr::UNSPECIFIED), bind.port()) {
+    let default_addr = (!bind.ip().is_unspecified()).then_some(bind);
+    let Some(text) = &gossip.advertise else { return default_addr };
+    let reason = match address::socket(&text.value, IpAddr::V4(Ipv4Addr::UNSPECIFIED), bind.port()) {
         Ok(advertise) if advertise.ip().is_unspecified() => "must not be a wildcard address".to_owned(),
         Ok(advertise) if advertise.port() == 0 => "must not use port 0".to_owned(),
         Ok(advertise) => {
@@ -245,14 +246,14 @@ fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> O
             }
             return Some(advertise);
         }
-        Err(why) => why,
+        Err(error) => error,
     };
     problems.add(
-        Diagnostic::error(format!("`advertise` {:?} {wrong}", text.value))
+        Diagnostic::error(format!("`advertise` {:?} {reason}", text.value))
             .at(&text.span, "expected the IP address and port at which other agents reach this agent")
             .help("omit it to use `bind`, or the local address that routes to the seeds if `bind` is 0.0.0.0"),
     );
-    derived
+    default_addr
 }
 
 /// Returns the addresses in `contacts` (additional members to join through) that are not also in `join`, sorted.
@@ -263,8 +264,9 @@ fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, prob
         let error = Diagnostic::error("`contacts` needs `join`").at(span, "this only adds to the seeds");
         problems.add(error.help("give this agent the same `join` and `expect` as the other agents"));
     }
-    let others = contacts.into_iter().map(|(contact, _)| contact).filter(|it| seeds.iter().all(|(seed, _)| seed != it));
-    others.collect_set().into_iter().collect()
+    let non_seeds =
+        contacts.into_iter().map(|(contact, _)| contact).filter(|it| seeds.iter().all(|(seed, _)| seed != it));
+    non_seeds.collect_set().into_iter().collect()
 }
 
 fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: &mut Problems) -> Vec<(String, Span)> {
@@ -272,8 +274,8 @@ fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: 
     for seed in list.iter().flat_map(|list| &list.value) {
         match address::seed(&seed.value, GOSSIP_PORT) {
             Ok(text) => seeds.push((text, seed.span.clone())),
-            Err(why) => problems.add(
-                Diagnostic::error(format!("`{key}` {:?} {why}", seed.value))
+            Err(reason) => problems.add(
+                Diagnostic::error(format!("`{key}` {:?} {reason}", seed.value))
                     .at(&seed.span, "expected host:port")
                     .help("for example \"10.0.0.1:8559\" or \"cts-01.example.com:8559\""),
             ),
@@ -285,26 +287,27 @@ fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: 
 /// Resolves `expect`, the number of agents that bootstrap the cluster, and checks it against `join`.
 fn expect(
     gossip: &RawGossip,
-    head: &Span,
+    block_span: &Span,
     seeds: &[(String, Span)],
     bind: SocketAddr,
     advertise: Option<SocketAddr>,
     has_witness: bool,
     problems: &mut Problems,
 ) -> u16 {
-    let mut own: Vec<String> = [Some(bind), advertise].into_iter().flatten().map(|addr| addr.to_string()).collect();
+    let mut local_addrs: Vec<String> =
+        [Some(bind), advertise].into_iter().flatten().map(|addr| addr.to_string()).collect();
     if bind.ip().is_loopback() {
-        own.push(format!("localhost:{}", bind.port()));
+        local_addrs.push(format!("localhost:{}", bind.port()));
     }
-    let distinct: BTreeSet<&str> = seeds.iter().map(|(seed, _)| seed.as_str()).collect_set();
-    let other = seeds.iter().find(|(seed, _)| !own.contains(seed));
-    let count = distinct.len();
+    let unique_seeds: BTreeSet<&str> = seeds.iter().map(|(seed, _)| seed.as_str()).collect_set();
+    let remote_seed = seeds.iter().find(|(seed, _)| !local_addrs.contains(seed));
+    let count = unique_seeds.len();
     let Some(configured) = &gossip.expect else {
-        if let (Some((seed, span)), false) = (other, gossip.broken.contains(&"expect")) {
+        if let (Some((seed, span)), false) = (remote_seed, gossip.invalid_keys.contains(&"expect")) {
             problems.add(
                 Diagnostic::error("`expect` is required when `join` lists another agent")
                     .at(span, format!("{seed} is not this agent"))
-                    .at(head, "`expect` is missing here")
+                    .at(block_span, "`expect` is missing here")
                     .help(format!(
                         "set the number of agents that bootstrap the cluster, the same on each of them: expect = {}",
                         count.max(2)
@@ -313,7 +316,7 @@ fn expect(
         }
         return 1;
     };
-    let wrong = |label: String| {
+    let too_small_error = |label: String| {
         Diagnostic::error("`expect` is less than the number of seeds in `join`").at(&configured.span, label)
     };
     if configured.value == 0 {
@@ -323,13 +326,17 @@ fn expect(
             Diagnostic::error("`expect` must be 1 or more").at(&configured.span, "there would be no leader").help(help),
         );
     } else if usize::from(configured.value) < count {
-        let at = gossip.join.as_ref().map_or(head, |join: &Spanned<_>| &join.span);
+        let join_span = gossip.join.as_ref().map_or(block_span, |join: &Spanned<_>| &join.span);
         let help = format!(
             "every seed takes part in bootstrapping: set expect = {count} or more, or move members that were \
              added later from `join` to `contacts`"
         );
-        problems.add(wrong(format!("{} expected", configured.value)).at(at, format!("{count} seeds")).help(help));
-    } else if configured.value > 1 && other.is_none() {
+        problems.add(
+            too_small_error(format!("{} expected", configured.value))
+                .at(join_span, format!("{count} seeds"))
+                .help(help),
+        );
+    } else if configured.value > 1 && remote_seed.is_none() {
         let message = format!("`expect` is {} but `join` lists no other agent", configured.value);
         let warning = Diagnostic::warning(message).at(&configured.span, "this agent waits until others find it");
         problems.add(warning.help("use the same `join` on all bootstrapping agents, including this one"));
@@ -337,12 +344,12 @@ fn expect(
         let (even, odd) = (configured.value, configured.value - 1);
         let message = format!("{even} agents tolerate no more failures than {odd}");
         let note = Diagnostic::note(message).at(&configured.span, "an odd number is better");
-        let witness = "add a witness, which votes but runs no tasks, on a small third machine: use the same file there \
+        let witness_help = "add a witness, which votes but runs no tasks, on a small third machine: use the same file there \
              with role = \"witness\", and on all three set expect = 3 and add its address to `join`; or use \
              Consul as the tiebreaker: witness \"consul\" {} in `cluster`";
         match configured.value {
             2 if has_witness => {}
-            2 => problems.add(note.help(witness)),
+            2 => problems.add(note.help(witness_help)),
             _ => problems.add(note),
         }
     }

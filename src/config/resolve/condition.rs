@@ -6,7 +6,7 @@ use super::query::{self, QueryUse};
 use super::schedule::schedule;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::task::{RawMembers, RawSchedule, RawTask};
-use crate::read::{Labelled, Many, Read, Spanned, known, nearest, object};
+use crate::read::{Labeled, Read, Repeated, Spanned, closest_match, object, reject_unknown_keys};
 use crate::span::Span;
 use crate::tree::Entry;
 
@@ -31,7 +31,7 @@ pub(super) fn condition(
         // A condition that could not be read is already reported.
         let has_trigger = task.condition.is_some()
             || task.after.is_some()
-            || task.broken.iter().any(|key| matches!(*key, "condition" | "services"));
+            || task.invalid_keys.iter().any(|key| matches!(*key, "condition" | "services"));
         if let (None, false, Some(name)) = (&task.services, has_trigger, &task.name) {
             let message = format!("task {} has no condition", name.value);
             let warning = Diagnostic::warning(message).at(&name.span, "runs when an agent becomes leader");
@@ -60,9 +60,9 @@ fn check_combination(entries: &[&Entry], problems: &mut Problems) {
                 .help("a schedule cannot be combined with other conditions: split the task, or use a module_input"),
         );
     }
-    if let Some(extra) = entries.get(Condition::BLOCKS_MAX) {
+    if let Some(extra) = entries.get(Condition::MAX_BLOCKS) {
         let message =
-            format!("a task can have at most {} conditions, but this one has {}", Condition::BLOCKS_MAX, entries.len());
+            format!("a task can have at most {} conditions, but this one has {}", Condition::MAX_BLOCKS, entries.len());
         let diagnostic = Diagnostic::error(message).at(&extra.key_span, "over the limit");
         problems.add(diagnostic.help("list the services of one source in one block, or split the task"));
     }
@@ -90,7 +90,7 @@ fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> 
             None => Condition::None,
         },
         other => {
-            problems.add(unsupported("condition", other, entry, &CONDITIONS));
+            problems.add(unsupported_type_error("condition", other, entry, &CONDITIONS));
             Condition::None
         }
     }
@@ -98,9 +98,9 @@ fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> 
 
 /// The module inputs of the task, in the order of the file.
 pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Problems) -> Vec<ModuleInput> {
-    if let Some(old) = &task.source_input {
+    if let Some(source_input) = &task.source_input {
         let message = "`source_input` is the old name of `module_input`";
-        let warning = Diagnostic::deprecated(message).at(&old.key, "deprecated since CTS 0.5");
+        let warning = Diagnostic::deprecated(message).at(&source_input.key, "deprecated since CTS 0.5");
         problems.add(warning.help("write `module_input`"));
     }
     let mut entries = entries(task.module_input.as_ref());
@@ -126,7 +126,7 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Probl
         match entry.key.as_str() {
             "members" => {
                 if let Some(body) = object(&entry.value, &path, problems) {
-                    known(body, &[], &path, problems);
+                    reject_unknown_keys(body, &[], &path, problems);
                 }
                 inputs.push(ModuleInput::Members);
             }
@@ -137,18 +137,20 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Probl
                 inputs.extend(query::kv(entry, QueryUse::Input, problems).map(|(kv, _)| ModuleInput::ConsulKv(kv)));
             }
             "outputs" => inputs.extend(super::rollout::outputs_input(entry, problems)),
-            other => problems.add(unsupported("module_input", other, entry, &INPUTS)),
+            other => problems.add(unsupported_type_error("module_input", other, entry, &INPUTS)),
         }
     }
     inputs
 }
 
-fn entries(blocks: Option<&Spanned<Many<Labelled>>>) -> Vec<&Entry> {
+fn entries(blocks: Option<&Spanned<Repeated<Labeled>>>) -> Vec<&Entry> {
     blocks.iter().flat_map(|blocks| &blocks.value.0).flat_map(|block| &block.value.0).collect()
 }
 
-fn unsupported(keyword: &str, found: &str, entry: &Entry, known: &[&str]) -> Diagnostic {
-    let help = nearest(found, known)
-        .map_or_else(|| format!("supported: {}", known.join(", ")), |closest| format!("did you mean \"{closest}\"?"));
-    Diagnostic::error(format!("unsupported {keyword} type: {found}")).at(&entry.key_span, "no such type").help(help)
+fn unsupported_type_error(keyword: &str, type_name: &str, entry: &Entry, supported: &[&str]) -> Diagnostic {
+    let help = closest_match(type_name, supported).map_or_else(
+        || format!("supported: {}", supported.join(", ")),
+        |closest| format!("did you mean \"{closest}\"?"),
+    );
+    Diagnostic::error(format!("unsupported {keyword} type: {type_name}")).at(&entry.key_span, "no such type").help(help)
 }

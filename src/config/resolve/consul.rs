@@ -38,31 +38,31 @@ pub(super) fn consul(
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> Settings {
-    let none = RawConsul::default();
-    let raw = raw.map_or(&none, |raw| &raw.value);
+    let empty_block = RawConsul::default();
+    let raw = raw.map_or(&empty_block, |raw| &raw.value);
     let default = Settings::default();
     let address = or_env(raw.address.as_ref(), &["CONSUL_HTTP_ADDR"], config_context);
     let address = if address.is_empty() { default.address } else { address };
-    let client = raw.tls.as_ref().map(|tls| &tls.value);
-    let mut tls = tls(client, "CONSUL", config_context);
-    tls.verify = client
+    let raw_tls = raw.tls.as_ref().map(|tls| &tls.value);
+    let mut tls = tls(raw_tls, "CONSUL", config_context);
+    tls.verify = raw_tls
         .and_then(|tls| tls.verify.as_ref())
         .map_or_else(|| env_bool("CONSUL_HTTP_SSL_VERIFY", config_context).unwrap_or(true), |verify| verify.value);
-    let implied = address.starts_with("https://") || env_bool("CONSUL_HTTP_SSL", config_context) == Some(true);
-    let encrypted = client
+    let is_tls_implied = address.starts_with("https://") || env_bool("CONSUL_HTTP_SSL", config_context) == Some(true);
+    let uses_tls = raw_tls
         .and_then(|tls| tls.enabled.as_ref())
-        .map_or_else(|| client.is_some_and(has_tls_settings) || implied, |enabled| enabled.value);
+        .map_or_else(|| raw_tls.is_some_and(has_tls_settings) || is_tls_implied, |enabled| enabled.value);
     Settings {
         address,
         token: token(raw, config_context, problems).into(),
         kv_path: raw.kv_path.as_ref().map_or(default.kv_path, |path| path.value.clone()),
         auth: auth(raw, config_context, problems).map(|(user, password)| (user, password.into())),
-        leased: default.leased,
+        leased_credentials: default.leased_credentials,
         namespace: env("CONSUL_NAMESPACE", config_context).unwrap_or_default().to_owned(),
         partition: env("CONSUL_PARTITION", config_context).unwrap_or_default().to_owned(),
-        tls: encrypted.then_some(tls),
+        tls: uses_tls.then_some(tls),
         transport: transport(raw.transport.as_ref().map(|it| &it.value)),
-        watch_connections: count(raw.watch_connections.as_ref(), default.watch_connections),
+        watch_connections: usize_or(raw.watch_connections.as_ref(), default.watch_connections),
         require_acl_check: raw.require_acl_check.as_ref().is_some_and(|it| it.value),
         registration: registration(raw.service_registration.as_ref().map(|it| &it.value), problems),
     }
@@ -89,12 +89,13 @@ fn auth(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Prob
         let (user, password) = env("CONSUL_HTTP_AUTH", config_context)?.split_once(':')?;
         return Some((user.to_owned(), password.to_owned()));
     };
-    let any = non_empty(auth.username.as_ref()).or(non_empty(auth.password.as_ref())).is_some();
-    let on = auth.enabled.as_ref().map_or(any, |enabled| enabled.value);
+    let has_credentials = non_empty(auth.username.as_ref()).or(non_empty(auth.password.as_ref())).is_some();
+    let is_enabled = auth.enabled.as_ref().map_or(has_credentials, |enabled| enabled.value);
     let mut secret = |raw: Option<&Spanned<String>>, key: &str| {
         raw.map(|raw| secret::render(raw, ("consul", key), true, config_context, problems)).unwrap_or_default()
     };
-    on.then(|| (secret(auth.username.as_ref(), "auth.username"), secret(auth.password.as_ref(), "auth.password")))
+    is_enabled
+        .then(|| (secret(auth.username.as_ref(), "auth.username"), secret(auth.password.as_ref(), "auth.password")))
 }
 
 /// Whether a field of the block is set, which turns TLS on.
@@ -121,22 +122,22 @@ fn tls(raw: Option<&RawClientTls>, prefix: &str, config_context: &ConfigContext<
     }
 }
 
-fn count(raw: Option<&Spanned<u32>>, default: usize) -> usize {
+fn usize_or(raw: Option<&Spanned<u32>>, default: usize) -> usize {
     raw.map_or(default, |raw| usize::try_from(raw.value).unwrap_or(usize::MAX))
 }
 
 fn transport(raw: Option<&RawTransport>) -> Transport {
     let default = Transport::default();
     let Some(raw) = raw else { return default };
-    let or = |raw: &Option<Spanned<_>>, default| raw.as_ref().map_or(default, |raw| raw.value);
+    let value_or = |raw: &Option<Spanned<_>>, default| raw.as_ref().map_or(default, |raw| raw.value);
     Transport {
-        dial_keep_alive: or(&raw.dial_keep_alive, default.dial_keep_alive),
-        dial_timeout: or(&raw.dial_timeout, default.dial_timeout),
+        dial_keep_alive: value_or(&raw.dial_keep_alive, default.dial_keep_alive),
+        dial_timeout: value_or(&raw.dial_timeout, default.dial_timeout),
         disable_keep_alives: raw.disable_keep_alives.as_ref().is_some_and(|raw| raw.value),
-        idle_conn_timeout: or(&raw.idle_conn_timeout, default.idle_conn_timeout),
-        max_idle_conns: count(raw.max_idle_conns.as_ref(), default.max_idle_conns),
-        max_idle_conns_per_host: count(raw.max_idle_conns_per_host.as_ref(), default.max_idle_conns_per_host),
-        tls_handshake_timeout: or(&raw.tls_handshake_timeout, default.tls_handshake_timeout),
+        idle_conn_timeout: value_or(&raw.idle_conn_timeout, default.idle_conn_timeout),
+        max_idle_conns: usize_or(raw.max_idle_conns.as_ref(), default.max_idle_conns),
+        max_idle_conns_per_host: usize_or(raw.max_idle_conns_per_host.as_ref(), default.max_idle_conns_per_host),
+        tls_handshake_timeout: value_or(&raw.tls_handshake_timeout, default.tls_handshake_timeout),
     }
 }
 
@@ -145,8 +146,8 @@ fn registration(raw: Option<&RawRegistration>, problems: &mut Problems) -> Optio
     let Some(raw) = raw else { return Some(default) };
     let check = raw.default_check.as_ref().map(|check| &check.value);
     let address = check.and_then(|check| check.address.as_ref());
-    let schemed = |text: &str| text.is_empty() || text.starts_with("http://") || text.starts_with("https://");
-    if let Some(address) = address.filter(|it| !schemed(&it.value)) {
+    let has_scheme = |text: &str| text.is_empty() || text.starts_with("http://") || text.starts_with("https://");
+    if let Some(address) = address.filter(|it| !has_scheme(&it.value)) {
         let message = "default check address must include scheme (http or https)";
         let help = format!("for example \"http://{}\"", address.value);
         problems.add(Diagnostic::error(message).at(&address.span, "no scheme").help(help));
@@ -166,25 +167,30 @@ pub(super) fn vault(
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> Option<vault::Settings> {
-    let none = RawVault::default();
-    let raw = block.map_or(&none, |raw| &raw.value);
+    let empty_block = RawVault::default();
+    let raw = block.map_or(&empty_block, |raw| &raw.value);
     let address = or_env(raw.address.as_ref(), &["VAULT_ADDR"], config_context);
     if !raw.enabled.as_ref().map_or(!address.is_empty(), |enabled| enabled.value) {
         return None;
     }
-    if let (true, Some(block)) = (address.is_empty() && raw.broken.is_empty(), block) {
+    if let (true, Some(block)) = (address.is_empty() && raw.invalid_keys.is_empty(), block) {
         let diagnostic = Diagnostic::error("`vault` is enabled and has no `address`").at(&block.key, "no address here");
         problems.add(diagnostic.help("for example address = \"https://vault.example.com:8200\", or set VAULT_ADDR"));
     }
     let file = raw.vault_agent_token_file.as_ref().filter(|file| !file.value.is_empty());
-    let at = file.map(|file| config_context.path(&file.value));
+    let token_path = file.map(|file| config_context.path(&file.value));
     let home = env("HOME", config_context).map(PathBuf::from);
-    let own =
+    let configured_token =
         raw.token.as_ref().map(|token| secret::render(token, ("vault", "token"), false, config_context, problems));
-    let own = own.unwrap_or_default();
-    let token = vault::token::token(at.as_deref(), &own, env("VAULT_TOKEN", config_context), home.as_deref());
+    let configured_token = configured_token.unwrap_or_default();
+    let token = vault::token::token(
+        token_path.as_deref(),
+        &configured_token,
+        env("VAULT_TOKEN", config_context),
+        home.as_deref(),
+    );
     let token = token.unwrap_or_else(|error| {
-        let name = at.as_deref().map(quorate_base::text_file::name).unwrap_or_default();
+        let name = token_path.as_deref().map(quorate_base::text_file::name).unwrap_or_default();
         let diagnostic = if error.is_not_found() {
             Diagnostic::warning(format!("`vault_agent_token_file` does not exist yet: {name}"))
                 .help("the agent waits until Vault Agent has written it")
@@ -197,21 +203,21 @@ pub(super) fn vault(
         });
         String::new()
     });
-    let client = raw.tls.as_ref().map(|tls| &tls.value);
-    let mut tls = tls(client, "VAULT", config_context);
-    tls.verify = client
+    let raw_tls = raw.tls.as_ref().map(|tls| &tls.value);
+    let mut tls = tls(raw_tls, "VAULT", config_context);
+    tls.verify = raw_tls
         .and_then(|tls| tls.verify.as_ref())
         .map_or_else(|| env_bool("VAULT_SKIP_VERIFY", config_context) != Some(true), |verify| verify.value);
     // As in CTS. Vault Agent renews the token in its file itself.
     let renew_token =
         raw.renew_token.as_ref().map(|renew| renew.value).or_else(|| env_bool("VAULT_RENEW_TOKEN", config_context));
-    let renew_token = renew_token.unwrap_or(at.is_none() && !token.is_empty());
+    let renew_token = renew_token.unwrap_or(token_path.is_none() && !token.is_empty());
     Some(vault::Settings {
         renew_token,
         address,
         namespace: or_env(raw.namespace.as_ref(), &["VAULT_NAMESPACE"], config_context),
         token: token.into(),
-        token_file: at.or_else(|| {
+        token_file: token_path.or_else(|| {
             // Only if the template is the whole string, so that the file contains just the token.
             let text = raw.token.as_ref()?.value.trim().strip_prefix("{{ file \"")?.strip_suffix("\" }}")?;
             (!text.contains(['"', '\\'])).then(|| config_context.path(text))

@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json};
 use super::{ConfigContext, non_empty};
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::{RawRoot, RawTerraformDriver};
-use crate::read::{Labelled, Read, Spanned, nearest};
+use crate::read::{Labeled, Read, Spanned, closest_match};
 use crate::span::Span;
 use crate::tree::{Entry, Kind};
 
@@ -37,7 +37,7 @@ pub(super) fn terraform(raw: &RawRoot, config_context: &ConfigContext<'_>, probl
                     .help("use `driver \"terraform\"`, which runs Terraform or OpenTofu on the agents"),
             ),
             other => {
-                let help = nearest(other, &["terraform"]).map_or("the driver is called", |_| "did you mean");
+                let help = closest_match(other, &["terraform"]).map_or("the driver is called", |_| "did you mean");
                 problems.add(
                     Diagnostic::error(format!("unknown driver {other:?}"))
                         .at(&entry.key_span, "no such driver")
@@ -54,18 +54,23 @@ fn driver_settings(raw: &RawTerraformDriver, config_context: &ConfigContext<'_>,
     if let Some(version) = version {
         check_version(version, problems);
     }
-    if let Some(removed) = &raw.working_dir {
+    if let Some(working_dir) = &raw.working_dir {
         let message = "`working_dir` of the driver was removed from CTS in 0.5";
         let help = "set `working_dir` at the top level, or in a task";
-        problems.add(Diagnostic::error(message).at(&removed.key, "remove this").help(help));
+        problems.add(Diagnostic::error(message).at(&working_dir.key, "remove this").help(help));
     }
-    let set = |raw: &Option<Spanned<bool>>| raw.as_ref().is_some_and(|raw| raw.value);
+    let is_enabled = |raw: &Option<Spanned<bool>>| raw.as_ref().is_some_and(|raw| raw.value);
     Settings {
         path: non_empty(raw.path.as_ref()).map(|path| config_context.path(&path.value)),
         version: version.map(|version| version.value.clone()),
-        checksums: raw.checksums.iter().flat_map(|all| &all.value).map(|sum| checksum(sum, problems)).collect(),
-        log: set(&raw.log),
-        persist_log: set(&raw.persist_log),
+        checksums: raw
+            .checksums
+            .iter()
+            .flat_map(|checksums| &checksums.value)
+            .map(|sum| checksum(sum, problems))
+            .collect(),
+        log: is_enabled(&raw.log),
+        persist_log: is_enabled(&raw.persist_log),
         is_cold_standby: raw.prepare_ahead.as_ref().is_some_and(|raw| !raw.value),
         backend: raw.backend.as_ref().and_then(|backend| self::backend(&backend.value, version, problems)),
         required_providers: required_providers(raw),
@@ -85,14 +90,14 @@ fn checksum(raw: &Spanned<String>, problems: &mut Problems) -> String {
 
 fn required_providers(raw: &RawTerraformDriver) -> BTreeMap<String, RequiredProvider> {
     let text = |raw: &Option<Spanned<String>>| raw.as_ref().map(|raw| raw.value.clone());
-    let one = |raw: &super::super::raw::RawRequiredProvider| RequiredProvider {
+    let to_provider = |raw: &super::super::raw::RawRequiredProvider| RequiredProvider {
         source: text(&raw.source),
         version: text(&raw.version),
     };
     raw.required_providers
         .iter()
         .flat_map(|map| &map.value)
-        .map(|(name, raw)| (name.clone(), one(&raw.value.0)))
+        .map(|(name, raw)| (name.clone(), to_provider(&raw.value.0)))
         .collect_map()
 }
 
@@ -117,22 +122,23 @@ fn check_version(version: &Spanned<String>, problems: &mut Problems) {
     }
 }
 
-fn backend(labels: &Labelled, version: Option<&Spanned<String>>, problems: &mut Problems) -> Option<Backend> {
-    let (first, more) = labels.0.split_first()?;
-    if let Some(second) = more.first() {
+fn backend(labels: &Labeled, version: Option<&Spanned<String>>, problems: &mut Problems) -> Option<Backend> {
+    let (first, extra) = labels.0.split_first()?;
+    if let Some(second) = extra.first() {
         let message = "only one 'backend' can be configured";
         problems.add(Diagnostic::error(message).at(&second.key_span, "and this").at(&first.key_span, "this one"));
     }
     if !BACKENDS.contains(&first.key.as_str()) {
-        let help = nearest(&first.key, &BACKENDS).map_or_else(
+        let help = closest_match(&first.key, &BACKENDS).map_or_else(
             || format!("supported: {}", BACKENDS.join(", ")),
             |closest| format!("did you mean \"{closest}\"?"),
         );
         let message = format!("unsupported Terraform backend by Sync {:?}", first.key);
         problems.add(Diagnostic::error(message).at(&first.key_span, "not supported").help(help));
     }
-    let old = version.and_then(|version| parse_version(&version.value)).is_some_and(|parsed| parsed < (0, 14, 0));
-    if first.key == "pg" && old {
+    let is_before_0_14 =
+        version.and_then(|version| parse_version(&version.value)).is_some_and(|parsed| parsed < (0, 14, 0));
+    if first.key == "pg" && is_before_0_14 {
         let message = "backend \"pg\" needs Terraform 0.14 or newer";
         problems.add(Diagnostic::error(message).at(&first.key_span, "not with the configured version"));
     }
@@ -155,8 +161,8 @@ pub(super) fn check_state_backend(
     problems: &mut Problems,
 ) {
     let span = backend_span(raw);
-    let modules = || tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)));
-    let at = |diagnostic: Diagnostic, label: &str| match &span {
+    let has_module_tasks = || tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)));
+    let with_label = |diagnostic: Diagnostic, label: &str| match &span {
         Some(span) => diagnostic.at(span, label),
         None => diagnostic,
     };
@@ -165,7 +171,7 @@ pub(super) fn check_state_backend(
             let message = "backend \"http\" needs a server of your own: the agents do not serve it";
             let help = "the epoch is not checked, so a run that lost its lease can still write state; if you omit the \
                  backend, the cluster stores the state and rejects such writes";
-            problems.add(at(Diagnostic::warning(message), "not in CTS").help(help));
+            problems.add(with_label(Diagnostic::warning(message), "not in CTS").help(help));
             let address = backend.body.get("address").and_then(Json::as_str);
             let is_shared = address.is_some_and(|address| !address.contains(TASK_PLACEHOLDER));
             if is_shared && tasks.iter().filter(|task| task.module().is_some()).count() > 1 {
@@ -174,33 +180,33 @@ pub(super) fn check_state_backend(
                 let help = format!(
                     "use {TASK_PLACEHOLDER} for the task name in `address`, `lock_address` and `unlock_address`"
                 );
-                problems.add(at(Diagnostic::warning(message), "this backend has no workspaces").help(help));
+                problems.add(with_label(Diagnostic::warning(message), "this backend has no workspaces").help(help));
             }
         }
         Some(backend) if backend.kind == "local" && mode.is_some() => {
-            let shared =
+            let is_absolute_dir =
                 backend.body.get("workspace_dir").and_then(Json::as_str).is_some_and(|dir| dir.starts_with('/'));
             let help = "omit the backend so that the cluster stores the state (leadership = \"quorum\"); or use one \
                  that all agents can reach (consul, s3, pg, ..); or use a directory that all agents mount: \
                  workspace_dir = \"/mnt/state\"";
-            problems.add(if shared {
+            problems.add(if is_absolute_dir {
                 let message = "backend \"local\" in a cluster needs a directory that all agents share";
-                at(Diagnostic::warning(message), "the next leader looks for the state here").help(help)
+                with_label(Diagnostic::warning(message), "the next leader looks for the state here").help(help)
             } else {
                 let message = "backend \"local\" stores Terraform state on the agent that ran the task: the next \
                                leader would start without it and create everything again";
-                at(Diagnostic::error(message), "not allowed in a cluster").help(help)
+                with_label(Diagnostic::error(message), "not allowed in a cluster").help(help)
             });
         }
         // Without a backend, a cluster with quorum leadership stores the state.
-        None if mode == Some(LeadershipMode::Quorum) && raw.consul.is_some() && modules() => {
+        None if mode == Some(LeadershipMode::Quorum) && raw.consul.is_some() && has_module_tasks() => {
             let message = "the cluster stores Terraform state: the first run of each task copies any state that CTS or \
                            a single agent left in Consul";
             let help = "to keep it in Consul, add backend \"consul\" {} to driver \"terraform\"";
             let note = Diagnostic::note(message).help(help);
             problems.add(label_missing_backend(raw, note));
         }
-        None if mode == Some(LeadershipMode::Alive) && modules() => {
+        None if mode == Some(LeadershipMode::Alive) && has_module_tasks() => {
             let message =
                 "Terraform state stays on the agent that ran the task: the next leader would start without it";
             let help = "with leadership = \"alive\", the cluster does not store state: configure a backend that all \

@@ -7,7 +7,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::spec::{Executor, Executors, RunOn};
 use quorate_proto::MemberId;
 
-use super::choice;
+use super::parse_choice;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::raw::task::RawRunOn;
@@ -24,9 +24,9 @@ const LABEL_MAX: usize = 63;
 pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &mut Problems) -> Executors {
     let cluster = raw.high_availability.as_ref().and_then(|block| block.value.cluster.as_ref());
     let configured = cluster.and_then(|cluster| cluster.value.executors.as_ref());
-    let words = [("leader", Executors::Leader), ("members", Executors::Members)];
-    let found = choice(configured, "executors", &words, Executors::Leader, problems);
-    if let (Executors::Members, Some(LeadershipMode::Alive), Some(configured)) = (found, mode, configured) {
+    let choices = [("leader", Executors::Leader), ("members", Executors::Members)];
+    let selected = parse_choice(configured, "executors", &choices, Executors::Leader, problems);
+    if let (Executors::Members, Some(LeadershipMode::Alive), Some(configured)) = (selected, mode, configured) {
         problems.add(
             Diagnostic::error("`executors = \"members\"` needs `leadership = \"quorum\"`")
                 .at(&configured.span, "no quorum would record which member executes which run")
@@ -36,7 +36,7 @@ pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &
                 ),
         );
     }
-    found
+    selected
 }
 
 /// Resolves this agent's executor settings. `capacity` defaults to `max_parallel`, capped at the guardian's maximum.
@@ -66,8 +66,8 @@ pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Problems
 /// Resolves a task's `run_on` block, which selects the members that may run it.
 pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Problems) -> RunOn {
     let Some(raw) = raw else { return RunOn::default() };
-    let RawRunOn { labels: wanted, ids, spread, .. } = &raw.value;
-    if let Some(empty) = wanted.as_ref().filter(|wanted| wanted.value.is_empty()) {
+    let RawRunOn { labels: required_labels, ids, spread, .. } = &raw.value;
+    if let Some(empty) = required_labels.as_ref().filter(|required_labels| required_labels.value.is_empty()) {
         let diagnostic = Diagnostic::error("`labels` in `run_on` is empty").at(&empty.key, "no labels");
         problems.add(diagnostic.help("omit it, or list labels that the member must have: { site = \"fra\" }"));
     }
@@ -75,10 +75,10 @@ pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Problems) -
         let diagnostic = Diagnostic::error("`ids` in `run_on` is empty").at(&empty.key, "no member could run it");
         problems.add(diagnostic.help("omit it to allow all members, or list their IDs: [\"cts-01\", \"cts-02\"]"));
     }
-    let mut named = BTreeSet::new();
+    let mut member_ids = BTreeSet::new();
     for id in ids.iter().flat_map(|ids| &ids.value) {
         match MemberId::new(id.value.as_str()) {
-            Ok(_) => drop(named.insert(id.value.clone())),
+            Ok(_) => drop(member_ids.insert(id.value.clone())),
             Err(error) => {
                 let message = format!("{:?} in `run_on.ids` is not a valid ID: {error}", id.value);
                 problems
@@ -87,9 +87,13 @@ pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Problems) -
         }
     }
     let spread = spread.as_ref().is_some_and(|it| it.value);
-    let run_on =
-        RunOn { labels: wanted.as_ref().map(|it| labels(&it.value, problems)).unwrap_or_default(), ids: named, spread };
-    let has_settings = wanted.is_some() || ids.is_some() || raw.value.spread.is_some() || !raw.value.broken.is_empty();
+    let run_on = RunOn {
+        labels: required_labels.as_ref().map(|it| labels(&it.value, problems)).unwrap_or_default(),
+        ids: member_ids,
+        spread,
+    };
+    let has_settings =
+        required_labels.is_some() || ids.is_some() || raw.value.spread.is_some() || !raw.value.invalid_keys.is_empty();
     if !has_settings {
         let warning = Diagnostic::warning("`run_on` is empty").at(&raw.key, "all members may run the task");
         problems.add(warning.help("set `labels`, `ids` or spread = true"));
@@ -107,9 +111,9 @@ pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &m
         let warning = Diagnostic::warning("`run_on` has no effect: the leader executes all runs");
         problems.add(warning.at(&run_on.key, "not used").help(help));
     }
-    let own =
+    let agent_keys =
         [("labels", raw.labels.as_ref().map(|it| &it.key)), ("capacity", raw.capacity.as_ref().map(|it| &it.key))];
-    for (name, key) in own {
+    for (name, key) in agent_keys {
         if let Some(key) = key {
             let message = format!("`{name}` has no effect: the leader executes all runs");
             problems.add(Diagnostic::note(message).at(key, "not used").help(help));
@@ -118,8 +122,8 @@ pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &m
 }
 
 fn labels(raw: &BTreeMap<String, Spanned<String>>, problems: &mut Problems) -> BTreeMap<String, String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/' | ':' | '@' | '+');
-    let is_valid = |text: &str| (1..=LABEL_MAX).contains(&text.len()) && text.chars().all(plain);
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/' | ':' | '@' | '+');
+    let is_valid = |text: &str| (1..=LABEL_MAX).contains(&text.len()) && text.chars().all(is_allowed_char);
     let expected = format!("expected 1 to {LABEL_MAX} characters from A-Z a-z 0-9 . _ - / : @ +");
     for (name, value) in raw {
         if !is_valid(name) {

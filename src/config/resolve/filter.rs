@@ -21,7 +21,7 @@ pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut
     if let Some(filter) = filter.filter(|filter| filter.value.contains("Checks.Status")) {
         let message = "with `regexp`, this `filter` sees only passing instances, as in CTS; with `names` it would see \
                        those with warning and critical checks too";
-        let warning = Diagnostic::weak(message).at(&filter.span, "a condition on `Checks.Status`");
+        let warning = Diagnostic::coercion(message).at(&filter.span, "a condition on `Checks.Status`");
         problems
             .add(warning.help("list the services in `names`, or remove the condition if passing instances are enough"));
     }

@@ -13,7 +13,7 @@ use crate::settings::{HTTP_ADDR, HTTP_PORT};
 use crate::span::Format;
 
 /// The maximum length of a Unix socket path.
-pub(super) const SOCKET_MAX: usize = 107;
+pub(super) const SOCKET_PATH_MAX: usize = 107;
 
 /// Resolves the API address. As in CTS, `port` alone changes only the port. Conflicting ports are an error.
 pub(super) fn http_addr(
@@ -25,14 +25,14 @@ pub(super) fn http_addr(
     let port = raw.port.as_ref().map_or(HTTP_PORT, |port| port.value);
     let Some(text) = &raw.http_addr else { return SocketAddr::new(HTTP_ADDR.ip(), port).into() };
     if let Some(path) = text.value.strip_prefix("unix://") {
-        return socket(path, text, tls, config_context, problems);
+        return unix_socket(path, text, tls, config_context, problems);
     }
     let trimmed = text.value.trim_start_matches("http://");
     let addr = match address::socket(trimmed, IpAddr::V4(Ipv4Addr::LOCALHOST), port) {
         Ok(addr) => addr,
-        Err(why) => {
+        Err(reason) => {
             problems.add(
-                Diagnostic::error(format!("`http_addr` {:?} {why}", text.value))
+                Diagnostic::error(format!("`http_addr` {:?} {reason}", text.value))
                     .at(&text.span, "expected an IP address and a port")
                     .help(format!("for example \"{HTTP_ADDR}\", or \"0.0.0.0:{HTTP_PORT}\" for all interfaces")),
             );
@@ -53,7 +53,7 @@ pub(super) fn http_addr(
 }
 
 /// Validates a `unix://` API address. The socket's file permissions replace credentials and TLS.
-fn socket(
+fn unix_socket(
     path: &str,
     text: &Spanned<String>,
     tls: Option<&Tls>,
@@ -65,8 +65,8 @@ fn socket(
     if path.is_empty() || path.ends_with('/') || path.contains('\0') {
         let diagnostic = Diagnostic::error("`http_addr` has no valid socket path").at(&text.span, "a path is missing");
         problems.add(diagnostic.help("for example \"unix:///run/quorate/api.sock\""));
-    } else if length > SOCKET_MAX {
-        let message = format!("the socket path is {length} bytes long, but the system allows {SOCKET_MAX}");
+    } else if length > SOCKET_PATH_MAX {
+        let message = format!("the socket path is {length} bytes long, but the system allows {SOCKET_PATH_MAX}");
         problems
             .add(Diagnostic::error(message).at(&text.span, "too long").help("use a shorter directory, such as /run"));
     }

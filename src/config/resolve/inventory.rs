@@ -14,31 +14,31 @@ use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::raw::inventory::RawInventory;
 use crate::raw::task::{RawServices, RawTask};
-use crate::read::{Read, Spanned, nearest};
+use crate::read::{Read, Spanned, closest_match};
 use crate::tree::Entry;
 
 /// The default of `every` and `timeout`.
-const DEFAULT: Duration = Duration::from_secs(30);
+const DEFAULT_DURATION: Duration = Duration::from_secs(30);
 /// The default of `every` for Nomad, where only a poll finds a failing check.
-const NOMAD_EVERY: Duration = Duration::from_secs(10);
+const NOMAD_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum for `every` and `timeout`.
-const MINIMUM: Duration = Duration::from_millis(100);
+const DURATION_MIN: Duration = Duration::from_millis(100);
 
 /// Returns the `inventory` blocks, in configuration order.
 pub(super) fn entries(raw: &RawRoot) -> impl Iterator<Item = &Entry> {
-    raw.inventory.iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0)
+    raw.inventory.iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0)
 }
 
 pub(super) fn inventories(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Vec<Settings> {
-    let mut all: Vec<Settings> = Vec::new();
+    let mut resolved: Vec<Settings> = Vec::new();
     for entry in entries(raw) {
-        if all.iter().any(|other| other.name == entry.key) {
+        if resolved.iter().any(|other| other.name == entry.key) {
             let diagnostic = Diagnostic::error(format!("two inventories are named {:?}", entry.key));
             problems.add(diagnostic.at(&entry.key_span, "duplicate name").help("rename one of the two"));
         }
-        all.extend(resolve_inventory(entry, config_context, problems));
+        resolved.extend(resolve_inventory(entry, config_context, problems));
     }
-    all
+    resolved
 }
 
 fn resolve_inventory(entry: &Entry, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
@@ -48,16 +48,17 @@ fn resolve_inventory(entry: &Entry, config_context: &ConfigContext<'_>, problems
         let diagnostic = Diagnostic::error(format!("{name:?} is not a valid inventory name"));
         problems.add(diagnostic.at(&entry.key_span, "expected letters, digits, `_`, `-`; at most 64"));
     }
-    let usual_every = if raw.nomad.is_some() { NOMAD_EVERY } else { DEFAULT };
-    let [every, timeout] =
-        [("every", &raw.every, usual_every), ("timeout", &raw.timeout, DEFAULT)].map(|(key, configured, default)| {
-            if let Some(configured) = configured.as_ref().filter(|configured| configured.value < MINIMUM) {
-                let message = format!("inventory `{key}` must be at least {}", duration::show(MINIMUM));
+    let default_interval = if raw.nomad.is_some() { NOMAD_POLL_INTERVAL } else { DEFAULT_DURATION };
+    let [every, timeout] = [("every", &raw.every, default_interval), ("timeout", &raw.timeout, DEFAULT_DURATION)].map(
+        |(key, configured, default)| {
+            if let Some(configured) = configured.as_ref().filter(|configured| configured.value < DURATION_MIN) {
+                let message = format!("inventory `{key}` must be at least {}", duration::show(DURATION_MIN));
                 let help = format!("omit it to use the default of {}", duration::show(default));
                 problems.add(Diagnostic::error(message).at(&configured.span, "too short").help(help));
             }
             configured.as_ref().map_or(default, |configured| configured.value)
-        });
+        },
+    );
     let mut run = RunOptions {
         env: run_options::run_env(raw.run_env.as_ref(), problems),
         run_as: raw.run_as.as_ref().and_then(|raw| run_options::run_as(raw, problems)),
@@ -93,7 +94,7 @@ fn kind(
             Diagnostic::error("an inventory can have only one of `command`, `nomad`, `kubernetes` and `http_sd`");
         problems.add(diagnostic.at(key, "a second one").help("define a separate inventory for each"));
     }
-    if first.is_none() && raw.broken.is_empty() {
+    if first.is_none() && raw.invalid_keys.is_empty() {
         let diagnostic =
             Diagnostic::error("an inventory needs a `command`, or a `nomad`, `kubernetes` or `http_sd` block");
         let help = "for example command = [\"/usr/local/bin/list-services\"]";
@@ -123,16 +124,16 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
 }
 
 /// Rejects a task that references an undefined inventory.
-pub(super) fn check_names(task: &RawTask, known: &[String], problems: &mut Problems) {
+pub(super) fn check_names(task: &RawTask, defined_names: &[String], problems: &mut Problems) {
     let blocks = [&task.condition, &task.module_input, &task.source_input].into_iter().flatten();
-    let entries = blocks.flat_map(|many| &many.value.0).flat_map(|block| &block.value.0);
+    let entries = blocks.flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0);
     // Errors in these blocks are reported when they are resolved.
-    let named = entries
+    let references = entries
         .filter(|entry| entry.key == "services")
         .filter_map(|entry| RawServices::read(&entry.value, "", &mut Problems::default())?.inventory);
-    for name in named.filter(|name| !known.contains(&name.value)) {
-        let known: Vec<&str> = known.iter().map(String::as_str).collect();
-        let help = match nearest(&name.value, &known) {
+    for name in references.filter(|name| !defined_names.contains(&name.value)) {
+        let defined_names: Vec<&str> = defined_names.iter().map(String::as_str).collect();
+        let help = match closest_match(&name.value, &defined_names) {
             Some(closest) => format!("did you mean {closest:?}?"),
             None => format!("add inventory {:?} {{ command = [..] }} to the configuration of all agents", name.value),
         };

@@ -10,7 +10,7 @@ use crate::read::Spanned;
 pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) -> Limits {
     let default = Limits::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return default };
-    let mut number = |configured: Option<&Spanned<u16>>, name: &str, default: usize| {
+    let mut resolve_limit = |configured: Option<&Spanned<u16>>, name: &str, default: usize| {
         let Some(configured) = configured else { return default };
         if configured.value == 0 {
             problems.add(
@@ -21,17 +21,18 @@ pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) 
         }
         usize::from(configured.value.max(1))
     };
-    let connections = number(raw.http_max_conns.as_ref(), "http_max_conns", default.connections);
-    let per_client = number(raw.http_max_conns_per_client.as_ref(), "http_max_conns_per_client", default.per_client);
+    let connections = resolve_limit(raw.http_max_conns.as_ref(), "http_max_conns", default.connections);
+    let per_client =
+        resolve_limit(raw.http_max_conns_per_client.as_ref(), "http_max_conns_per_client", default.per_client);
     if per_client >= connections
-        && let Some(place) = raw.http_max_conns_per_client.as_ref().or(raw.http_max_conns.as_ref())
+        && let Some(setting) = raw.http_max_conns_per_client.as_ref().or(raw.http_max_conns.as_ref())
     {
         problems.add(
             Diagnostic::warning(format!(
                 "one client may hold all API connections: `http_max_conns_per_client` is {per_client}, \
                  `http_max_conns` is {connections}"
             ))
-            .at(&place.span, "other clients can connect only when the agent closes an idle connection")
+            .at(&setting.span, "other clients can connect only when the agent closes an idle connection")
             .help("keep it well below `http_max_conns`"),
         );
     }

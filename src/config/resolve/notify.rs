@@ -9,32 +9,32 @@ use super::ConfigContext;
 use super::secret;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawNotify;
-use crate::read::{Labelled, Many, Read, Spanned, nearest};
+use crate::read::{Labeled, Read, Repeated, Spanned, closest_match};
 use crate::tree::Entry;
 
 /// The default delivery timeout.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum delivery timeout. A delivery blocks the next notification until it finishes.
 const TIMEOUT_MAX: Duration = Duration::from_mins(5);
 
 /// Resolves all `notify` blocks, in configuration order.
 pub(super) fn notify(
-    raw: Option<&Spanned<Many<Labelled>>>,
+    raw: Option<&Spanned<Repeated<Labeled>>>,
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> Vec<Settings> {
-    let entries = raw.iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0);
-    let mut all: Vec<Settings> = Vec::new();
+    let entries = raw.iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0);
+    let mut receivers: Vec<Settings> = Vec::new();
     for entry in entries {
-        if let Some(twin) = all.iter().find(|other| other.name == entry.key) {
-            let message = format!("two `notify` blocks are named {:?}", twin.name);
+        if let Some(duplicate) = receivers.iter().find(|other| other.name == entry.key) {
+            let message = format!("two `notify` blocks are named {:?}", duplicate.name);
             problems
                 .add(Diagnostic::error(message).at(&entry.key_span, "duplicate name").help("rename one of the two"));
         } else if let Some(settings) = resolve_receiver(entry, config_context, problems) {
-            all.push(settings);
+            receivers.push(settings);
         }
     }
-    all
+    receivers
 }
 
 fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
@@ -49,7 +49,7 @@ fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems:
     let transport = match (&raw.webhook, &raw.command) {
         (Some(webhook), None) => webhook_transport(&raw, webhook, config_context, problems)?,
         (None, Some(command)) => {
-            let argv: Vec<String> = command.value.iter().map(|word| word.value.clone()).collect();
+            let argv: Vec<String> = command.value.iter().map(|arg| arg.value.clone()).collect();
             if argv.first().is_none_or(String::is_empty) {
                 let diagnostic = Diagnostic::error("`command` in `notify` must specify a program");
                 problems.add(diagnostic.at(&command.span, "empty").help("for example command = [\"./page-me\"]"));
@@ -68,37 +68,37 @@ fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems:
             return None;
         }
     };
-    let timeout = raw.timeout.as_ref().map_or(TIMEOUT, |it| it.value);
+    let timeout = raw.timeout.as_ref().map_or(DEFAULT_TIMEOUT, |it| it.value);
     if let Some(configured) = raw.timeout.as_ref().filter(|it| it.value.is_zero() || it.value > TIMEOUT_MAX) {
         let diagnostic = Diagnostic::error("`timeout` in `notify` must be more than zero and at most 5m");
         problems.add(diagnostic.at(&configured.span, "a delivery blocks the next notification"));
     }
-    Some(Settings { name, on: kinds(entry, &raw, problems), transport, timeout })
+    Some(Settings { name, events: kinds(entry, &raw, problems), transport, timeout })
 }
 
 /// Resolves `on`, the notification types. The default is everything that needs attention.
 fn kinds(entry: &Entry, raw: &RawNotify, problems: &mut Problems) -> BTreeSet<Kind> {
     let Some(on) = &raw.on else {
-        return [Kind::Failure, Kind::Recovery, Kind::Approval, Kind::Drift, Kind::Hold, Kind::Behind, Kind::InSync]
+        return [Kind::Failure, Kind::Recovery, Kind::Approval, Kind::Drift, Kind::Hold, Kind::OutOfSync, Kind::InSync]
             .into();
     };
-    let words = Kind::ALL.map(Kind::as_str);
-    let mut found = BTreeSet::new();
-    for word in &on.value {
-        if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.as_str() == word.value) {
-            found.insert(kind);
+    let valid_names = Kind::ALL.map(Kind::as_str);
+    let mut selected = BTreeSet::new();
+    for name in &on.value {
+        if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.as_str() == name.value) {
+            selected.insert(kind);
         } else {
-            let closest = nearest(&word.value, &words).map(|closest| format!("did you mean {closest:?}?"));
-            let diagnostic = Diagnostic::error(format!("invalid `notify.on` value {:?}", word.value));
-            let help = closest.unwrap_or_else(|| format!("use any of: {}", words.join(", ")));
-            problems.add(diagnostic.at(&word.span, "unknown notification type").help(help));
+            let closest = closest_match(&name.value, &valid_names).map(|closest| format!("did you mean {closest:?}?"));
+            let diagnostic = Diagnostic::error(format!("invalid `notify.on` value {:?}", name.value));
+            let help = closest.unwrap_or_else(|| format!("use any of: {}", valid_names.join(", ")));
+            problems.add(diagnostic.at(&name.span, "unknown notification type").help(help));
         }
     }
     if on.value.is_empty() {
         let diagnostic = Diagnostic::error("`on` in `notify` is empty").at(&on.span, "no notifications would be sent");
         problems.add(diagnostic.help(format!("remove the block {:?}, or omit `on`", entry.key)));
     }
-    found
+    selected
 }
 
 fn webhook_transport(

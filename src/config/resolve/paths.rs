@@ -16,7 +16,7 @@ use crate::read::Spanned;
 use crate::span::Span;
 
 /// The advice for every overlap.
-const OWN_DIRECTORY: &str =
+const OVERLAP_HELP: &str =
     "give each task its own directory, for example working_dir = \"sync-tasks\" at the top level";
 
 /// Checks the paths that the agent creates. A path that it only reads fails when it is read.
@@ -24,7 +24,7 @@ pub(super) fn check_created_paths(raw: &RawRoot, config_context: &ConfigContext<
     let audit = raw.audit.as_ref().and_then(|audit| audit.value.file.as_ref());
     let mut paths =
         vec![("data_dir", raw.data_dir.as_ref()), ("working_dir", raw.working_dir.as_ref()), ("file", audit)];
-    paths.extend(blocks(raw).map(|task| ("working_dir", task.value.working_dir.as_ref())));
+    paths.extend(task_blocks(raw).map(|task| ("working_dir", task.value.working_dir.as_ref())));
     for (key, path) in paths.into_iter().filter_map(|(key, path)| Some((key, path?))) {
         warn_unexpanded(key, path, config_context, problems);
     }
@@ -38,16 +38,16 @@ fn warn_unexpanded(key: &str, path: &Spanned<String>, config_context: &ConfigCon
         problems.add(warning.at(&path.span, "the whitespace is part of the name"));
     }
     let parts: Vec<&str> = text.split('/').collect();
-    let Some(at) = parts.iter().position(|part| needs_shell_expansion(part)) else { return };
+    let Some(index) = parts.iter().position(|part| needs_shell_expansion(part)) else { return };
     let message =
         format!("`{key}` is not expanded as in a shell: {text:?} means {}", config_context.path(text).display());
     let help =
         "for a different location, use the full path; if this one is in use, stop the agent and move the data first";
     let diagnostic = Diagnostic::warning(message).help(help);
-    problems.add(diagnostic.at(&path.span, format!("`{}` is used literally", parts[at])));
+    problems.add(diagnostic.at(&path.span, format!("`{}` is used literally", parts[index])));
 }
 
-fn blocks(raw: &RawRoot) -> impl Iterator<Item = &Spanned<RawTask>> {
+fn task_blocks(raw: &RawRoot) -> impl Iterator<Item = &Spanned<RawTask>> {
     raw.task.iter().flat_map(|tasks| &tasks.value.0)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn check_overlaps(
 ) {
     let mut directories: BTreeMap<PathBuf, Owner<'_>> = BTreeMap::new();
     let data_dir = real_path(data_dir);
-    for (block, spec) in blocks(raw).zip(specs) {
+    for (block, spec) in task_blocks(raw).zip(specs) {
         let (dir, owner) = (real_path(&spec.working_dir), Owner::new(block, spec));
         check_data_dir_overlap(&owner, &dir, &data_dir, problems);
         match directories.get(&dir) {
@@ -71,7 +71,7 @@ pub(super) fn check_overlaps(
             None => drop(directories.insert(dir, owner)),
         }
     }
-    for (block, spec) in blocks(raw).zip(specs) {
+    for (block, spec) in task_blocks(raw).zip(specs) {
         check_source_overlaps(block, spec, &directories, config_context, problems);
     }
 }
@@ -96,8 +96,8 @@ struct Owner<'a> {
 
 impl<'a> Owner<'a> {
     fn new(block: &'a Spanned<RawTask>, spec: &'a TaskSpec) -> Self {
-        let named = block.value.working_dir.as_ref().or(block.value.name.as_ref());
-        Self { spec, span: named.map_or(&block.key, |named| &named.span) }
+        let setting = block.value.working_dir.as_ref().or(block.value.name.as_ref());
+        Self { spec, span: setting.map_or(&block.key, |setting| &setting.span) }
     }
 
     fn generates_files(&self) -> bool {
@@ -114,19 +114,20 @@ fn check_data_dir_overlap(owner: &Owner<'_>, dir: &Path, data_dir: &Path, proble
         false if dir.starts_with(data_dir.join("blobs")) => Diagnostic::error(message()),
         false => return,
     };
-    problems.add(diagnostic.at(owner.span, "this task").help(OWN_DIRECTORY));
+    problems.add(diagnostic.at(owner.span, "this task").help(OVERLAP_HELP));
 }
 
 /// Warns about two tasks that use the same working directory.
 fn warn_shared_directory(first: &Owner<'_>, second: &Owner<'_>, dir: &Path, problems: &mut Problems) {
-    let (one, other) = (&first.spec.name, &second.spec.name);
+    let (first_name, second_name) = (&first.spec.name, &second.spec.name);
     let effect = match (first.generates_files(), second.generates_files()) {
         (true, true) => "run one at a time, because both generate files in",
         (false, false) => "overwrite each other's files in",
         _ => return,
     };
-    let diagnostic = Diagnostic::warning(format!("the tasks {one:?} and {other:?} {effect} {}", dir.display()));
-    problems.add(diagnostic.at(second.span, "this directory again").at(first.span, "first here").help(OWN_DIRECTORY));
+    let diagnostic =
+        Diagnostic::warning(format!("the tasks {first_name:?} and {second_name:?} {effect} {}", dir.display()));
+    problems.add(diagnostic.at(second.span, "this directory again").at(first.span, "first here").help(OVERLAP_HELP));
 }
 
 /// Checks the module and the variable files of a task against the directories that tasks write to.
@@ -138,17 +139,17 @@ fn check_source_overlaps(
     problems: &mut Problems,
 ) {
     let Work::Terraform(work) = &spec.work else { return };
-    let generated_in = |dir: &Path| directories.get(dir).filter(|owner| owner.generates_files());
-    let overwrites = |owner: &Owner<'_>, what: &str, path: &Path, place: &Span| {
-        let message = format!("task {:?} would overwrite the {what} {}", owner.spec.name, path.display());
-        let diagnostic = Diagnostic::error(message).at(place, format!("this {what}"));
-        diagnostic.at(owner.span, "its files are generated in the same directory").help(OWN_DIRECTORY)
+    let generating_task = |dir: &Path| directories.get(dir).filter(|owner| owner.generates_files());
+    let overwrite_error = |owner: &Owner<'_>, kind: &str, path: &Path, span: &Span| {
+        let message = format!("task {:?} would overwrite the {kind} {}", owner.spec.name, path.display());
+        let diagnostic = Diagnostic::error(message).at(span, format!("this {kind}"));
+        diagnostic.at(owner.span, "its files are generated in the same directory").help(OVERLAP_HELP)
     };
     for file in block.value.variable_files.iter().flat_map(|files| &files.value) {
         let path = real_path(&config_context.path(&file.value));
         let is_generated = path.file_name().and_then(|name| name.to_str()).is_some_and(is_generated_name);
-        if let Some(owner) = path.parent().and_then(generated_in).filter(|_| is_generated) {
-            problems.add(overwrites(owner, "variable file", &path, &file.span));
+        if let Some(owner) = path.parent().and_then(generating_task).filter(|_| is_generated) {
+            problems.add(overwrite_error(owner, "variable file", &path, &file.span));
         }
     }
     let Some(configured) = block.value.module.as_ref().or(block.value.source.as_ref()) else { return };
@@ -161,11 +162,11 @@ fn check_source_overlaps(
         return;
     }
     let module = real_path(local);
-    if let Some(owner) = generated_in(&module) {
-        problems.add(overwrites(owner, "module", &module, &configured.span));
-    } else if let Some(owner) = module.ancestors().find_map(generated_in) {
+    if let Some(owner) = generating_task(&module) {
+        problems.add(overwrite_error(owner, "module", &module, &configured.span));
+    } else if let Some(owner) = module.ancestors().find_map(generating_task) {
         let message = format!("the module {} is inside the directory of task {:?}", module.display(), owner.spec.name);
         let warning = Diagnostic::warning(message).at(&configured.span, "it is lost when that directory is deleted");
-        problems.add(warning.help(OWN_DIRECTORY));
+        problems.add(warning.help(OVERLAP_HELP));
     }
 }

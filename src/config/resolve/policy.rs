@@ -13,7 +13,7 @@ use crate::read::Spanned;
 /// Maximum number of retries. More would hide a broken task for hours.
 const RETRIES_MAX: u32 = 100;
 /// The default `park_base` and `park_cap`.
-const PARK: (Duration, Duration) = (Duration::from_mins(1), Duration::from_hours(1));
+const DEFAULT_PARK_BACKOFF: (Duration, Duration) = (Duration::from_mins(1), Duration::from_hours(1));
 
 /// Resolves `policy`. By default, a task retries as in CTS and is never suspended (parked) after repeated failures.
 pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Problems) -> (Retry, Option<Park>) {
@@ -30,19 +30,24 @@ pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Problems) 
     }
     let (base, cap) =
         backoff_range(("base", raw.base.as_ref()), ("cap", raw.cap.as_ref()), (default.base, default.cap), problems);
-    let (first, longest) =
-        backoff_range(("park_base", raw.park_base.as_ref()), ("park_cap", raw.park_cap.as_ref()), PARK, problems);
+    let (park_base, park_cap) = backoff_range(
+        ("park_base", raw.park_base.as_ref()),
+        ("park_cap", raw.park_cap.as_ref()),
+        DEFAULT_PARK_BACKOFF,
+        problems,
+    );
     let park = match &raw.park_after {
-        Some(after) if after.value == 0 => {
-            let diagnostic = Diagnostic::error("`park_after` must be 1 or more").at(&after.span, "would never run");
+        Some(park_after) if park_after.value == 0 => {
+            let diagnostic =
+                Diagnostic::error("`park_after` must be 1 or more").at(&park_after.span, "would never run");
             problems.add(diagnostic.help("omit it to never park the task"));
             None
         }
-        Some(after) => Some(Park { after: after.value, base: first, cap: longest }),
+        Some(park_after) => Some(Park { after: park_after.value, base: park_base, cap: park_cap }),
         None => {
-            if let Some(idle) = raw.park_base.as_ref().or(raw.park_cap.as_ref()) {
+            if let Some(unused_setting) = raw.park_base.as_ref().or(raw.park_cap.as_ref()) {
                 let diagnostic = Diagnostic::error("`park_base` and `park_cap` need `park_after`");
-                problems.add(diagnostic.at(&idle.key, "never used").help("for example park_after = 3"));
+                problems.add(diagnostic.at(&unused_setting.key, "never used").help("for example park_after = 3"));
             }
             None
         }
@@ -59,13 +64,19 @@ pub(super) fn retry_later(
 ) -> RetryLater {
     let default = RetryLater::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return default };
-    let (first, longest) = (raw.retry_later_base.as_ref(), raw.retry_later_cap.as_ref());
-    let (base, cap) =
-        backoff_range(("retry_later_base", first), ("retry_later_cap", longest), (default.base, default.cap), problems);
+    let (raw_base, raw_cap) = (raw.retry_later_base.as_ref(), raw.retry_later_cap.as_ref());
+    let (base, cap) = backoff_range(
+        ("retry_later_base", raw_base),
+        ("retry_later_cap", raw_cap),
+        (default.base, default.cap),
+        problems,
+    );
     let policy = RetryLater { enabled: raw.retry_later.as_ref().map(|it| it.value), base, cap };
-    if let Some(idle) = first.or(longest).filter(|_| !policy.applies(condition, matches!(work, Work::Terraform(_)))) {
+    if let Some(unused_setting) =
+        raw_base.or(raw_cap).filter(|_| !policy.is_enabled_for(condition, matches!(work, Work::Terraform(_))))
+    {
         let diagnostic = Diagnostic::warning("this task does not run again automatically after a failure");
-        problems.add(diagnostic.at(&idle.key, "never used").help("set retry_later = true"));
+        problems.add(diagnostic.at(&unused_setting.key, "never used").help("set retry_later = true"));
     }
     policy
 }
@@ -77,17 +88,17 @@ fn backoff_range(
     default: (Duration, Duration),
     problems: &mut Problems,
 ) -> (Duration, Duration) {
-    let first = base.map_or_else(|| cap.map_or(default.0, |cap| default.0.min(cap.value)), |base| base.value);
-    let longest = cap.map_or(default.1.max(first), |cap| cap.value);
-    if let Some(zero) = base.filter(|base| base.value.is_zero()) {
+    let initial = base.map_or_else(|| cap.map_or(default.0, |cap| default.0.min(cap.value)), |base| base.value);
+    let max = cap.map_or(default.1.max(initial), |cap| cap.value);
+    if let Some(setting) = base.filter(|base| base.value.is_zero()) {
         let message = format!("`{base_name}` must be more than zero");
-        problems.add(Diagnostic::error(message).at(&zero.span, "a failing task would be retried without backoff"));
+        problems.add(Diagnostic::error(message).at(&setting.span, "a failing task would be retried without backoff"));
     }
-    if let Some(cap) = cap.filter(|cap| cap.value < first) {
-        let message = format!("`{cap_name}` ({}) is below `{base_name}` ({})", show(cap.value), show(first));
-        problems.add(Diagnostic::error(message).at(&cap.span, format!("at least {}", show(first))));
+    if let Some(cap) = cap.filter(|cap| cap.value < initial) {
+        let message = format!("`{cap_name}` ({}) is below `{base_name}` ({})", show(cap.value), show(initial));
+        problems.add(Diagnostic::error(message).at(&cap.span, format!("at least {}", show(initial))));
     }
-    (first, longest)
+    (initial, max)
 }
 
 /// Resolves a task's limits on instance loss: `min_instances` and `max_change_percent`.
@@ -97,12 +108,12 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Problems)
         let diagnostic = Diagnostic::error("`max_change_percent` must be a number from 1 to 100");
         problems.add(diagnostic.at(&configured.span, "a percentage of the last applied instances"));
     }
-    let watches = queries.iter().any(Query::lists_instances);
+    let has_services = queries.iter().any(Query::lists_instances);
     let keys = [
         ("min_instances", task.min_instances.as_ref().map(|it| &it.key)),
         ("max_change_percent", percent.map(|it| &it.key)),
     ];
-    for (name, key) in keys.into_iter().filter_map(|(name, key)| key.map(|key| (name, key))).filter(|_| !watches) {
+    for (name, key) in keys.into_iter().filter_map(|(name, key)| key.map(|key| (name, key))).filter(|_| !has_services) {
         let message = format!("`{name}` has no effect on a task without services");
         problems.add(Diagnostic::warning(message).at(key, "counts service instances"));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::Work;
-use quorate_terraform::template::{Lookup, is_template_variable, lookups_of};
+use quorate_terraform::template::{Lookup, is_template_variable, template_lookups};
 use quorate_terraform::{Provider, Settings};
 use serde_json::{Map, Value as Json};
 
@@ -15,50 +15,53 @@ use crate::tree::{Entry, Kind, Object, Value};
 
 /// Returns all provider instances, in configuration order.
 pub(super) fn providers(raw: &RawRoot, problems: &mut Problems) -> Vec<Provider> {
-    let mut found: Vec<(Provider, Span)> = Vec::new();
+    let mut resolved: Vec<(Provider, Span)> = Vec::new();
     for block in raw.terraform_provider.iter().flat_map(|blocks| &blocks.value.0) {
         let Some((label, provider)) = provider(&block.value, &block.key, problems) else { continue };
-        if let Some((_, first)) = found.iter().find(|(other, _)| other.id() == provider.id()) {
+        if let Some((_, first)) = resolved.iter().find(|(other, _)| other.id() == provider.id()) {
             let message = format!("duplicate provider configuration: {}", provider.id());
             let diagnostic = Diagnostic::error(message).at(&label, "again here").at(first, "first here");
             problems.add(diagnostic.help("give one of them an `alias`"));
         }
-        found.push((provider, label));
+        resolved.push((provider, label));
     }
-    found.into_iter().map(|(provider, _)| provider).collect()
+    resolved.into_iter().map(|(provider, _)| provider).collect()
 }
 
 /// Checks that at most one task uses a provider with `auto_commit`, as in CTS. Otherwise, a commit could include
 /// another task's partial changes.
 pub(super) fn check_auto_commit(terraform: &Settings, tasks: &[TaskSpec], problems: &mut Problems) {
-    let commits = |provider: &&Provider| provider.flag("auto_commit");
-    for id in terraform.providers.iter().filter(commits).map(Provider::id) {
-        let uses = |task: &&TaskSpec| matches!(&task.work, Work::Terraform(work) if work.providers.contains(&id));
-        let users: Vec<&str> = tasks.iter().filter(uses).map(|task| task.name.as_str()).collect();
-        if users.len() > 1 {
+    let has_auto_commit = |provider: &&Provider| provider.flag("auto_commit");
+    for id in terraform.providers.iter().filter(has_auto_commit).map(Provider::id) {
+        let uses_provider =
+            |task: &&TaskSpec| matches!(&task.work, Work::Terraform(work) if work.providers.contains(&id));
+        let task_names: Vec<&str> = tasks.iter().filter(uses_provider).map(|task| task.name.as_str()).collect();
+        if task_names.len() > 1 {
             let message =
-                format!("provider {id:?} has `auto_commit`, so only one task may use it: {}", users.join(", "));
+                format!("provider {id:?} has `auto_commit`, so only one task may use it: {}", task_names.join(", "));
             problems.add(Diagnostic::error(message).help("give each task its own provider, with an `alias`"));
         }
     }
 }
 
 fn provider(block: &Value, key: &Span, problems: &mut Problems) -> Option<(Span, Provider)> {
-    let wrong = |message: &str, span: &Span| {
+    let label_error = |message: &str, span: &Span| {
         let diagnostic = Diagnostic::error(message).at(span, "a provider has one label, its name");
         diagnostic.help("write `terraform_provider \"aws\" { .. }`")
     };
     let Kind::Object(Object { entries }) = &block.kind else {
-        problems.add(wrong("missing provider name", key));
+        problems.add(label_error("missing provider name", key));
         return None;
     };
     let [Entry { key: name, key_span, value: Value { kind: Kind::Object(body), .. }, .. }] = entries.as_slice() else {
-        problems.add(wrong("missing provider name", key));
+        problems.add(label_error("missing provider name", key));
         return None;
     };
-    if let Some(inner) = body.entries.iter().find(|entry| entry.label) {
-        problems
-            .add(wrong(&format!("unexpected terraform_provider block labels: {name}, {}", inner.key), &inner.key_span));
+    if let Some(extra_label) = body.entries.iter().find(|entry| entry.is_label) {
+        problems.add(label_error(
+            &format!("unexpected terraform_provider block labels: {name}, {}", extra_label.key),
+            &extra_label.key_span,
+        ));
         return None;
     }
     let mut provider = Provider { name: name.clone(), ..Provider::default() };
@@ -84,14 +87,14 @@ fn provider(block: &Value, key: &Span, problems: &mut Problems) -> Option<(Span,
     Some((key_span.clone(), provider))
 }
 
-fn task_env(env: &Object, into: &mut BTreeMap<String, String>, problems: &mut Problems) {
+fn task_env(env: &Object, variables: &mut BTreeMap<String, String>, problems: &mut Problems) {
     for entry in &env.entries {
         let Kind::Text(text) = &entry.value.kind else {
             let diagnostic = Diagnostic::error("unexpected task_env block format");
             problems.add(diagnostic.at(&entry.value.span, "expected a string"));
             continue;
         };
-        into.insert(entry.key.clone(), text.clone());
+        variables.insert(entry.key.clone(), text.clone());
     }
 }
 
@@ -109,11 +112,11 @@ pub(super) fn template_sources(raw: &RawRoot) -> TemplateSources {
     let backends = raw.driver.iter().flat_map(|driver| &driver.value.0);
     backends.for_each(|driver| scan_value(&driver.value, &mut sources));
     let tasks = raw.task.iter().flat_map(|tasks| &tasks.value.0).map(|task| &task.value);
-    let sets = tasks.clone().filter_map(|task| task.run_env.as_ref()).chain(&raw.run_env);
+    let run_envs = tasks.clone().filter_map(|task| task.run_env.as_ref()).chain(&raw.run_env);
     let variables = tasks.flat_map(|task| &task.variables).flat_map(|map| map.value.values());
     let variables = variables.filter(|raw| is_template_variable(&raw.value.0));
     variables.for_each(|raw| scan_text(&raw.value.0, &raw.span, &mut sources));
-    let texts = sets.filter_map(|env| env.value.set.as_ref());
+    let texts = run_envs.filter_map(|env| env.value.set.as_ref());
     texts.flat_map(|map| map.value.values()).for_each(|raw| scan_text(&raw.value, &raw.span, &mut sources));
     if let Some(consul) = raw.consul.as_ref().map(|consul| &consul.value) {
         let auth = consul.auth.as_ref().map(|auth| [&auth.value.username, &auth.value.password]);
@@ -138,7 +141,7 @@ fn scan_value(value: &Value, sources: &mut TemplateSources) {
 
 fn scan_text(text: &str, span: &Span, sources: &mut TemplateSources) {
     // An invalid template has no lookups. It is reported at startup.
-    for lookup in lookups_of(text).unwrap_or_default() {
+    for lookup in template_lookups(text).unwrap_or_default() {
         sources.consul |= matches!(lookup, Lookup::Key(_));
         if lookup.is_vault() {
             sources.vault.get_or_insert_with(|| span.clone());

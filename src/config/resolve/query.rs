@@ -45,7 +45,8 @@ pub(super) fn map(raw: Option<&Spanned<BTreeMap<String, Spanned<String>>>>) -> B
 pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) -> Option<(Services, bool)> {
     let path = format!("{}.services", usage.block_name());
     let raw = RawServices::read(&entry.value, &path, problems)?;
-    let as_input = as_input(usage, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
+    let use_as_input =
+        resolve_use_as_input(usage, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
     let meta = map(raw.cts_user_defined_meta.as_ref());
     let (datacenter, namespace) = (text(raw.datacenter.as_ref()), text(raw.namespace.as_ref()));
     if raw.inventory.is_some() {
@@ -57,7 +58,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
         }
     }
     let filter = text(raw.filter.as_ref());
-    let of_consul = match (&raw.names, &raw.regexp) {
+    let consul_services = match (&raw.names, &raw.regexp) {
         (Some(names), Some(regexp)) => {
             let message = "regexp and names fields cannot both be configured";
             let diagnostic = Diagnostic::error(message).at(&regexp.key, "`regexp` here").at(&names.key, "`names` here");
@@ -74,7 +75,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
                 let message = "names list cannot include empty string";
                 problems.add(Diagnostic::error(message).at(&name.span, "expected a service name"));
             }
-            let one = |name: &Spanned<String>| NamedService {
+            let to_service = |name: &Spanned<String>| NamedService {
                 query: ServiceQuery {
                     name: name.value.clone(),
                     datacenter: datacenter.clone(),
@@ -83,7 +84,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
                 },
                 meta: meta.clone(),
             };
-            Some(Services::Names(names.value.iter().map(one).collect()))
+            Some(Services::Names(names.value.iter().map(to_service).collect()))
         }
         (None, Some(regexp)) => {
             check_regexp(regexp, problems);
@@ -91,7 +92,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
             Some(Services::Regexp { query, meta })
         }
         (None, None) => {
-            if !raw.broken.iter().any(|key| matches!(*key, "names" | "regexp")) {
+            if !raw.invalid_keys.iter().any(|key| matches!(*key, "names" | "regexp")) {
                 let message = format!(
                     "either the regexp or names field must be configured for a services {}",
                     usage.block_name()
@@ -104,16 +105,23 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
             None
         }
     }?;
-    Some((raw.inventory.as_ref().map_or(of_consul, |name| super::inventory::services(name, &raw, problems)), as_input))
+    Some((
+        raw.inventory.as_ref().map_or(consul_services, |name| super::inventory::services(name, &raw, problems)),
+        use_as_input,
+    ))
 }
 
 /// Resolves a `catalog-services` condition. Returns the query, and whether its result is passed to the module.
 pub(super) fn catalog(entry: &Entry, problems: &mut Problems) -> Option<(CatalogQuery, bool)> {
     let raw = RawCatalogServices::read(&entry.value, "condition.catalog-services", problems)?;
-    let as_input =
-        as_input(QueryUse::Condition, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
+    let use_as_input = resolve_use_as_input(
+        QueryUse::Condition,
+        raw.use_as_module_input.as_ref(),
+        raw.source_includes_var.as_ref(),
+        problems,
+    );
     let Some(regexp) = &raw.regexp else {
-        if !raw.broken.contains(&"regexp") {
+        if !raw.invalid_keys.contains(&"regexp") {
             let message = "catalog-services 'regexp' field must be set";
             let diagnostic = Diagnostic::error(message).at(&entry.key_span, "no `regexp` here");
             problems.add(diagnostic.help("regexp = \"\" matches every service"));
@@ -127,19 +135,21 @@ pub(super) fn catalog(entry: &Entry, problems: &mut Problems) -> Option<(Catalog
         namespace: text(raw.namespace.as_ref()),
         node_meta: map(raw.node_meta.as_ref()),
     };
-    Some((query, as_input))
+    Some((query, use_as_input))
 }
 
 /// Resolves a `consul-kv` block. Returns the query, and whether its result is passed to the module.
 pub(super) fn kv(entry: &Entry, usage: QueryUse, problems: &mut Problems) -> Option<(KvQuery, bool)> {
-    let word = usage.block_name();
-    let raw = RawConsulKv::read(&entry.value, &format!("{word}.consul-kv"), problems)?;
-    let as_input = as_input(usage, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
+    let block_name = usage.block_name();
+    let raw = RawConsulKv::read(&entry.value, &format!("{block_name}.consul-kv"), problems)?;
+    let use_as_input =
+        resolve_use_as_input(usage, raw.use_as_module_input.as_ref(), raw.source_includes_var.as_ref(), problems);
     let path = raw.path.as_ref().map(|path| path.value.trim_start_matches('/').to_owned()).unwrap_or_default();
     if path.is_empty() {
-        if !raw.broken.contains(&"path") {
-            let at: &Span = raw.path.as_ref().map_or(&entry.key_span, |path| &path.span);
-            let diagnostic = Diagnostic::error(format!("path is required for consul-kv {word}")).at(at, "no path here");
+        if !raw.invalid_keys.contains(&"path") {
+            let span: &Span = raw.path.as_ref().map_or(&entry.key_span, |path| &path.span);
+            let diagnostic =
+                Diagnostic::error(format!("path is required for consul-kv {block_name}")).at(span, "no path here");
             problems
                 .add(diagnostic.help("for example path = \"app/config\", with recurse = true for all keys under it"));
         }
@@ -151,18 +161,18 @@ pub(super) fn kv(entry: &Entry, usage: QueryUse, problems: &mut Problems) -> Opt
         datacenter: text(raw.datacenter.as_ref()),
         namespace: text(raw.namespace.as_ref()),
     };
-    Some((query, as_input))
+    Some((query, use_as_input))
 }
 
 /// Resolves `use_as_module_input` or its old name. Both are rejected in a `module_input`.
-fn as_input(
+fn resolve_use_as_input(
     usage: QueryUse,
-    new: Option<&Spanned<bool>>,
-    old: Option<&Spanned<bool>>,
+    current_key: Option<&Spanned<bool>>,
+    deprecated_key: Option<&Spanned<bool>>,
     problems: &mut Problems,
 ) -> bool {
     if usage == QueryUse::Input {
-        for (name, raw) in [("use_as_module_input", new), ("source_includes_var", old)] {
+        for (name, raw) in [("use_as_module_input", current_key), ("source_includes_var", deprecated_key)] {
             if let Some(raw) = raw {
                 let message = format!("unknown key `{name}` in `module_input`");
                 let help = "remove it: a module_input is always passed to the module";
@@ -171,17 +181,17 @@ fn as_input(
         }
         return true;
     }
-    if let Some(old) = old {
+    if let Some(deprecated_key) = deprecated_key {
         let warning = Diagnostic::deprecated("`source_includes_var` is the old name of `use_as_module_input`");
-        problems.add(warning.at(&old.key, "deprecated since CTS 0.5").help("write `use_as_module_input`"));
+        problems.add(warning.at(&deprecated_key.key, "deprecated since CTS 0.5").help("write `use_as_module_input`"));
     }
-    new.or(old).is_none_or(|raw| raw.value)
+    current_key.or(deprecated_key).is_none_or(|raw| raw.value)
 }
 
 /// Checks a regular expression.
 fn check_regexp(regexp: &Spanned<String>, problems: &mut Problems) {
-    if let Err(why) = quorate_source::regexp::compile(&regexp.value) {
-        let message = format!("failed to compile regexp {:?}: {why}", regexp.value);
+    if let Err(error) = quorate_source::regexp::compile(&regexp.value) {
+        let message = format!("failed to compile regexp {:?}: {error}", regexp.value);
         let diagnostic = Diagnostic::error(message).at(&regexp.span, "not a regular expression");
         problems.add(diagnostic.help("the syntax is RE2: no lookaround or backreferences"));
     }

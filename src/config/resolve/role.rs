@@ -3,7 +3,7 @@
 use quorate_cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
-use super::choice;
+use super::parse_choice;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::settings::{Reporting, Settings, Sources};
@@ -13,7 +13,7 @@ const ROLES: [(&str, AgentRole); 2] = [("agent", AgentRole::Agent), ("witness", 
 
 /// The role of an agent in a cluster.
 pub(super) fn role(raw: &RawRoot, mode: LeadershipMode, problems: &mut Problems) -> AgentRole {
-    let role = choice(raw.role.as_ref(), "role", &ROLES, AgentRole::Agent, problems);
+    let role = parse_choice(raw.role.as_ref(), "role", &ROLES, AgentRole::Agent, problems);
     if let (AgentRole::Witness, LeadershipMode::Alive, Some(configured)) = (role, mode, &raw.role) {
         problems.add(
             Diagnostic::error("a witness needs `leadership = \"quorum\"`")
@@ -27,7 +27,7 @@ pub(super) fn role(raw: &RawRoot, mode: LeadershipMode, problems: &mut Problems)
 /// Rejects a witness without a cluster.
 pub(super) fn reject_witness_without_cluster(raw: &RawRoot, problems: &mut Problems) {
     let (Some(configured), None) = (&raw.role, &raw.high_availability) else { return };
-    if choice(Some(configured), "role", &ROLES, AgentRole::Agent, problems) == AgentRole::Witness {
+    if parse_choice(Some(configured), "role", &ROLES, AgentRole::Agent, problems) == AgentRole::Witness {
         let message = "a witness needs a cluster to vote in";
         problems.add(Diagnostic::error(message).at(&configured.span, "`high_availability` is missing").help(
             "give it the same block as the other agents: high_availability { cluster { gossip { join = [..] expect = 3 \
@@ -42,24 +42,24 @@ pub(super) fn strip_for_witness(raw: &RawRoot, settings: Settings, problems: &mu
     if settings.role() != AgentRole::Witness {
         return settings;
     }
-    let at = raw.role.as_ref().map(|configured| configured.span.clone());
-    reject_lone_witness(&settings, at.as_ref(), problems);
+    let role_span = raw.role.as_ref().map(|configured| configured.span.clone());
+    reject_lone_witness(&settings, role_span.as_ref(), problems);
     let mut unused = Vec::new();
     if !settings.tasks.is_empty() {
         let names: Vec<&str> = settings.tasks.iter().map(|task| task.name.as_str()).collect();
         let warning = Diagnostic::warning(format!("a witness runs no tasks: {} are ignored here", names.join(", ")));
-        let warning = if let Some(at) = &at { warning.at(at, "only votes") } else { warning };
+        let warning = if let Some(role_span) = &role_span { warning.at(role_span, "only votes") } else { warning };
         problems.add(warning.help("keep them if all agents share this file; the other agents run them"));
     }
-    let mut not_used = |is_set: bool, name: &'static str| unused.extend(is_set.then_some(name));
-    not_used(settings.sources.consul.is_some(), "`consul`");
-    not_used(!settings.sources.inventories.is_empty(), "`inventory`");
-    not_used(settings.sources.vault.is_some(), "`vault`");
-    not_used(!settings.reporting.notify.is_empty(), "`notify`");
-    not_used(raw.driver.is_some() || !settings.terraform.providers.is_empty(), "`driver` and providers");
+    let mut note_unused = |is_set: bool, name: &'static str| unused.extend(is_set.then_some(name));
+    note_unused(settings.sources.consul.is_some(), "`consul`");
+    note_unused(!settings.sources.inventories.is_empty(), "`inventory`");
+    note_unused(settings.sources.vault.is_some(), "`vault`");
+    note_unused(!settings.reporting.notify.is_empty(), "`notify`");
+    note_unused(raw.driver.is_some() || !settings.terraform.providers.is_empty(), "`driver` and providers");
     if !unused.is_empty() {
         let note = Diagnostic::note(format!("a witness does not use {}: ignored here", unused.join(", ")));
-        problems.add(if let Some(at) = &at { note.at(at, "only votes") } else { note });
+        problems.add(if let Some(role_span) = &role_span { note.at(role_span, "only votes") } else { note });
     }
     let terraform = quorate_terraform::Settings::default();
     let reporting = Reporting { notify: Vec::new(), ..settings.reporting };
@@ -67,14 +67,14 @@ pub(super) fn strip_for_witness(raw: &RawRoot, settings: Settings, problems: &mu
 }
 
 /// Rejects a witness as the only bootstrapping agent, because it never becomes the leader.
-fn reject_lone_witness(settings: &Settings, at: Option<&Span>, problems: &mut Problems) {
+fn reject_lone_witness(settings: &Settings, role_span: Option<&Span>, problems: &mut Problems) {
     let Some(ha) = &settings.cluster else { return };
     // A missing `expect` may already be reported.
-    if ha.cluster.expect > 1 || problems.any_error() {
+    if ha.cluster.expect > 1 || problems.has_errors() {
         return;
     }
     let error = Diagnostic::error("a witness cannot bootstrap a cluster by itself: it never becomes the leader");
-    let error = if let Some(at) = at { error.at(at, "`expect` is 1 or missing") } else { error };
+    let error = if let Some(role_span) = role_span { error.at(role_span, "`expect` is 1 or missing") } else { error };
     problems.add(error.help(
         "list the agents in `join` and set the number that bootstrap the cluster, including this one if it \
          takes part: expect = 3",

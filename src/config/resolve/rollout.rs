@@ -14,7 +14,7 @@ use super::{ConfigContext, schedule};
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawRoot;
 use crate::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
-use crate::read::{Labelled, Many, Read as _, Spanned, nearest};
+use crate::read::{Labeled, Read as _, Repeated, Spanned, closest_match};
 use crate::tree::Entry;
 
 /// The maximum length of a block name.
@@ -38,9 +38,9 @@ pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut P
 
 /// Resolves a task's targets, windows, dependencies and parallelism.
 pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Rollout {
-    if let Some(zero) = task.parallelism.as_ref().filter(|it| it.value == 0) {
+    if let Some(setting) = task.parallelism.as_ref().filter(|it| it.value == 0) {
         let diagnostic =
-            Diagnostic::error("`parallelism` must be 1 or more").at(&zero.span, "nothing could be applied");
+            Diagnostic::error("`parallelism` must be 1 or more").at(&setting.span, "nothing could be applied");
         problems.add(diagnostic.help("omit it to use the default of 10"));
     }
     let outputs = task.outputs.as_ref().filter(|it| it.value);
@@ -66,7 +66,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Roll
 pub(super) fn outputs_input(entry: &Entry, problems: &mut Problems) -> Option<ModuleInput> {
     let raw = RawOutputs::read(&entry.value, "module_input.outputs", problems)?;
     let tasks = names(raw.tasks.as_ref());
-    if tasks.is_empty() && raw.broken.is_empty() {
+    if tasks.is_empty() && raw.invalid_keys.is_empty() {
         let diagnostic = Diagnostic::error("`module_input \"outputs\"` needs `tasks`");
         problems.add(diagnostic.at(&entry.key_span, "no task is listed").help("for example tasks = [\"firewall\"]"));
     }
@@ -81,11 +81,15 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
         check_defined("target", task.targets.as_ref(), raw.target.as_ref(), problems);
         check_defined("window", task.only_in.as_ref(), raw.window.as_ref(), problems);
         check_defined("window", task.never_in.as_ref(), raw.window.as_ref(), problems);
-        let closed =
-            blocks.task_windows(&spec.run.rollout).blocked_at(clock::wall().to_utc()).filter(|closed| !closed.opens);
-        if let Some((closed, key)) = closed.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
-            let before = closed.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
-            let warning = Diagnostic::warning(format!("the windows of task {} have no opening{before}", spec.name));
+        let blocked_period = blocks
+            .task_windows(&spec.run.rollout)
+            .blocked_at(clock::wall().to_utc())
+            .filter(|blocked_period| !blocked_period.is_exact);
+        if let Some((blocked_period, key)) = blocked_period.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
+            let date_suffix =
+                blocked_period.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
+            let warning =
+                Diagnostic::warning(format!("the windows of task {} have no opening{date_suffix}", spec.name));
             let help = "check the window schedules; `never_in` takes precedence over `only_in`";
             problems.add(warning.at(&key.span, "it applies only with -force").help(help));
         }
@@ -97,22 +101,22 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
             problems.add(warning.at(&limit.key, "this task has no instances").help(help));
         }
         for gap in chains.gaps(spec) {
-            let place = task.after.as_ref().map_or(&block.key, |it| &it.span);
-            let warning = Diagnostic::warning(gap.to_string()).at(place, "lists a task without instances");
+            let span = task.after.as_ref().map_or(&block.key, |it| &it.span);
+            let warning = Diagnostic::warning(gap.to_string()).at(span, "lists a task without instances");
             problems.add(warning.help(gap.advice()));
         }
         let Err(error) = chains.check(spec) else { continue };
-        let (other, help) = match &error {
+        let (dependency, help) = match &error {
             // One message for each cycle is enough.
             ChainError::Cycle(names) if names.iter().min() != Some(&spec.name) => continue,
             ChainError::Cycle(names) => (&names[1], "remove one of these dependencies".to_owned()),
             ChainError::Unknown(_, name) => {
-                let known: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
+                let defined_names: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
                 (
                     name,
                     suggestion(
                         name,
-                        &known,
+                        &defined_names,
                         "a task in the configuration files can only reference tasks that are also defined there",
                     ),
                 )
@@ -121,9 +125,10 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
                 (name, "use `after` alone".to_owned())
             }
         };
-        let in_after = task.after.iter().flat_map(|it| &it.value).find(|it| *other == it.value).map(|it| &it.span);
-        let place = in_after.or(task.module_input.as_ref().map(|it| &it.key)).unwrap_or(&block.key);
-        problems.add(Diagnostic::error(error.to_string()).at(place, "referenced here").help(help));
+        let after_span =
+            task.after.iter().flat_map(|it| &it.value).find(|it| *dependency == it.value).map(|it| &it.span);
+        let span = after_span.or(task.module_input.as_ref().map(|it| &it.key)).unwrap_or(&block.key);
+        problems.add(Diagnostic::error(error.to_string()).at(span, "referenced here").help(help));
     }
 }
 
@@ -138,9 +143,9 @@ pub(super) fn warn_ignored_cli_args(tasks: &[TaskSpec], config_context: &ConfigC
 
 fn target(entry: &Entry, problems: &mut Problems) -> Option<Target> {
     let raw = RawTarget::read(&entry.value, &format!("target.{}", entry.key), problems)?;
-    if let Some(zero) = raw.max_parallel.as_ref().filter(|it| it.value == 0) {
+    if let Some(setting) = raw.max_parallel.as_ref().filter(|it| it.value == 0) {
         let diagnostic = Diagnostic::error("a target's `max_parallel` must be 1 or more");
-        problems.add(diagnostic.at(&zero.span, "its tasks would never run").help("omit it to use the default of 1"));
+        problems.add(diagnostic.at(&setting.span, "its tasks would never run").help("omit it to use the default of 1"));
     }
     let min_interval = raw.min_interval.map(|it| it.value).unwrap_or_default();
     Some(Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval })
@@ -149,67 +154,74 @@ fn target(entry: &Entry, problems: &mut Problems) -> Option<Target> {
 fn window(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Option<Window> {
     let raw = RawWindow::read(&entry.value, &format!("window.{}", entry.key), problems)?;
     let has_zone = super::non_empty(raw.timezone.as_ref()).is_some() || default_zone.is_some();
-    for (key, is_given, example) in [
+    for (key, is_set, example) in [
         ("cron", raw.cron.is_some(), "0 22 * * MON-THU"),
         ("duration", raw.duration.is_some(), "4h"),
         // Agents may have different local time zones, so the window could shift after a failover.
         ("timezone", has_zone, "Europe/Berlin"),
     ] {
-        if !is_given && !raw.broken.contains(&key) {
+        if !is_set && !raw.invalid_keys.contains(&key) {
             let diagnostic = Diagnostic::error(format!("window {:?} needs `{key}`", entry.key));
             problems
                 .add(diagnostic.at(&entry.key_span, "missing here").help(format!("for example {key} = {example:?}")));
         }
     }
-    if let Some(short) = raw.duration.as_ref().filter(|it| it.value < DURATION_MIN) {
+    if let Some(duration) = raw.duration.as_ref().filter(|it| it.value < DURATION_MIN) {
         let diagnostic = Diagnostic::error(format!("a window's `duration` must be at least {}", show(DURATION_MIN)));
-        problems.add(diagnostic.at(&short.span, "no run could start").help("for example duration = \"4h\""));
+        problems.add(diagnostic.at(&duration.span, "no run could start").help("for example duration = \"4h\""));
     }
     let zone = schedule::timezone(raw.timezone.as_ref(), problems);
     let cron = schedule::cron(&raw.cron?, zone.as_deref().or(default_zone), problems)?;
     Some(Window { cron, duration: raw.duration?.value })
 }
 
-fn entries(blocks: Option<&Spanned<Many<Labelled>>>) -> impl Iterator<Item = &Entry> {
-    blocks.into_iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0)
+fn entries(blocks: Option<&Spanned<Repeated<Labeled>>>) -> impl Iterator<Item = &Entry> {
+    blocks.into_iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0)
 }
 
 fn by_name<'a>(
     kind: &str,
-    blocks: Option<&'a Spanned<Many<Labelled>>>,
+    blocks: Option<&'a Spanned<Repeated<Labeled>>>,
     problems: &mut Problems,
 ) -> BTreeMap<&'a str, &'a Entry> {
-    let mut all = BTreeMap::new();
+    let mut entries_by_name = BTreeMap::new();
     for entry in entries(blocks) {
         let name = entry.key.as_str();
-        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
-        if !is_plain || !(1..=NAME_MAX).contains(&name.len()) {
+        let has_valid_chars = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
+        if !has_valid_chars || !(1..=NAME_MAX).contains(&name.len()) {
             let expected = format!("expected letters, digits, `-`, `_`, `.`, `:`; at most {NAME_MAX}");
             problems
                 .add(Diagnostic::error(format!("{name:?} is not a valid {kind} name")).at(&entry.key_span, expected));
         }
-        if let Some(first) = all.insert(name, entry) {
+        if let Some(first) = entries_by_name.insert(name, entry) {
             let diagnostic = Diagnostic::error(format!("two `{kind}` blocks are named {name:?}"));
             let diagnostic = diagnostic.at(&entry.key_span, "again here").at(&first.key_span, "first here");
             problems.add(diagnostic.help("rename or remove one of the two"));
         }
     }
-    all
+    entries_by_name
 }
 
 /// Rejects references to undefined blocks.
-fn check_defined(kind: &str, names: Option<&Names>, blocks: Option<&Spanned<Many<Labelled>>>, problems: &mut Problems) {
+fn check_defined(
+    kind: &str,
+    names: Option<&Names>,
+    blocks: Option<&Spanned<Repeated<Labeled>>>,
+    problems: &mut Problems,
+) {
     let Some(names) = names else { return };
-    let known: Vec<&str> = entries(blocks).map(|entry| entry.key.as_str()).collect();
-    for name in names.value.iter().filter(|name| !known.contains(&name.value.as_str())) {
-        let help = suggestion(&name.value, &known, &format!("add {kind} {:?} {{ .. }} at the top level", name.value));
+    let defined_names: Vec<&str> = entries(blocks).map(|entry| entry.key.as_str()).collect();
+    for name in names.value.iter().filter(|name| !defined_names.contains(&name.value.as_str())) {
+        let help =
+            suggestion(&name.value, &defined_names, &format!("add {kind} {:?} {{ .. }} at the top level", name.value));
         let diagnostic = Diagnostic::error(format!("there is no {kind} {:?}", name.value));
         problems.add(diagnostic.at(&name.span, "referenced here").help(help));
     }
 }
 
-fn suggestion(name: &str, known: &[&str], otherwise: &str) -> String {
-    nearest(name, known).map_or_else(|| otherwise.to_owned(), |closest| format!("did you mean {closest:?}?"))
+fn suggestion(name: &str, defined_names: &[&str], fallback: &str) -> String {
+    closest_match(name, defined_names)
+        .map_or_else(|| fallback.to_owned(), |closest| format!("did you mean {closest:?}?"))
 }
 
 fn names<Name: From<String> + Ord>(raw: Option<&Names>) -> BTreeSet<Name> {

@@ -14,14 +14,14 @@ use quorate_terraform::template::is_template_variable;
 use super::executors;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::task::{RawLimits, RawRunEnv, RawTask};
-use crate::read::{Spanned, nearest};
+use crate::read::{Spanned, closest_match};
 use crate::span::Span;
 use crate::tree::{Kind, Value};
 
 /// Minimum memory limit. With less, programs cannot start.
 const MEMORY_MIN: u64 = 8 << 20;
 /// The minimum drift check interval. More frequent checks would keep providers busy.
-const DRIFT_MIN: Duration = Duration::from_secs(10);
+const DRIFT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Variables that the agent sets for every run.
 const RESERVED_VARIABLES: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
 
@@ -74,8 +74,8 @@ fn drift(task: &RawTask, work: &Work, problems: &mut Problems) -> Option<Drift> 
         problems.add(diagnostic.help("for example every = \"1h\""));
         return None;
     };
-    if every.value < DRIFT_MIN {
-        let message = format!("`every` in `drift` must be at least {}", show(DRIFT_MIN));
+    if every.value < DRIFT_INTERVAL_MIN {
+        let message = format!("`every` in `drift` must be at least {}", show(DRIFT_INTERVAL_MIN));
         let diagnostic = Diagnostic::error(message).at(&every.span, "too often");
         problems
             .add(diagnostic.help("each check runs a Terraform plan, which queries the provider for every resource"));
@@ -108,8 +108,8 @@ fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> ReviewSetting
         return ReviewSettings::default();
     }
     let approval = task.approval.as_ref().map_or(Approval::Never, |raw| {
-        let found = Approval::ALL.into_iter().find(|approval| approval.as_str() == raw.value);
-        found.unwrap_or_else(|| {
+        let parsed = Approval::ALL.into_iter().find(|approval| approval.as_str() == raw.value);
+        parsed.unwrap_or_else(|| {
             let diagnostic = Diagnostic::error(format!("invalid `approval` value {:?}", raw.value));
             let help = "\"always\" requires `quorate task approve` for any plan with changes; \"destroy\" only for a \
                  plan that destroys resources";
@@ -117,7 +117,7 @@ fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> ReviewSetting
             Approval::Never
         })
     });
-    let policy: Vec<String> = command.iter().flat_map(|it| &it.value).map(|word| word.value.clone()).collect();
+    let policy: Vec<String> = command.iter().flat_map(|it| &it.value).map(|arg| arg.value.clone()).collect();
     if let Some(command) = command.filter(|_| policy.first().is_none_or(String::is_empty)) {
         let diagnostic = Diagnostic::error("`command` in `policy` must specify a program").at(&command.span, "empty");
         problems.add(diagnostic.help("for example command = [\"conftest\", \"test\", \"-\"]"));
@@ -141,12 +141,12 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
     });
     let mut names = Vec::new();
     for name in raw.names.iter().flat_map(|names| &names.value) {
-        let plain = name.value.strip_suffix('*').unwrap_or(&name.value);
-        let star_alone = plain.is_empty();
-        if star_alone || plain.contains(['=', '*', '\0']) || plain.contains(char::is_whitespace) {
+        let prefix = name.value.strip_suffix('*').unwrap_or(&name.value);
+        let is_bare_wildcard = prefix.is_empty();
+        if is_bare_wildcard || prefix.contains(['=', '*', '\0']) || prefix.contains(char::is_whitespace) {
             let message = format!("{:?} is not a valid environment variable name", name.value);
             let help =
-                if star_alone { "to pass all variables, set inherit = \"all\"" } else { "for example \"AWS_*\"" };
+                if is_bare_wildcard { "to pass all variables, set inherit = \"all\"" } else { "for example \"AWS_*\"" };
             problems.add(Diagnostic::error(message).at(&name.span, "expected NAME or PREFIX*").help(help));
         } else {
             names.push(name.value.clone());
@@ -154,11 +154,11 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
     }
     let set = raw.set.iter().flat_map(|set| &set.value);
     for (name, value) in set.clone() {
-        let plain = !name.is_empty() && !name.contains(['=', '\0']) && !name.contains(char::is_whitespace);
+        let is_valid_name = !name.is_empty() && !name.contains(['=', '\0']) && !name.contains(char::is_whitespace);
         if RESERVED_VARIABLES.contains(&name.as_str()) {
             let message = format!("{name} is set by the agent itself");
             problems.add(Diagnostic::error(message).at(&value.key, "reserved variable").help("remove it"));
-        } else if !plain || value.value.contains('\0') {
+        } else if !is_valid_name || value.value.contains('\0') {
             let message = format!("{name:?} cannot be set as an environment variable");
             problems.add(Diagnostic::error(message).at(&value.key, "expected NAME = \"value\""));
         } else if name.starts_with("TF_CLI_ARGS") && value.value.contains("-parallelism") {
@@ -265,20 +265,21 @@ fn sensitive_variable_names(task: &RawTask, work: &Work, problems: &mut Problems
         }
         return BTreeSet::new();
     };
-    let mut found: BTreeSet<String> = BTreeSet::new();
-    let known: Vec<&str> = work.variables.keys().map(String::as_str).collect();
+    let mut sensitive_names: BTreeSet<String> = BTreeSet::new();
+    let variable_names: Vec<&str> = work.variables.keys().map(String::as_str).collect();
     for name in task.sensitive_variables.iter().flat_map(|names| &names.value) {
         if work.variables.contains_key(&name.value) {
-            found.insert(name.value.clone());
+            sensitive_names.insert(name.value.clone());
             continue;
         }
         let message = format!("the task has no variable {:?}", name.value);
         let diagnostic = Diagnostic::error(message).at(&name.span, "listed as sensitive");
-        problems.add(diagnostic.help(match nearest(&name.value, &known) {
+        problems.add(diagnostic.help(match closest_match(&name.value, &variable_names) {
             Some(closest) => format!("did you mean {closest:?}?"),
             None => "list variables that are set in `variables` or `variable_files`".to_owned(),
         }));
     }
-    found.extend(work.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()));
-    found
+    sensitive_names
+        .extend(work.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()));
+    sensitive_names
 }

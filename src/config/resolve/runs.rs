@@ -1,6 +1,6 @@
 //! `runs`: run log retention.
 
-use quorate_core::task::LogBounds;
+use quorate_core::task::LogLimits;
 
 use super::run_options::{parse_byte_size, text};
 use crate::diagnostic::{Diagnostic, Problems};
@@ -15,8 +15,8 @@ const SIZE_MIN: usize = 4 << 10;
 const SIZE_MAX: usize = 8 << 20;
 
 /// Resolves the `runs` block (log retention), with defaults for missing keys.
-pub(super) fn runs(raw: Option<&Spanned<RawRuns>>, problems: &mut Problems) -> LogBounds {
-    let mut bounds = LogBounds::default();
+pub(super) fn runs(raw: Option<&Spanned<RawRuns>>, problems: &mut Problems) -> LogLimits {
+    let mut bounds = LogLimits::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return bounds };
     if let Some(keep) = &raw.keep {
         if keep.value > KEEP_MAX {

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use quorate_base::clock;
-use quorate_core::definition::cron::{Cron, CronError, Zone, schedule_warnings, with_second_first};
+use quorate_core::definition::cron::{Cron, CronError, Zone, convert_seconds_first, schedule_warnings};
 use quorate_core::definition::spec::Condition;
 
 use super::non_empty;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::task::RawSchedule;
-use crate::read::{Read as _, Spanned, nearest};
+use crate::read::{Read as _, Spanned, closest_match};
 use crate::span::Span;
 use crate::tree::Entry;
 
@@ -18,7 +18,7 @@ pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut
     let raw = RawSchedule::read(&entry.value, "condition.schedule", problems).unwrap_or_default();
     let timezone = timezone(raw.timezone.as_ref(), problems).or(default_zone.map(ToOwned::to_owned));
     let Some(cron) = raw.cron else {
-        if !raw.broken.contains(&"cron") {
+        if !raw.invalid_keys.contains(&"cron") {
             let diagnostic =
                 Diagnostic::error("`cron` is required for a schedule").at(&entry.key_span, "no `cron` here");
             problems.add(diagnostic.help("for example cron = \"*/5 * * * *\" for every five minutes"));
@@ -33,9 +33,9 @@ pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut
 pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Problems) -> Option<Cron> {
     let schedule =
         Cron::in_zone(&cron.value, zone).inspect_err(|error| problems.add(cron_diagnostic(cron, error))).ok()?;
-    for doubt in schedule_warnings(&schedule, &clock::wall()) {
-        let warning = Diagnostic::weak(format!("the schedule {:?} {}", cron.value, doubt.message));
-        problems.add(warning.at(&cron.span, "interpreted as in CTS").help(doubt.help));
+    for lint in schedule_warnings(&schedule, &clock::wall()) {
+        let warning = Diagnostic::coercion(format!("the schedule {:?} {}", cron.value, lint.message));
+        problems.add(warning.at(&cron.span, "interpreted as in CTS").help(lint.help));
     }
     Some(schedule)
 }
@@ -43,7 +43,7 @@ pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Pr
 /// Returns the canonical IANA name of the configured time zone, if any.
 pub(super) fn timezone(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<String> {
     let raw = non_empty(raw)?;
-    let zone = Zone::named(&raw.value);
+    let zone = Zone::from_name(&raw.value);
     if zone.is_none() {
         let help = zone_advice(&raw.value);
         problems.add(
@@ -56,32 +56,32 @@ pub(super) fn timezone(raw: Option<&Spanned<String>>, problems: &mut Problems) -
 /// Suggests a replacement for an unknown time zone. Only place names are spell-checked, because a similar offset or
 /// abbreviation would mean a different time.
 fn zone_advice(configured: &str) -> String {
-    const GENERAL: &str = "use an IANA time zone name, such as \"Europe/Berlin\" or \"UTC\"";
+    const GENERIC_HELP: &str = "use an IANA time zone name, such as \"Europe/Berlin\" or \"UTC\"";
     let has_digit = |text: &str| text.contains(|it: char| it.is_ascii_digit());
     if has_digit(configured) {
-        let fixed =
-            whole_hours(configured).and_then(|hours| Some((hours, Zone::named(&format!("Etc/GMT{:+}", -hours))?)));
-        let Some((hours, zone)) = fixed else { return GENERAL.to_owned() };
+        let fixed_offset_zone = parse_offset_hours(configured)
+            .and_then(|hours| Some((hours, Zone::from_name(&format!("Etc/GMT{:+}", -hours))?)));
+        let Some((hours, zone)) = fixed_offset_zone else { return GENERIC_HELP.to_owned() };
         return format!(
             "did you mean {:?}? That is UTC{hours:+03}:00, because the IANA database inverts the sign. A \
              place name such as \"Europe/Berlin\" also follows daylight saving time",
             zone.name()
         );
     }
-    let places: Vec<&str> = Zone::names().filter(|name| name.contains('/') && !has_digit(name)).collect();
+    let place_names: Vec<&str> = Zone::names().filter(|name| name.contains('/') && !has_digit(name)).collect();
     let configured = configured.get(..64).unwrap_or(configured).replace(' ', "_");
     let city = |name: &str| name.rsplit('/').next().map(str::to_ascii_lowercase);
-    let same_city = places.iter().copied().find(|name| city(name) == city(&configured));
+    let same_city = place_names.iter().copied().find(|name| city(name) == city(&configured));
     // `WEST` is the summer time of Lisbon, not `Australia/West`.
     let is_abbreviation = configured.len() <= 4 && configured.chars().all(|it| it.is_ascii_uppercase());
-    match same_city.or_else(|| nearest(&configured, &places)) {
+    match same_city.or_else(|| closest_match(&configured, &place_names)) {
         Some(closest) if !is_abbreviation => format!("did you mean {closest:?}?"),
-        _ => GENERAL.to_owned(),
+        _ => GENERIC_HELP.to_owned(),
     }
 }
 
 /// The hours by which an offset such as `GMT+8`, `UTC-05:00` or `+0200` is ahead of UTC.
-fn whole_hours(offset: &str) -> Option<i32> {
+fn parse_offset_hours(offset: &str) -> Option<i32> {
     let offset = offset.to_ascii_uppercase().replace([' ', ':'], "");
     let signed = offset.trim_start_matches("GMT").trim_start_matches("UTC");
     let digits = signed.strip_prefix(['+', '-'])?;
@@ -94,10 +94,10 @@ fn cron_diagnostic(cron: &Spanned<String>, error: &CronError) -> Diagnostic {
         Some(span) => (span, "this field"),
         None => (cron.span.clone(), "expected 5, 6 or 7 fields"),
     };
-    let help = match with_second_first(&cron.value) {
+    let help = match convert_seconds_first(&cron.value) {
         _ if cron.value.contains("TZ=") => "set the time zone next to `cron`: timezone = \"Europe/Berlin\"".to_owned(),
-        Some(seven) => {
-            format!("with 6 fields, the last is the year; if the first is meant as seconds, write {seven:?}")
+        Some(seven_field_form) => {
+            format!("with 6 fields, the last is the year; if the first is meant as seconds, write {seven_field_form:?}")
         }
         None => {
             "min hour dom month dow [year], or sec min hour dom month dow year; \"*/5 * * * *\" is every five minutes"
@@ -110,9 +110,9 @@ fn cron_diagnostic(cron: &Spanned<String>, error: &CronError) -> Diagnostic {
 /// Returns the span of a substring, if the source has the string quoted and without escapes.
 fn substring_span(text: &Spanned<String>, part: Range<usize>) -> Option<Span> {
     let Span { file, range } = &text.span;
-    let plain = file.text.get(range.clone())?.strip_prefix('"')?.strip_suffix('"')? == text.value;
+    let is_verbatim = file.text.get(range.clone())?.strip_prefix('"')?.strip_suffix('"')? == text.value;
     let start = range.start + 1;
-    (plain && part.end <= text.value.len()).then(|| Span::new(file, start + part.start..start + part.end))
+    (is_verbatim && part.end <= text.value.len()).then(|| Span::new(file, start + part.start..start + part.end))
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
             let advice = zone_advice(configured);
             let name = advice.strip_prefix("did you mean \"")?.split('"').next()?;
             // In January 2026.
-            Some(Zone::named(name).unwrap().offset(1_768_000_000) / 3600)
+            Some(Zone::from_name(name).unwrap().offset(1_768_000_000) / 3600)
         };
         for (configured, hours) in
             [("GMT+8", 8), ("utc-5", -5), ("+02:00", 2), ("UTC +1000", 10), ("New York", -5), ("Europe/Berln", 1)]

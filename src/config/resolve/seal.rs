@@ -26,7 +26,7 @@ pub(super) enum GossipEncryption {
     /// `encrypt = "none"`.
     Disabled,
     /// The configured key is invalid. The error is already reported.
-    Broken,
+    Invalid,
 }
 
 /// Resolves the gossip encryption keys from `encrypt` or `encrypt_file`.
@@ -35,31 +35,33 @@ pub(super) fn gossip_encryption(
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> GossipEncryption {
-    let (configured, place, what) = match (&gossip.encrypt, &gossip.encrypt_file) {
+    let (key_text, span, source_name) = match (&gossip.encrypt, &gossip.encrypt_file) {
         (Some(encrypt), Some(file)) if encrypt.span.file == file.span.file => {
             let message = "`encrypt` and `encrypt_file` are both set";
             problems.add(Diagnostic::error(message).at(&file.key, "and here").at(&encrypt.key, "the key is here"));
-            return GossipEncryption::Broken;
+            return GossipEncryption::Invalid;
         }
         // A key on the command line takes precedence over one in a configuration file.
         (_, Some(file)) => {
-            let Some(text) = key_file(file, config_context, problems) else { return GossipEncryption::Broken };
+            let Some(text) = key_file(file, config_context, problems) else { return GossipEncryption::Invalid };
             (text.trim().to_owned(), &file.span, "the file")
         }
         (Some(encrypt), None) => {
-            let before = problems.any_error();
+            let had_errors = problems.has_errors();
             let text = secret::render(encrypt, ("gossip", "encrypt"), false, config_context, problems);
-            if text.is_empty() && problems.any_error() && !before {
-                return GossipEncryption::Broken;
+            if text.is_empty() && problems.has_errors() && !had_errors {
+                return GossipEncryption::Invalid;
             }
             (text.trim().to_owned(), &encrypt.span, "it")
         }
-        (None, None) if gossip.broken.iter().any(|key| key.starts_with("encrypt")) => return GossipEncryption::Broken,
+        (None, None) if gossip.invalid_keys.iter().any(|key| key.starts_with("encrypt")) => {
+            return GossipEncryption::Invalid;
+        }
         (None, None) => return GossipEncryption::Missing,
     };
-    if configured == "none" {
+    if key_text == "none" {
         let message = "traffic between the agents is not encrypted and not authenticated";
-        let warning = Diagnostic::warning(message).at(place, "disabled here");
+        let warning = Diagnostic::warning(message).at(span, "disabled here");
         problems.add(warning.help(
             "anyone who reaches the port can join, become the leader and run tasks; `quorate keygen` generates a key",
         ));
@@ -67,26 +69,26 @@ pub(super) fn gossip_encryption(
     }
     let from_file = gossip.encrypt_file.is_some();
     let lines: Vec<(usize, &str)> =
-        if from_file { key_lines(&configured).collect() } else { vec![(1, configured.as_str())] };
+        if from_file { key_lines(&key_text).collect() } else { vec![(1, key_text.as_str())] };
     let mut keys: Vec<ClusterKey> = Vec::new();
     for (number, line) in &lines {
-        let subject = if lines.len() > 1 { format!("line {number} of {what}") } else { what.to_owned() };
+        let subject = if lines.len() > 1 { format!("line {number} of {source_name}") } else { source_name.to_owned() };
         match decode_key(line) {
             Ok(key) if keys.contains(&key) => {
-                return report_invalid_key(problems, place, &format!("{subject} repeats a key"));
+                return report_invalid_key(problems, span, &format!("{subject} repeats a key"));
             }
             Ok(key) => keys.push(key),
-            Err(wrong) => return report_invalid_key(problems, place, &format!("{subject} {wrong}")),
+            Err(reason) => return report_invalid_key(problems, span, &format!("{subject} {reason}")),
         }
     }
     if keys.is_empty() {
-        return report_invalid_key(problems, place, &format!("{what} contains no key"));
+        return report_invalid_key(problems, span, &format!("{source_name} contains no key"));
     }
     if keys.len() > RING_MAX {
         return report_invalid_key(
             problems,
-            place,
-            &format!("{what} contains {} keys, at most {RING_MAX} are allowed", keys.len()),
+            span,
+            &format!("{source_name} contains {} keys, at most {RING_MAX} are allowed", keys.len()),
         );
     }
     GossipEncryption::Keys(keys)
@@ -107,8 +109,8 @@ pub(super) fn key_file(
 }
 
 /// Decodes one base64 gossip encryption key, or returns why it is invalid.
-fn decode_key(configured: &str) -> Result<ClusterKey, String> {
-    match STANDARD.decode(configured).or_else(|_| STANDARD_NO_PAD.decode(configured)) {
+fn decode_key(key_text: &str) -> Result<ClusterKey, String> {
+    match STANDARD.decode(key_text).or_else(|_| STANDARD_NO_PAD.decode(key_text)) {
         Ok(bytes) => match <[u8; 32]>::try_from(bytes.as_slice()) {
             Ok(bytes) => Ok(ClusterKey::new(bytes)),
             Err(_) => Err(format!("contains {} bytes", bytes.len())),
@@ -117,11 +119,11 @@ fn decode_key(configured: &str) -> Result<ClusterKey, String> {
     }
 }
 
-fn report_invalid_key(problems: &mut Problems, place: &Span, wrong: &str) -> GossipEncryption {
+fn report_invalid_key(problems: &mut Problems, span: &Span, reason: &str) -> GossipEncryption {
     problems.add(
         Diagnostic::error("the gossip encryption key must be 32 bytes in base64")
-            .at(place, wrong)
+            .at(span, reason)
             .help("generate one with `quorate keygen` and use it on every agent; \"none\" disables encryption"),
     );
-    GossipEncryption::Broken
+    GossipEncryption::Invalid
 }

@@ -18,12 +18,12 @@ pub(super) fn render(
     if !is_template(&raw.value) {
         return raw.value.clone();
     }
-    let texts = (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone());
-    if with_vault && lookups(&texts, true).is_ok_and(|all| all.keys().any(Lookup::is_vault)) {
+    let template = (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone());
+    if with_vault && lookups(&template, true).is_ok_and(|found_lookups| found_lookups.keys().any(Lookup::is_vault)) {
         return raw.value.clone();
     }
-    match render_local(&texts, config_context.env) {
-        Ok(filled) => filled.texts.1,
+    match render_local(&template, config_context.env) {
+        Ok(rendered) => rendered.texts.1,
         Err(error) => {
             let help = "the value is read when the agent starts, by the agent's user";
             problems.add(Diagnostic::error(error.to_string()).at(&raw.span, "referenced here").help(help));

@@ -18,22 +18,22 @@ pub(super) fn check_blocks(raw: &RawRoot, problems: &mut Problems) {
         let warning = Diagnostic::deprecated("`service` blocks are deprecated").at(&service.key, "since CTS 0.5");
         problems.add(warning.help("give the task one `condition \"services\"` block for each datacenter or filter"));
     }
-    let mut seen: Vec<(&str, &Span)> = Vec::new();
+    let mut seen_ids: Vec<(&str, &Span)> = Vec::new();
     for service in raw.service.iter().flat_map(|services| &services.value.0) {
         filter::check(service.value.filter.as_ref(), problems);
         let Some(name) = &service.value.name else {
-            if !service.value.broken.contains(&"name") {
+            if !service.value.invalid_keys.contains(&"name") {
                 let message = "logical name for the Consul service is required";
                 problems.add(Diagnostic::error(message).at(&service.key, "a service without `name`"));
             }
             continue;
         };
         let id = service.value.id.as_ref().unwrap_or(name);
-        if let Some((_, first)) = seen.iter().find(|(other, _)| *other == id.value) {
+        if let Some((_, first)) = seen_ids.iter().find(|(other, _)| *other == id.value) {
             let message = format!("unique service IDs are required: {}", id.value);
             problems.add(Diagnostic::error(message).at(&id.span, "again here").at(first, "first here"));
         }
-        seen.push((&id.value, &id.span));
+        seen_ids.push((&id.value, &id.span));
     }
 }
 
@@ -49,14 +49,14 @@ pub(super) fn apply_services_list(
     let warning = Diagnostic::deprecated("`services` in a task is deprecated").at(&list.key, "since CTS 0.5");
     let services: Vec<NamedService> = list.value.iter().map(|id| resolve_service(&id.value, raw)).collect();
     problems.add(warning.help(format!("write {}", as_conditions(&services))));
-    let twice = if condition.services().next().is_some() {
+    let conflicting_block = if condition.services().next().is_some() {
         Some("condition")
     } else if inputs.iter().any(|input| matches!(input, ModuleInput::Services(_))) {
         Some("module_input")
     } else {
         None
     };
-    if let Some(other) = twice {
+    if let Some(other) = conflicting_block {
         let message = format!("the task's `services` and its {other} \"services\" both specify services");
         let diagnostic = Diagnostic::error(message).at(&list.key, "only one of the two is allowed");
         problems.add(diagnostic.help("remove the deprecated `services` list"));
@@ -64,9 +64,9 @@ pub(super) fn apply_services_list(
     }
     let services = Services::Names(services);
     // A condition that could not be read has its own error.
-    let conditioned = task.condition.is_some() || task.broken.contains(&"condition");
+    let has_condition = task.condition.is_some() || task.invalid_keys.contains(&"condition");
     match condition {
-        Condition::None if !conditioned => *condition = Condition::Services { services, use_as_module_input: true },
+        Condition::None if !has_condition => *condition = Condition::Services { services, use_as_module_input: true },
         _ => inputs.push(ModuleInput::Services(services)),
     }
 }
@@ -77,8 +77,9 @@ fn as_conditions(services: &[NamedService]) -> String {
     let mut blocks: Vec<(Vec<String>, Vec<String>)> = Vec::new();
     for NamedService { query, meta } in services {
         let keys = [("datacenter", &query.datacenter), ("namespace", &query.namespace), ("filter", &query.filter)];
-        let set = keys.into_iter().filter(|(_, value)| !value.is_empty());
-        let mut options: Vec<String> = set.map(|(key, value)| format!(" {key} = {}", quoted(value))).collect();
+        let configured_keys = keys.into_iter().filter(|(_, value)| !value.is_empty());
+        let mut options: Vec<String> =
+            configured_keys.map(|(key, value)| format!(" {key} = {}", quoted(value))).collect();
         if !meta.is_empty() {
             let pairs: Vec<String> =
                 meta.iter().map(|(key, value)| format!("{} = {}", quoted(key), quoted(value))).collect();

@@ -1,6 +1,6 @@
 //! `syslog`: copies the log to the local syslog.
 
-use super::{ConfigContext, choice, non_empty};
+use super::{ConfigContext, non_empty, parse_choice};
 use crate::Syslog;
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawSyslog;
@@ -30,9 +30,9 @@ const FACILITIES: [(&str, u8); 20] = [
     ("LOCAL7", 23),
 ];
 /// The default facility, `LOCAL0`.
-const FACILITY: u8 = 16;
+const DEFAULT_FACILITY: u8 = 16;
 /// The default syslog tag, as in CTS.
-const NAME: &str = "consul-terraform-sync";
+const DEFAULT_NAME: &str = "consul-terraform-sync";
 /// Longest name that receivers accept (RFC 3164, section 4.1.3).
 const NAME_MAX: usize = 32;
 
@@ -43,23 +43,23 @@ pub(super) fn syslog(
     problems: &mut Problems,
 ) -> Option<Syslog> {
     let raw = &raw?.value;
-    let set = [&raw.facility, &raw.name, &raw.path].into_iter().any(|raw| non_empty(raw.as_ref()).is_some());
-    if !raw.enabled.as_ref().map_or(set, |enabled| enabled.value) {
+    let has_settings = [&raw.facility, &raw.name, &raw.path].into_iter().any(|raw| non_empty(raw.as_ref()).is_some());
+    if !raw.enabled.as_ref().map_or(has_settings, |enabled| enabled.value) {
         return None;
     }
-    let facility = choice(raw.facility.as_ref(), "facility", &FACILITIES, FACILITY, problems);
-    let fits = |name: &str| {
+    let facility = parse_choice(raw.facility.as_ref(), "facility", &FACILITIES, DEFAULT_FACILITY, problems);
+    let is_valid_tag = |name: &str| {
         (1..=NAME_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'[' | b']' | b':'))
     };
-    if let Some(name) = raw.name.as_ref().filter(|name| !fits(&name.value)) {
+    if let Some(name) = raw.name.as_ref().filter(|name| !is_valid_tag(&name.value)) {
         let message = format!("`name` {:?} is not a valid syslog tag", name.value);
         let label = format!("expected 1 to {NAME_MAX} characters, without whitespace, `[`, `]` or `:`");
         problems.add(Diagnostic::error(message).at(&name.span, label));
     }
     Some(Syslog {
         facility,
-        name: raw.name.as_ref().map_or_else(|| NAME.to_owned(), |name| name.value.clone()),
+        name: raw.name.as_ref().map_or_else(|| DEFAULT_NAME.to_owned(), |name| name.value.clone()),
         path: raw.path.as_ref().map(|path| config_context.path(&path.value)),
     })
 }

@@ -43,22 +43,22 @@ pub(super) fn tasks(
     for block in raw.task.iter().flat_map(|tasks| &tasks.value.0) {
         let task = &block.value;
         if let Some(name) = &task.name {
-            let folded = name.value.to_ascii_lowercase();
-            if let Some(first) = names.get(&folded) {
+            let lowercased = name.value.to_ascii_lowercase();
+            if let Some(first) = names.get(&lowercased) {
                 let message = format!("duplicate task name: {}", name.value);
                 let diagnostic =
                     Diagnostic::error(message).at(&name.span, "duplicate name").at(first, "first defined here");
                 problems.add(diagnostic.help("names are case-insensitive; rename one of the two"));
             }
-            names.entry(folded).or_insert(&name.span);
+            names.entry(lowercased).or_insert(&name.span);
         }
-        specs.push(one(block, raw, context, config_context, problems));
+        specs.push(resolve_task(block, raw, context, config_context, problems));
     }
     specs
 }
 
 /// Resolves one task. `raw` has the `service` blocks that the deprecated `services` list may reference.
-pub(crate) fn one(
+pub(crate) fn resolve_task(
     block: &Spanned<RawTask>,
     raw: &RawRoot,
     context: &ObjectContext,
@@ -69,19 +69,20 @@ pub(crate) fn one(
     reject_terraform_cloud_keys(task, problems);
     reject_templates(task, problems);
     let name = name(block, problems);
-    let (mut condition, kind) = condition::condition(task, context.timezone.as_deref(), problems);
-    if let (Condition::Members { .. }, Some(kind), false) = (&condition, &kind, context.in_cluster) {
+    let (mut condition, condition_span) = condition::condition(task, context.timezone.as_deref(), problems);
+    if let (Condition::Members { .. }, Some(condition_span), false) = (&condition, &condition_span, context.in_cluster)
+    {
         let message = "membership never changes for a single agent";
-        let warning = Diagnostic::warning(message).at(kind, "runs when the agent starts");
+        let warning = Diagnostic::warning(message).at(condition_span, "runs when the agent starts");
         problems.add(warning.help("add `high_availability { cluster { gossip { .. } } }`"));
     }
     let mut inputs = condition::inputs(task, &condition, problems);
-    if let Some(known) = &context.inventories {
-        super::inventory::check_names(task, known, problems);
+    if let Some(inventory_names) = &context.inventories {
+        super::inventory::check_names(task, inventory_names, problems);
     }
     service::apply_services_list(task, raw, &mut condition, &mut inputs, problems);
     let work = work::work(block, &context.terraform, config_context, problems);
-    let (grace, timeout) = default_times(&work);
+    let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
     let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);
     let mut queries = condition.queries();
@@ -122,7 +123,7 @@ fn inherited_defaults(task: &RawTask) -> InheritedDefaults {
 }
 
 /// Returns the default grace period and timeout.
-pub(crate) fn default_times(work: &Work) -> (Duration, Duration) {
+pub(crate) fn default_grace_and_timeout(work: &Work) -> (Duration, Duration) {
     match work {
         Work::Command { .. } => (COMMAND_GRACE, COMMAND_TIMEOUT),
         Work::Terraform(_) => (TERRAFORM_GRACE, TERRAFORM_TIMEOUT),
@@ -131,16 +132,16 @@ pub(crate) fn default_times(work: &Work) -> (Duration, Duration) {
 
 fn name(block: &Spanned<RawTask>, problems: &mut Problems) -> String {
     let Some(name) = &block.value.name else {
-        if !block.value.broken.contains(&"name") {
+        if !block.value.invalid_keys.contains(&"name") {
             let diagnostic = Diagnostic::error("a task needs a `name`").at(&block.key, "no `name` in this task");
             problems.add(diagnostic.help("for example name = \"render-haproxy\""));
         }
         return "unnamed".to_owned();
     };
     let text = &name.value;
-    let starts = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let has_valid_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let is_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
-    if !starts || !is_valid || text.len() > NAME_MAX {
+    if !has_valid_start || !is_valid || text.len() > NAME_MAX {
         problems.add(
             Diagnostic::error(format!("{text:?} is not a valid task name"))
                 .at(&name.span, format!("expected a letter or `_`, then letters, digits, `_`, `-`; at most {NAME_MAX}"))

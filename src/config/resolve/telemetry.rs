@@ -14,11 +14,11 @@ use crate::raw::{RawOtlp, RawTelemetry};
 use crate::read::Spanned;
 
 /// The path for traces, relative to the address of a collector.
-const PATH: &str = "/v1/traces";
+const TRACES_PATH: &str = "/v1/traces";
 /// The maximum request timeout.
 const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 /// The default service name.
-const SERVICE: &str = "quorate";
+const DEFAULT_SERVICE_NAME: &str = "quorate";
 
 /// The value of an environment variable; `None` if it is empty.
 fn env<'a>(name: &str, config_context: &ConfigContext<'a>) -> Option<&'a str> {
@@ -27,8 +27,8 @@ fn env<'a>(name: &str, config_context: &ConfigContext<'a>) -> Option<&'a str> {
 
 /// Returns the trace-specific OTLP variable, or else the generic one.
 fn otlp_env<'a>(name: &str, config_context: &ConfigContext<'a>) -> Option<&'a str> {
-    let of_traces = env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"), config_context);
-    of_traces.or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}"), config_context))
+    let trace_specific = env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"), config_context);
+    trace_specific.or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}"), config_context))
 }
 
 /// Resolves the tracing settings from the `telemetry` block and the environment. Returns `None` if tracing is disabled.
@@ -40,10 +40,11 @@ pub(super) fn telemetry(
     let block = raw.and_then(|raw| raw.value.otlp.as_ref());
     let default = RawOtlp::default();
     let raw = block.map_or(&default, |block| &block.value);
-    let is_off =
-        |name: &str, word: &str| env(name, config_context).is_some_and(|value| value.eq_ignore_ascii_case(word));
-    let off_by_env = is_off("OTEL_SDK_DISABLED", "true") || is_off("OTEL_TRACES_EXPORTER", "none");
-    if raw.enabled.as_ref().is_some_and(|enabled| !enabled.value) || block.is_none() && off_by_env {
+    let env_equals = |name: &str, expected: &str| {
+        env(name, config_context).is_some_and(|value| value.eq_ignore_ascii_case(expected))
+    };
+    let disabled_by_env = env_equals("OTEL_SDK_DISABLED", "true") || env_equals("OTEL_TRACES_EXPORTER", "none");
+    if raw.enabled.as_ref().is_some_and(|enabled| !enabled.value) || block.is_none() && disabled_by_env {
         return None;
     }
     let Some(endpoint) = endpoint(raw, config_context, problems) else {
@@ -59,15 +60,16 @@ pub(super) fn telemetry(
     };
     warn_unsupported_protocol(config_context, problems);
     let resource = parse_pairs(env("OTEL_RESOURCE_ATTRIBUTES", config_context).unwrap_or_default());
-    let named = resource.iter().find(|(key, _)| key == "service.name").map(|(_, value)| value.clone());
+    let resource_service_name = resource.iter().find(|(key, _)| key == "service.name").map(|(_, value)| value.clone());
     let service_name = raw.service_name.as_ref().map(|name| name.value.clone());
-    let service_name = service_name.or_else(|| env("OTEL_SERVICE_NAME", config_context).map(str::to_owned)).or(named);
+    let service_name =
+        service_name.or_else(|| env("OTEL_SERVICE_NAME", config_context).map(str::to_owned)).or(resource_service_name);
     let ca_cert =
         raw.ca_cert.as_ref().map(|path| path.value.as_str()).or_else(|| otlp_env("CERTIFICATE", config_context));
     Some(Settings {
         endpoint: endpoint.into(),
         headers: headers(raw, config_context, problems),
-        service_name: service_name.unwrap_or_else(|| SERVICE.to_owned()),
+        service_name: service_name.unwrap_or_else(|| DEFAULT_SERVICE_NAME.to_owned()),
         resource: resource.into_iter().filter(|(key, _)| key != "service.name").collect(),
         timeout: timeout(raw, config_context, problems),
         ca_cert: ca_cert.map(|path| config_context.path(path)),
@@ -79,7 +81,7 @@ pub(super) fn telemetry(
 fn endpoint(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<String> {
     let with_traces_path = |base: &str| {
         let base = base.trim_end_matches('/');
-        if base.ends_with(PATH) { base.to_owned() } else { format!("{base}{PATH}") }
+        if base.ends_with(TRACES_PATH) { base.to_owned() } else { format!("{base}{TRACES_PATH}") }
     };
     let is_address = |text: &str| {
         reqwest::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
@@ -93,14 +95,14 @@ fn endpoint(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Pr
         problems.add(diagnostic.help("use an http:// or https:// URL, for example \"http://localhost:4318\""));
         return None;
     }
-    let of_traces = env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", config_context);
-    let (name, found) = match (of_traces, env("OTEL_EXPORTER_OTLP_ENDPOINT", config_context)) {
-        (Some(whole), _) => ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", whole.to_owned()),
+    let trace_specific = env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", config_context);
+    let (name, endpoint_url) = match (trace_specific, env("OTEL_EXPORTER_OTLP_ENDPOINT", config_context)) {
+        (Some(full_url), _) => ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", full_url.to_owned()),
         (None, Some(base)) => ("OTEL_EXPORTER_OTLP_ENDPOINT", with_traces_path(base)),
         (None, None) => return None,
     };
-    if is_address(&found) {
-        return Some(found);
+    if is_address(&endpoint_url) {
+        return Some(endpoint_url);
     }
     // This is only a warning, because other programs read the same variable.
     let warning = Diagnostic::warning(format!("{name} is not a valid address: no traces are sent"));
@@ -117,9 +119,9 @@ fn warn_unsupported_protocol(config_context: &ConfigContext<'_>, problems: &mut 
 
 /// Merges the headers from the environment and the block, which takes precedence. Names are case-insensitive.
 fn headers(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Vec<(String, SecretString)> {
-    let mut all: BTreeMap<String, String> = BTreeMap::new();
+    let mut merged: BTreeMap<String, String> = BTreeMap::new();
     for (key, value) in parse_pairs(otlp_env("HEADERS", config_context).unwrap_or_default()) {
-        all.insert(key.to_ascii_lowercase(), value);
+        merged.insert(key.to_ascii_lowercase(), value);
     }
     for (key, value) in raw.headers.iter().flat_map(|headers| &headers.value) {
         let is_valid =
@@ -129,9 +131,9 @@ fn headers(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Pro
             problems.add(diagnostic.at(&value.key, "expected letters, digits and `-`"));
             continue;
         }
-        all.insert(key.to_ascii_lowercase(), secret::render(value, ("otlp", key), false, config_context, problems));
+        merged.insert(key.to_ascii_lowercase(), secret::render(value, ("otlp", key), false, config_context, problems));
     }
-    all.into_iter().map(|(name, value)| (name, value.into())).collect()
+    merged.into_iter().map(|(name, value)| (name, value.into())).collect()
 }
 
 fn timeout(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Duration {
@@ -158,14 +160,14 @@ fn parse_pairs(text: &str) -> Vec<(String, String)> {
 
 fn percent_decode(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    while let [first, more @ ..] = rest {
+    while let [first, tail @ ..] = rest {
         let hex = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        if let Some(byte) = more.get(..2).filter(|_| *first == b'%').and_then(hex) {
+        if let Some(byte) = tail.get(..2).filter(|_| *first == b'%').and_then(hex) {
             bytes.push(byte);
-            rest = &more[2..];
+            rest = &tail[2..];
         } else {
             bytes.push(*first);
-            rest = more;
+            rest = tail;
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()
@@ -177,8 +179,8 @@ mod tests {
 
     #[test]
     fn pairs_of_the_environment_are_decoded() {
-        let found = parse_pairs("x-key=a%20b%2C, Authorization=Basic%20Zg==,odd,=no,c=%zz%");
+        let endpoint_url = parse_pairs("x-key=a%20b%2C, Authorization=Basic%20Zg==,odd,=no,c=%zz%");
         let expected = [("x-key", "a b,"), ("Authorization", "Basic Zg=="), ("c", "%zz%")];
-        assert_eq!(found, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        assert_eq!(endpoint_url, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
 }

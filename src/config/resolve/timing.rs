@@ -20,53 +20,56 @@ const RTT_MIN: Duration = Duration::from_millis(10);
 const TRANSMISSIONS_MIN: u8 = 10;
 
 /// Resolves the timers in `gossip`. All violated constraints are explained in a single error.
-pub(super) fn timing(gossip: &RawGossip, profile: Profile, head: &Span, problems: &mut Problems) -> Timing {
-    let none = RawTiming::default();
-    let raw = gossip.timing.as_ref().map_or(&none, |timing| &timing.value);
+pub(super) fn timing(gossip: &RawGossip, profile: Profile, block_span: &Span, problems: &mut Problems) -> Timing {
+    let empty_block = RawTiming::default();
+    let raw = gossip.timing.as_ref().map_or(&empty_block, |timing| &timing.value);
     let base = profile.timing();
-    let or = |raw: &Option<Spanned<Duration>>, base: Duration| raw.as_ref().map_or(base, |raw| raw.value);
+    let value_or = |raw: &Option<Spanned<Duration>>, base: Duration| raw.as_ref().map_or(base, |raw| raw.value);
     let swim = GossipTiming {
-        probe_period: or(&raw.probe_period, base.gossip.probe_period),
-        probe_rtt: or(&raw.probe_rtt, base.gossip.probe_rtt),
-        suspect_to_down: or(&raw.suspect_to_down, base.gossip.suspect_to_down),
+        probe_period: value_or(&raw.probe_period, base.gossip.probe_period),
+        probe_rtt: value_or(&raw.probe_rtt, base.gossip.probe_rtt),
+        suspect_to_down: value_or(&raw.suspect_to_down, base.gossip.suspect_to_down),
         transmissions: raw.transmissions.as_ref().map_or(base.gossip.transmissions, |raw| raw.value),
-        gossip_period: or(&raw.gossip_period, base.gossip.gossip_period),
-        buddy_period: or(&raw.buddy_period, base.gossip.buddy_period),
-        reseed_period: or(&raw.reseed_period, base.gossip.reseed_period),
+        gossip_period: value_or(&raw.gossip_period, base.gossip.gossip_period),
+        buddy_period: value_or(&raw.buddy_period, base.gossip.buddy_period),
+        reseed_period: value_or(&raw.reseed_period, base.gossip.reseed_period),
     };
     let detection = |swim: &GossipTiming| swim.probe_period.saturating_add(swim.suspect_to_down);
-    let same = detection(&swim) == detection(&base.gossip);
+    let matches_profile = detection(&swim) == detection(&base.gossip);
     // Keep the profile's ratio of lease duration to failure detection time.
-    let share = base.lease.grant.div_duration_f64(detection(&base.gossip));
+    let lease_ratio = base.lease.grant.div_duration_f64(detection(&base.gossip));
     let millis =
         |millis: f64| Duration::try_from_secs_f64((millis * 1_000.0).round() / 1_000.0).unwrap_or(Duration::MAX);
-    let derived_grant = if same { base.lease.grant } else { millis(detection(&swim).as_secs_f64() * share) };
-    let (retry, start_margin) = (or(&raw.retry, base.lease.retry), or(&raw.start_margin, base.lease.start_margin));
-    let needed = or(&raw.renew, Duration::ZERO).max(retry).saturating_mul(4).max(start_margin.saturating_mul(3));
-    let grant = or(&raw.grant, derived_grant.max(needed.min(detection(&swim))));
+    let derived_grant =
+        if matches_profile { base.lease.grant } else { millis(detection(&swim).as_secs_f64() * lease_ratio) };
+    let (retry, start_margin) =
+        (value_or(&raw.retry, base.lease.retry), value_or(&raw.start_margin, base.lease.start_margin));
+    let min_grant =
+        value_or(&raw.renew, Duration::ZERO).max(retry).saturating_mul(4).max(start_margin.saturating_mul(3));
+    let grant = value_or(&raw.grant, derived_grant.max(min_grant.min(detection(&swim))));
     let lease = LeaseTiming {
         grant,
-        renew: or(&raw.renew, grant / 4),
+        renew: value_or(&raw.renew, grant / 4),
         retry,
         start_margin,
-        settle: or(&gossip.settle, base.lease.settle),
+        settle: value_or(&gossip.settle, base.lease.settle),
     };
     let timing = Timing { gossip: swim, lease };
-    let broken = violations(&timing, &base);
-    if !broken.is_empty() {
-        let words: Vec<&str> = broken.iter().map(|relation| relation.text.as_str()).collect();
+    let violated = violations(&timing, &base);
+    if !violated.is_empty() {
+        let messages: Vec<&str> = violated.iter().map(|violation| violation.text.as_str()).collect();
         let mut diagnostic = Diagnostic::error("the timers are inconsistent");
-        let mut pointed = false;
+        let mut has_label = false;
         for (name, span) in explicit_timers(raw, gossip) {
-            if broken.iter().any(|relation| relation.names.contains(&name)) {
+            if violated.iter().any(|violation| violation.names.contains(&name)) {
                 diagnostic = diagnostic.at(span, name);
-                pointed = true;
+                has_label = true;
             }
         }
-        if !pointed {
-            diagnostic = diagnostic.at(head, format!("profile {profile}"));
+        if !has_label {
+            diagnostic = diagnostic.at(block_span, format!("profile {profile}"));
         }
-        let list = words.iter().map(|word| format!("- {word}")).collect::<Vec<_>>().join("\n");
+        let list = messages.iter().map(|message| format!("- {message}")).collect::<Vec<_>>().join("\n");
         problems.add(
             diagnostic
                 .help(format!("violated constraints:\n{list}\ntimers that are not set come from profile {profile}")),
@@ -90,10 +93,10 @@ fn explicit_timers<'a>(raw: &'a RawTiming, gossip: &'a RawGossip) -> Vec<(&'stat
         ("start_margin", &raw.start_margin),
         ("settle", &gossip.settle),
     ];
-    let mut all: Vec<_> =
+    let mut timers: Vec<_> =
         durations.into_iter().filter_map(|(name, raw)| raw.as_ref().map(|raw| (name, &raw.span))).collect();
-    all.extend(raw.transmissions.as_ref().map(|raw| ("transmissions", &raw.span)));
-    all
+    timers.extend(raw.transmissions.as_ref().map(|raw| ("transmissions", &raw.span)));
+    timers
 }
 
 /// A violated constraint: the timers involved, and an explanation.
@@ -103,26 +106,26 @@ struct Violation {
 }
 
 fn violations(timing: &Timing, base: &Timing) -> Vec<Violation> {
-    let mut broken = Violations(Vec::new());
-    check_gossip(&timing.gossip, &mut broken);
-    check_lease(timing, base, &mut broken);
-    broken.0
+    let mut collected = Violations(Vec::new());
+    check_gossip(&timing.gossip, &mut collected);
+    check_lease(timing, base, &mut collected);
+    collected.0
 }
 
 /// Collects violated constraints.
 struct Violations(Vec<Violation>);
 
 impl Violations {
-    fn require(&mut self, holds: bool, names: &[&'static str], text: String) {
-        if !holds {
+    fn require(&mut self, is_satisfied: bool, names: &[&'static str], text: String) {
+        if !is_satisfied {
             self.0.push(Violation { names: names.to_vec(), text });
         }
     }
 }
 
-fn check_gossip(swim: &GossipTiming, broken: &mut Violations) {
-    let (p, rtt, s) = (swim.probe_period, swim.probe_rtt, swim.suspect_to_down);
-    broken.require(
+fn check_gossip(swim: &GossipTiming, violations: &mut Violations) {
+    let (probe_period, rtt, suspicion_timeout) = (swim.probe_period, swim.probe_rtt, swim.suspect_to_down);
+    violations.require(
         rtt >= RTT_MIN,
         &["probe_rtt"],
         format!(
@@ -131,25 +134,25 @@ fn check_gossip(swim: &GossipTiming, broken: &mut Violations) {
             show(RTT_MIN)
         ),
     );
-    broken.require(
-        p >= rtt.saturating_mul(3),
+    violations.require(
+        probe_period >= rtt.saturating_mul(3),
         &["probe_period", "probe_rtt"],
         format!(
             "probe_period ({}) must be at least 3 x probe_rtt ({}): there must be time for an indirect probe",
-            show(p),
+            show(probe_period),
             show(rtt)
         ),
     );
-    broken.require(
-        s >= p.saturating_mul(2),
+    violations.require(
+        suspicion_timeout >= probe_period.saturating_mul(2),
         &["suspect_to_down", "probe_period"],
         format!(
             "suspect_to_down ({}) must be at least 2 x probe_period ({}): a suspected member needs time to refute",
-            show(s),
-            show(p)
+            show(suspicion_timeout),
+            show(probe_period)
         ),
     );
-    broken.require(
+    violations.require(
         swim.transmissions >= TRANSMISSIONS_MIN,
         &["transmissions"],
         format!(
@@ -162,7 +165,7 @@ fn check_gossip(swim: &GossipTiming, broken: &mut Violations) {
         ("buddy_period", swim.buddy_period),
         ("reseed_period", swim.reseed_period),
     ] {
-        broken.require(!value.is_zero(), &[name], zero_period_message(name));
+        violations.require(!value.is_zero(), &[name], zero_period_message(name));
     }
 }
 
@@ -170,54 +173,54 @@ fn zero_period_message(name: &str) -> String {
     format!("{name} must be more than zero: it is the period of a timer")
 }
 
-fn check_lease(timing: &Timing, base: &Timing, broken: &mut Violations) {
+fn check_lease(timing: &Timing, base: &Timing, violations: &mut Violations) {
     let (swim, lease) = (&timing.gossip, &timing.lease);
-    let d = lease.grant;
+    let grant = lease.grant;
     let detection = swim.probe_period.saturating_add(swim.suspect_to_down);
     for (name, value) in [("renew", lease.renew), ("retry", lease.retry)] {
-        broken.require(!value.is_zero(), &[name], zero_period_message(name));
+        violations.require(!value.is_zero(), &[name], zero_period_message(name));
     }
-    broken.require(
-        d >= lease.retry.saturating_mul(4),
+    violations.require(
+        grant >= lease.retry.saturating_mul(4),
         &["grant", "retry"],
         format!(
             "grant ({}) must be at least 4 x retry ({}): a lost message must not cost the lease",
-            show(d),
+            show(grant),
             show(lease.retry)
         ),
     );
-    broken.require(
-        d <= detection,
+    violations.require(
+        grant <= detection,
         &["grant", "probe_period", "suspect_to_down"],
         format!(
             "grant ({}) must be at most probe_period + suspect_to_down ({}): a failover must never wait for the lease",
-            show(d),
+            show(grant),
             show(detection)
         ),
     );
-    broken.require(
-        lease.renew <= d / 4,
+    violations.require(
+        lease.renew <= grant / 4,
         &["renew", "grant"],
         format!(
             "renew ({}) must be at most a quarter of grant ({}): the lease must survive two lost rounds in a row",
             show(lease.renew),
-            show(d)
+            show(grant)
         ),
     );
-    broken.require(
-        lease.start_margin <= d / 3,
+    violations.require(
+        lease.start_margin <= grant / 3,
         &["start_margin", "grant"],
         format!(
             "start_margin ({}) must be at most a third of grant ({}): otherwise a healthy leader could not start a run",
             show(lease.start_margin),
-            show(d)
+            show(grant)
         ),
     );
     // With the timers of a profile, the profile's own settle time is always accepted.
-    let same = base.gossip == timing.gossip && base.lease.grant == d;
-    let min_settle = detection.saturating_mul(3).max(d.saturating_mul(2));
-    let min_settle = if same { min_settle.min(base.lease.settle) } else { min_settle };
-    broken.require(
+    let matches_profile = base.gossip == timing.gossip && base.lease.grant == grant;
+    let min_settle = detection.saturating_mul(3).max(grant.saturating_mul(2));
+    let min_settle = if matches_profile { min_settle.min(base.lease.settle) } else { min_settle };
+    violations.require(
         lease.settle >= min_settle,
         &["settle", "probe_period", "suspect_to_down", "grant"],
         format!(
@@ -258,7 +261,7 @@ mod tests {
     fn every_profile_satisfies_its_own_relations() {
         for profile in [Profile::Local, Profile::Lan, Profile::Calm, Profile::Wan] {
             let timing = profile.timing();
-            let broken: Vec<_> = violations(&timing, &timing).into_iter().map(|relation| relation.text).collect();
+            let broken: Vec<_> = violations(&timing, &timing).into_iter().map(|violation| violation.text).collect();
             assert_eq!(broken, Vec::<String>::new(), "{profile}");
         }
     }
@@ -270,7 +273,8 @@ mod tests {
         let check = |change: &dyn Fn(&mut Timing), name: &str| {
             let mut timing = base.clone();
             change(&mut timing);
-            let found: Vec<_> = violations(&timing, &base).iter().flat_map(|relation| relation.names.clone()).collect();
+            let found: Vec<_> =
+                violations(&timing, &base).iter().flat_map(|violation| violation.names.clone()).collect();
             assert!(found.contains(&name), "{name}: {found:?}");
         };
         check(&|t| t.gossip.probe_rtt = ms(9), "probe_rtt");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
-use quorate_terraform::template::{is_template_variable, lookups_of};
+use quorate_terraform::template::{is_template_variable, template_lookups};
 
 use super::ConfigContext;
 use crate::diagnostic::{Diagnostic, Problems};
@@ -27,15 +27,15 @@ pub(super) fn variables(
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for file in task.variable_files.iter().flat_map(|files| &files.value) {
-        all.extend(from_file(file, config_context, problems));
+        values.extend(from_file(file, config_context, problems));
     }
     for (name, raw) in task.variables.iter().flat_map(|map| &map.value) {
         let text = raw.value.0.trim();
-        let checked = if is_template_variable(text) {
-            check_template(text).map_err(|(why, help)| {
-                Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
+        let validation = if is_template_variable(text) {
+            check_template(text).map_err(|(reason, help)| {
+                Diagnostic::error(format!("variable `{name}`: {reason}")).at(&raw.span, "a template").help(help)
             })
         } else if text == quorate_core::definition::spec::REDACTED {
             Err(Diagnostic::error(format!(
@@ -44,18 +44,18 @@ pub(super) fn variables(
             .at(&raw.span, "not a value")
             .help("use the actual secret"))
         } else {
-            literal::from_text(text).map(drop).map_err(|why| {
-                Diagnostic::error(format!("variable `{name}` is not a valid literal: {why}"))
+            literal::from_text(text).map(drop).map_err(|reason| {
+                Diagnostic::error(format!("variable `{name}` is not a valid literal: {reason}"))
                     .at(&raw.span, "expected a constant in Terraform syntax")
                     .help(format!("a string needs inner quotes: {name} = \"\\\"TEXT\\\"\""))
             })
         };
-        match checked {
-            Ok(()) => drop(all.insert(name.clone(), text.to_owned())),
+        match validation {
+            Ok(()) => drop(values.insert(name.clone(), text.to_owned())),
             Err(diagnostic) => problems.add(diagnostic),
         }
     }
-    all
+    values
 }
 
 /// The variable files of all tasks.
@@ -70,7 +70,9 @@ fn check_template(text: &str) -> Result<(), (String, &'static str)> {
         let help = "write only the template, or file(\"PATH\") or env(\"NAME\"): the result is quoted automatically";
         return Err(("a template must be the whole value, without inner quotes".to_owned(), help));
     }
-    lookups_of(text).map(drop).map_err(|why| (why.to_string(), "see `terraform_provider` for the template syntax"))
+    template_lookups(text)
+        .map(drop)
+        .map_err(|reason| (reason.to_string(), "see `terraform_provider` for the template syntax"))
 }
 
 /// A variable from a variable file.
@@ -86,42 +88,42 @@ fn from_file(
     config_context: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> BTreeMap<String, String> {
-    let mut unread = Problems::default();
-    let Some(text) = read_text(Path::new(&file.value), &config_context.path(&file.value), &mut unread) else {
-        let why = unread.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
-        let diagnostic = Diagnostic::error(why).at(&file.span, "listed in `variable_files`");
+    let mut read_problems = Problems::default();
+    let Some(text) = read_text(Path::new(&file.value), &config_context.path(&file.value), &mut read_problems) else {
+        let reason = read_problems.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
+        let diagnostic = Diagnostic::error(reason).at(&file.span, "listed in `variable_files`");
         problems.add(diagnostic.help("paths are relative to the directory in which the agent is started"));
         return BTreeMap::new();
     };
     let is_json = text.trim_start_matches('\u{feff}').trim_start().starts_with('{');
     let source = SourceFile::new(&file.value, text, Format::Plain);
-    let mut refuse = |diagnostic: Diagnostic| problems.add(diagnostic.at(&file.span, "referenced here"));
-    let found = if is_json { from_json(&source) } else { from_hcl(&source) };
-    let mut all = BTreeMap::new();
-    for Variable { name, text, span } in found.map_err(&mut refuse).unwrap_or_default() {
-        if let Err(why) = literal::from_text(&text) {
-            refuse(
+    let mut report = |diagnostic: Diagnostic| problems.add(diagnostic.at(&file.span, "referenced here"));
+    let parsed = if is_json { from_json(&source) } else { from_hcl(&source) };
+    let mut values = BTreeMap::new();
+    for Variable { name, text, span } in parsed.map_err(&mut report).unwrap_or_default() {
+        if let Err(reason) = literal::from_text(&text) {
+            report(
                 Diagnostic::error(format!("variable `{name}` is not a constant"))
                     .at(&span, "here")
-                    .help(why.to_string()),
+                    .help(reason.to_string()),
             );
-        } else if all.insert(name.clone(), text).is_some() {
+        } else if values.insert(name.clone(), text).is_some() {
             let message = format!("variable `{name}` is set twice in one file");
-            refuse(
+            report(
                 Diagnostic::error(message)
                     .at(&span, "the second value")
                     .help("remove one: Terraform also rejects duplicates"),
             );
         }
     }
-    all
+    values
 }
 
 fn from_hcl(source: &Arc<SourceFile>) -> Result<Vec<Variable>, Diagnostic> {
-    let items = reader::file(&source.text).map_err(|error| {
-        let rest = source.text[error.at..].lines().next().unwrap_or_default();
-        let place = Span::new(source, error.at..error.at + rest.len());
-        Diagnostic::error(format!("not a valid variable file: {}", error.kind)).at(&place, "detected here")
+    let items = reader::parse_file(&source.text).map_err(|error| {
+        let rest_of_line = source.text[error.offset..].lines().next().unwrap_or_default();
+        let span = Span::new(source, error.offset..error.offset + rest_of_line.len());
+        Diagnostic::error(format!("not a valid variable file: {}", error.kind)).at(&span, "detected here")
     })?;
     let variable = |item: reader::Item| match item.content {
         Content::Attribute(value) => {

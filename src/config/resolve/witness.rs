@@ -33,20 +33,20 @@ pub(super) fn witness(cluster: &RawCluster, settings: &Settings, problems: &mut 
     Some(text.clone())
 }
 
-fn check(settings: &Settings, at: &Span, problems: &mut Problems) {
-    let mut refuse = |message: &str, help: &str| {
-        problems.add(Diagnostic::error(message).at(at, "this witness").help(help));
+fn check(settings: &Settings, span: &Span, problems: &mut Problems) {
+    let mut reject = |message: &str, help: &str| {
+        problems.add(Diagnostic::error(message).at(span, "this witness").help(help));
     };
     if settings.mode == LeadershipMode::Alive {
-        refuse("a witness needs `leadership = \"quorum\"`", "\"alive\" does not use votes, so remove one of the two");
+        reject("a witness needs `leadership = \"quorum\"`", "\"alive\" does not use votes, so remove one of the two");
     }
     if settings.role == AgentRole::Witness {
-        refuse(
+        reject(
             "an agent with role = \"witness\" never becomes the leader, so it does not need a Consul witness",
             "remove the block from its file; two agents with a small third machine need no Consul",
         );
     }
     if settings.expect != 2 {
-        refuse("a Consul witness needs two agents: `expect` must be 2", "three agents can form a quorum without it");
+        reject("a Consul witness needs two agents: `expect` must be 2", "three agents can form a quorum without it");
     }
 }

@@ -5,7 +5,7 @@ use quorate_core::definition::spec::{TerraformWork, Work};
 use super::{ConfigContext, non_empty, variables};
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::task::RawTask;
-use crate::read::{Spanned, nearest};
+use crate::read::{Spanned, closest_match};
 use crate::span::Span;
 use crate::tree::{Kind, Value};
 
@@ -29,7 +29,7 @@ pub(super) fn work(
             let diagnostic = diagnostic.at(&command.key, "a command here").at(&module.key, "a module here");
             problems.add(diagnostic.help("split it into two tasks"));
         }
-        (None, None) if !task.broken.iter().any(|key| matches!(*key, "module" | "command" | "source")) => {
+        (None, None) if !task.invalid_keys.iter().any(|key| matches!(*key, "module" | "command" | "source")) => {
             let diagnostic = Diagnostic::error("module for the task is required")
                 .at(&block.key, "neither `module` nor `command` here");
             problems.add(
@@ -56,11 +56,11 @@ pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems
     let items = match &command.kind {
         Kind::List(items) => items,
         Kind::Text(text) => {
-            let words: Vec<String> = text.split_whitespace().map(|word| format!("{word:?}")).collect();
+            let quoted_args: Vec<String> = text.split_whitespace().map(|arg| format!("{arg:?}")).collect();
             problems.add(
                 Diagnostic::error("`command` must be a list: the program, then its arguments")
                     .at(&command.span, "this is one string, and no shell splits it")
-                    .help(format!("write command = [{}]", words.join(", "))),
+                    .help(format!("write command = [{}]", quoted_args.join(", "))),
             );
             return Vec::new();
         }
@@ -115,8 +115,8 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
         let diagnostic = Diagnostic::error("`module` is missing its credentials, which the API redacts");
         problems.add(diagnostic.at(&module.span, "a redacted address").help("use the full address"));
     }
-    let relative = text.starts_with("./") || text.starts_with("../") || text == "." || text == "..";
-    if !relative && !text.starts_with('/') {
+    let is_relative = text.starts_with("./") || text.starts_with("../") || text == "." || text == "..";
+    if !is_relative && !text.starts_with('/') {
         return text.clone();
     }
     let path = config_context.path(text);
@@ -126,9 +126,9 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
         problems.add(warning.help("paths are relative to the directory in which the agent is started"));
     }
     // Treating `//` as Terraform's subdirectory separator would change the generated files of existing configurations.
-    if let Some((package, inner)) = text.split_once("//").filter(|(a, b)| !a.is_empty() && !b.is_empty()) {
+    if let Some((package, subdir)) = text.split_once("//").filter(|(a, b)| !a.is_empty() && !b.is_empty()) {
         let warning = Diagnostic::warning("two slashes in a local module path are treated as one");
-        let source = format!("file://{}//{inner}", config_context.path(package).display());
+        let source = format!("file://{}//{subdir}", config_context.path(package).display());
         let help = format!("if the module uses sibling directories, write: module = {source:?}");
         problems.add(warning.at(&module.span, "the module gets only its own directory").help(help));
     }
@@ -136,25 +136,25 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
 }
 
 fn check_providers<'a>(
-    used: impl Iterator<Item = &'a Spanned<String>>,
+    task_providers: impl Iterator<Item = &'a Spanned<String>>,
     terraform: &quorate_terraform::Settings,
     problems: &mut Problems,
 ) {
     let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
-    let mut seen: Vec<(&str, &Span)> = Vec::new();
-    for provider in used {
+    let mut seen_providers: Vec<(&str, &Span)> = Vec::new();
+    for provider in task_providers {
         let name = provider.value.split('.').next().unwrap_or_default();
-        if let Some((_, first)) = seen.iter().find(|(other, _)| *other == name) {
+        if let Some((_, first)) = seen_providers.iter().find(|(other, _)| *other == name) {
             let diagnostic =
                 Diagnostic::error("only one provider instance per task").at(&provider.span, "a second one");
             problems.add(diagnostic.at(first, format!("{name} is used here already")));
         }
-        seen.push((name, &provider.span));
+        seen_providers.push((name, &provider.span));
         if !ids.contains(&provider.value.as_str()) {
             let warning = Diagnostic::warning(format!("no `terraform_provider` {:?} is configured", provider.value))
                 .at(&provider.span, "an empty provider block is written");
-            problems.add(match nearest(&provider.value, &ids) {
+            problems.add(match closest_match(&provider.value, &ids) {
                 Some(closest) => warning.help(format!("did you mean {closest:?}?")),
                 None => warning,
             });

@@ -10,7 +10,7 @@ use quorate_terraform::template::is_template_variable;
 use serde_json::{Map, Value, json};
 
 use crate::object_context::ObjectContext;
-use crate::resolve::default_times;
+use crate::resolve::default_grace_and_timeout;
 
 /// Returns a task's API object, without the keys that restrict its runs (such as `run_as`). Keys that CTS does not have
 /// appear only if set.
@@ -69,8 +69,8 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         put("conditions", blocks.iter().map(condition).collect());
     }
     put("module_input", spec.inputs.iter().map(input).collect::<Map<_, _>>().into());
-    let scheduled = matches!(spec.condition, Condition::Schedule { .. });
-    if scheduled || spec.buffer != context.buffer {
+    let is_scheduled = matches!(spec.condition, Condition::Schedule { .. });
+    if is_scheduled || spec.buffer != context.buffer {
         let (min, max) = spec.buffer.map(|buffer| (buffer.min, buffer.max)).unwrap_or_default();
         let enabled = spec.buffer.is_some();
         put("buffer_period", json!({"enabled": enabled, "min": duration::show(min), "max": duration::show(max)}));
@@ -80,7 +80,7 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
 
 /// Returns the timeouts, guards, `drift` and `policy` that differ from the defaults.
 fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
-    let (grace, timeout) = default_times(&spec.work);
+    let (grace, timeout) = default_grace_and_timeout(&spec.work);
     let drift = spec.run.drift.map(|drift| {
         json!({"every": duration::show(drift.every), "action": if drift.corrects { "correct" } else { "report" }})
     });
@@ -99,7 +99,8 @@ fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
 
 fn policy(spec: &TaskSpec) -> Map<String, Value> {
     let retry = Some(spec.retry).filter(|retry| *retry != Retry::default());
-    let later = Some(spec.run.retry_later).filter(|later| !RetryLater { enabled: None, ..*later }.is_default());
+    let retry_later =
+        Some(spec.run.retry_later).filter(|retry_later| !RetryLater { enabled: None, ..*retry_later }.is_default());
     without_nulls(json!({
         "retries": retry.map(|it| it.retries),
         "base": retry.map(|it| duration::show(it.base)),
@@ -108,8 +109,8 @@ fn policy(spec: &TaskSpec) -> Map<String, Value> {
         "park_base": spec.park.map(|it| duration::show(it.base)),
         "park_cap": spec.park.map(|it| duration::show(it.cap)),
         "retry_later": spec.run.retry_later.enabled,
-        "retry_later_base": later.map(|it| duration::show(it.base)),
-        "retry_later_cap": later.map(|it| duration::show(it.cap)),
+        "retry_later_base": retry_later.map(|it| duration::show(it.base)),
+        "retry_later_cap": retry_later.map(|it| duration::show(it.cap)),
         "lost_apply": spec.run.holds_lost_apply.then_some("hold"),
         "revoke_secrets": spec.run.revokes_secrets.then_some(true),
     }))
@@ -122,25 +123,29 @@ fn without_nulls(object: Value) -> Map<String, Value> {
 }
 
 fn condition(condition: &Condition) -> Value {
-    let with = |mut body: Value, as_input: bool| {
+    let with_input_flag = |mut body: Value, as_input: bool| {
         body["use_as_module_input"] = json!(as_input);
         body
     };
     match condition {
         Condition::Schedule { cron, timezone: None } => json!({"schedule": {"cron": cron}}),
         Condition::Schedule { cron, timezone } => json!({"schedule": {"cron": cron, "timezone": timezone}}),
-        Condition::Members { use_as_module_input } => json!({"members": with(json!({}), *use_as_module_input)}),
+        Condition::Members { use_as_module_input } => {
+            json!({"members": with_input_flag(json!({}), *use_as_module_input)})
+        }
         Condition::Services { services: it, use_as_module_input } => {
-            json!({"services": with(services(it), *use_as_module_input)})
+            json!({"services": with_input_flag(services(it), *use_as_module_input)})
         }
         Condition::CatalogServices { catalog, use_as_module_input } => {
             let body = json!({
                 "regexp": catalog.regexp, "datacenter": catalog.datacenter, "namespace": catalog.namespace,
                 "node_meta": catalog.node_meta,
             });
-            json!({"catalog_services": with(body, *use_as_module_input)})
+            json!({"catalog_services": with_input_flag(body, *use_as_module_input)})
         }
-        Condition::ConsulKv { kv: it, use_as_module_input } => json!({"consul_kv": with(kv(it), *use_as_module_input)}),
+        Condition::ConsulKv { kv: it, use_as_module_input } => {
+            json!({"consul_kv": with_input_flag(kv(it), *use_as_module_input)})
+        }
         Condition::None => json!({}),
         // CTS's clients expect exactly one condition here.
         Condition::Multiple(blocks) => self::condition(blocks.first().unwrap_or(&Condition::None)),
@@ -160,14 +165,15 @@ fn input(input: &ModuleInput) -> (String, Value) {
 /// their names are included.
 fn services(services: &Services) -> Value {
     match services {
-        Services::Names(all) => {
-            let names: Vec<&str> = all.iter().map(|it| it.query.name.as_str()).collect();
+        Services::Names(named_services) => {
+            let names: Vec<&str> = named_services.iter().map(|it| it.query.name.as_str()).collect();
             let options = |i: usize| {
-                let it = all.get(i)?;
+                let it = named_services.get(i)?;
                 Some((&it.query.datacenter, &it.query.namespace, &it.query.filter, &it.meta))
             };
-            let shared = options(0).filter(|first| (1..all.len()).all(|i| options(i).as_ref() == Some(first)));
-            match shared {
+            let shared_options =
+                options(0).filter(|first| (1..named_services.len()).all(|i| options(i).as_ref() == Some(first)));
+            match shared_options {
                 Some((datacenter, namespace, filter, meta)) => json!({
                     "names": names, "datacenter": datacenter, "namespace": namespace, "filter": filter,
                     "cts_user_defined_meta": meta,

@@ -177,8 +177,8 @@ fn a_policy_changes_retries_and_parks() {
     assert_eq!((settings.runs.max_parallel, with("", &[]).runs.max_parallel), (3, 8));
     assert!(errors(&task("max_change_percent = 101")).contains("from 1 to 100"));
     let cluster = |more: &str| with(&format!("high_availability {{ cluster {{ {more} gossip {{}} }} }}"), &[]).cluster;
-    assert!(cluster("take_over = \"all\"").expect("a cluster").take_over_all);
-    assert!(!cluster("").expect("a cluster").take_over_all);
+    assert!(cluster("take_over = \"all\"").expect("a cluster").run_all_on_failover);
+    assert!(!cluster("").expect("a cluster").run_all_on_failover);
 }
 
 #[test]

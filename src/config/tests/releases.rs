@@ -10,7 +10,7 @@ use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::definition::spec::Work;
 use quorate_core::definition::{Data, Instance, Query, TaskSpec};
 use quorate_core::records::tasks::StoredTasks;
-use quorate_core::roster::{self, LocalConfig, Machine, TaskOrigin, TaskRegistry};
+use quorate_core::registry::{self, LocalConfig, LocalSettings, TaskOrigin, TaskRegistry};
 use quorate_core::task::{self, MemberInput};
 use quorate_proto::hex;
 use quorate_terraform::binary::Kind;
@@ -39,7 +39,7 @@ const SECOND: [(&str, &str); 6] = [
 
 #[test]
 fn definitions_have_the_hashes_of_the_second_release() {
-    let hashes: Vec<_> = settings().tasks.iter().map(|spec| (spec.name.to_string(), roster::hash(spec))).collect();
+    let hashes: Vec<_> = settings().tasks.iter().map(|spec| (spec.name.to_string(), registry::hash(spec))).collect();
     assert_eq!(hashes, SECOND.map(|(name, hash)| (name.to_owned(), hash.to_owned())));
 }
 
@@ -53,7 +53,7 @@ fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
     );
     let roster = |files: &[TaskSpec]| {
         stored.registry(&TaskRegistry::new(
-            LocalConfig::new(files.to_vec(), Machine::default()),
+            LocalConfig::new(files.to_vec(), LocalSettings::default()),
             quorate_core::rules::Rules::default(),
         ))
     };
@@ -83,7 +83,7 @@ fn runs_have_the_fingerprints_of_the_second_release() {
             ..task::Inputs::default()
         };
         let module = if let Work::Terraform(work) = &spec.work {
-            let mut state = backend::choose(settings.terraform.backend.as_ref(), None, &DefaultBackend::Local);
+            let mut state = backend::select(settings.terraform.backend.as_ref(), None, &DefaultBackend::Local);
             state.env.extend(workspace::env_values(spec, work, &settings.terraform).unwrap());
             let inputs = quorate_terraform::Inputs::from_members(&members).with_data(data);
             hex(&fingerprint(spec, work, &inputs, &binary, &settings.terraform, &state).unwrap()[16..])

@@ -70,7 +70,7 @@ fn a_value_of_another_type_is_converted_with_a_warning() {
     }
     let settings = good("port = 1\nport = [\"8600\"]\nid = 12\nbuffer_period { min = [5] }");
     assert_eq!((settings.api.addr.to_string(), settings.id.as_str()), ("127.0.0.1:8600".to_owned(), "12"));
-    assert_eq!(settings.api.objects.buffer.unwrap().min, Duration::from_nanos(5));
+    assert_eq!(settings.api.object_context.buffer.unwrap().min, Duration::from_nanos(5));
     // Values of the right type cause no warning.
     assert_eq!(reported("test.hcl", "port = 8600\nbuffer_period { enabled = true min = \"5s\" }"), [""; 0]);
 }
@@ -96,7 +96,7 @@ fn the_last_value_of_a_repeated_json_key_wins() {
         (settings.api.addr.tcp().unwrap().port(), settings.sources.consul.unwrap().address.as_str()),
         (2, "a:1")
     );
-    let buffer = settings.api.objects.buffer.unwrap();
+    let buffer = settings.api.object_context.buffer.unwrap();
     assert_eq!((buffer.min, buffer.max), (Duration::from_secs(2), Duration::from_secs(8)));
     let found = reported("test.json", text);
     assert_eq!(

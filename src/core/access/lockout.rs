@@ -23,7 +23,7 @@ pub struct Locked(pub Duration);
 
 #[derive(Debug, Clone)]
 struct LockoutEntry {
-    since: Duration,
+    window_start: Duration,
     invalid_tokens: Vec<u64>,
 }
 
@@ -33,14 +33,14 @@ const VALID_TOKENS_MAX: usize = 16;
 /// Tracks invalid tokens per address. In all methods, `now` is monotonic time and `token` is a short hash of the token.
 #[derive(Debug, Clone, Default)]
 pub struct Lockout {
-    failed: BTreeMap<IpAddr, LockoutEntry>,
+    failures: BTreeMap<IpAddr, LockoutEntry>,
     /// The valid tokens of an address, oldest first.
-    valid: BTreeMap<IpAddr, ValidTokens>,
+    valid_tokens: BTreeMap<IpAddr, ValidTokens>,
 }
 
 #[derive(Debug, Clone)]
 struct ValidTokens {
-    since: Duration,
+    last_used_at: Duration,
     tokens: Vec<u64>,
 }
 
@@ -48,11 +48,11 @@ impl Lockout {
     /// Returns an error if a lockout prevents checking this token from `address`.
     pub fn check(&self, address: IpAddr, token: u64, now: Duration) -> Result<(), Locked> {
         let subnet = network(address);
-        let Some(entry) = self.failed.get(&subnet) else { return Ok(()) };
-        let left = (entry.since + WINDOW).saturating_sub(now);
-        let was_good = || self.valid.get(&subnet).is_some_and(|valid| valid.tokens.contains(&token));
-        if entry.invalid_tokens.len() >= ATTEMPTS_MAX && !left.is_zero() && !was_good() {
-            Err(Locked(left))
+        let Some(entry) = self.failures.get(&subnet) else { return Ok(()) };
+        let remaining = (entry.window_start + WINDOW).saturating_sub(now);
+        let was_valid = || self.valid_tokens.get(&subnet).is_some_and(|valid| valid.tokens.contains(&token));
+        if entry.invalid_tokens.len() >= ATTEMPTS_MAX && !remaining.is_zero() && !was_valid() {
+            Err(Locked(remaining))
         } else {
             Ok(())
         }
@@ -61,16 +61,18 @@ impl Lockout {
     /// Records an invalid token from `address`. Returns whether this attempt triggers a lockout.
     pub fn record_failure(&mut self, address: IpAddr, token: u64, now: Duration) -> bool {
         let subnet = network(address);
-        if let Some(valid) = self.valid.get_mut(&subnet) {
+        if let Some(valid) = self.valid_tokens.get_mut(&subnet) {
             valid.tokens.retain(|other| *other != token);
         }
-        if !self.failed.contains_key(&subnet) && self.failed.len() >= ADDRESSES_MAX {
+        if !self.failures.contains_key(&subnet) && self.failures.len() >= ADDRESSES_MAX {
             self.make_room(now);
         }
-        let entry =
-            self.failed.entry(subnet).or_insert_with(|| LockoutEntry { since: now, invalid_tokens: Vec::new() });
-        if now >= entry.since + WINDOW {
-            *entry = LockoutEntry { since: now, invalid_tokens: Vec::new() };
+        let entry = self
+            .failures
+            .entry(subnet)
+            .or_insert_with(|| LockoutEntry { window_start: now, invalid_tokens: Vec::new() });
+        if now >= entry.window_start + WINDOW {
+            *entry = LockoutEntry { window_start: now, invalid_tokens: Vec::new() };
         }
         if entry.invalid_tokens.len() >= ATTEMPTS_MAX || entry.invalid_tokens.contains(&token) {
             return false;
@@ -82,14 +84,16 @@ impl Lockout {
     /// Records a valid token from `address`.
     pub fn record_success(&mut self, address: IpAddr, token: u64, now: Duration) {
         let subnet = network(address);
-        if !self.valid.contains_key(&subnet)
-            && self.valid.len() >= ADDRESSES_MAX
-            && let Some(oldest) = self.valid.iter().min_by_key(|(_, valid)| valid.since).map(|(subnet, _)| *subnet)
+        if !self.valid_tokens.contains_key(&subnet)
+            && self.valid_tokens.len() >= ADDRESSES_MAX
+            && let Some(oldest) =
+                self.valid_tokens.iter().min_by_key(|(_, valid)| valid.last_used_at).map(|(subnet, _)| *subnet)
         {
-            self.valid.remove(&oldest);
+            self.valid_tokens.remove(&oldest);
         }
-        let valid = self.valid.entry(subnet).or_insert_with(|| ValidTokens { since: now, tokens: Vec::new() });
-        valid.since = now;
+        let valid =
+            self.valid_tokens.entry(subnet).or_insert_with(|| ValidTokens { last_used_at: now, tokens: Vec::new() });
+        valid.last_used_at = now;
         if !valid.tokens.contains(&token) {
             if valid.tokens.len() >= VALID_TOKENS_MAX {
                 valid.tokens.remove(0);
@@ -100,27 +104,28 @@ impl Lockout {
 
     /// Whether this token was recently rejected for `address`.
     pub fn recently_failed(&self, address: IpAddr, token: u64, now: Duration) -> bool {
-        let entry = self.failed.get(&network(address)).filter(|entry| now < entry.since + WINDOW);
+        let entry = self.failures.get(&network(address)).filter(|entry| now < entry.window_start + WINDOW);
         entry.is_some_and(|entry| entry.invalid_tokens.contains(&token))
     }
 
     fn make_room(&mut self, now: Duration) {
-        self.failed.retain(|_, entry| now < entry.since + WINDOW);
-        if self.failed.len() >= ADDRESSES_MAX
-            && let Some(oldest) = self.failed.iter().min_by_key(|(_, entry)| entry.since).map(|(subnet, _)| *subnet)
+        self.failures.retain(|_, entry| now < entry.window_start + WINDOW);
+        if self.failures.len() >= ADDRESSES_MAX
+            && let Some(oldest) =
+                self.failures.iter().min_by_key(|(_, entry)| entry.window_start).map(|(subnet, _)| *subnet)
         {
-            self.failed.remove(&oldest);
+            self.failures.remove(&oldest);
         }
     }
 
     /// Returns the number of addresses with failed attempts.
     pub fn len(&self) -> usize {
-        self.failed.len()
+        self.failures.len()
     }
 
     /// Whether no address has failures.
     pub fn is_empty(&self) -> bool {
-        self.failed.is_empty()
+        self.failures.is_empty()
     }
 }
 
@@ -204,7 +209,7 @@ mod tests {
             attempts.record_success(ip("10.0.0.1"), u64::from(n), at(u64::from(n)));
         }
         assert_eq!(
-            (attempts.valid.len(), attempts.valid[&ip("10.0.0.1")].tokens.len()),
+            (attempts.valid_tokens.len(), attempts.valid_tokens[&ip("10.0.0.1")].tokens.len()),
             (ADDRESSES_MAX, VALID_TOKENS_MAX)
         );
     }

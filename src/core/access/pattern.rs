@@ -14,7 +14,7 @@ pub enum PatternError {
     TooLong(usize),
     /// The pattern has a control character, or a slash outside a URI.
     #[error("has a character that is not allowed in names")]
-    Character,
+    InvalidCharacter,
 }
 
 /// Validates a pattern.
@@ -26,7 +26,7 @@ pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
         return Err(PatternError::TooLong(pattern.len()));
     }
     if pattern.chars().any(|c| c.is_control() || c == '/' && !pattern.contains("://")) {
-        return Err(PatternError::Character);
+        return Err(PatternError::InvalidCharacter);
     }
     Ok(())
 }
@@ -48,10 +48,10 @@ pub fn matches(pattern: &str, text: &str) -> bool {
                 t += 1;
             }
             _ => {
-                let Some((at, taken)) = star else { return false };
-                star = Some((at, taken + 1));
-                p = at + 1;
-                t = taken + 1;
+                let Some((star_index, consumed)) = star else { return false };
+                star = Some((star_index, consumed + 1));
+                p = star_index + 1;
+                t = consumed + 1;
             }
         }
     }

@@ -53,30 +53,30 @@ impl TokenRecord {
 
     /// Whether the token has expired at `now`, in Unix seconds.
     pub fn is_expired(&self, now: i64) -> bool {
-        self.expires.is_some_and(|end| end <= now)
+        self.expires.is_some_and(|expires_at| expires_at <= now)
     }
 
     /// Validates the user-supplied fields.
     pub fn check(&self) -> Result<(), RecordError> {
-        let bad = |why: String| Err(RecordError(why));
+        let invalid = |reason: String| Err(RecordError(reason));
         if self.description.len() > DESCRIPTION_MAX {
-            return bad(format!(
+            return invalid(format!(
                 "the description has {} bytes, the limit is {DESCRIPTION_MAX}",
                 self.description.len()
             ));
         }
         if self.description.chars().any(char::is_control) {
-            return bad("the description contains a newline or another control character".to_owned());
+            return invalid("the description contains a newline or another control character".to_owned());
         }
         if self.tasks.len() > PATTERNS_MAX {
-            return bad(format!("there are {} task patterns, the limit is {PATTERNS_MAX}", self.tasks.len()));
+            return invalid(format!("there are {} task patterns, the limit is {PATTERNS_MAX}", self.tasks.len()));
         }
         for pattern in &self.tasks {
-            if let Err(why) = check_pattern(pattern) {
-                return bad(format!("the task pattern {pattern:?} {why}"));
+            if let Err(reason) = check_pattern(pattern) {
+                return invalid(format!("the task pattern {pattern:?} {reason}"));
             }
             if pattern.contains(|c: char| c.is_whitespace() || c == ',') {
-                return bad(format!(
+                return invalid(format!(
                     "the task pattern {pattern:?} contains whitespace or a comma, so it cannot match any task"
                 ));
             }
@@ -91,12 +91,12 @@ mod hex {
 
     use super::TokenHash;
 
-    pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&hash.to_hex())
+    pub(super) fn serialize<S: Serializer>(hash: &TokenHash, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&hash.to_hex())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
-        TokenHash::from_hex(&String::deserialize(from)?).ok_or_else(|| D::Error::custom("invalid token hash"))
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TokenHash, D::Error> {
+        TokenHash::from_hex(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("invalid token hash"))
     }
 }
 

@@ -61,7 +61,7 @@ impl TaskSelector {
         }
     }
 
-    fn include(&self, task: &str) -> bool {
+    fn includes(&self, task: &str) -> bool {
         match self {
             Self::All => true,
             Self::Matching(patterns) => patterns.iter().any(|pattern| matches(pattern, task)),
@@ -84,13 +84,13 @@ impl ScopedRole {
         Self { role, tasks: TaskSelector::All }
     }
 
-    fn covers(&self, need: &RequiredPermission) -> bool {
-        let reaches = match &need.scope {
+    fn covers(&self, required: &RequiredPermission) -> bool {
+        let is_in_scope = match &required.scope {
             Scope::Any => true,
-            Scope::Task(task) => self.tasks.include(task),
-            Scope::Whole => self.tasks == TaskSelector::All,
+            Scope::Task(task) => self.tasks.includes(task),
+            Scope::Global => self.tasks == TaskSelector::All,
         };
-        self.role >= need.role && reaches
+        self.role >= required.role && is_in_scope
     }
 }
 
@@ -114,7 +114,7 @@ pub enum Scope {
     /// The request involves only the named task.
     Task(String),
     /// The request goes beyond individual tasks. A task-scoped role is not sufficient.
-    Whole,
+    Global,
 }
 
 /// The permission that a request requires.
@@ -146,7 +146,7 @@ impl fmt::Display for RequiredPermission {
         match &self.scope {
             Scope::Any => write!(f, "the {} role", self.role),
             Scope::Task(task) => write!(f, "the {} role for task {task}", self.role),
-            Scope::Whole => write!(f, "the {} role for all tasks", self.role),
+            Scope::Global => write!(f, "the {} role for all tasks", self.role),
         }
     }
 }
@@ -157,36 +157,36 @@ pub struct ScopedRoles {
     /// Permissions granted to all callers, including anonymous ones.
     pub(super) anonymous: Vec<ScopedRole>,
     /// Permissions granted to the caller's identity.
-    pub(super) own: Vec<ScopedRole>,
+    pub(super) identity_roles: Vec<ScopedRole>,
 }
 
 impl ScopedRoles {
     /// Returns full permissions, for use where no token is required.
     pub fn unrestricted() -> Self {
-        Self { anonymous: vec![ScopedRole::all(Role::Admin)], own: vec![ScopedRole::all(Role::Admin)] }
+        Self { anonymous: vec![ScopedRole::all(Role::Admin)], identity_roles: vec![ScopedRole::all(Role::Admin)] }
     }
 
     /// Returns the permissions granted to the caller's identity.
-    pub fn own(&self) -> &[ScopedRole] {
-        &self.own
+    pub fn identity_roles(&self) -> &[ScopedRole] {
+        &self.identity_roles
     }
 
     fn all_roles(&self) -> impl Iterator<Item = &ScopedRole> {
-        self.anonymous.iter().chain(&self.own)
+        self.anonymous.iter().chain(&self.identity_roles)
     }
 
     /// Whether these permissions satisfy `required`.
-    pub fn allow(&self, need: &RequiredPermission) -> bool {
-        if need.requires_identity {
-            self.own.iter().any(|scoped_role| scoped_role.covers(need))
+    pub fn allows(&self, required: &RequiredPermission) -> bool {
+        if required.requires_identity {
+            self.identity_roles.iter().any(|scoped_role| scoped_role.covers(required))
         } else {
-            self.all_roles().any(|g| g.covers(need))
+            self.all_roles().any(|role| role.covers(required))
         }
     }
 
     /// Whether the caller has at least `role` for `task`.
-    pub fn allow_task(&self, role: Role, task: &str) -> bool {
-        self.all_roles().any(|scoped_role| scoped_role.role >= role && scoped_role.tasks.include(task))
+    pub fn allows_task(&self, role: Role, task: &str) -> bool {
+        self.all_roles().any(|scoped_role| scoped_role.role >= role && scoped_role.tasks.includes(task))
     }
 
     /// Whether the caller may see unfiltered responses.
@@ -197,9 +197,9 @@ impl ScopedRoles {
 
 impl fmt::Display for ScopedRoles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut all: Vec<String> = self.all_roles().map(ToString::to_string).collect();
-        all.dedup();
-        if all.is_empty() { f.write_str("no role") } else { f.write_str(&all.join(" and ")) }
+        let mut descriptions: Vec<String> = self.all_roles().map(ToString::to_string).collect();
+        descriptions.dedup();
+        if descriptions.is_empty() { f.write_str("no role") } else { f.write_str(&descriptions.join(" and ")) }
     }
 }
 
@@ -214,52 +214,58 @@ mod tests {
             role: *role,
             tasks: TaskSelector::new(tasks.iter().map(|task| (*task).to_owned()).collect()),
         };
-        ScopedRoles { anonymous: Vec::new(), own: own.iter().map(scoped_role).collect() }
+        ScopedRoles { anonymous: Vec::new(), identity_roles: own.iter().map(scoped_role).collect() }
     }
 
     /// Checks every role, scoped and unscoped, against every required permission.
     #[test]
     fn each_role_has_exactly_its_permissions() {
-        let scopes = [Scope::Any, Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Whole];
+        let scopes = [Scope::Any, Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Global];
         for has in ROLES {
-            for (limit, reaches) in [(&[][..], [true; 4]), (&["web-*"][..], [true, true, false, false])] {
+            for (limit, is_in_scope) in [(&[][..], [true; 4]), (&["web-*"][..], [true, true, false, false])] {
                 for needs in ROLES {
-                    for (scope, reaches) in scopes.iter().zip(reaches) {
+                    for (scope, is_in_scope) in scopes.iter().zip(is_in_scope) {
                         for named in [false, true] {
-                            let need =
+                            let required =
                                 RequiredPermission { role: needs, scope: scope.clone(), requires_identity: named };
-                            let allowed = roles(&[(has, limit)]).allow(&need);
-                            assert_eq!(allowed, has >= needs && reaches, "{has} for {limit:?} against {need:?}");
+                            let allowed = roles(&[(has, limit)]).allows(&required);
+                            assert_eq!(
+                                allowed,
+                                has >= needs && is_in_scope,
+                                "{has} for {limit:?} against {required:?}"
+                            );
                         }
                     }
                 }
             }
         }
-        for need in [
+        for required in [
             RequiredPermission::new(Role::Read, Scope::Any),
             RequiredPermission::new(Role::Read, Scope::Any).require_identity(),
         ] {
-            assert!(!ScopedRoles::default().allow(&need) && ScopedRoles::unrestricted().allow(&need));
+            assert!(!ScopedRoles::default().allows(&required) && ScopedRoles::unrestricted().allows(&required));
         }
     }
 
     #[test]
     fn roles_do_not_mix_over_tasks() {
         let mixed = roles(&[(Role::Read, &[]), (Role::Operate, &["web-*"])]);
-        let task = |role, task: &str| mixed.allow(&RequiredPermission::new(role, Scope::Task(task.to_owned())));
+        let task = |role, task: &str| mixed.allows(&RequiredPermission::new(role, Scope::Task(task.to_owned())));
         assert!(task(Role::Operate, "web-1") && task(Role::Read, "db") && !task(Role::Operate, "db"));
-        assert!(!mixed.allow(&RequiredPermission::new(Role::Operate, Scope::Whole)));
-        assert!(mixed.allow(&RequiredPermission::new(Role::Read, Scope::Whole)));
+        assert!(!mixed.allows(&RequiredPermission::new(Role::Operate, Scope::Global)));
+        assert!(mixed.allows(&RequiredPermission::new(Role::Read, Scope::Global)));
         assert!(!mixed.can_see_all() && roles(&[(Role::Operate, &[])]).can_see_all());
-        assert!(mixed.allow_task(Role::Operate, "web-1") && !mixed.allow_task(Role::Operate, "db"));
+        assert!(mixed.allows_task(Role::Operate, "web-1") && !mixed.allows_task(Role::Operate, "db"));
     }
 
     #[test]
     fn anonymous_grants_do_not_count_where_a_name_is_needed() {
-        let anybody =
-            ScopedRoles { anonymous: vec![ScopedRole::all(Role::Admin)], own: vec![ScopedRole::all(Role::Read)] };
-        let need = RequiredPermission::new(Role::Admin, Scope::Whole);
-        assert!(anybody.allow(&need) && !anybody.allow(&need.require_identity()));
+        let anybody = ScopedRoles {
+            anonymous: vec![ScopedRole::all(Role::Admin)],
+            identity_roles: vec![ScopedRole::all(Role::Read)],
+        };
+        let required = RequiredPermission::new(Role::Admin, Scope::Global);
+        assert!(anybody.allows(&required) && !anybody.allows(&required.require_identity()));
     }
 
     #[test]
@@ -268,7 +274,7 @@ mod tests {
             RequiredPermission::new(Role::Operate, Scope::Task("web".to_owned())).to_string(),
             "the operate role for task web"
         );
-        assert_eq!(RequiredPermission::new(Role::Admin, Scope::Whole).to_string(), "the admin role for all tasks");
+        assert_eq!(RequiredPermission::new(Role::Admin, Scope::Global).to_string(), "the admin role for all tasks");
         assert_eq!(roles(&[(Role::Read, &["a", "b-*"])]).to_string(), "the read role for tasks a, b-*");
         assert_eq!(ScopedRoles::default().to_string(), "no role");
         assert_eq!(ROLES.map(|role| Role::parse(role.as_str())), ROLES.map(Some));

@@ -8,13 +8,13 @@ use super::role::{Role, ScopedRole, ScopedRoles, TaskSelector};
 use super::token_table::TokenTable;
 
 /// Paths that can be configured to allow unauthenticated access.
-pub const OPENABLE: [&str; 6] = ["/livez", "/readyz", "/leader", "/metrics", "/v1/health", "/openapi.json"];
+pub const OPENABLE_PATHS: [&str; 6] = ["/livez", "/readyz", "/leader", "/metrics", "/v1/health", "/openapi.json"];
 /// Paths that allow unauthenticated access by default, for orchestrators, load balancers and the Consul health check.
 pub const OPEN_BY_DEFAULT: [&str; 4] = ["/livez", "/readyz", "/leader", "/v1/health"];
 
 /// The default policy for anonymous callers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Anonymous {
+pub enum AnonymousPolicy {
     /// No permissions.
     Deny,
     /// The permissions of the `read` role.
@@ -23,7 +23,7 @@ pub enum Anonymous {
     Write,
 }
 
-impl Anonymous {
+impl AnonymousPolicy {
     /// Returns the policy's name in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ pub struct CertificateRule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRules {
     /// The policy for anonymous callers.
-    pub default: Anonymous,
+    pub default: AnonymousPolicy,
     /// Paths that require no permissions.
     pub open: BTreeSet<String>,
     /// Rules for certificates. All matching rules apply.
@@ -61,36 +61,41 @@ pub struct UnknownToken;
 
 impl AccessRules {
     /// Resolves a caller's identity and permissions. `now` is in Unix seconds.
-    pub fn admit(
+    pub fn authenticate(
         &self,
         identity: &Identity,
         tokens: &TokenTable,
         now: i64,
     ) -> Result<(Identity, ScopedRoles), UnknownToken> {
         let anonymous_roles = match self.default {
-            Anonymous::Deny => Vec::new(),
-            Anonymous::Read => vec![ScopedRole::all(Role::Read)],
-            Anonymous::Write => vec![ScopedRole::all(Role::Admin)],
+            AnonymousPolicy::Deny => Vec::new(),
+            AnonymousPolicy::Read => vec![ScopedRole::all(Role::Read)],
+            AnonymousPolicy::Write => vec![ScopedRole::all(Role::Admin)],
         };
-        let with = |own: Vec<ScopedRole>| ScopedRoles { anonymous: anonymous_roles.clone(), own };
+        let with_roles =
+            |identity_roles: Vec<ScopedRole>| ScopedRoles { anonymous: anonymous_roles.clone(), identity_roles };
         match identity {
-            Identity::Anonymous => Ok((Identity::Anonymous, with(Vec::new()))),
+            Identity::Anonymous => Ok((Identity::Anonymous, with_roles(Vec::new()))),
             Identity::Token(TokenIdentity { hash, .. }) => {
                 let (accessor, record) = tokens.find(*hash, now).ok_or(UnknownToken)?;
-                let known = TokenIdentity {
+                let token = TokenIdentity {
                     hash: *hash,
                     accessor: accessor.to_owned(),
                     description: record.description.clone(),
                 };
-                Ok((Identity::Token(known), with(vec![record.scoped_role()])))
+                Ok((Identity::Token(token), with_roles(vec![record.scoped_role()])))
             }
             Identity::Certificate(names) => {
-                let fits = |rule: &&CertificateRule| names.iter().any(|name| matches(&rule.pattern, name));
-                let own = self.certificates.iter().filter(fits).map(|rule| rule.scoped_role.clone()).collect();
-                Ok((identity.clone(), with(own)))
+                let matches_certificate =
+                    |rule: &&CertificateRule| names.iter().any(|name| matches(&rule.pattern, name));
+                let identity_roles =
+                    self.certificates.iter().filter(matches_certificate).map(|rule| rule.scoped_role.clone()).collect();
+                Ok((identity.clone(), with_roles(identity_roles)))
             }
-            Identity::Socket { admin: true, .. } => Ok((identity.clone(), with(vec![ScopedRole::all(Role::Admin)]))),
-            Identity::Socket { admin: false, .. } => Ok((identity.clone(), with(Vec::new()))),
+            Identity::Socket { admin: true, .. } => {
+                Ok((identity.clone(), with_roles(vec![ScopedRole::all(Role::Admin)])))
+            }
+            Identity::Socket { admin: false, .. } => Ok((identity.clone(), with_roles(Vec::new()))),
             // Agents use separate routes. On client routes they have no permissions, not even the anonymous ones.
             Identity::Member => Ok((Identity::Member, ScopedRoles::default())),
         }
@@ -99,7 +104,11 @@ impl AccessRules {
 
 impl Default for AccessRules {
     fn default() -> Self {
-        Self { default: Anonymous::Deny, open: OPEN_BY_DEFAULT.map(str::to_owned).into(), certificates: Vec::new() }
+        Self {
+            default: AnonymousPolicy::Deny,
+            open: OPEN_BY_DEFAULT.map(str::to_owned).into(),
+            certificates: Vec::new(),
+        }
     }
 }
 
@@ -134,7 +143,7 @@ mod tests {
         tokens
     }
 
-    fn rules(default: Anonymous) -> AccessRules {
+    fn rules(default: AnonymousPolicy) -> AccessRules {
         let certificates = vec![
             CertificateRule::new("*.ops.example".to_owned(), Role::Admin, Vec::new()),
             CertificateRule::new("ci-*".to_owned(), Role::Operate, vec!["web-*".to_owned()]),
@@ -177,18 +186,24 @@ mod tests {
 
     #[test]
     fn the_whole_matrix_of_callers_defaults_and_needs() {
-        let scopes = [Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Whole];
-        for (default, anonymous_roles) in
-            [(Anonymous::Deny, None), (Anonymous::Read, Some(Role::Read)), (Anonymous::Write, Some(Role::Admin))]
-        {
-            for (identity, own) in callers() {
-                let (_, roles) = rules(default).admit(&identity, &tokens(), NOW).unwrap();
-                for (scope, own) in scopes.iter().zip(own) {
+        let scopes = [Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Global];
+        for (default, anonymous_roles) in [
+            (AnonymousPolicy::Deny, None),
+            (AnonymousPolicy::Read, Some(Role::Read)),
+            (AnonymousPolicy::Write, Some(Role::Admin)),
+        ] {
+            for (identity, identity_roles) in callers() {
+                let (_, roles) = rules(default).authenticate(&identity, &tokens(), NOW).unwrap();
+                for (scope, identity_roles) in scopes.iter().zip(identity_roles) {
                     for role in [Role::Read, Role::Operate, Role::Admin] {
                         let need = RequiredPermission::new(role, scope.clone());
                         let what = format!("{identity} by default {} against {need:?}", default.as_str());
-                        assert_eq!(roles.allow(&need), own.max(anonymous_roles) >= Some(role), "{what}");
-                        assert_eq!(roles.allow(&need.require_identity()), own >= Some(role), "{what}, with a name");
+                        assert_eq!(roles.allows(&need), identity_roles.max(anonymous_roles) >= Some(role), "{what}");
+                        assert_eq!(
+                            roles.allows(&need.require_identity()),
+                            identity_roles >= Some(role),
+                            "{what}, with a name"
+                        );
                     }
                 }
             }
@@ -197,27 +212,27 @@ mod tests {
 
     #[test]
     fn a_token_has_the_identity_of_its_record() {
-        let (identity, _) = rules(Anonymous::Deny).admit(&token(3), &tokens(), NOW).unwrap();
+        let (identity, _) = rules(AnonymousPolicy::Deny).authenticate(&token(3), &tokens(), NOW).unwrap();
         assert_eq!(identity.to_string(), "token root (the first)");
-        let (identity, _) = rules(Anonymous::Deny).admit(&token(1), &tokens(), NOW).unwrap();
+        let (identity, _) = rules(AnonymousPolicy::Deny).authenticate(&token(1), &tokens(), NOW).unwrap();
         assert_eq!(identity.to_string(), "token ro");
     }
 
     #[test]
     fn unknown_and_expired_tokens_get_the_same_refusal_with_any_default_role() {
-        for default in [Anonymous::Deny, Anonymous::Read, Anonymous::Write] {
-            assert_eq!(rules(default).admit(&token(9), &tokens(), NOW), Err(UnknownToken));
-            assert_eq!(rules(default).admit(&token(4), &tokens(), NOW), Err(UnknownToken));
-            assert!(rules(default).admit(&token(4), &tokens(), NOW - 1).is_ok());
+        for default in [AnonymousPolicy::Deny, AnonymousPolicy::Read, AnonymousPolicy::Write] {
+            assert_eq!(rules(default).authenticate(&token(9), &tokens(), NOW), Err(UnknownToken));
+            assert_eq!(rules(default).authenticate(&token(4), &tokens(), NOW), Err(UnknownToken));
+            assert!(rules(default).authenticate(&token(4), &tokens(), NOW - 1).is_ok());
         }
         assert_eq!(tokens().expired(NOW), ["over"]);
     }
 
     #[test]
     fn an_agent_is_no_client() {
-        for default in [Anonymous::Deny, Anonymous::Write] {
-            let (_, roles) = rules(default).admit(&Identity::Member, &tokens(), NOW).unwrap();
-            assert!(!roles.allow(&RequiredPermission::new(Role::Read, Scope::Any)));
+        for default in [AnonymousPolicy::Deny, AnonymousPolicy::Write] {
+            let (_, roles) = rules(default).authenticate(&Identity::Member, &tokens(), NOW).unwrap();
+            assert!(!roles.allows(&RequiredPermission::new(Role::Read, Scope::Any)));
         }
     }
 }

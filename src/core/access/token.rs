@@ -13,8 +13,8 @@ use quorate_proto::hex;
 
 /// The prefix of every token.
 pub const PREFIX: &str = "qrt_";
-const CHECKSUM: usize = 4;
-const LENGTH: usize = PREFIX.len() + 2 * (32 + CHECKSUM);
+const CHECKSUM_LEN: usize = 4;
+const TOKEN_LEN: usize = PREFIX.len() + 2 * (32 + CHECKSUM_LEN);
 
 /// The contexts of the two hashes differ, so neither hash reveals the other.
 const HASH_CONTEXT: &str = "quorate 2026-11-28 hash of a token";
@@ -63,7 +63,7 @@ impl TokenHash {
 
     /// Returns a truncated hash for small tables, where a collision only costs an attempt.
     pub fn short(self) -> u64 {
-        self.0.iter().take(8).fold(0, |all, byte| (all << 8) | u64::from(*byte))
+        self.0.iter().take(8).fold(0, |acc, byte| (acc << 8) | u64::from(*byte))
     }
 }
 
@@ -72,7 +72,7 @@ impl TokenHash {
 pub enum TokenError {
     /// The string does not have the token prefix.
     #[error("it does not start with {PREFIX}, so it is not a Quorate token")]
-    Foreign,
+    MissingPrefix,
     /// The string is a mistyped or truncated token.
     #[error("its checksum is wrong, so it is mistyped or incomplete")]
     Mistyped,
@@ -86,8 +86,8 @@ impl Secret {
 
     /// Parses a token and verifies its checksum.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let digits = text.strip_prefix(PREFIX).ok_or(TokenError::Foreign)?;
-        if text.len() != LENGTH || !digits.is_ascii() {
+        let digits = text.strip_prefix(PREFIX).ok_or(TokenError::MissingPrefix)?;
+        if text.len() != TOKEN_LEN || !digits.is_ascii() {
             return Err(TokenError::Mistyped);
         }
         let (secret, checksum) = digits.split_at(64);
@@ -106,7 +106,7 @@ impl Secret {
     }
 
     fn checksum(&self) -> String {
-        hex(&blake3::derive_key(CHECKSUM_CONTEXT, &self.0)[..CHECKSUM])
+        hex(&blake3::derive_key(CHECKSUM_CONTEXT, &self.0)[..CHECKSUM_LEN])
     }
 }
 
@@ -129,15 +129,15 @@ fn parse_hex(text: &str) -> Option<[u8; 32]> {
         b'a'..=b'f' => Some(byte - b'a' + 10),
         _ => None,
     };
-    let mut all = [0; 32];
+    let mut bytes = [0; 32];
     let text = text.as_bytes();
     if text.len() != 64 {
         return None;
     }
-    for (byte, pair) in all.iter_mut().zip(text.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
         *byte = digit(pair[0])? * 16 + digit(pair[1])?;
     }
-    Some(all)
+    Some(bytes)
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
     fn a_token_is_read_back_and_has_its_form() {
         let secret = Secret::new([0xa5; 32]);
         let text = secret.reveal();
-        assert_eq!((text.len(), &text[..8]), (LENGTH, "qrt_a5a5"));
+        assert_eq!((text.len(), &text[..8]), (TOKEN_LEN, "qrt_a5a5"));
         assert_eq!(Secret::parse(&text), Ok(secret.clone()));
         assert_eq!(TokenHash::from_hex(&secret.hash().to_hex()), Some(secret.hash()));
         assert_ne!(secret.hash(), Secret::new([0xa4; 32]).hash());
@@ -167,9 +167,9 @@ mod tests {
         for wrong in ["qrt_", "qrt_x", &text[..text.len() - 1], &format!("{text}0"), &text.replace('7', "G")] {
             assert_eq!(Secret::parse(wrong), Err(TokenError::Mistyped), "{wrong}");
         }
-        assert_eq!(Secret::parse(&text.to_uppercase()), Err(TokenError::Foreign));
+        assert_eq!(Secret::parse(&text.to_uppercase()), Err(TokenError::MissingPrefix));
         for foreign in ["", "root", "8f246b77-f3e1-ff88-5b48-8ec93abf3e05", "QRT_00", " qrt_"] {
-            assert_eq!(Secret::parse(foreign), Err(TokenError::Foreign), "{foreign}");
+            assert_eq!(Secret::parse(foreign), Err(TokenError::MissingPrefix), "{foreign}");
         }
     }
 

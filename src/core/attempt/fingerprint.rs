@@ -2,8 +2,8 @@
 
 use blake3::Hasher;
 
-use crate::definition::{Fingerprint, MODULE_HASH};
-use crate::task::Start;
+use crate::definition::{Fingerprint, MODULE_HASH_LEN};
+use crate::task::StartAttempt;
 
 fn add(hasher: &mut Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
@@ -12,15 +12,15 @@ fn add(hasher: &mut Hasher, bytes: &[u8]) {
 /// Starts the hash of a command; the caller adds the executable. Includes the agent, because a command's effect may be
 /// local to one machine. `env` holds the environment variables that the task sets.
 pub fn for_command<'a>(
-    start: &Start,
+    start: &StartAttempt,
     agent: &str,
     argv: &[String],
     env: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Hasher {
     let mut hasher = Hasher::new();
     add(&mut hasher, agent.as_bytes());
-    for word in argv {
-        add(&mut hasher, word.as_bytes());
+    for arg in argv {
+        add(&mut hasher, arg.as_bytes());
     }
     add(&mut hasher, &start.inputs.document(&start.spec).to_bytes());
     for (name, value) in env {
@@ -32,9 +32,9 @@ pub fn for_command<'a>(
 
 /// Returns the fingerprint of a module run. `module` is the hash of the module files, and `inputs` holds the name and
 /// content of every other Terraform input.
-pub fn for_module(module: &[u8; 32], given: &[(&str, String)]) -> Fingerprint {
+pub fn for_module(module: &[u8; 32], inputs: &[(&str, String)]) -> Fingerprint {
     let mut hasher = Hasher::new();
-    for (name, content) in given.iter().map(|(name, text)| (*name, text.as_bytes())).chain([("module", &module[..])]) {
+    for (name, content) in inputs.iter().map(|(name, text)| (*name, text.as_bytes())).chain([("module", &module[..])]) {
         add(&mut hasher, name.as_bytes());
         add(&mut hasher, content);
     }
@@ -43,14 +43,14 @@ pub fn for_module(module: &[u8; 32], given: &[(&str, String)]) -> Fingerprint {
 
 /// Extends a fingerprint with data that the task watches but does not pass to its module, because a change to that data
 /// also requires a run.
-pub fn with_watched(start: &Start, found: Fingerprint) -> Fingerprint {
-    let Some(watched) = start.inputs.trigger_only_data(&start.spec) else { return found };
-    with_module_prefix(&found, Hasher::new().update(&found).update(watched.to_string().as_bytes()))
+pub fn with_watched(start: &StartAttempt, base: Fingerprint) -> Fingerprint {
+    let Some(watched) = start.inputs.trigger_only_data(&start.spec) else { return base };
+    with_module_prefix(&base, Hasher::new().update(&base).update(watched.to_string().as_bytes()))
 }
 
 /// Finalizes the hash, keeping the module hash as a prefix so that an event can report a module change.
 fn with_module_prefix(module: &[u8; 32], hasher: &Hasher) -> Fingerprint {
-    let mut whole = *hasher.finalize().as_bytes();
-    whole[..MODULE_HASH].copy_from_slice(&module[..MODULE_HASH]);
-    whole
+    let mut hash = *hasher.finalize().as_bytes();
+    hash[..MODULE_HASH_LEN].copy_from_slice(&module[..MODULE_HASH_LEN]);
+    hash
 }

@@ -3,30 +3,30 @@
 use super::SavedPlan;
 use crate::definition::Fingerprint;
 use crate::plan::{Strictness, TerraformPlan};
-use crate::records::plans::{OUTDATED, PlanRecord};
+use crate::records::plans::{OUTDATED_FINGERPRINT, PlanRecord};
 use crate::revision::DeploymentRunKind;
-use crate::task::{Outcome, Start};
+use crate::task::{Outcome, StartAttempt};
 
 /// Whether an attempt reviews its plan before applying it.
-pub fn is_reviewed(start: &Start, deploying: Option<DeploymentRunKind>) -> bool {
-    start.kind.applies() && (start.spec.run.review.is_on() || deploying.is_some())
+pub fn is_reviewed(start: &StartAttempt, deployment: Option<DeploymentRunKind>) -> bool {
+    start.kind.applies() && (start.spec.run.review.is_on() || deployment.is_some())
 }
 
 /// Why an approved plan is not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outdated {
+pub enum StalePlanReason {
     /// The leader cannot confirm that the plan's revision, inputs, state and review settings are current.
-    Basis,
+    Unconfirmed,
     /// The attempt's fingerprint differs from the plan's.
-    Fingerprint,
+    FingerprintChanged,
 }
 
 /// Checks that an attempt with this fingerprint may apply the approved plan. An unknown fingerprint is treated as
 /// changed. The leader only returns a plan without a fingerprint if the revision and inputs are known to be unchanged.
-pub fn check_approved(plan: &PlanRecord, fingerprint: Option<Fingerprint>) -> Result<(), Outdated> {
+pub fn check_approved(plan: &PlanRecord, fingerprint: Option<Fingerprint>) -> Result<(), StalePlanReason> {
     match plan.fingerprint {
-        Some(OUTDATED) => Err(Outdated::Basis),
-        Some(_) if plan.fingerprint != fingerprint => Err(Outdated::Fingerprint),
+        Some(OUTDATED_FINGERPRINT) => Err(StalePlanReason::Unconfirmed),
+        Some(_) if plan.fingerprint != fingerprint => Err(StalePlanReason::FingerprintChanged),
         _ => Ok(()),
     }
 }
@@ -39,13 +39,13 @@ pub enum PlanSource<'a> {
     /// Review the plan file that this agent saved when it planned a deployment.
     Saved(&'a SavedPlan),
     /// Apply the approved plan.
-    Stored(&'a PlanRecord),
+    Approved(&'a PlanRecord),
     /// Plan again with fresh secrets, and apply if the changes are identical. Used when the approved plan contains
     /// dynamic secrets, which were revoked when its run finished.
-    SameAs(&'a PlanRecord),
-    /// Like [`Self::Stored`], for a task with no Terraform state in the cluster. Release 0.1 generated a lineage for
-    /// such plans that Terraform now rejects. In that case the attempt falls back to [`Self::SameAs`].
-    First(&'a PlanRecord),
+    Replan(&'a PlanRecord),
+    /// Like [`Self::Approved`], for a task with no Terraform state in the cluster. Release 0.1 generated a lineage for
+    /// such plans that Terraform now rejects. In that case the attempt falls back to [`Self::Replan`].
+    ApprovedWithoutState(&'a PlanRecord),
 }
 
 impl<'a> PlanSource<'a> {
@@ -55,12 +55,12 @@ impl<'a> PlanSource<'a> {
         approved: Option<&'a PlanRecord>,
         saved: Option<&'a SavedPlan>,
         has_dynamic_secrets: bool,
-        lacks_state: bool,
+        is_state_missing: bool,
     ) -> Self {
         match (approved, saved) {
-            (Some(plan), _) if has_dynamic_secrets => Self::SameAs(plan),
-            (Some(plan), _) if lacks_state => Self::First(plan),
-            (Some(plan), _) => Self::Stored(plan),
+            (Some(plan), _) if has_dynamic_secrets => Self::Replan(plan),
+            (Some(plan), _) if is_state_missing => Self::ApprovedWithoutState(plan),
+            (Some(plan), _) => Self::Approved(plan),
             (None, Some(plan)) if !has_dynamic_secrets => Self::Saved(plan),
             (None, _) => Self::New,
         }
@@ -68,7 +68,7 @@ impl<'a> PlanSource<'a> {
 
     /// Whether the approval covers a new plan with these changes. Returns `None` if it cannot cover any new plan.
     pub fn covers(self, changes: &str) -> Option<bool> {
-        let (Self::SameAs(approved) | Self::First(approved)) = self else { return None };
+        let (Self::Replan(approved) | Self::ApprovedWithoutState(approved)) = self else { return None };
         let (Ok(approved), Ok(plan)) = (TerraformPlan::from_json(&approved.changes), TerraformPlan::from_json(changes))
         else {
             return Some(false);
@@ -85,25 +85,27 @@ pub enum Verdict {
     /// The plan waits, unless an approval [covers](PlanSource::covers) it.
     NeedsApproval,
     /// The plan differs from the one that the deployment showed, so the run stops.
-    NotAsShown,
+    DiffersFromPreview,
 }
 
 impl Verdict {
     /// Evaluates a plan from its text and the number of resources it destroys. `has_unexplained_changes` means that the
     /// revision's first plan in this location has changes that its inputs do not explain.
     pub fn evaluate(
-        start: &Start,
-        deploying: Option<DeploymentRunKind>,
+        start: &StartAttempt,
+        deployment: Option<DeploymentRunKind>,
         text: &str,
-        destroys: u64,
-        is_doubtful: bool,
+        destroy_count: u64,
+        has_unexplained_changes: bool,
     ) -> Self {
-        match deploying {
-            _ if is_doubtful || start.spec.run.review.approval.is_required(destroys) => Self::NeedsApproval,
-            Some(DeploymentRunKind::Apply(shown))
-                if !TerraformPlan::from_text(text).matches(shown.actions, Strictness::Actions) =>
+        match deployment {
+            _ if has_unexplained_changes || start.spec.run.review.approval.is_required(destroy_count) => {
+                Self::NeedsApproval
+            }
+            Some(DeploymentRunKind::Apply(preview))
+                if !TerraformPlan::from_text(text).matches(preview.actions, Strictness::Actions) =>
             {
-                Self::NotAsShown
+                Self::DiffersFromPreview
             }
             _ => Self::Apply,
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::definition::Fingerprint;
 use crate::revision::{DeploymentRunKind, RevisionId};
-use crate::task::{RunId, RunKind, Start, TaskName};
+use crate::task::{RunId, RunKind, StartAttempt, TaskName};
 
 /// Maximum total size of saved plans, in bytes. The oldest are evicted first.
 pub const SAVED_BYTES_MAX: usize = 64 << 20;
@@ -47,15 +47,15 @@ impl SavedPlans {
     /// other than an inspection of the same module uses the directory.
     pub fn begin(
         &mut self,
-        start: &Start,
+        start: &StartAttempt,
         module: Option<RevisionId>,
-        deploying: Option<DeploymentRunKind>,
+        deployment: Option<DeploymentRunKind>,
     ) -> Option<SavedPlan> {
-        let is_shown =
-            |plan: &SavedPlan| matches!(deploying, Some(DeploymentRunKind::Apply(shown)) if shown.run == plan.run);
-        let shown = self.0.iter().position(is_shown).and_then(|place| self.0.remove(place));
+        let is_previewed =
+            |plan: &SavedPlan| matches!(deployment, Some(DeploymentRunKind::Apply(preview)) if preview.run == plan.run);
+        let previewed_plan = self.0.iter().position(is_previewed).and_then(|index| self.0.remove(index));
         self.0.retain(|plan| plan.task != start.task || start.kind == RunKind::Inspect && plan.module == module);
-        shown
+        previewed_plan
     }
 }
 

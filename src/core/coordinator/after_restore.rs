@@ -25,27 +25,27 @@ impl AfterRestore {
         stored: BTreeMap<TaskName, Vec<Hold>>,
         state: &mut State,
     ) -> BTreeMap<TaskName, Vec<Hold>> {
-        let Some(point) = &mut self.0 else { return stored };
-        let Some(mut merged) = point.holds.take() else { return stored };
-        for (task, own) in stored {
+        let Some(restore_point) = &mut self.0 else { return stored };
+        let Some(mut merged) = restore_point.holds.take() else { return stored };
+        for (task, cluster_holds) in stored {
             let holds = merged.entry(task.clone()).or_default();
-            for hold in own.into_iter().filter(|hold| hold.reason.implies_stale_state()) {
+            for hold in cluster_holds.into_iter().filter(|hold| hold.reason.implies_stale_state()) {
                 if state.settings.rules.is_enabled(Rule::RestoreKeepsHolds) {
                     let since = hold.since_ms;
                     HoldChange::Place(hold).apply(holds, since);
                 }
             }
-            state.recorder.write([records::holds(&task, holds)]);
+            state.recorder.write([records::holds_entry(&task, holds)]);
         }
-        state.recorder.write([RESTORE_POINT.put("", point)]);
+        state.recorder.write([RESTORE_POINT.put("", restore_point)]);
         merged.retain(|_, holds| !holds.is_empty());
         merged
     }
 
     /// Whether a run started before the restore, in which case it is not repeated for its scheduled time.
     pub(super) fn started_before_restore(&self, run: &JournalEntry, state: &State) -> bool {
-        self.0.as_ref().is_some_and(|point| run.epoch < point.epoch)
-            && state.settings.rules.is_enabled(Rule::RestoreServesTicks)
+        self.0.as_ref().is_some_and(|restore_point| run.epoch < restore_point.epoch)
+            && state.settings.rules.is_enabled(Rule::RestoreSkipsMissedTicks)
     }
 
     /// Treats the scheduled runs before the restore as done, and discards the record of what earlier runs applied.
@@ -55,18 +55,19 @@ impl AfterRestore {
         journal: &Journal,
         state: &State,
     ) {
-        let Some(point) = &self.0 else { return };
+        let Some(restore_point) = &self.0 else { return };
         let rules = state.settings.rules;
         for (task, history) in histories {
-            if rules.is_enabled(Rule::RestoreServesTicks) {
+            if rules.is_enabled(Rule::RestoreSkipsMissedTicks) {
                 // This cluster may have started a run while the restore was being written.
-                let run = journal.0.get(task).filter(|run| run.epoch < point.epoch);
-                let begun = run.and_then(|run| run.begun.as_ref()).map(|begun| begun.at.div_euclid(1_000_000));
-                history.due_since = history.due_since.max(Some(point.at)).max(begun);
-                history.sync.tick.take_if(|tick| tick.time().timestamp() <= point.at);
+                let run = journal.0.get(task).filter(|run| run.epoch < restore_point.epoch);
+                let run_start =
+                    run.and_then(|run| run.start.as_ref()).map(|run_start| run_start.at.div_euclid(1_000_000));
+                history.due_since = history.due_since.max(Some(restore_point.at)).max(run_start);
+                history.sync.tick.take_if(|tick| tick.time().timestamp() <= restore_point.at);
             }
-            let has_run_since = history.events.front().is_some_and(|event| event.epoch >= point.epoch.0);
-            if !has_run_since && rules.is_enabled(Rule::RestoreEndsSkips) {
+            let has_run_since = history.events.front().is_some_and(|event| event.epoch >= restore_point.epoch.0);
+            if !has_run_since && rules.is_enabled(Rule::NoSkipAfterRestore) {
                 history.last_success.fingerprint = None;
                 history.last_success.desired = None;
             }

@@ -13,14 +13,18 @@ use super::state::State;
 use crate::definition::{Query, TaskSpec};
 use crate::records;
 use crate::records::applied::ResidualHistory;
-use crate::roster::Task;
-use crate::task::speculative::{is_speculative_name, task_of};
-use crate::task::{NewQueries, SavedHistory, Seen, SeenByQuery, Start, TaskName, seen};
+use crate::registry::Task;
+use crate::task::speculative::{base_task_name, is_speculative_name};
+use crate::task::{NewQueries, SavedHistory, SeenNames, SeenNamesByQuery, StartAttempt, TaskName, seen_names};
 
 /// Adds the separately stored parts to the histories that a new leader loaded, and notifies the sources of the service,
 /// node and key names to expect.
-pub(super) fn fail_over(remains: ResidualHistory, histories: &mut BTreeMap<TaskName, SavedHistory>, state: &mut State) {
-    remains.add_to(histories);
+pub(super) fn recover(
+    residual_history: ResidualHistory,
+    histories: &mut BTreeMap<TaskName, SavedHistory>,
+    state: &mut State,
+) {
+    residual_history.add_to(histories);
     for (task, SavedHistory { last_success, attempts, .. }) in &mut *histories {
         // A task that is missing from this leader's configuration leaves its guard baseline behind, like a removed
         // task.
@@ -33,22 +37,24 @@ pub(super) fn fail_over(remains: ResidualHistory, histories: &mut BTreeMap<TaskN
             state.recorder.write([records::applied::seen_names_entry(task, &attempts.latest.seen_names)]);
         }
     }
-    state.emit(Output::Expect(seen::merge(histories.values().map(|history| &history.attempts.latest.seen_names))));
+    state.emit(Output::ExpectNames(seen_names::merge(
+        histories.values().map(|history| &history.attempts.latest.seen_names),
+    )));
 }
 
 // Runs.
 
 /// Stores the service, node and key names in a starting attempt's inputs, if the attempt is an apply.
-pub(super) fn record_start(start: &Start, state: &mut State) {
+pub(super) fn record_start(start: &StartAttempt, state: &mut State) {
     if start.kind.applies() {
-        set_seen_input_names(&start.task, seen::names_in_inputs(&start.inputs), state);
+        set_seen_input_names(&start.task, seen_names::names_in_inputs(&start.inputs), state);
     }
 }
 
 /// Stores the inputs of an apply that has just succeeded, for the first run on another agent.
 pub(super) fn record_success(task: &TaskName, state: &mut State) {
     if let Some(history) = state.tasks.view().history(task) {
-        state.recorder.write(records::applied::full_inputs(task, history, &state.view.version));
+        state.recorder.write(records::applied::full_inputs_entry(task, history, &state.view.version));
     }
 }
 
@@ -59,10 +65,10 @@ pub(super) fn record_history(task: &TaskName, state: &mut State) {
     if !may_write(task, state) || history.count == 0 {
         return;
     }
-    let written = &mut state.term.entry(task).written_history;
-    state.recorder.write(records::history::entries(task, history, written, &state.view.version));
+    let written_history = &mut state.term.entry(task).written_history;
+    state.recorder.write(records::history::entries(task, history, written_history, &state.view.version));
     state.events.record_history(task, history);
-    if history.has_just_applied() {
+    if history.latest_run_applied() {
         set_inherited_baseline(task, None, state);
     }
 }
@@ -72,7 +78,7 @@ pub(super) fn record_sync(task: &TaskName, state: &mut State) {
     if may_write(task, state)
         && let Some(history) = state.tasks.view().history(task)
     {
-        state.recorder.write([records::applied::sync(task, history)]);
+        state.recorder.write([records::applied::sync_entry(task, history)]);
     }
 }
 
@@ -102,17 +108,17 @@ pub(super) fn forbid_skip(task: &TaskName, state: &mut State) {
 
 /// Discards the last successful run's inputs when a different module or different variables become current. Their runs
 /// may fail halfway, in which case a rollback legitimately deletes resources.
-pub(super) fn delete_inputs_if_module_changed(task: &TaskName, before: &Task, now: &Task, state: &mut State) {
-    let both = before.current().zip(now.current());
-    if both.is_some_and(|(was, is)| was.number != is.number && was.id() != is.id()) {
+pub(super) fn delete_inputs_if_module_changed(task: &TaskName, old_task: &Task, new_task: &Task, state: &mut State) {
+    let revisions = old_task.current().zip(new_task.current());
+    if revisions.is_some_and(|(old, new)| old.number != new.number && old.id() != new.id()) {
         state.recorder.write(records::applied::delete_full_inputs(task, &state.view.version));
     }
 }
 
 /// Clears the input names that a deleted task last saw. Also deletes its guard baseline if that may be the undecodable
 /// record.
-pub(super) fn forget_task(task: &TaskName, state: &mut State) {
-    set_seen_input_names(task, SeenByQuery::new(), state);
+pub(super) fn remove_task(task: &TaskName, state: &mut State) {
+    set_seen_input_names(task, SeenNamesByQuery::new(), state);
     if state.term.is_undecodable(task) && baseline(task, state).is_none() {
         state.recorder.write([records::applied::inherited_instances_entry(task, None)]);
     }
@@ -128,22 +134,22 @@ pub(super) fn keep_baseline(task: &TaskName, state: &mut State) {
 
 /// Deletes the guard baseline of a deleted Terraform state, or moves it to the task `successor`, which inherits the
 /// state.
-pub(super) fn transfer_baseline(previous: &TaskName, to: Option<&TaskName>, state: &mut State) {
+pub(super) fn transfer_baseline(previous: &TaskName, successor: Option<&TaskName>, state: &mut State) {
     let baseline = baseline(previous, state);
     if baseline.is_some() {
         state.recorder.write([records::applied::delete_instances(previous)]);
     }
-    state.tasks.histories().forget_instances(previous);
+    state.tasks.histories().clear_applied_instances(previous);
     set_inherited_baseline(previous, None, state);
-    if let Some(to) = to {
-        set_inherited_baseline(to, baseline, state);
+    if let Some(successor) = successor {
+        set_inherited_baseline(successor, baseline, state);
     }
 }
 
 /// Gives a possibly renamed task the guard baseline of its previous name. Called when an operator replaces the task's
 /// Terraform state, probably with the previous task's.
 pub(super) fn record_state_replaced(task: &TaskName, state: &mut State) {
-    let mut predecessors = state.term.rename(task).into_iter().flat_map(|rename| &rename.from);
+    let mut predecessors = state.term.rename(task).into_iter().flat_map(|rename| &rename.predecessors);
     if let Some(baseline) = predecessors.find_map(|previous| baseline(&previous.name, state)) {
         set_inherited_baseline(task, Some(baseline), state);
     }
@@ -160,7 +166,7 @@ fn baseline(task: &str, state: &State) -> Option<BTreeSet<u64>> {
 }
 
 fn inherited_baseline<'a>(task: &str, state: &'a State) -> Option<&'a BTreeSet<u64>> {
-    state.tasks.view().history_of_name(task)?.last_success.inherited_baseline.as_ref()
+    state.tasks.view().history_by_name(task)?.last_success.inherited_baseline.as_ref()
 }
 
 /// Replaces and stores the inherited guard baseline under a name.
@@ -190,8 +196,9 @@ fn new_queries_of<'a>(specs: &mut dyn Iterator<Item = &'a TaskSpec>, state: &'a 
     let has_run = |task: &str| tasks.history(task).is_some_and(|history| history.count > 0);
     // The placeholder task of a speculative plan has no history, so it says nothing about the queries of an existing
     // task.
-    let specs = specs.filter(|spec| !(is_speculative_name(&spec.name) && state.registry.has(task_of(&spec.name))));
-    seen::new_queries(specs.map(|spec| (spec, seen_input_names(&spec.name, state), has_run(&spec.name))))
+    let specs =
+        specs.filter(|spec| !(is_speculative_name(&spec.name) && state.registry.has(base_task_name(&spec.name))));
+    seen_names::new_queries(specs.map(|spec| (spec, seen_input_names(&spec.name, state), has_run(&spec.name))))
 }
 
 /// Records that this task, and every other task that uses these queries, expects no particular names in their results.
@@ -200,10 +207,10 @@ pub(super) fn clear_expected_names(task: &TaskName, queries: &[Query], state: &m
         let mut names = seen_input_names(&name, state).to_vec();
         if name == *task {
             names.retain(|(query, _)| !queries.contains(query));
-            names.extend(queries.iter().map(|query| (query.clone(), Seen::default())));
+            names.extend(queries.iter().map(|query| (query.clone(), SeenNames::default())));
         } else {
             for (_, seen) in names.iter_mut().filter(|(query, _)| queries.contains(query)) {
-                *seen = Seen::default();
+                *seen = SeenNames::default();
             }
         }
         set_seen_input_names(&name, names, state);
@@ -211,12 +218,12 @@ pub(super) fn clear_expected_names(task: &TaskName, queries: &[Query], state: &m
 }
 
 /// Returns the service, node and key names in the inputs of a task's latest attempt.
-fn seen_input_names<'a>(task: &str, state: &'a State) -> &'a [(Query, Seen)] {
-    state.tasks.view().history_of_name(task).map_or(&[], |history| &history.attempts.latest.seen_names)
+fn seen_input_names<'a>(task: &str, state: &'a State) -> &'a [(Query, SeenNames)] {
+    state.tasks.view().history_by_name(task).map_or(&[], |history| &history.attempts.latest.seen_names)
 }
 
 /// Replaces and stores the service, node and key names that a task's latest attempt saw.
-fn set_seen_input_names(task: &TaskName, names: SeenByQuery, state: &mut State) {
+fn set_seen_input_names(task: &TaskName, names: SeenNamesByQuery, state: &mut State) {
     if seen_input_names(task, state) != names {
         state.recorder.write([records::applied::seen_names_entry(task, &names)]);
         state.tasks.histories().set_seen_input_names(task, names);

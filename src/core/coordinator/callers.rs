@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::{Context, delete_task_records};
+use super::deployment_queue::QueuedRequest;
 use super::deployments::DeploymentStep;
-use super::manual::Manual;
+use super::manual::ManualRequest;
 use super::state::State;
-use super::turns::QueuedRequest;
 use super::{CallId, ChangeError, ChangeResponse, DeployOutcome, Deployment, OneOffResult, Output, deployments};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
-use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
-use crate::roster::Submission;
+use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
+use crate::registry::Submission;
 use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName};
 
 /// The maximum number of retries for an inspection whose executor rejects it or is lost.
-const REPEATS_MAX: u8 = 8;
+const MAX_INSPECTION_RETRIES: u8 = 8;
 
 /// The state of a request after its first step.
 pub(super) enum RequestProgress {
@@ -45,11 +45,11 @@ pub(super) enum OneOffPurpose {
     /// Performs a step of a deployment, rollback or upgrade.
     Deploy(DeploymentStep),
     /// Validates or applies a task before creating it.
-    Create { by: Caller, applies: bool },
+    Create { caller: Caller, applies: bool },
     /// Validates a task before enabling it.
     Enable(Caller),
     /// Runs a manual Terraform command or a destroy.
-    Manual(Manual),
+    Manual(ManualRequest),
 }
 
 /// A one-off run for one caller.
@@ -98,9 +98,9 @@ impl OneOffRun {
         if self.is_outdated {
             return None;
         }
-        let (spec, left) = self.retries.as_mut()?;
-        *left = left.checked_sub(1)?;
-        state.tasks.begin_one_off_in(self.task.clone(), spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
+        let (spec, retries_left) = self.retries.as_mut()?;
+        *retries_left = retries_left.checked_sub(1)?;
+        state.tasks.begin_one_off_as(self.task.clone(), spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
     }
 
     /// Whether the run may change resources or Terraform state. If so, clients must not retry the request
@@ -120,7 +120,7 @@ impl Callers {
     }
 
     /// Returns the task or speculative plan name of the one-off run that this caller is waiting for.
-    pub(super) fn slot_of(&self, caller: CallId) -> Option<&TaskName> {
+    pub(super) fn one_off_task_name(&self, caller: CallId) -> Option<&TaskName> {
         self.one_off_runs.values().find(|(id, _)| *id == caller).map(|(_, one_off)| &one_off.task)
     }
 
@@ -151,13 +151,13 @@ impl Callers {
     }
 
     /// Notifies all callers that leadership was lost, and whether their request may have taken effect.
-    pub(super) fn end(self, state: &mut State) {
-        let trials = self.one_off_runs.into_values().map(|(caller, one_off)| (caller, one_off.has_effects()));
+    pub(super) fn fail_all(self, state: &mut State) {
+        let one_off_callers = self.one_off_runs.into_values().map(|(caller, one_off)| (caller, one_off.has_effects()));
         let waiters = self.waiters.into_values().map(|waiter| (waiter.caller, true));
         let queued = self.queued.into_iter().map(|queued| (queued.caller, false));
-        for (caller, has_effects) in trials.chain(waiters).chain(queued) {
-            let error = if has_effects { ChangeError::Lost } else { ChangeError::NotLeader };
-            state.emit(Output::Answer(caller, Err(error)));
+        for (caller, has_effects) in one_off_callers.chain(waiters).chain(queued) {
+            let error = if has_effects { ChangeError::LeadershipLost } else { ChangeError::NotLeader };
+            state.emit(Output::Response(caller, Err(error)));
         }
     }
 }
@@ -190,27 +190,35 @@ pub(super) fn start_one_off(
 
 /// Starts a one-off run under this task or speculative plan name, which must have no run from a previous leader.
 pub(super) fn start_one_off_in(
-    slot: TaskName,
+    task_name: TaskName,
     spec: TaskSpec,
     submission: Option<Submission>,
     purpose: OneOffPurpose,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
-    let (kind, by) = match &purpose {
-        OneOffPurpose::Create { by, applies: true } => (RunKind::FirstApply, Some(by.to_stored())),
-        OneOffPurpose::Create { by, .. } | OneOffPurpose::Enable(by) => (RunKind::Prepare, Some(by.to_stored())),
+    let (kind, requested_by) = match &purpose {
+        OneOffPurpose::Create { caller, applies: true } => (RunKind::FirstApply, Some(caller.to_stored())),
+        OneOffPurpose::Create { caller, .. } | OneOffPurpose::Enable(caller) => {
+            (RunKind::Prepare, Some(caller.to_stored()))
+        }
         OneOffPurpose::Deploy(DeploymentStep::Validate(_)) => (RunKind::Prepare, None),
         _ => (RunKind::Inspect, None),
     };
-    let mut one_off = OneOffRun::new(slot.clone(), purpose, submission);
-    one_off.retries = (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), REPEATS_MAX));
-    let run = cx.state.tasks.begin_one_off_in(slot, spec, kind, by, cx.state.time.moment())?;
+    let mut one_off = OneOffRun::new(task_name.clone(), purpose, submission);
+    one_off.retries =
+        (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), MAX_INSPECTION_RETRIES));
+    let run = cx.state.tasks.begin_one_off_as(task_name, spec, kind, requested_by, cx.state.time.moment())?;
     cx.state.update_watches();
     Ok(RequestProgress::AwaitingOneOff(run, one_off))
 }
 
 /// Resumes the request whose one-off run finished.
-pub(super) fn handle_one_off_finished(run: RunId, outcome: Outcome, found: Option<OneOffResult>, cx: &mut Context<'_>) {
+pub(super) fn handle_one_off_finished(
+    run: RunId,
+    outcome: Outcome,
+    run_result: Option<OneOffResult>,
+    cx: &mut Context<'_>,
+) {
     let Some((caller, mut one_off)) = cx.state.term.callers.one_off_runs.remove(&run) else { return };
     if matches!(outcome, Outcome::Interrupted(_))
         && let Some(run) = one_off.retry_inspection(cx.state)
@@ -219,32 +227,34 @@ pub(super) fn handle_one_off_finished(run: RunId, outcome: Outcome, found: Optio
     }
     let has_effects = one_off.has_effects();
     let OneOffRun { task, purpose, submission, is_outdated, .. } = one_off;
-    let ended = ChangeError::check_outcome(outcome.clone());
+    let run_status = ChangeError::check_outcome(outcome.clone());
     let submission = submission.ok_or_else(|| ChangeError::Unknown(task.clone()));
     let result = match purpose {
         OneOffPurpose::Manual(manual) => {
-            let result = manual.end(&task, outcome, found, is_outdated, cx);
+            let result = manual.handle_result(&task, outcome, run_result, is_outdated, cx);
             return cx.state.respond(caller, result.map(|result| ChangeResponse::Manual(run, result)));
         }
         OneOffPurpose::Deploy(step) => {
             clean_up_one_off(&task, cx);
             cx.state.recorder.end_decision();
-            let plan = ended.map(|()| found.into());
+            let plan = run_status.map(|()| run_result.into());
             let progress = submission.and_then(|it| deployments::finish_step(step, run, it, plan, cx));
             respond_or_wait(caller, progress, cx.state);
             // Start the task's own run first. Otherwise the next queued deployment would replace this one before it is
             // applied.
             return cx.state.tasks.process_changes(cx.state.time.moment());
         }
-        OneOffPurpose::ShowPlan | OneOffPurpose::InspectNewest => ended.map(|()| ChangeResponse::Plan(found.into())),
-        OneOffPurpose::Create { .. } => {
-            ended.and(submission).and_then(|it| cx.create(&it)).map(|()| ChangeResponse::Done)
+        OneOffPurpose::ShowPlan | OneOffPurpose::InspectNewest => {
+            run_status.map(|()| ChangeResponse::Plan(run_result.into()))
         }
-        OneOffPurpose::Enable(_) if is_outdated => ended.and(Err(ChangeError::Conflict(format!(
+        OneOffPurpose::Create { .. } => {
+            run_status.and(submission).and_then(|it| cx.create(&it)).map(|()| ChangeResponse::Done)
+        }
+        OneOffPurpose::Enable(_) if is_outdated => run_status.and(Err(ChangeError::Conflict(format!(
             "task '{task}' was not enabled because it changed during the inspection: try again"
         )))),
-        OneOffPurpose::Enable(by) => {
-            ended.and_then(|()| cx.set_enabled(&task, true, &by)).map(|()| ChangeResponse::Done)
+        OneOffPurpose::Enable(requester) => {
+            run_status.and_then(|()| cx.set_enabled(&task, true, &requester)).map(|()| ChangeResponse::Done)
         }
     };
     clean_up_one_off(&task, cx);
@@ -268,31 +278,31 @@ fn clean_up_one_off(task: &TaskName, cx: &mut Context<'_>) {
 }
 
 /// Stores the request for the run with this ticket.
-pub(super) fn store_request(task: &TaskName, ticket: u64, by: &Caller, cx: &mut Context<'_>) {
+pub(super) fn store_request(task: &TaskName, ticket: u64, caller: &Caller, cx: &mut Context<'_>) {
     let state = &mut *cx.state;
-    let by = Some(by.to_stored());
-    state.term.entry(task).requests.insert(ticket);
-    state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
+    let requested_by = Some(caller.to_stored());
+    state.term.entry(task).request_tickets.insert(ticket);
+    state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, requested_by })]);
     state
         .recorder
-        .write(state.tasks.view().accepted_loss(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
+        .write(state.tasks.view().accepted_loss(task).map(|loss| ACCEPTED_LOSS.put(task, &(ticket, loss.clone()))));
     cx.apply_force(task, ticket);
 }
 
 /// Completes the request with this ticket and responds to its caller. The run has finished or will never start.
 pub(super) fn complete_run_request(ticket: u64, task: &TaskName, error: Option<String>, state: &mut State) {
-    if state.term.get_mut(task).is_some_and(|it| it.requests.remove(&ticket) && it.requests.is_empty()) {
+    if state.term.get_mut(task).is_some_and(|it| it.request_tickets.remove(&ticket) && it.request_tickets.is_empty()) {
         state.recorder.write([RUN_REQUEST.delete(task)]);
     }
     let Some(waiter) = state.term.callers.waiters.remove(&ticket) else { return };
     let rejected = rejected_revision(task, state)
-        .filter(|number| waiter.deployment.as_ref().is_none_or(|it| it.to.number == *number));
+        .filter(|number| waiter.deployment.as_ref().is_none_or(|it| it.new_revision.number == *number));
     let rejection = rejected.map(|number| {
         format!("revision {number} was rejected, so the run used an earlier one: quorate task history {task}")
     });
     let outcome = match error.or(rejection) {
-        Some(why) => DeployOutcome::Failed(why),
-        None if state.term.plan(task).is_some() => DeployOutcome::AwaitsApproval,
+        Some(reason) => DeployOutcome::Failed(reason),
+        None if state.term.plan(task).is_some() => DeployOutcome::NeedsApproval,
         None => DeployOutcome::Applied,
     };
     waiter.respond(outcome, state);
@@ -307,19 +317,19 @@ pub(super) fn rejected_revision(task: &TaskName, state: &State) -> Option<u64> {
 /// `number`.
 pub(super) fn respond_superseded(tickets: &[u64], number: u64, state: &mut State) {
     let is_superseded = |ticket: &u64, waiter: &mut Waiter| {
-        tickets.contains(ticket) && waiter.deployment.as_ref().is_some_and(|it| it.to.number < number)
+        tickets.contains(ticket) && waiter.deployment.as_ref().is_some_and(|it| it.new_revision.number < number)
     };
     let superseded: Vec<_> = state.term.callers.waiters.extract_if(.., is_superseded).collect();
     for (_, waiter) in superseded {
-        waiter.respond(DeployOutcome::Replaced(number), state);
+        waiter.respond(DeployOutcome::Superseded(number), state);
     }
 }
 
 /// Responds to the callers whose run is blocked by a long-lived obstacle. The run requests remain pending.
 pub(super) fn respond_blocked(state: &mut State) {
     for (ticket, waiter) in std::mem::take(&mut state.term.callers.waiters) {
-        if let Some(why) = waiter.blocked_reason(state) {
-            waiter.respond(DeployOutcome::Blocked(why), state);
+        if let Some(reason) = waiter.blocked_reason(state) {
+            waiter.respond(DeployOutcome::Blocked(reason), state);
         } else {
             state.term.callers.waiters.insert(ticket, waiter);
         }
@@ -333,7 +343,7 @@ impl Waiter {
         if obstacle.is_some() || self.deployment.is_none() {
             return obstacle;
         }
-        state.tasks.view().why_stalled(&self.task)
+        state.tasks.view().stall_reason(&self.task)
     }
 
     /// Responds to the caller with the run's outcome.
@@ -343,9 +353,11 @@ impl Waiter {
                 deployments::drop_confirmed(&self.task, deployment.id, state);
                 Ok(ChangeResponse::Deployment(Deployment { outcome, ..deployment }))
             }
-            (None, DeployOutcome::Failed(why)) => Err(ChangeError::Failed(format!("Unable to run the task: {why}"))),
-            (None, DeployOutcome::Blocked(why)) => {
-                Err(ChangeError::Conflict(format!("the requested run is waiting: {why}")))
+            (None, DeployOutcome::Failed(reason)) => {
+                Err(ChangeError::Failed(format!("Unable to run the task: {reason}")))
+            }
+            (None, DeployOutcome::Blocked(reason)) => {
+                Err(ChangeError::Conflict(format!("the requested run is waiting: {reason}")))
             }
             (None, _) => Ok(ChangeResponse::Done),
         };

@@ -11,12 +11,12 @@ use super::{ChangeError, ChangeResponse, Plan, Request, RunMode, definitions, de
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
-use crate::roster::Source;
+use crate::registry::Source;
 use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName};
 
 /// Performs the first step of a request on the leader. On error, nothing is changed.
-pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
     use RequestProgress::{Changed, Unchanged};
     let done = |()| Changed(ChangeResponse::Done);
     let request = if cx.force { request } else { super::rollout::postpone_first_run(request, cx.state) };
@@ -24,50 +24,59 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<RequestPro
     match request {
         Request::Forced(request) => {
             cx.force = true;
-            serve(*request, cx)
+            handle_request(*request, cx)
         }
-        Request::Pause { by, reason, duration } => PauseState::pause(&by, reason, duration, cx.state)
+        Request::Pause { caller, reason, duration } => PauseState::pause(&caller, reason, duration, cx.state)
             .map(|()| Changed(ChangeResponse::Pause(cx.state.term.pause.current().cloned()))),
-        Request::Resume { by } => Ok(Changed(ChangeResponse::Pause(PauseState::resume(&by.to_stored(), cx.state)))),
-        Request::Create { by, spec, run } => create(*spec, run, by, cx),
-        Request::Delete { by, task } => cx.delete(&task, &by).map(done),
-        Request::SetEnabled { by, task, enabled, run } => set_enabled(task, enabled, run, by, cx),
-        Request::Run { by, task } => {
-            let ticket = request_run(&task, &by, cx)?;
+        Request::Resume { caller } => {
+            Ok(Changed(ChangeResponse::Pause(PauseState::resume(&caller.to_stored(), cx.state))))
+        }
+        Request::Create { caller, spec, run } => create(*spec, run, caller, cx),
+        Request::Delete { caller, task } => cx.delete(&task, &caller).map(done),
+        Request::SetEnabled { caller, task, enabled, run } => set_enabled(task, enabled, run, caller, cx),
+        Request::Run { caller, task } => {
+            let ticket = request_run(&task, &caller, cx)?;
             retry_rejected(&task, cx);
             Ok(Changed(ChangeResponse::Ticket(ticket)))
         }
-        Request::Manual { by, task, run } => manual::begin(task, run, by, cx),
+        Request::Manual { caller, task, run } => manual::begin(task, run, caller, cx),
         Request::ReplaceState { task } => {
             super::plans::record_state_replaced(&task, cx.state);
             super::applied::record_state_replaced(&task, cx.state);
             Ok(Changed(ChangeResponse::Done))
         }
-        Request::StateGone { task, to } => {
+        Request::StateRemoved { task, to } => {
             super::renames::record_state_deleted(&task, to.as_ref(), cx);
             Ok(Changed(ChangeResponse::Done))
         }
-        Request::Cancel { by, task, force } => Ok(Changed(ChangeResponse::Cancelled(cx.cancel(&task, by, force)?))),
-        Request::Decide { by, task, plan, approved } => {
-            let decided = cx.decide_plan(&task, plan, approved, &by)?;
-            Ok(Changed(ChangeResponse::Decided(decided, if approved { request_run(&task, &by, cx)? } else { None })))
+        Request::Cancel { caller, task, force } => {
+            Ok(Changed(ChangeResponse::Cancelled(cx.cancel(&task, caller, force)?)))
         }
-        Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
+        Request::DecidePlan { caller, task, plan, approved } => {
+            let decided_plan = cx.decide_plan(&task, plan, approved, &caller)?;
+            Ok(Changed(ChangeResponse::PlanDecided(
+                decided_plan,
+                if approved { request_run(&task, &caller, cx)? } else { None },
+            )))
+        }
+        Request::Drain { caller, member, drained } => cx.drain(&member, drained, &caller).map(done),
         Request::Inspect { task } => inspect(&task, cx),
-        Request::PlanRevision { by, task, source, options } => deployments::plan(&task, source, &options, by, cx),
-        Request::SubmitRevision { by, task, planned } => deployments::confirm(&task, planned, by, cx),
+        Request::PlanRevision { caller, task, source, options } => {
+            deployments::plan(&task, source, &options, caller, cx)
+        }
+        Request::SubmitRevision { caller, task, plan_id } => deployments::confirm(&task, plan_id, caller, cx),
         Request::ChangeHolds { task, changes } => {
             cx.state.check_decodable(&task)?;
             for change in &changes {
                 cx.state.change_holds(&task, change);
             }
-            Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().why_held(&task))))
+            Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().hold_message(&task))))
         }
-        Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
+        Request::AcceptHidden { caller, task } => cx.accept_hidden(&task, &caller).map(done),
         Request::ShowOutputs { task } => {
             Ok(Unchanged(ChangeResponse::Outputs(super::rollout::outputs(&cx.task(&task)?, cx.state)?)))
         }
-        Request::Wait(question) => Ok(Unchanged(super::rollout::query_wait(&question, cx.state))),
+        Request::Wait(query) => Ok(Unchanged(super::rollout::query_wait(&query, cx.state))),
         Request::Locate(name, roles) => {
             Ok(Unchanged(ChangeResponse::Locations(cx.state.tasks.waits().locate(&name, &roles))))
         }
@@ -79,14 +88,15 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<RequestPro
 }
 
 /// Creates a task, or starts the one-off run that must succeed first.
-fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
-    cx.check_new(&spec)?;
-    let source = Source::Sent { spec: spec.clone().into(), module: None };
-    let submission = cx.state.registry.plan(&spec.name, source, by.to_stored(), &definitions::leader(cx.state))?;
+fn create(spec: TaskSpec, run: RunMode, caller: Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+    cx.check_can_create(&spec)?;
+    let source = Source::Uploaded { spec: spec.clone().into(), module: None };
+    let submission =
+        cx.state.registry.plan(&spec.name, source, caller.to_stored(), &definitions::leader_info(cx.state))?;
     let purpose = match run {
         RunMode::Inspect => OneOffPurpose::ShowPlan,
-        RunMode::Now if spec.enabled => OneOffPurpose::Create { by, applies: true },
-        _ if spec.module().is_some() => OneOffPurpose::Create { by, applies: false },
+        RunMode::Now if spec.enabled => OneOffPurpose::Create { caller, applies: true },
+        _ if spec.module().is_some() => OneOffPurpose::Create { caller, applies: false },
         // A one-off run is using this name for another definition, or its process has not exited yet.
         _ if cx.state.tasks.view().spec(&spec.name).is_some() => return Err(TaskError::Active(spec.name).into()),
         _ => return cx.create(&submission).map(|()| RequestProgress::Changed(ChangeResponse::Done)),
@@ -99,18 +109,18 @@ fn set_enabled(
     task: TaskName,
     enabled: bool,
     run: RunMode,
-    by: Caller,
+    caller: Caller,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
-    let before = cx.task(&task)?;
-    let was_enabled = before.enabled;
-    let needs_check = enabled && !was_enabled && before.module().is_some();
-    let spec = TaskSpec { enabled, ..before };
+    let current_spec = cx.task(&task)?;
+    let was_enabled = current_spec.enabled;
+    let needs_validation = enabled && !was_enabled && current_spec.module().is_some();
+    let spec = TaskSpec { enabled, ..current_spec };
     match run {
         RunMode::Inspect if !enabled => return Ok(RequestProgress::Unchanged(ChangeResponse::Plan(Plan::default()))),
         RunMode::Inspect if was_enabled => return inspect(&task, cx),
         RunMode::Inspect => return start_one_off(spec, None, OneOffPurpose::ShowPlan, cx),
-        RunMode::Later if needs_check => return start_one_off(spec, None, OneOffPurpose::Enable(by), cx),
+        RunMode::Later if needs_validation => return start_one_off(spec, None, OneOffPurpose::Enable(caller), cx),
         // The response would wait for a run that may hang.
         RunMode::Now if enabled && cx.state.tasks.view().has_regular_run(&task) => {
             return Err(TaskError::Active(task).into());
@@ -118,11 +128,12 @@ fn set_enabled(
         RunMode::Now if enabled && cx.leadership.is_transferring() => return Err(ChangeError::NotLeader),
         RunMode::Now | RunMode::Later => {}
     }
-    cx.set_enabled(&task, enabled, &by)?;
+    cx.set_enabled(&task, enabled, &caller)?;
     if run == RunMode::Later || !enabled {
         return Ok(RequestProgress::Changed(ChangeResponse::Done));
     }
-    let ticket = cx.state.tasks.requests().trigger_confirmed(&task, Some(by.to_stored()), cx.state.time.moment())?;
+    let ticket =
+        cx.state.tasks.requests().trigger_confirmed(&task, Some(caller.to_stored()), cx.state.time.moment())?;
     cx.apply_force(&task, ticket);
     if was_enabled {
         retry_rejected(&task, cx);
@@ -137,7 +148,10 @@ fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<RequestProgress, Cha
         && let Some(rejection) = &rejected.rejection
     {
         if !rejected.needs_validation() {
-            return Err(ChangeError::Failed(format!("revision {} was rejected: {}", rejected.number, rejection.why)));
+            return Err(ChangeError::Failed(format!(
+                "revision {} was rejected: {}",
+                rejected.number, rejection.reason
+            )));
         }
         spec = cx.state.registry.spec_of(rejected);
     }
@@ -148,17 +162,17 @@ fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<RequestProgress, Cha
 fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
     let has_approved_plan = cx.state.term.plan(task).is_some_and(|plan| plan.is_approved());
     if rejected_revision(task, cx.state).is_some() && !has_approved_plan {
-        cx.state.registry.retry(task, &definitions::leader(cx.state));
+        cx.state.registry.retry(task, &definitions::leader_info(cx.state));
         definitions::apply_registry_changes(Some(task), cx.runs, cx.recovery, cx.state);
     }
 }
 
 /// Requests a run and persists the request. Returns the ticket if the cluster version supports recording tickets in
 /// runs.
-fn request_run(task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
+fn request_run(task: &TaskName, caller: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
     cx.task(task)?;
-    let ticket = cx.state.tasks.requests().trigger(task, Some(by.to_stored()), cx.state.time.moment())?;
-    store_request(task, ticket, by, cx);
+    let ticket = cx.state.tasks.requests().trigger(task, Some(caller.to_stored()), cx.state.time.moment())?;
+    store_request(task, ticket, caller, cx);
     Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
 }
 
@@ -182,7 +196,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
         Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. } => {
             state.registry.task(task).map_or(Ok(()), |spec| check_enabled(spec, force))
         }
-        Request::Decide { task, approved: true, .. } => admit_decision(task, state),
+        Request::DecidePlan { task, approved: true, .. } => admit_decision(task, state),
         _ => Ok(()),
     }
 }
@@ -190,6 +204,6 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
 /// Admits an operator decision that a task is waiting for. A pause or closed window only delays the run, and does not
 /// reject the decision.
 fn admit_decision(task: &TaskName, state: &State) -> Result<(), ChangeError> {
-    let as_if_forced = state.settings.rules.is_enabled(Rule::DecisionsAreAdmitted);
-    state.registry.task(task).map_or(Ok(()), |spec| state.admit(&spec, RunKind::Apply, as_if_forced))
+    let force = state.settings.rules.is_enabled(Rule::SuggestedCommandsAreAllowed);
+    state.registry.task(task).map_or(Ok(()), |spec| state.admit(&spec, RunKind::Apply, force))
 }

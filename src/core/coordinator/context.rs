@@ -10,18 +10,18 @@ use super::recorder::DeferredAction;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{CancelledReport, ChangeError, InputsView, LeadershipState, Output, definitions, plans};
+use super::{CancellationReport, ChangeError, InputsView, LeadershipState, Output, definitions, plans};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::records::plans::{ApprovalDecision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
-use crate::roster::Submission;
+use crate::registry::Submission;
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, TaskError, TaskName, Trigger, speculative};
+use crate::task::{RunId, SeenNames, TaskError, TaskName, Trigger, speculative};
 
 /// The API rejects new tasks beyond this count, to bound the store's size. Each task has up to 20 registers besides its
 /// logs and Terraform state.
-const TASKS_MAX: usize = 20_000;
+const MAX_TASKS: usize = 20_000;
 
 /// The parts of the coordinator that a request reads and modifies. A method that returns an error changes nothing.
 pub(super) struct Context<'a> {
@@ -35,12 +35,12 @@ pub(super) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(super) fn new(
-        tenure: &'a LeadershipState,
+        leadership: &'a LeadershipState,
         recovery: &'a Recovery,
         runs: &'a mut Runs,
         state: &'a mut State,
     ) -> Self {
-        Self { leadership: tenure, recovery, runs, state, force: false }
+        Self { leadership, recovery, runs, state, force: false }
     }
 
     /// Returns a task's definition. Fails if the task is unknown or cannot be modified.
@@ -57,18 +57,18 @@ impl<'a> Context<'a> {
     }
 
     /// Checks that this task may be created.
-    pub(super) fn check_new(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+    pub(super) fn check_can_create(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
         state.check_decodable(&spec.name)?;
         state.check_storable(spec)?;
         super::rollout::check_definition(spec, state)?;
-        if state.tasks.view().being_removed().any(|removed| removed.name == spec.name) {
+        if state.tasks.view().removed_specs().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
         state.registry.check_name_available(&spec.name)?;
-        if state.tasks.view().all_specs().len() >= TASKS_MAX {
+        if state.tasks.view().all_specs().len() >= MAX_TASKS {
             return Err(ChangeError::Conflict(format!(
-                "the limit of {TASKS_MAX} tasks has been reached: delete some tasks first"
+                "the limit of {MAX_TASKS} tasks has been reached: delete some tasks first"
             )));
         }
         self.check_providers(spec)
@@ -77,11 +77,11 @@ impl<'a> Context<'a> {
     /// Checks that the task does not share an `auto_commit` provider with another task.
     pub(super) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
-        if state.settings.committing_providers.is_empty() {
+        if state.settings.auto_commit_providers.is_empty() {
             return Ok(());
         }
         let mut others = state.tasks.view().all_specs().filter(|other| !speculative::is_speculative_name(&other.name));
-        let conflict = others.find_map(|other| state.shared_provider([other, spec]));
+        let conflict = others.find_map(|other| state.provider_conflict([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 
@@ -96,12 +96,12 @@ impl<'a> Context<'a> {
 
     /// Creates a task. It may already exist as a hidden placeholder for its validation or first run.
     pub(super) fn create(&mut self, submission: &Submission) -> Result<(), ChangeError> {
-        let at = self.state.time.moment();
+        let now = self.state.time.moment();
         let spec = submission.spec.clone();
         let task = spec.name.clone();
-        self.check_new(&spec)?;
-        self.state.reconciler(&definitions::leader(self.state)).submit(submission)?;
-        info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
+        self.check_can_create(&spec)?;
+        self.state.reconciler(&definitions::leader_info(self.state)).submit(submission)?;
+        info!(task = task.as_str(), by = submission.revision.author, "task created through the API");
         definitions::store(&task, self.state);
         if self.state.tasks.view().is_provisional(&task) {
             self.state.tasks.definitions().confirm_creation(&task);
@@ -110,31 +110,31 @@ impl<'a> Context<'a> {
             super::applied::record_history(&task, self.state);
         } else {
             let queries = spec.queries().into_iter().collect_set();
-            self.state.tasks.definitions().add(spec, at);
+            self.state.tasks.definitions().add(spec, now);
             wait_for_previous_run(&task, self.recovery, self.state);
-            self.state.emit(Output::WatchAlso(queries));
+            self.state.emit(Output::AddWatches(queries));
         }
         super::desired::record_created(&task, self.state);
-        self.state.events.record_holds(&task, &[], self.state.tasks.view().holds_of(&task));
-        self.catch_up_later(&task);
+        self.state.events.record_holds(&task, &[], self.state.tasks.view().task_holds(&task));
+        self.trigger_if_deferred(&task);
         Ok(())
     }
 
     /// Deletes a task and its records. A running process is allowed to finish.
-    pub(super) fn delete(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn delete(&mut self, task: &TaskName, caller: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
         super::rollout::check_removal(task, self.state)?;
-        match self.state.registry.delete(task, by.to_stored(), time.wall.timestamp()) {
+        match self.state.registry.delete(task, caller.to_stored(), time.wall.timestamp()) {
             Ok(()) => {
                 self.state.begin_removal(task);
                 self.state.tasks.definitions().remove(task, time.moment());
                 self.state.update_watches();
             }
             Err(_) if self.state.term.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
-            Err(_) if self.state.tasks.view().being_removed().any(|removed| removed.name == *task) => return Ok(()),
+            Err(_) if self.state.tasks.view().removed_specs().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
-        info!(task = task.as_str(), by = by.to_stored(), "task deleted through the API");
+        info!(task = task.as_str(), by = caller.to_stored(), "task deleted through the API");
         self.state.term.callers.mark_stale(task);
         delete_task_records(task, self.runs, self.recovery, self.state);
         definitions::store(task, self.state);
@@ -142,32 +142,32 @@ impl<'a> Context<'a> {
     }
 
     /// Enables or disables a task, and persists the change.
-    pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, caller: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
-        let is_new = enabled && state.registry.task(task).is_some_and(|before| !before.enabled);
+        let is_newly_enabled = enabled && state.registry.task(task).is_some_and(|spec| !spec.enabled);
         state.tasks.definitions().set_enabled(task, enabled, state.time.moment())?;
-        state.registry.set_enabled(task, enabled, by.to_stored(), state.time.wall.timestamp());
+        state.registry.set_enabled(task, enabled, caller.to_stored(), state.time.wall.timestamp());
         definitions::store(task, state);
         state.term.callers.mark_stale(task);
-        if is_new {
-            self.catch_up_later(task);
+        if is_newly_enabled {
+            self.trigger_if_deferred(task);
         }
         Ok(())
     }
 
     /// Triggers a task that is created or enabled during a pause or outside its window, so that it runs later if
     /// needed.
-    fn catch_up_later(&mut self, task: &TaskName) {
-        let is_closed =
+    fn trigger_if_deferred(&mut self, task: &TaskName) {
+        let is_window_closed =
             self.state.tasks.view().spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
-        if self.state.term.pause.current().is_some() || is_closed && !self.force {
-            self.state.expect_edited_state(task);
+        if self.state.term.pause.current().is_some() || is_window_closed && !self.force {
+            self.state.assume_state_edited(task);
             self.state.trigger_changed(&[task]);
         }
     }
 
     /// Accepts incomplete query results for a task, after permissions were deliberately removed from the Consul token.
-    pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn accept_hidden(&mut self, task: &TaskName, caller: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
         queries.retain(|query| self.state.tasks.view().is_result_withheld(query));
         if queries.is_empty() {
@@ -176,45 +176,64 @@ impl<'a> Context<'a> {
                  is nothing to accept"
             )));
         }
-        info!(task = task.as_str(), by = by.to_stored(), "resuming task without the data that Consul filters out");
+        info!(task = task.as_str(), by = caller.to_stored(), "resuming task without the data that Consul filters out");
         super::applied::clear_expected_names(task, &queries, self.state);
-        let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect_map();
-        self.state.recorder.defer(DeferredAction::Output(Output::Expect(nothing)));
+        let empty_expectations = queries.into_iter().map(|query| (query, SeenNames::default())).collect_map();
+        self.state.recorder.defer(DeferredAction::Output(Output::ExpectNames(empty_expectations)));
         Ok(())
     }
 
     /// Cancels a task's run immediately, and persists the cancellation so that no later leader restarts the run.
-    pub(super) fn cancel(&mut self, task: &TaskName, by: Caller, force: bool) -> Result<CancelledReport, ChangeError> {
+    pub(super) fn cancel(
+        &mut self,
+        task: &TaskName,
+        caller: Caller,
+        force: bool,
+    ) -> Result<CancellationReport, ChangeError> {
         let state = &mut *self.state;
-        let text = format!("canceled by {by}");
+        let message = format!("canceled by {caller}");
         let grace = force.then_some(Duration::ZERO);
-        let slot = super::speculation::slot_to_cancel(task, state);
+        let target_task = super::speculation::cancel_target(task, state);
         // The next leader does not repeat one-off runs, so nothing is stored.
-        if let Some((run, started)) = state.tasks.requests().cancel_one_off(&slot, &text) {
-            info!(task = task.as_str(), %run, by = %by, "one-off run canceled");
-            state.events.record_cancel(task, run, &text, &state.tasks);
-            let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
+        if let Some((run, started)) = state.tasks.requests().cancel_one_off(&target_task, &message) {
+            info!(task = task.as_str(), %run, by = %caller, "one-off run canceled");
+            state.events.record_cancel(task, run, &message, &state.tasks);
+            let grace_period = started.then(|| self.runs.cancel(run, &message, grace, state));
             let start_time = state.time.wall;
             let trigger = Trigger::Request.as_str().to_owned();
-            return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
+            return Ok(CancellationReport {
+                run,
+                start_time,
+                trigger,
+                cancelled_by: message,
+                grace_period,
+                queued_trigger: None,
+            });
         }
-        let cancelling = state.tasks.requests().cancel(task, &text, state.time.moment())?;
-        let event = &cancelling.event;
-        let text = event.error.clone().unwrap_or(text);
-        info!(task = task.as_str(), run = %event.id, by = %by, force, "run canceled");
-        state.events.record_cancel(task, event.id, &text, &state.tasks);
-        let ends_within = cancelling.started.then(|| self.runs.cancel(event.id, &text, grace, state));
-        if !cancelling.deleted && state.settings.rules.is_enabled(Rule::CancelOutlivesLeader) {
-            state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancelling, by))]);
+        let cancellation = state.tasks.requests().cancel(task, &message, state.time.moment())?;
+        let event = &cancellation.event;
+        let message = event.error.clone().unwrap_or(message);
+        info!(task = task.as_str(), run = %event.id, by = %caller, force, "run canceled");
+        state.events.record_cancel(task, event.id, &message, &state.tasks);
+        let grace_period = cancellation.has_process.then(|| self.runs.cancel(event.id, &message, grace, state));
+        if !cancellation.is_task_deleted && state.settings.rules.is_enabled(Rule::CancelOutlivesLeader) {
+            state.recorder.write([CANCELLATION.put(task, &Cancellation::new(&cancellation, caller))]);
         }
-        if !cancelling.has_pending_request {
+        if !cancellation.has_pending_request {
             // Any stored run request belongs to the canceled run.
             state.recorder.write([RUN_REQUEST.delete(task)]);
         }
         let start_time = event.start_time;
         let trigger = event.trigger.clone();
-        let queued = cancelling.queued.map(Trigger::as_str);
-        Ok(CancelledReport { run: event.id, start_time, trigger, by: text, ends_within, queued })
+        let queued_trigger = cancellation.queued_trigger.map(Trigger::as_str);
+        Ok(CancellationReport {
+            run: event.id,
+            start_time,
+            trigger,
+            cancelled_by: message,
+            grace_period,
+            queued_trigger,
+        })
     }
 
     /// Stores the approval or rejection of the pending plan. `plan` is the plan ID, which ensures that operators only
@@ -224,13 +243,13 @@ impl<'a> Context<'a> {
         task: &TaskName,
         plan: RunId,
         approved: bool,
-        by: &Caller,
+        caller: &Caller,
     ) -> Result<PlanView, ChangeError> {
         let spec = self.task(task)?;
         let state = &mut *self.state;
-        let shown = state.term.plan(task).ok_or_else(|| ChangeError::no_plan(task))?;
+        let latest_plan = state.term.plan(task).ok_or_else(|| ChangeError::no_plan(task))?;
         if state.settings.rules.is_enabled(Rule::DecideOnce) {
-            check_plan_undecided(task, shown, plan)?;
+            check_plan_undecided(task, latest_plan, plan)?;
         }
         if approved {
             plans::check_guards(&spec, state)?;
@@ -244,31 +263,35 @@ impl<'a> Context<'a> {
                  (quorate task plan {task})"
             )));
         }
-        let by = by.to_stored();
-        info!(task = task.as_str(), %plan, by, "{}", if approved { "plan approved" } else { "plan rejected" });
-        let decision = ApprovalDecision { plan, approved, by, at: state.time.wall.timestamp() };
+        let decided_by = caller.to_stored();
+        info!(task = task.as_str(), %plan, by = decided_by, "{}", if approved { "plan approved" } else { "plan rejected" });
+        let decision = ApprovalDecision { plan, approved, by: decided_by, at: state.time.wall.timestamp() };
         state.recorder.write([APPROVAL.put(task, &decision)]);
-        let decided = PlanView { decision: Some(decision), ..PlanView::clone(shown) };
-        state.set_plan(task, decided.clone());
-        Ok(decided)
+        let decided_plan = PlanView { decision: Some(decision), ..PlanView::clone(latest_plan) };
+        state.set_plan(task, decided_plan.clone());
+        Ok(decided_plan)
     }
 
     /// Drains or undrains a member, and persists the change.
-    pub(super) fn drain(&mut self, member: &MemberId, drained: bool, by: &Caller) -> Result<(), ChangeError> {
+    pub(super) fn drain(&mut self, member: &MemberId, drained: bool, caller: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
-        if !state.tasks.view().delegates() {
-            let text = "cannot drain a member because only the leader executes runs in this cluster: set executors = \
+        if !state.tasks.view().is_delegation_enabled() {
+            let message = "cannot drain a member because only the leader executes runs in this cluster: set executors = \
                  \"members\" in the `cluster` block of all agents, or have the leader step down";
-            return Err(ChangeError::Invalid(text.to_owned()));
+            return Err(ChangeError::Invalid(message.to_owned()));
         }
         if drained && !state.view.members.iter().any(|it| it.id == *member) {
             return Err(ChangeError::Invalid(format!("member {member} not found")));
         }
-        info!(%member, drained, %by, "member {}", if drained { "drained" } else { "no longer drained" });
+        info!(%member, drained, by = %caller, "member {}", if drained { "drained" } else { "no longer drained" });
         state.tasks.executors().drain(member, drained);
         let member = member.as_str();
         let is_stored = drained && state.settings.rules.is_enabled(Rule::DrainOutlivesLeader);
-        state.recorder.write([if is_stored { DRAINED.put(member, &by.to_stored()) } else { DRAINED.delete(member) }]);
+        state.recorder.write([if is_stored {
+            DRAINED.put(member, &caller.to_stored())
+        } else {
+            DRAINED.delete(member)
+        }]);
         Ok(())
     }
 
@@ -287,10 +310,10 @@ impl<'a> Context<'a> {
 /// Makes a new task wait for a run that a dead leader started for a deleted task with the same name.
 pub(super) fn wait_for_previous_run(task: &TaskName, recovery: &Recovery, state: &mut State) {
     let time = state.time;
-    if let Some(it) = recovery.possibly_active_run(task, state) {
-        state.tasks.failover().wait_for_previous_run(task, &it.run.agent, it.until, time.moment());
-        let mut entry = it.run.clone();
-        entry.disown();
+    if let Some(previous) = recovery.possibly_active_run(task, state) {
+        state.tasks.failover().wait_for_previous_run(task, &previous.run.agent, previous.exit_deadline, time.moment());
+        let mut entry = previous.run.clone();
+        entry.mark_task_deleted();
         state.record_run(task, &entry);
     }
 }
@@ -298,20 +321,20 @@ pub(super) fn wait_for_previous_run(task: &TaskName, recovery: &Recovery, state:
 /// Deletes the stored records of a task that does not exist. Its journal entry, which prevents overlapping runs,
 /// remains until its run is guaranteed to have exited (O5).
 pub(super) fn delete_task_records(task: &TaskName, runs: &Runs, recovery: &Recovery, state: &mut State) {
-    state.forget_task(task);
-    let may_run = runs.has_task(task) || recovery.has_previous_run(task);
-    if !may_run || !state.settings.rules.is_enabled(Rule::FenceOutlivesTask) {
+    state.purge_task(task);
+    let may_be_running = runs.has_task(task) || recovery.has_previous_run(task);
+    if !may_be_running || !state.settings.rules.is_enabled(Rule::FenceOutlivesTask) {
         state.recorder.write(records::delete_owned(Owner::Run, task));
     }
 }
 
 /// Checks that `plan` is the latest plan and has not been approved or rejected yet.
-fn check_plan_undecided(task: &TaskName, shown: &PlanView, plan: RunId) -> Result<(), ChangeError> {
-    let conflict = match &shown.decision {
-        _ if shown.id != plan => format!(
+fn check_plan_undecided(task: &TaskName, latest_plan: &PlanView, plan: RunId) -> Result<(), ChangeError> {
+    let conflict = match &latest_plan.decision {
+        _ if latest_plan.id != plan => format!(
             "plan {plan} of task '{task}' is not the latest: {} replaced it. Review that plan first (quorate \
              task plan {task})",
-            shown.id
+            latest_plan.id
         ),
         None => return Ok(()),
         Some(ApprovalDecision { approved: true, by, .. }) => {
@@ -338,8 +361,9 @@ mod tests {
             let decision = ApprovalDecision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
             PlanView { decision: Some(decision), ..waits.clone() }
         };
-        let refused =
-            |shown: &PlanView, plan| check_plan_undecided(&"web".into(), shown, plan).unwrap_err().to_string();
+        let refused = |latest_plan: &PlanView, plan| {
+            check_plan_undecided(&"web".into(), latest_plan, plan).unwrap_err().to_string()
+        };
         assert_eq!(check_plan_undecided(&"web".into(), &waits, waits.id), Ok(()));
         assert!(refused(&waits, RunId::from_u128(2)).contains("is not the latest"));
         assert!(refused(&decided(true), waits.id).contains("already approved by token b"));

@@ -20,7 +20,7 @@ use crate::definition::spec::Executor;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Assignment, Delegations, RemoteAttempt};
 use crate::journal;
-use crate::task::{AdoptedRun, ExecutorOptions, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{AdoptedRun, ExecutorOptions, RunId, RunKind, StartAttempt, TaskName, Trigger};
 
 /// How often to check for unresponsive members and for runs that are guaranteed to have exited.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,9 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many finished attempts to remember, so that the leader can respond again if an executor missed the first
 /// response.
-const FINISHED_ATTEMPTS_MAX: usize = 1024;
-const NOT_NEEDED: &str = "the run is no longer needed";
-const UNKNOWN: &str = "the run is unknown to the leader";
+const MAX_FINISHED_ATTEMPTS: usize = 1024;
+const RUN_NOT_NEEDED: &str = "the run is no longer needed";
+const UNKNOWN_RUN: &str = "the run is unknown to the leader";
 
 /// A member that executes runs.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Delegator {
     }
 
     /// Leaves delegated runs to the next leader at the end of a leadership term.
-    pub(super) fn end(&mut self, runs: &mut Runs, state: &mut State) {
+    pub(super) fn end_term(&mut self, runs: &mut Runs, state: &mut State) {
         *self = Self::default();
         for run in runs.delegated() {
             runs.abandon(run, state);
@@ -71,7 +71,7 @@ impl Delegator {
     }
 
     /// Starts an attempt on the executor that the scheduler chose. Every attempt starts here.
-    pub(super) fn start(&mut self, mut start: Start, runs: &mut Runs, state: &mut State) {
+    pub(super) fn start(&mut self, mut start: StartAttempt, runs: &mut Runs, state: &mut State) {
         start.executor_options = executor_options(&start, state);
         let run = start.run;
         let member = start.executor.take();
@@ -79,15 +79,16 @@ impl Delegator {
             member.as_ref().and_then(|id| Some(ExecutorProcess { id: id.clone(), boot: self.members.get(id)?.boot }));
         runs.begin(run, Attempt::new(&start, process.clone(), state));
         let rejection = match (member, process) {
-            _ if self.delegations.has_task(&start.slot) => "the task is still running on another member".to_owned(),
+            _ if self.delegations.has_task(&start.run_name) => "the task is still running on another member".to_owned(),
             (None, _) => return state.emit(Output::Run(Box::new(start))),
             (Some(member), None) => format!("{member} is no longer available"),
             (Some(member), Some(process)) => {
-                let Start { task, epoch, .. } = &start;
+                let StartAttempt { task, epoch, .. } = &start;
                 let trigger = start.trigger.as_str();
-                let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
-                info!(task = task.as_str(), %run, %epoch, %member, trigger, "delegating run to {member}{tried}");
-                self.delegations.assign(assignment(&start.slot, run, start.attempt, process, start.spec.grace));
+                let retry_suffix =
+                    if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
+                info!(task = task.as_str(), %run, %epoch, %member, trigger, "delegating run to {member}{retry_suffix}");
+                self.delegations.assign(assignment(&start.run_name, run, start.attempt, process, start.spec.grace));
                 return state.emit(Output::Assign(Box::new(start), member));
             }
         };
@@ -96,29 +97,42 @@ impl Delegator {
 
     /// Finishes an attempt that its executor rejected or did not confirm, so that the task moves to another member. The
     /// executor may be this agent.
-    pub(super) fn handle_not_assigned(
+    pub(super) fn handle_assignment_failure(
         &mut self,
         run: RunId,
         attempt: u32,
-        why: String,
+        reason: String,
         runs: &mut Runs,
         state: &mut State,
     ) {
-        if let Some(own) = runs.get(run).filter(|it| it.executor.is_none() && it.number == attempt) {
-            state.tasks.executors().handle_rejection(&own.task, &state.settings.me, why.clone(), state.time.moment());
-            return runs.end(run, RunEnd::not_started(why), state);
+        if let Some(local_attempt) = runs.get(run).filter(|it| it.executor.is_none() && it.number == attempt) {
+            state.tasks.executors().handle_rejection(
+                &local_attempt.task,
+                &state.settings.local_id,
+                reason.clone(),
+                state.time.moment(),
+            );
+            return runs.end(run, RunEnd::not_started(reason), state);
         }
-        let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
-        state.tasks.executors().handle_rejection(&it.task, &it.executor, why.clone(), state.time.moment());
-        debug!(%run, refused = why, "run withdrawn; it may already have started");
-        self.withdraw(run, why, runs, state);
+        let Some(assignment) = self.delegations.assignment(run).filter(|assignment| assignment.attempt == attempt)
+        else {
+            return;
+        };
+        state.tasks.executors().handle_rejection(
+            &assignment.task,
+            &assignment.executor,
+            reason.clone(),
+            state.time.moment(),
+        );
+        debug!(%run, refused = reason, "run withdrawn; it may already have started");
+        self.withdraw(run, reason, runs, state);
     }
 
     /// Stops extending a run's time-limited permission to execute. If the run has started, the leader still waits for
     /// it to finish.
-    pub(super) fn withdraw(&mut self, run: RunId, why: String, runs: &mut Runs, state: &mut State) {
+    pub(super) fn withdraw(&mut self, run: RunId, reason: String, runs: &mut Runs, state: &mut State) {
         if self.delegations.withdraw(run) {
-            runs.end_interrupted(run, why, state);
+            runs.end_interrupted(run, reason, state);
         }
     }
 
@@ -134,7 +148,7 @@ impl Delegator {
         state: &mut State,
     ) {
         let reply = match call {
-            Call::Ask { from, labels, capacity, runs: queries } => {
+            Call::Poll { from, labels, capacity, runs: queries } => {
                 let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
                 self.record_member_heartbeat(
                     &from,
@@ -148,7 +162,7 @@ impl Delegator {
                     runs.journal_start(run, state);
                     return state.recorder.defer(DeferredAction::StartJournaled(id, run));
                 }
-                Reply::Refused(NOT_NEEDED.to_owned())
+                Reply::Rejected(RUN_NOT_NEEDED.to_owned())
             }
             Call::Ended { from, run, attempt, end } => {
                 if self.finish_attempt(&from.attempt(run, attempt), end, runs, state) {
@@ -159,17 +173,17 @@ impl Delegator {
                     recovery.handle_unknown_end(run, &from.id, state);
                 }
                 // The executor then queries the run and learns whether it may continue.
-                Reply::Refused(UNKNOWN.to_owned())
+                Reply::Rejected(UNKNOWN_RUN.to_owned())
             }
-            Call::Log { from, run, at, next, text } => {
+            Call::Log { from, run, offset, next_offset, text } => {
                 match runs.task_if_executed_by(&from, run).and(self.log_offsets.get_mut(&run)) {
-                    Some(have) if *have == at => {
+                    Some(received_bytes) if *received_bytes == offset => {
                         state.emit(Output::Log(run, text));
-                        *have = next;
-                        Reply::Have(next)
+                        *received_bytes = next_offset;
+                        Reply::LogOffset(next_offset)
                     }
-                    Some(have) => Reply::Have(*have),
-                    None => Reply::Refused(UNKNOWN.to_owned()),
+                    Some(received_bytes) => Reply::LogOffset(*received_bytes),
+                    None => Reply::Rejected(UNKNOWN_RUN.to_owned()),
                 }
             }
             call => return runs.handle_call(id, call, state),
@@ -178,18 +192,18 @@ impl Delegator {
     }
 
     /// Records a member's heartbeat, and notifies the scheduler if the member is new or has changed.
-    fn record_member_heartbeat(&mut self, from: &ExecutorProcess, executor: &Executor, state: &mut State) {
+    fn record_member_heartbeat(&mut self, process: &ExecutorProcess, executor: &Executor, state: &mut State) {
         let now = state.time.now.mono;
         self.next_check.get_or_insert(now + CHECK_INTERVAL);
         // A leaving member sends heartbeats until its runs finish, but gets no new runs.
-        if !may_execute(&from.id, state) {
+        if !may_execute(&process.id, state) {
             return;
         }
-        let before = self
+        let previous = self
             .members
-            .insert(from.id.clone(), Member { executor: executor.clone(), boot: from.boot, last_heartbeat: now });
-        if before.is_none_or(|before| before.executor != *executor || before.boot != from.boot) {
-            info!(member = %from.id, capacity = executor.capacity, "a member is available as an executor");
+            .insert(process.id.clone(), Member { executor: executor.clone(), boot: process.boot, last_heartbeat: now });
+        if previous.is_none_or(|old| old.executor != *executor || old.boot != process.boot) {
+            info!(member = %process.id, capacity = executor.capacity, "a member is available as an executor");
             self.report_members(state);
         }
     }
@@ -202,7 +216,7 @@ impl Delegator {
     /// Decides which of these runs may continue (D5). An undecided run is neither extended nor stopped.
     fn respond(
         &mut self,
-        from: &ExecutorProcess,
+        process: &ExecutorProcess,
         queries: &[RunQuery],
         lease: Lease,
         mut recovery: Option<&mut Recovery>,
@@ -214,33 +228,33 @@ impl Delegator {
         for query in queries {
             let run = query.run;
             let has_ended = self.finished_attempts.contains(&(run, query.attempt));
-            let is_inherited = query.begun && !has_ended && self.delegations.executor(run).is_none();
+            let is_inherited = query.has_started && !has_ended && self.delegations.assignment(run).is_none();
             if is_inherited
-                && let Some(previous) = recovery.as_mut().and_then(|it| it.adopt(&query.task, run, from, state))
+                && let Some(previous) = recovery.as_mut().and_then(|it| it.adopt(&query.task, run, process, state))
             {
-                self.adopt(query, from, previous, lease, runs, state);
+                self.adopt(query, process, previous, lease, runs, state);
             }
             if has_ended || self.adopting.contains(&run) || is_inherited && recovery.is_none() {
                 undecided.push(query.run);
             } else {
                 runs.record_heartbeat(run, state.time.now.mono);
-                attempts.push(from.attempt(run, query.attempt));
+                attempts.push(process.attempt(run, query.attempt));
             }
         }
-        let left = lease.remaining(state.time.now);
-        let keep = state.settings.delegation.adoption_window;
-        let response = self.delegations.respond(&attempts, left + keep, state.time.now.mono);
+        let lease_remaining = lease.remaining(state.time.now);
+        let adoption_window = state.settings.delegation.adoption_window;
+        let response = self.delegations.respond(&attempts, lease_remaining + adoption_window, state.time.now.mono);
         undecided.extend(response.undecided);
         let runs = response.extended;
-        Reply::Authority { epoch: lease.epoch(), left, keep, runs, undecided }
+        Reply::Grant { epoch: lease.epoch(), lease_remaining, adoption_window, runs, undecided }
     }
 
     /// Takes over a previous leader's run so that it continues under this epoch (D7).
     fn adopt(
         &mut self,
         query: &RunQuery,
-        from: &ExecutorProcess,
-        former: PreviousRun,
+        process: &ExecutorProcess,
+        previous: PreviousRun,
         lease: Lease,
         runs: &mut Runs,
         state: &mut State,
@@ -248,12 +262,12 @@ impl Delegator {
         let task = query.task.clone();
         let RunQuery { run, grace, .. } = *query;
         let epoch = lease.epoch();
-        let at = state.time.moment();
-        let revision = former.run.revision;
+        let now = state.time.moment();
+        let revision = previous.run.revision;
         // The previous leader's permission to run applies until this leader grants its own.
-        let lasts = former.until.saturating_sub(at.mono + journal::termination_time(grace));
-        self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, at.mono);
-        let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
+        let remaining = previous.exit_deadline.saturating_sub(now.mono + journal::termination_time(grace));
+        self.delegations.adopt(assignment(&task, run, query.attempt, process.clone(), grace), remaining, now.mono);
+        let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::Failover);
         let attempt = Attempt {
             task: task.clone(),
             epoch,
@@ -261,36 +275,36 @@ impl Delegator {
             kind: RunKind::from_trigger(trigger),
             grace,
             basis: None,
-            success: None,
-            executor: Some(from.clone()),
-            since: at.mono,
-            last_heartbeat: at.mono,
-            entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },
+            success_report: None,
+            executor: Some(process.clone()),
+            tracked_since: now.mono,
+            last_heartbeat: now.mono,
+            entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..previous.run.clone() },
             is_journaled: true,
         };
         runs.begin(run, attempt);
-        let stored = former.run.inputs.filter(|stored| stored.attempt == query.attempt);
+        let stored_inputs = previous.run.inputs.filter(|stored_inputs| stored_inputs.attempt == query.attempt);
         let adopted = AdoptedRun {
             task: task.clone(),
             run,
-            executor: from.id.clone(),
+            executor: process.id.clone(),
             trigger,
-            began: Local.timestamp_micros(query.began).single().unwrap_or(at.wall),
+            started_at: Local.timestamp_micros(query.started_at_micros).single().unwrap_or(now.wall),
             attempt: query.attempt,
             tickets: query.tickets.clone(),
-            inputs: stored.as_ref().map(|stored| stored.hash),
-            instances: stored.and_then(|stored| stored.instances),
+            inputs_hash: stored_inputs.as_ref().map(|stored| stored.hash),
+            instances: stored_inputs.and_then(|stored| stored.instances),
         };
-        let is_adopted = state.tasks.failover().adopt(adopted, epoch, at);
+        let is_adopted = state.tasks.failover().adopt(adopted, epoch, now);
         super::revisions::adopt_run(&task, run, revision, state);
         runs.journal_start(run, state);
         debug_assert!(is_adopted, "the task exists and has no run");
-        info!(task = task.as_str(), %run, member = %from.id, %epoch, "adopted run from the previous leader");
+        info!(task = task.as_str(), %run, member = %process.id, %epoch, "adopted run from the previous leader");
         self.adopting.insert(run);
         self.log_offsets.insert(run, 0);
         state.recorder.defer(DeferredAction::Adopted(run));
         state.emit(Output::Delegated { task: task.clone(), run, is_adopted });
-        repeat_cancellation(&task, run, runs, state);
+        resend_cancellation(&task, run, runs, state);
     }
 
     /// Allows a run inherited from the previous leader to continue, now that it is journaled under this epoch.
@@ -308,27 +322,33 @@ impl Delegator {
         state: &mut State,
     ) {
         let now = state.time.now;
-        let keep = state.settings.delegation.adoption_window;
+        let adoption_window = state.settings.delegation.adoption_window;
         let reply = match (lease, runs.get(run)) {
             (None, _) => {
                 // The lease may be lost only briefly, in which case this leader must know that the run is finished.
                 self.delegations.handle_journal_failure(run);
                 runs.end_interrupted(run, "the leader had no lease when the run was about to start".to_owned(), state);
-                Reply::NotLeading
+                Reply::NotLeader
             }
             (Some(lease), Some(attempt))
-                if self.delegations.handle_journaled(run, lease.remaining(now) + keep, now.mono) =>
+                if self.delegations.handle_journaled(run, lease.remaining(now) + adoption_window, now.mono) =>
             {
                 if attempt.kind.is_counted_in_metrics() {
                     self.log_offsets.insert(run, 0);
                     state.emit(Output::Delegated { task: attempt.task.clone(), run, is_adopted: false });
                 }
                 let runs = vec![run];
-                Reply::Authority { epoch: lease.epoch(), left: lease.remaining(now), keep, runs, undecided: Vec::new() }
+                Reply::Grant {
+                    epoch: lease.epoch(),
+                    lease_remaining: lease.remaining(now),
+                    adoption_window,
+                    runs,
+                    undecided: Vec::new(),
+                }
             }
             (Some(_), _) => {
                 runs.end_interrupted(run, "it was withdrawn before it started".to_owned(), state);
-                Reply::Refused(NOT_NEEDED.to_owned())
+                Reply::Rejected(RUN_NOT_NEEDED.to_owned())
             }
         };
         state.emit(Output::Reply(id, reply));
@@ -337,7 +357,7 @@ impl Delegator {
     /// Finishes an attempt with the result that its executor reported. Returns whether this leader knows the attempt.
     fn finish_attempt(&mut self, attempt: &RemoteAttempt, end: RunEnd, runs: &mut Runs, state: &mut State) -> bool {
         if self.delegations.handle_attempt_exit(attempt) {
-            if self.finished_attempts.len() >= FINISHED_ATTEMPTS_MAX {
+            if self.finished_attempts.len() >= MAX_FINISHED_ATTEMPTS {
                 self.finished_attempts.pop_front();
             }
             self.finished_attempts.push_back((attempt.run, attempt.number));
@@ -349,10 +369,12 @@ impl Delegator {
     /// Marks a scheduled command as successful based on a report from its executor's guardian. The executor itself may
     /// never report the result.
     pub(super) fn handle_success(&mut self, run: RunId, runs: &mut Runs, state: &mut State) {
-        let Some(it) = self.delegations.executor(run) else { return };
-        let attempt = ExecutorProcess { id: it.executor.clone(), boot: it.boot }.attempt(run, it.attempt);
+        let Some(assignment) = self.delegations.assignment(run) else { return };
+        let attempt =
+            ExecutorProcess { id: assignment.executor.clone(), boot: assignment.boot }.attempt(run, assignment.attempt);
         let outcome = WireOutcome::Success;
-        let end = RunEnd { outcome, fingerprint: None, counts: true, interrupted: false, exit_code: Some(0) };
+        let end =
+            RunEnd { outcome, fingerprint: None, counts_in_metrics: true, interrupted: false, exit_code: Some(0) };
         self.finish_attempt(&attempt, end, runs, state);
     }
 
@@ -385,11 +407,11 @@ impl Delegator {
         if !has_lease {
             return;
         }
-        let before = self.members.len();
+        let previous_count = self.members.len();
         self.members.retain(|id, member| {
             now.saturating_sub(member.last_heartbeat) < HEARTBEAT_TIMEOUT && may_execute(id, state)
         });
-        if self.members.len() != before {
+        if self.members.len() != previous_count {
             self.report_members(state);
         }
         for Assignment { task, run, executor, .. } in self.delegations.take_expired(now) {
@@ -402,13 +424,13 @@ impl Delegator {
             }
             runs.end_interrupted(run, format!("{executor} is not responding"), state);
         }
-        let is_gone = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);
-        let gone: Vec<Assignment> = self.delegations.not_started().filter(is_gone).cloned().collect();
-        for Assignment { run, executor, .. } in gone {
+        let is_orphaned = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);
+        let orphaned: Vec<Assignment> = self.delegations.not_started().filter(is_orphaned).cloned().collect();
+        for Assignment { run, executor, .. } in orphaned {
             self.withdraw(run, format!("{executor} became unavailable before the run started"), runs, state);
         }
         self.log_offsets.retain(|run, _| runs.get(*run).is_some());
-        runs.repeat_cancels(state);
+        runs.resend_cancels(state);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
@@ -417,26 +439,26 @@ impl Delegator {
 }
 
 /// Determines what this attempt's executor may decide on its own.
-fn executor_options(start: &Start, state: &State) -> ExecutorOptions {
+fn executor_options(start: &StartAttempt, state: &State) -> ExecutorOptions {
     let tasks = state.tasks.view();
     // A one-off run is not retried elsewhere, so rejecting it would only hide the real error from the caller.
-    if !tasks.delegates() || start.kind.is_one_off() {
+    if !tasks.is_delegation_enabled() || start.kind.is_one_off() {
         return ExecutorOptions::default();
     }
-    let member = start.executor.as_ref().unwrap_or(&state.settings.me);
-    let may_refuse = tasks.has_substitute(&start.spec, member, state.time.now.mono);
-    ExecutorOptions { may_refuse, variants: state.registry.agent_overrides(&start.task) }
+    let member = start.executor.as_ref().unwrap_or(&state.settings.local_id);
+    let may_reject = tasks.has_other_executor(&start.spec, member, state.time.now.mono);
+    ExecutorOptions { may_reject, overrides: state.registry.agent_overrides(&start.task) }
 }
 
 /// Resends the stored cancellation of an inherited run, because the previous leader may not have reached the executor.
-fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
-    let cancelled =
-        state.tasks.view().history(task).and_then(|stored| stored.cancelled.as_ref()).filter(|it| it.event.id == run);
-    if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
-        && state.tasks.requests().cancel(task, &by, state.time.moment()).is_ok()
+fn resend_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
+    let cancellation =
+        state.tasks.view().history(task).and_then(|history| history.cancelled.as_ref()).filter(|it| it.event.id == run);
+    if let Some(reason) = cancellation.and_then(|it| it.event.error.clone())
+        && state.tasks.requests().cancel(task, &reason, state.time.moment()).is_ok()
     {
-        state.events.record_cancel(task, run, &by, &state.tasks);
-        runs.cancel(run, &by, None, state);
+        state.events.record_cancel(task, run, &reason, &state.tasks);
+        runs.cancel(run, &reason, None, state);
     }
 }
 
@@ -446,7 +468,7 @@ fn may_execute(id: &MemberId, state: &State) -> bool {
     state.view.version.may_execute(id) && state.view.members.iter().any(|it| it.id == *id && is_up(it.state))
 }
 
-fn assignment(task: &TaskName, run: RunId, attempt: u32, from: ExecutorProcess, grace: Duration) -> Assignment {
-    let ExecutorProcess { id: executor, boot } = from;
+fn assignment(task: &TaskName, run: RunId, attempt: u32, process: ExecutorProcess, grace: Duration) -> Assignment {
+    let ExecutorProcess { id: executor, boot } = process;
     Assignment { task: task.clone(), run, attempt, executor, boot, termination_time: journal::termination_time(grace) }
 }

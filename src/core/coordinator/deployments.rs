@@ -21,20 +21,20 @@ use crate::cluster::Feature;
 use crate::definition::TaskSpec;
 use crate::hold::{HoldChange, Reason};
 use crate::plan::{Strictness, TerraformPlan};
-use crate::revision::{DeploymentRunKind, Digest, RevisionCause, RevisionId, ShownPlan};
-use crate::roster::{Reconciler, Source, Submission, TaskRevision};
+use crate::registry::{Reconciler, Source, Submission, TaskRevision};
+use crate::revision::{DeploymentRunKind, Digest, ReviewedPlan, RevisionCause, RevisionId};
 use crate::rules::Rule;
-use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName};
+use crate::task::{ObstacleKind, RunId, RunKind, StartAttempt, TaskError, TaskName};
 
 /// The maximum number of revisions awaiting confirmation.
-const PLANNED_MAX: usize = 32;
+const MAX_PLANNED_REVISIONS: usize = 32;
 
 /// A revision with its plan.
 #[derive(Debug, Clone)]
 pub(super) struct PlannedRevision {
     id: RevisionId,
     submission: Submission,
-    plan: ShownPlan,
+    plan: ReviewedPlan,
 }
 
 /// The deployment step that a one-off run performs, which determines what happens next.
@@ -42,13 +42,13 @@ pub(super) struct PlannedRevision {
 pub(super) enum DeploymentStep {
     /// Generate a plan for an operator to review. With `may_defer`, the plan may fail just because an earlier task is
     /// not deployed yet.
-    Show { may_defer: bool },
+    Review { may_defer: bool },
     /// Only validate the module. The string explains why it cannot be planned yet.
     Validate(String),
     /// Generate a plan and deploy it without review.
-    AutoApprove { by: Caller, force: bool },
+    AutoApprove { caller: Caller, force: bool },
     /// Plan again, and deploy the plan with this ID if the two match.
-    Confirm { by: Caller, force: bool, id: RevisionId },
+    Confirm { caller: Caller, force: bool, id: RevisionId },
 }
 
 /// Builds a new revision, and starts its plan.
@@ -56,25 +56,25 @@ pub(super) fn plan(
     task: &TaskName,
     source: Source,
     options: &DeployOptions,
-    by: Caller,
+    caller: Caller,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
-    let submission = build_submission(task, source, options, &by, cx)?;
-    if let Some(progress) = batch::skip(&submission, options, cx.state)? {
+    let submission = build_submission(task, source, options, &caller, cx)?;
+    if let Some(progress) = batch::skip_response(&submission, options, cx.state)? {
         return Ok(progress);
     }
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;
-        DeploymentStep::AutoApprove { by, force: cx.force }
-    } else if may_defer && let Some(why) = batch::missing_dependency(&submission.spec, cx.state) {
+        DeploymentStep::AutoApprove { caller, force: cx.force }
+    } else if may_defer && let Some(reason) = batch::missing_dependency(&submission.spec, cx.state) {
         check_definition(&batch::without_dependencies(&submission.spec), cx)?;
-        DeploymentStep::Validate(why)
+        DeploymentStep::Validate(reason)
     } else {
         check_definition(&submission.spec, cx)?;
-        DeploymentStep::Show { may_defer }
+        DeploymentStep::Review { may_defer }
     };
-    if speculation::applies_to(options, cx.state) {
+    if speculation::is_speculative(options, cx.state) {
         return speculation::start(submission, step, cx);
     }
     start_step(submission, step, cx)
@@ -84,13 +84,13 @@ pub(super) fn plan(
 pub(super) fn confirm(
     task: &TaskName,
     id: RevisionId,
-    by: Caller,
+    caller: Caller,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     let PlannedRevision { id, submission, .. } = find_planned(task, id, cx.state)?.clone();
     cx.state.registry.check_base(&submission)?;
     check_storable(&submission, cx)?;
-    start_step(submission, DeploymentStep::Confirm { by, force: cx.force, id }, cx)
+    start_step(submission, DeploymentStep::Confirm { caller, force: cx.force, id }, cx)
 }
 
 fn start_step(
@@ -113,30 +113,30 @@ pub(super) fn finish_step(
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     let deployment = match (step, plan) {
-        (DeploymentStep::Show { may_defer: true }, Err(ChangeError::Failed(error)))
+        (DeploymentStep::Review { may_defer: true }, Err(ChangeError::Failed(error)))
             if !submission.revision.needs_validation() =>
         {
-            let why = format!("its plan failed, possibly because the earlier tasks are not deployed yet: {error}");
-            unstored_deployment(&submission, DeployOutcome::Deferred(why))
+            let reason = format!("its plan failed, possibly because the earlier tasks are not deployed yet: {error}");
+            unstored_deployment(&submission, DeployOutcome::Deferred(reason))
         }
         (_, Err(error)) => return Err(error),
-        (DeploymentStep::Validate(why), Ok(_)) => unstored_deployment(&submission, DeployOutcome::Deferred(why)),
-        (DeploymentStep::Show { .. }, Ok(plan)) => {
+        (DeploymentStep::Validate(reason), Ok(_)) => unstored_deployment(&submission, DeployOutcome::Deferred(reason)),
+        (DeploymentStep::Review { .. }, Ok(plan)) => {
             keep_for_confirmation(PlannedRevision::new(run, submission, &plan), plan, cx.state)
         }
-        (DeploymentStep::AutoApprove { by, force }, Ok(plan)) => {
+        (DeploymentStep::AutoApprove { caller, force }, Ok(plan)) => {
             let unchanged = unstored_deployment(&submission, DeployOutcome::Unchanged);
             if unchanged.is_new() || !is_upgrade(&submission) {
                 cx.force = force;
-                return store_and_run(PlannedRevision::new(run, submission, &plan), Some(plan), &by, cx);
+                return store_and_run(PlannedRevision::new(run, submission, &plan), Some(plan), &caller, cx);
             }
             Deployment { plan: Some(plan), ..unchanged }
         }
-        (DeploymentStep::Confirm { by, force, id }, Ok(plan)) => {
-            let shown = find_planned(&submission.spec.name, id, cx.state)?.clone();
-            shown.check_still_valid(&submission, &plan)?;
+        (DeploymentStep::Confirm { caller, force, id }, Ok(plan)) => {
+            let reviewed = find_planned(&submission.spec.name, id, cx.state)?.clone();
+            reviewed.check_still_valid(&submission, &plan)?;
             cx.force = force;
-            return store_and_run(shown, None, &by, cx);
+            return store_and_run(reviewed, None, &caller, cx);
         }
     };
     Ok(RequestProgress::Unchanged(ChangeResponse::Deployment(deployment)))
@@ -146,21 +146,21 @@ impl PlannedRevision {
     /// Derives the ID from the run, so that two plans of the same revision have different IDs.
     fn new(run: RunId, submission: Submission, plan: &Plan) -> Self {
         let actions = TerraformPlan::from_text(&plan.text).digest(Strictness::Actions);
-        Self { id: Digest::of(&run).short(), submission, plan: ShownPlan { run, actions } }
+        Self { id: Digest::of(&run).short(), submission, plan: ReviewedPlan { run, actions } }
     }
 
     /// Checks that a second plan has the same inputs and actions as this one.
-    fn check_still_valid(&self, again: &Submission, plan: &Plan) -> Result<(), ChangeError> {
-        let (what, advice) = if self.submission.inputs != again.inputs {
+    fn check_still_valid(&self, replanned: &Submission, plan: &Plan) -> Result<(), ChangeError> {
+        let (changed_part, advice) = if self.submission.inputs != replanned.inputs {
             ("inputs", ". If they keep changing, use -auto-approve to apply the latest")
         } else if TerraformPlan::from_text(&plan.text).matches(self.plan.actions, Strictness::Actions) {
             return Ok(());
         } else {
             ("resources", "")
         };
-        let task = &again.spec.name;
+        let task = &replanned.spec.name;
         Err(ChangeError::Conflict(format!(
-            "nothing was deployed, because the {what} of task '{task}' have changed since the plan: plan it again{advice}"
+            "nothing was deployed, because the {changed_part} of task '{task}' have changed since the plan: plan it again{advice}"
         )))
     }
 }
@@ -170,7 +170,7 @@ fn build_submission(
     task: &TaskName,
     mut source: Source,
     options: &DeployOptions,
-    by: &Caller,
+    caller: &Caller,
     cx: &Context<'_>,
 ) -> Result<Submission, ChangeError> {
     let state = &*cx.state;
@@ -182,19 +182,19 @@ fn build_submission(
     if definitions::uses_local_config(state) {
         return Err(ChangeError::Invalid("the cluster does not store revisions in `alive` mode".to_owned()));
     }
-    let feature = if is_upgrade { Feature::Revisions } else { Feature::WholeRevisions };
-    state.view.version.require(feature).map_err(|why| ChangeError::Conflict(why.to_string()))?;
-    if let Source::Sent { spec, .. } = &mut source
-        && options.batch.is_some_and(|member| member.gives_outputs)
+    let feature = if is_upgrade { Feature::Revisions } else { Feature::FullRevisions };
+    state.view.version.require(feature).map_err(|error| ChangeError::Conflict(error.to_string()))?;
+    if let Source::Uploaded { spec, .. } = &mut source
+        && options.batch.is_some_and(|member| member.provides_outputs)
     {
-        batch::store_outputs(spec, state);
+        batch::enable_outputs(spec, state);
     }
-    let mut submission = state.registry.plan(task, source, by.to_stored(), &definitions::leader(state))?;
+    let mut submission = state.registry.plan(task, source, caller.to_stored(), &definitions::leader_info(state))?;
     submission.directory.clone_from(&options.directory);
     let revision = Arc::make_mut(&mut submission.revision);
     revision.message.clone_from(&options.message);
     revision.change_id.clone_from(&options.change_id);
-    revision.sent_code = options.sent_code;
+    revision.uploaded_code_digest = options.sent_code;
     // A rollback keeps the Git commit of the files that it restores.
     revision.commit = options.commit.clone().or(revision.commit.take());
     Ok(submission)
@@ -206,8 +206,15 @@ fn is_upgrade(submission: &Submission) -> bool {
 
 /// Builds the response for a revision that is not stored.
 fn unstored_deployment(submission: &Submission, outcome: DeployOutcome) -> Deployment {
-    let from = submission.base_revision().cloned();
-    Deployment { id: RevisionId::default(), from, to: submission.revision.clone(), plan: None, ticket: None, outcome }
+    let old_revision = submission.base_revision().cloned();
+    Deployment {
+        id: RevisionId::default(),
+        old_revision,
+        new_revision: submission.revision.clone(),
+        plan: None,
+        ticket: None,
+        outcome,
+    }
 }
 
 /// Retains a plan until an operator confirms it, and returns the response that contains it.
@@ -217,7 +224,7 @@ fn keep_for_confirmation(planned: PlannedRevision, plan: Plan, state: &mut State
         plan: Some(plan),
         ..unstored_deployment(&planned.submission, DeployOutcome::Planned)
     };
-    if state.term.planned_revisions.len() >= PLANNED_MAX {
+    if state.term.planned_revisions.len() >= MAX_PLANNED_REVISIONS {
         state.term.planned_revisions.pop_front();
     }
     state.term.planned_revisions.push_back(planned);
@@ -240,7 +247,7 @@ fn find_planned<'a>(task: &TaskName, id: RevisionId, state: &'a State) -> Result
 fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError> {
     super::rollout::check_definition(spec, cx.state)?;
     cx.state.check_version(spec)?;
-    if cx.state.registry.has(&spec.name) { cx.check_providers(spec) } else { cx.check_new(spec) }
+    if cx.state.registry.has(&spec.name) { cx.check_providers(spec) } else { cx.check_can_create(spec) }
 }
 
 /// Checks that a revision may be stored now.
@@ -254,20 +261,20 @@ fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), Chang
 }
 
 /// Rejects a definition that would let the task apply while the current definition's window is closed.
-fn check_keeps_window(earlier: &TaskSpec, state: &State) -> Result<(), ChangeError> {
-    let task = &earlier.name;
+fn check_keeps_window(rollback_spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
+    let task = &rollback_spec.name;
     let now = state.time.wall.to_utc();
-    let closed = |spec: &TaskSpec| state.tasks.view().closed_window(spec, now);
-    let Some(present) = state.registry.task(task).as_ref().and_then(closed) else { return Ok(()) };
+    let closed_window = |spec: &TaskSpec| state.tasks.view().closed_window(spec, now);
+    let Some(current_closure) = state.registry.task(task).as_ref().and_then(closed_window) else { return Ok(()) };
     let never = DateTime::<Utc>::MAX_UTC;
-    let opens = closed(earlier).map_or(now, |closed| closed.until.unwrap_or(never));
-    if opens >= present.until.unwrap_or(never) {
+    let opens_at = closed_window(rollback_spec).map_or(now, |window| window.until.unwrap_or(never));
+    if opens_at >= current_closure.until.unwrap_or(never) {
         return Ok(());
     }
     Err(ChangeError::Conflict(format!(
         "this rollback would bypass the closed window of task '{task}': {}, and the earlier revision has \
          different windows. To roll back anyway, add -force (in the API: force=true)",
-        present.why
+        current_closure.reason
     )))
 }
 
@@ -284,58 +291,64 @@ fn reason_not_to_run(spec: &TaskSpec) -> Option<String> {
 fn store_and_run(
     planned: PlannedRevision,
     plan: Option<Plan>,
-    by: &Caller,
+    caller: &Caller,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     let task = &planned.submission.spec.name.clone();
-    let at = cx.state.time.moment();
+    let now = cx.state.time.moment();
     if cx.leadership.is_transferring() {
         return Err(ChangeError::NotLeader);
     }
     let mut registry = cx.state.registry.clone();
     let mut adoption = cx.state.adoption.clone();
-    let from = registry.entry(task).latest().cloned();
-    Reconciler::new(&mut registry, &mut adoption, &definitions::leader(cx.state)).submit(&planned.submission)?;
+    let old_revision = registry.entry(task).latest().cloned();
+    Reconciler::new(&mut registry, &mut adoption, &definitions::leader_info(cx.state)).submit(&planned.submission)?;
     check_storable(&planned.submission, cx)?;
-    let to = registry.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
-    let spec = registry.spec_of(&to);
-    let not_run = reason_not_to_run(&spec);
-    let is_advised = ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.view().suggests_command(task, verb));
-    if not_run.is_none() && !is_advised {
+    let new_revision = registry.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
+    let spec = registry.spec_of(&new_revision);
+    let skip_reason = reason_not_to_run(&spec);
+    let is_suggested =
+        ["rollback", "deploy"].iter().any(|subcommand| cx.state.tasks.view().suggests_command(task, subcommand));
+    if skip_reason.is_none() && !is_suggested {
         // A new revision may clear other obstacles, so only a pause rejects it. A suggested command works even during a
         // pause.
-        let blockers = cx.state.tasks.view().request_blockers(&spec, RunKind::Apply, cx.force, at);
+        let blockers = cx.state.tasks.view().request_blockers(&spec, RunKind::Apply, cx.force, now);
         if let Some(pause) = blockers.iter().find(|it| it.kind == ObstacleKind::Paused) {
             return Err(ChangeError::blocked_by(task, pause));
         }
     }
     cx.state.registry = registry;
     cx.state.adoption = adoption;
-    definitions::apply_registry_changes(not_run.is_none().then_some(task), cx.runs, cx.recovery, cx.state);
+    definitions::apply_registry_changes(skip_reason.is_none().then_some(task), cx.runs, cx.recovery, cx.state);
     cx.state.change_holds(task, &HoldChange::Release(Reason::OutdatedFiles));
-    let mut deployment = Deployment { id: planned.id, from, to, plan, ticket: None, outcome: DeployOutcome::Planned };
-    if let Some(why) = not_run {
-        deployment.outcome = DeployOutcome::NotRun(why);
+    let mut deployment =
+        Deployment { id: planned.id, old_revision, new_revision, plan, ticket: None, outcome: DeployOutcome::Planned };
+    if let Some(reason) = skip_reason {
+        deployment.outcome = DeployOutcome::NotRun(reason);
         return Ok(RequestProgress::Changed(ChangeResponse::Deployment(deployment)));
     }
     // A pipeline may deploy at any time, even while a guard is blocking a loss of instances.
     let mut requests = cx.state.tasks.requests();
     let ticket = if is_upgrade(&planned.submission) {
-        requests.trigger_confirmed(task, Some(by.to_stored()), at)?
+        requests.trigger_confirmed(task, Some(caller.to_stored()), now)?
     } else {
-        requests.trigger_guarded(task, Some(by.to_stored()), at)?
+        requests.trigger_guarded(task, Some(caller.to_stored()), now)?
     };
-    store_request(task, ticket, by, cx);
+    store_request(task, ticket, caller, cx);
     cx.state.term.entry(task).confirmed_plan = Some(planned.into());
     deployment.ticket = Some(ticket);
     Ok(RequestProgress::AwaitingRun(task.clone(), ticket, Some(deployment)))
 }
 
 /// Returns the role that an attempt with this revision has in a deployment, if any.
-pub(super) fn role_of(start: &Start, revision: &TaskRevision, state: &State) -> Option<DeploymentRunKind> {
+pub(super) fn deployment_role(
+    start: &StartAttempt,
+    revision: &TaskRevision,
+    state: &State,
+) -> Option<DeploymentRunKind> {
     if let Some(one_off) = state.term.callers.one_off_run(start.run) {
         return match one_off.purpose {
-            OneOffPurpose::Deploy(DeploymentStep::Show { .. } | DeploymentStep::AutoApprove { .. }) => {
+            OneOffPurpose::Deploy(DeploymentStep::Review { .. } | DeploymentStep::AutoApprove { .. }) => {
                 Some(DeploymentRunKind::Plan)
             }
             OneOffPurpose::Deploy(DeploymentStep::Confirm { .. }) => Some(DeploymentRunKind::Check),
@@ -346,29 +359,29 @@ pub(super) fn role_of(start: &Start, revision: &TaskRevision, state: &State) -> 
         return None;
     }
     let PlannedRevision { submission, plan, .. } = state.term.get(&start.task)?.confirmed_plan.as_deref()?;
-    let has_inputs = submission.inputs == Some(start.inputs.data_hash(&start.spec));
-    (has_inputs && submission.revision.digest() == revision.digest()).then_some(DeploymentRunKind::Apply(*plan))
+    let has_same_inputs = submission.inputs == Some(start.inputs.data_hash(&start.spec));
+    (has_same_inputs && submission.revision.digest() == revision.digest()).then_some(DeploymentRunKind::Apply(*plan))
 }
 
 /// Consumes the confirmed plan when its attempt is journaled. Until then, an executor may still reject the attempt.
 pub(super) fn consume_confirmed_plan(task: &TaskName, run: RunId, state: &mut State) {
-    if let Some(DeploymentRunKind::Apply(shown)) = state.term.revisions.deployment_role(run) {
-        state.term.entry(task).confirmed_plan.take_if(|confirmed| confirmed.plan == shown);
+    if let Some(DeploymentRunKind::Apply(reviewed)) = state.term.revisions.deployment_role(run) {
+        state.term.entry(task).confirmed_plan.take_if(|confirmed| confirmed.plan == reviewed);
     }
 }
 
 /// Drops the confirmed plan with this ID because its caller is no longer waiting. A run that starts hours later
 /// generates its own plan.
 pub(super) fn drop_confirmed(task: &TaskName, id: RevisionId, state: &mut State) {
-    if let Some(memory) = state.term.get_mut(task) {
-        memory.confirmed_plan.take_if(|confirmed| confirmed.id == id);
+    if let Some(task_state) = state.term.get_mut(task) {
+        task_state.confirmed_plan.take_if(|confirmed| confirmed.id == id);
     }
 }
 
 /// Drops a task's plans when an operator modifies its Terraform state.
 pub(super) fn drop_task_plans(task: &TaskName, state: &mut State) {
     state.term.planned_revisions.retain(|it| it.submission.spec.name != *task);
-    if let Some(memory) = state.term.get_mut(task) {
-        memory.confirmed_plan = None;
+    if let Some(task_state) = state.term.get_mut(task) {
+        task_state.confirmed_plan = None;
     }
 }

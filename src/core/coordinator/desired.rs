@@ -2,10 +2,10 @@
 //! whether the task is in sync.
 
 use super::definitions::uses_local_config;
-use super::revisions::number_of_event;
+use super::revisions::event_revision_number;
 use super::state::State;
+use crate::registry::Secrets;
 use crate::revision::Digest;
-use crate::roster::Secrets;
 use crate::task::report::RunResult;
 use crate::task::{RevisionKey, TaskName};
 
@@ -26,7 +26,7 @@ pub(super) fn record_created(task: &TaskName, state: &mut State) {
 }
 
 /// Fills in the revision of last-success records from earlier releases, which did not store it.
-pub(super) fn fail_over(state: &mut State) {
+pub(super) fn backfill_applied_revisions(state: &mut State) {
     for task in state.registry.names() {
         let applied = state.tasks.view().history(&task).and_then(|history| history.last_success.desired.as_ref());
         if applied.is_none_or(|applied| applied.revision.is_some()) {
@@ -47,12 +47,12 @@ pub(super) fn fail_over(state: &mut State) {
 /// command.
 fn last_applied_number(name: &TaskName, state: &State) -> Option<u64> {
     let task = state.registry.before_changes(name).cloned().unwrap_or_else(|| state.registry.entry(name));
-    let stored = task.desired()?;
+    let stored_revision = task.desired()?;
     let mut events = state.tasks.view().history(name).into_iter().flat_map(|history| &history.events);
     let success = events.find(|event| event.result == RunResult::Success);
-    match success.and_then(|event| task.revision_by_number(number_of_event(event, &task)?)) {
-        Some(applied) if !applied.is_equivalent_to(stored) => Some(applied.number),
-        _ => Some(stored.number),
+    match success.and_then(|event| task.revision_by_number(event_revision_number(event, &task)?)) {
+        Some(applied) if !applied.is_equivalent_to(stored_revision) => Some(applied.number),
+        _ => Some(stored_revision.number),
     }
 }
 
@@ -63,8 +63,8 @@ fn revision_key(task: &TaskName, state: &State) -> Option<RevisionKey> {
     let secrets = Secrets::from_spec(&state.registry.spec_of(revision));
     Some(if uses_local_config(state) {
         // This agent renumbers its revisions on every start, so only their contents can be compared.
-        RevisionKey { number: 0, supplied: Digest::of(&(revision.digest(), secrets)).short() }
+        RevisionKey { number: 0, local_values_hash: Digest::of(&(revision.digest(), secrets)).short() }
     } else {
-        RevisionKey { number: revision.number, supplied: Digest::of(&(task, secrets)).short() }
+        RevisionKey { number: revision.number, local_values_hash: Digest::of(&(task, secrets)).short() }
     })
 }

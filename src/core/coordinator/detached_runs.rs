@@ -10,7 +10,7 @@ use super::recorder::DeferredAction;
 use super::recovery::Recovery;
 use super::state::State;
 use super::{CallId, Output, applied};
-use crate::cluster::{Feature, Success};
+use crate::cluster::{Feature, RunSuccess};
 use crate::delegation::calls::Reply;
 use crate::delegation::exits::DetachedRun;
 use crate::hold::{Hold, HoldChange, Reason};
@@ -25,7 +25,7 @@ pub(super) fn assume_exited(task: &TaskName, entry: &JournalEntry, state: &mut S
         run: entry.run,
         agent: entry.agent.clone(),
         epoch: entry.epoch,
-        boot: entry.placed.as_ref().map(|placed| placed.boot),
+        boot: entry.placement.as_ref().map(|placement| placement.boot),
         changes_resources: entry.changes_resources(),
     };
     if state.tasks.histories().assume_exited(task, run) {
@@ -44,17 +44,17 @@ pub(super) fn handle_report(
     let rules = state.settings.rules;
     // A leader whose own process was suspended may not know that it has a successor.
     if runs.iter().any(|it| Some(it.epoch) > state.recorder.epoch()) {
-        return state.emit(Output::Reply(id, Reply::NotLeading));
+        return state.emit(Output::Reply(id, Reply::NotLeader));
     }
     let mut to_kill = Vec::new();
     for &DetachedRun { ref task, run, exit, .. } in runs {
-        let is_written_off = runs_assumed_exited(task, state).any(|it| it.run == run && it.agent == *agent);
+        let is_assumed_exited = runs_assumed_exited(task, state).any(|it| it.run == run && it.agent == *agent);
         match exit {
-            None => to_kill.extend((is_written_off && rules.is_enabled(Rule::StaleRunIsKilled)).then_some(run)),
-            Some(exit) if is_written_off => handle_late_exit(task, run, agent, exit.ago, state),
+            None => to_kill.extend((is_assumed_exited && rules.is_enabled(Rule::StaleRunIsKilled)).then_some(run)),
+            Some(exit) if is_assumed_exited => handle_late_exit(task, run, agent, exit.time_since_exit, state),
             Some(exit) if rules.is_enabled(Rule::ExitEndsWait) => {
                 if exit.has_succeeded {
-                    state.successes.record(Success { run, ticket: exit.ticket }, false, state.time.wall);
+                    state.successes.record(RunSuccess { run, ticket: exit.ticket }, false, state.time.wall);
                 }
                 recovery.handle_exit(task, run, agent, exit, state);
             }
@@ -74,8 +74,9 @@ pub(super) fn handle_death_notification(
         return;
     }
     for task in state.tasks.view().names_with_history() {
-        let found = runs_assumed_exited(&task, state).find(|it| it.agent == *agent && is_match(it)).map(|it| it.run);
-        if let Some(run) = found {
+        let matching_run =
+            runs_assumed_exited(&task, state).find(|it| it.agent == *agent && is_match(it)).map(|it| it.run);
+        if let Some(run) = matching_run {
             handle_late_exit(&task, run, agent, Some(Duration::ZERO), state);
         }
     }
@@ -83,17 +84,24 @@ pub(super) fn handle_death_notification(
 
 /// Returns a task's runs that are assumed to have exited, without confirmation.
 fn runs_assumed_exited<'a>(task: &str, state: &'a State) -> impl Iterator<Item = &'a AssumedExitedRun> + use<'a> {
-    state.tasks.view().history(task).into_iter().flat_map(|history| &history.attempts.stale.written_off)
+    state.tasks.view().history(task).into_iter().flat_map(|history| &history.attempts.stale_runs.assumed_exited)
 }
 
 /// Records the reported exit of a run that the leader stopped waiting for, and checks if it outlived a later apply.
-fn handle_late_exit(task: &TaskName, run: RunId, agent: &MemberId, ago: Option<Duration>, state: &mut State) {
-    let at = state.time.moment();
-    let ago = ago.filter(|_| state.settings.rules.is_enabled(Rule::StaleRunIsRepaired));
-    let exited = ago.and_then(|ago| at.wall.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
-    if state.tasks.histories().handle_late_exit(task, run, exited, at) {
+fn handle_late_exit(
+    task: &TaskName,
+    run: RunId,
+    agent: &MemberId,
+    time_since_exit: Option<Duration>,
+    state: &mut State,
+) {
+    let now = state.time.moment();
+    let time_since_exit = time_since_exit.filter(|_| state.settings.rules.is_enabled(Rule::StaleRunIsRepaired));
+    let exited_at = time_since_exit
+        .and_then(|time_since_exit| now.wall.checked_sub_signed(TimeDelta::from_std(time_since_exit).ok()?));
+    if state.tasks.histories().handle_late_exit(task, run, exited_at, now) {
         warn!(task = task.as_str(), %run, member = %agent, "a stale run outlived a later apply, so the task is out of sync");
-        state.end_cancellation(task);
+        state.clear_cancellation(task);
     } else {
         info!(task = task.as_str(), %run, member = %agent, "confirmed the exit of a run that was assumed to have exited; it was not stale");
     }
@@ -118,10 +126,10 @@ pub(super) fn as_lost_apply(task: &str, hold: &Hold, state: &State) -> Option<Ho
 
 /// After a successful apply, converts the unsaved-state holds that were reported during it into lost-apply warnings.
 pub(super) fn handle_success(task: &TaskName, state: &mut State) {
-    let unsaved = state.tasks.view().holds_of(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
-    let lost: Option<Vec<Hold>> = unsaved.map(|hold| as_lost_apply(task, hold, state)).collect();
-    let Some(lost) = lost.filter(|lost| !lost.is_empty()) else { return };
-    for change in lost.into_iter().map(HoldChange::Place).chain([HoldChange::Release(Reason::UnsavedState)]) {
+    let unsaved_holds = state.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
+    let warnings: Option<Vec<Hold>> = unsaved_holds.map(|hold| as_lost_apply(task, hold, state)).collect();
+    let Some(warnings) = warnings.filter(|warnings| !warnings.is_empty()) else { return };
+    for change in warnings.into_iter().map(HoldChange::Place).chain([HoldChange::Release(Reason::UnsavedState)]) {
         state.change_holds(task, &change);
     }
 }

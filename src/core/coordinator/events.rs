@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! - After its [`Recap`], a leader publishes a run's end event at most once, and no further events for that run.
+//! - After its [`EventReplay`], a leader publishes a run's end event at most once, and no further events for that run.
 //! - Every start event is followed by an end event, unless leadership is lost first. This includes runs that leave no
 //!   history entry: drift checks and runs of deleted tasks.
 //!
@@ -27,11 +27,11 @@ use crate::hold::Hold;
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, EVENTS_SHOWN, RunEvent, RunResult};
-use crate::task::sync::Behind;
+use crate::task::sync::OutOfSync;
 use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
 
 /// The maximum number of end events that a new leader replays.
-const REPEATED_MAX: usize = 500;
+const MAX_REPLAYED_EVENTS: usize = 500;
 
 /// The latest change for each member.
 type Members = BTreeMap<MemberId, MemberChange>;
@@ -57,7 +57,7 @@ pub enum TaskEventKind {
         /// The run's result.
         event: RunEvent,
         /// Whether this is the first success after a failure.
-        recovers: bool,
+        is_recovery: bool,
     },
     /// Drift was detected or resolved.
     Drift(DriftState),
@@ -69,9 +69,9 @@ pub enum TaskEventKind {
     Plan(Arc<PlanView>),
     /// The plan was removed: it was applied, a run found nothing that needs approval, or the task's review settings
     /// changed.
-    PlanGone(Arc<PlanView>),
+    PlanRemoved(Arc<PlanView>),
     /// The task is out of sync, and either needs attention or has exceeded `warn_behind`.
-    Behind(Behind),
+    Behind(OutOfSync),
     /// A task that was reported as out of sync is in sync again.
     InSync,
 }
@@ -79,8 +79,8 @@ pub enum TaskEventKind {
 impl TaskEvent {
     /// Returns the end events for the runs in a report, oldest first.
     pub fn end_events(report: &TaskReport) -> impl Iterator<Item = Self> {
-        let ended = |(index, event)| TaskEventKind::ended(event, &report.events[index + 1..]);
-        report.events.iter().enumerate().rev().map(ended).map(|what| Self { task: report.name.clone(), kind: what })
+        let end_event = |(index, event)| TaskEventKind::ended(event, &report.events[index + 1..]);
+        report.events.iter().enumerate().rev().map(end_event).map(|kind| Self { task: report.name.clone(), kind })
     }
 
     /// Returns the run's result if this is an end event.
@@ -91,17 +91,20 @@ impl TaskEvent {
 
 impl TaskEventKind {
     /// Builds a run's end event, including whether the task recovered. `earlier_runs` is ordered latest first.
-    fn ended<'a>(event: &RunEvent, before: impl IntoIterator<Item = &'a RunEvent>) -> Self {
+    fn ended<'a>(event: &RunEvent, earlier_runs: impl IntoIterator<Item = &'a RunEvent>) -> Self {
         // A pending plan is not a success yet, and an interrupted run says nothing about the task's health.
-        let is_good = |event: &RunEvent| event.result == RunResult::Success;
-        let last = || before.into_iter().find(|event| event.is_failure() || is_good(event));
-        Self::Ended { event: event.clone(), recovers: is_good(event) && last().is_some_and(RunEvent::is_failure) }
+        let is_success = |event: &RunEvent| event.result == RunResult::Success;
+        let last_result = || earlier_runs.into_iter().find(|event| event.is_failure() || is_success(event));
+        Self::Ended {
+            event: event.clone(),
+            is_recovery: is_success(event) && last_result().is_some_and(RunEvent::is_failure),
+        }
     }
 }
 
 /// The events that a new leader publishes first, because the previous leader may have stopped before publishing them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recap {
+pub struct EventReplay {
     /// The epoch of the new leader.
     pub epoch: Epoch,
     /// The latest earlier epoch in which a run finished.
@@ -116,32 +119,27 @@ pub struct Recap {
     pub holds_and_plans: Vec<TaskEvent>,
 }
 
-impl Recap {
-    fn new(epoch: Epoch, found: &Snapshot, members: &Members) -> Self {
-        let epochs = found.tasks.iter().flat_map(|task| &task.events).map(|event| event.epoch);
-        let former = epochs.filter(|of| *of < epoch.0).max();
-        let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= former);
-        let mut ended: Vec<_> =
-            found.tasks.iter().flat_map(|task| TaskEvent::end_events(task)).filter(is_recent).collect();
-        ended.order_by_key(|end| end.result().map(|event| event.end_time));
-        let is_whole = |task: &Arc<TaskReport>| {
-            task.events.len() < EVENTS_SHOWN || task.events.iter().any(|event| Some(event.epoch) < former)
+impl EventReplay {
+    fn new(epoch: Epoch, snapshot: &Snapshot, members: &Members) -> Self {
+        let epochs = snapshot.tasks.iter().flat_map(|task| &task.events).map(|event| event.epoch);
+        let previous_epoch = epochs.filter(|event_epoch| *event_epoch < epoch.0).max();
+        let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= previous_epoch);
+        let mut end_events: Vec<_> =
+            snapshot.tasks.iter().flat_map(|task| TaskEvent::end_events(task)).filter(is_recent).collect();
+        end_events.order_by_key(|end| end.result().map(|event| event.end_time));
+        let is_complete = |task: &Arc<TaskReport>| {
+            task.events.len() < EVENTS_SHOWN || task.events.iter().any(|event| Some(event.epoch) < previous_epoch)
         };
-        let is_cut = ended.len() > REPEATED_MAX || !found.tasks.iter().all(is_whole);
-        ended.drain(..ended.len().saturating_sub(REPEATED_MAX));
-        let holds =
-            found.tasks.iter().flat_map(|it| it.holds.iter().map(|hold| (&it.name, TaskEventKind::Held(hold.clone()))));
-        let plans = found.plans.iter().map(|(task, plan)| (task, TaskEventKind::Plan(plan.clone())));
-        let standing = holds.chain(plans).map(|(task, what)| TaskEvent { task: task.clone(), kind: what }).collect();
-        let absent = members.values().filter(|it| it.state != Some(MemberState::Alive)).cloned().collect();
-        Self {
-            epoch,
-            previous_epoch: former,
-            end_events: ended,
-            is_truncated: is_cut,
-            absent_members: absent,
-            holds_and_plans: standing,
-        }
+        let is_truncated = end_events.len() > MAX_REPLAYED_EVENTS || !snapshot.tasks.iter().all(is_complete);
+        end_events.drain(..end_events.len().saturating_sub(MAX_REPLAYED_EVENTS));
+        let holds = snapshot
+            .tasks
+            .iter()
+            .flat_map(|it| it.holds.iter().map(|hold| (&it.name, TaskEventKind::Held(hold.clone()))));
+        let plans = snapshot.plans.iter().map(|(task, plan)| (task, TaskEventKind::Plan(plan.clone())));
+        let holds_and_plans = holds.chain(plans).map(|(task, kind)| TaskEvent { task: task.clone(), kind }).collect();
+        let absent_members = members.values().filter(|it| it.state != Some(MemberState::Alive)).cloned().collect();
+        Self { epoch, previous_epoch, end_events, is_truncated, absent_members, holds_and_plans }
     }
 }
 
@@ -150,7 +148,7 @@ impl Recap {
 struct Cursor {
     /// The latest published run and its epoch.
     latest_run: Option<(RunId, u64)>,
-    drifts_since: Option<DateTime<Local>>,
+    drift_start: Option<DateTime<Local>>,
 }
 
 /// A run with a start event but no end event yet.
@@ -180,20 +178,20 @@ pub(super) struct Events {
 impl Events {
     /// Starts publishing events for a leadership term with these tasks. Returns the events that the previous leader may
     /// not have published.
-    pub(super) fn begin(&mut self, epoch: Epoch, found: &Snapshot) -> Recap {
+    pub(super) fn begin_term(&mut self, epoch: Epoch, snapshot: &Snapshot) -> EventReplay {
         let cursor = |task: &Arc<TaskReport>| {
-            let newest = task.events.first().map(|it| (it.id, it.epoch));
-            let drifts_since = drifts_since(task.drift.as_ref());
-            (task.name.clone(), Cursor { latest_run: newest, drifts_since })
+            let latest_run = task.events.first().map(|it| (it.id, it.epoch));
+            let drift_start = drift_start_time(task.drift.as_ref());
+            (task.name.clone(), Cursor { latest_run, drift_start })
         };
-        self.end();
+        self.end_term();
         self.epoch = Some(epoch);
-        self.cursors = found.tasks.iter().map(cursor).collect_map();
-        Recap::new(epoch, found, &self.members)
+        self.cursors = snapshot.tasks.iter().map(cursor).collect_map();
+        EventReplay::new(epoch, snapshot, &self.members)
     }
 
     /// Stops publishing events at the end of a leadership term.
-    pub(super) fn end(&mut self) {
+    pub(super) fn end_term(&mut self) {
         *self = Self { members: std::mem::take(&mut self.members), ..Self::default() };
     }
 
@@ -206,8 +204,8 @@ impl Events {
         self.epoch.is_some()
     }
 
-    pub(super) fn enqueue(&mut self, task: &TaskName, what: TaskEventKind) {
-        self.queued.extend(self.epoch.map(|_| TaskEvent { task: task.clone(), kind: what }));
+    pub(super) fn enqueue(&mut self, task: &TaskName, kind: TaskEventKind) {
+        self.queued.extend(self.epoch.map(|_| TaskEvent { task: task.clone(), kind }));
     }
 
     /// Queues the start event of a run that is journaled, or that finishes without being journaled. Later calls for the
@@ -227,10 +225,12 @@ impl Events {
     }
 
     /// Queues a run's cancellation event. Only the first cancellation is reported.
-    pub(super) fn record_cancel(&mut self, task: &TaskName, id: RunId, by: &str, tasks: &Tasks) {
+    pub(super) fn record_cancel(&mut self, task: &TaskName, id: RunId, cancelled_by: &str, tasks: &Tasks) {
         self.record_start(task, id, tasks);
-        if let Some(OpenRun { run, .. }) = self.open_runs.get_mut(&id).filter(|open| open.run.cancelled_by.is_none()) {
-            run.cancelled_by = Some(by.to_owned());
+        if let Some(OpenRun { run, .. }) =
+            self.open_runs.get_mut(&id).filter(|open_run| open_run.run.cancelled_by.is_none())
+        {
+            run.cancelled_by = Some(cancelled_by.to_owned());
             let cancelled = TaskEventKind::Cancelled(run.clone());
             self.enqueue(task, cancelled);
         }
@@ -238,8 +238,8 @@ impl Events {
 
     /// Records an attempt's outcome, in case its run finishes without a history entry.
     pub(super) fn record_attempt(&mut self, id: RunId, outcome: &Outcome, exit_code: Option<i32>) {
-        if let Some(open) = self.open_runs.get_mut(&id) {
-            open.last_outcome = Some((outcome.clone(), exit_code));
+        if let Some(open_run) = self.open_runs.get_mut(&id) {
+            open_run.last_outcome = Some((outcome.clone(), exit_code));
             self.maybe_finished.push(id);
         }
     }
@@ -249,19 +249,20 @@ impl Events {
         if self.epoch.is_none() {
             return;
         }
-        let newest = history.events.front().map(|it| (it.id, it.epoch));
-        let drifts_since = drifts_since(history.drift.as_ref());
-        let before = self.cursors.insert(task.clone(), Cursor { latest_run: newest, drifts_since }).unwrap_or_default();
-        let is_new = |event: &&RunEvent| before.latest_run.is_none_or(|(id, _)| id != event.id);
-        let new = history.events.iter().take_while(is_new).count();
+        let latest_run = history.events.front().map(|it| (it.id, it.epoch));
+        let drift_start = drift_start_time(history.drift.as_ref());
+        let old_cursor = self.cursors.insert(task.clone(), Cursor { latest_run, drift_start }).unwrap_or_default();
+        let is_new = |event: &&RunEvent| old_cursor.latest_run.is_none_or(|(id, _)| id != event.id);
+        let new_count = history.events.iter().take_while(is_new).count();
         // For a canceled run inherited from the previous leader, the actual result replaces the one recorded during
         // failover.
-        let is_replaced = history.events.get(new).is_some_and(|it| before.latest_run != Some((it.id, it.epoch)));
-        for index in (0..new + usize::from(is_replaced)).rev() {
+        let is_replaced =
+            history.events.get(new_count).is_some_and(|it| old_cursor.latest_run != Some((it.id, it.epoch)));
+        for index in (0..new_count + usize::from(is_replaced)).rev() {
             self.open_runs.remove(&history.events[index].id);
             self.enqueue(task, TaskEventKind::ended(&history.events[index], history.events.range(index + 1..)));
         }
-        if drifts_since != before.drifts_since
+        if drift_start != old_cursor.drift_start
             && let Some(drift) = &history.drift
         {
             self.enqueue(task, TaskEventKind::Drift(drift.clone()));
@@ -275,15 +276,16 @@ impl Events {
         };
         let released = before.iter().filter(|hold| is_missing(after, hold)).cloned().map(TaskEventKind::Released);
         let placed = after.iter().filter(|hold| is_missing(before, hold)).cloned().map(TaskEventKind::Held);
-        for what in released.chain(placed) {
-            self.enqueue(task, what);
+        for kind in released.chain(placed) {
+            self.enqueue(task, kind);
         }
     }
 
     /// Stops tracking a removed task. If its run is between attempts, this causes the run's end event.
     pub(super) fn record_removed(&mut self, task: &TaskName) {
         self.cursors.remove(task);
-        self.maybe_finished.extend(self.open_runs.iter().filter(|(_, open)| open.task == *task).map(|(run, _)| *run));
+        self.maybe_finished
+            .extend(self.open_runs.iter().filter(|(_, open_run)| open_run.task == *task).map(|(run, _)| *run));
     }
 
     /// Returns the queued events. Call it after the changed histories have been written.
@@ -291,9 +293,9 @@ impl Events {
         for run in std::mem::take(&mut self.maybe_finished) {
             if self.open_runs.contains_key(&run)
                 && !tasks.view().is_in_progress(run)
-                && let Some((open, epoch)) = self.open_runs.remove(&run).zip(self.epoch)
+                && let Some((open_run, epoch)) = self.open_runs.remove(&run).zip(self.epoch)
             {
-                self.queued.push(open.end(epoch, now));
+                self.queued.push(open_run.into_end_event(epoch, now));
             }
         }
         std::mem::take(&mut self.queued)
@@ -302,16 +304,16 @@ impl Events {
 
 impl OpenRun {
     /// Builds the end event for a run that has no history entry.
-    fn end(self, epoch: Epoch, now: DateTime<Local>) -> TaskEvent {
-        let Self { task, run, last_outcome: last } = self;
+    fn into_end_event(self, epoch: Epoch, now: DateTime<Local>) -> TaskEvent {
+        let Self { task, run, last_outcome } = self;
         let (outcome, exit_code) =
-            last.unwrap_or_else(|| (Outcome::Interrupted("the task no longer exists".to_owned()), None));
+            last_outcome.unwrap_or_else(|| (Outcome::Interrupted("the task no longer exists".to_owned()), None));
         let (result, error) = match (outcome, run.cancelled_by) {
             (Outcome::Unchanged, _) if run.trigger == Trigger::Destroy => {
                 (RunResult::Cancelled, Some("nothing was destroyed".to_owned()))
             }
-            (Outcome::Failure(_) | Outcome::TimedOut(_) | Outcome::Interrupted(_), Some(by)) => {
-                (RunResult::Cancelled, Some(by))
+            (Outcome::Failure(_) | Outcome::TimedOut(_) | Outcome::Interrupted(_), Some(cancelled_by)) => {
+                (RunResult::Cancelled, Some(cancelled_by))
             }
             (outcome, _) => outcome.result(),
         };
@@ -319,18 +321,18 @@ impl OpenRun {
             end_time: now,
             error,
             tickets: run.tickets,
-            changed: run.changed,
+            input_changes: run.input_changes,
             agent: run.agent,
             revision_number: run.revision_number,
             exit_code,
             ..RunEvent::new(run.id, result, run.trigger.as_str(), epoch.0, run.start_time)
         };
-        TaskEvent { task, kind: TaskEventKind::Ended { event, recovers: false } }
+        TaskEvent { task, kind: TaskEventKind::Ended { event, is_recovery: false } }
     }
 }
 
-fn drifts_since(drift: Option<&DriftState>) -> Option<DateTime<Local>> {
-    Some(drift?.found.as_ref()?.since)
+fn drift_start_time(drift: Option<&DriftState>) -> Option<DateTime<Local>> {
+    Some(drift?.detected.as_ref()?.since)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use super::state::State;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
-use crate::roster::TaskRevision;
+use crate::registry::TaskRevision;
 use crate::task::Outcome;
 
 /// The error text with which executors of every release report an `init` failure.
@@ -23,13 +23,13 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
     }
     let task = &revision.spec.name;
     let is_candidate = revision.number > state.registry.entry(task).record.current;
-    let retry =
+    let retry_command =
         if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task run {task}`") };
     let tasks = state.tasks.view();
-    let commands = if tasks.has_substitute(&revision.spec, agent, state.time.now.mono) {
-        format!("`quorate drain {agent}`, then {retry}")
-    } else if !tasks.delegates() && has_successor(state) {
-        format!("`quorate step-down`, then {retry}")
+    let commands = if tasks.has_other_executor(&revision.spec, agent, state.time.now.mono) {
+        format!("`quorate drain {agent}`, then {retry_command}")
+    } else if !tasks.is_delegation_enabled() && has_successor(state) {
+        format!("`quorate step-down`, then {retry_command}")
     } else {
         return None;
     };
@@ -41,6 +41,6 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
 /// Whether another agent could become the leader.
 fn has_successor(state: &State) -> bool {
     let view = &state.view;
-    let mut others = view.members.iter().filter(|it| it.id != view.observer && it.state == MemberState::Alive);
-    view.mode == LeadershipMode::Quorum && others.any(|it| it.voter && it.role == AgentRole::Agent)
+    let mut live_peers = view.members.iter().filter(|it| it.id != view.observer && it.state == MemberState::Alive);
+    view.mode == LeadershipMode::Quorum && live_peers.any(|it| it.voter && it.role == AgentRole::Agent)
 }

@@ -9,11 +9,11 @@ use super::runs::Runs;
 use super::state::State;
 use super::{CallId, ChangeError, Request, RunMode};
 use crate::task::manual::ManualRun;
-use crate::task::speculative::task_of;
+use crate::task::speculative::base_task_name;
 
 /// The maximum grace period for an abandoned inspection, which has nothing to save and only needs to release its lock.
-const GRACE_MAX: Duration = Duration::from_secs(5);
-const REASON: &str = "canceled because its caller disconnected";
+const MAX_GRACE: Duration = Duration::from_secs(5);
+const CANCEL_REASON: &str = "canceled because its caller disconnected";
 
 impl Request {
     /// Whether the request only generates a plan for its caller.
@@ -32,12 +32,12 @@ impl Request {
 pub(super) fn abandon(caller: CallId, runs: &mut Runs, state: &mut State) {
     let callers = &mut state.term.callers;
     if callers.queued.extract_if(.., |queued| queued.caller == caller).count() > 0 {
-        return state.respond_unchanged(caller, Err(ChangeError::Cancelled(REASON.to_owned())));
+        return state.respond_unchanged(caller, Err(ChangeError::Cancelled(CANCEL_REASON.to_owned())));
     }
-    let Some(slot) = callers.slot_of(caller).cloned() else { return };
-    let Some((run, _)) = state.tasks.requests().cancel_one_off(&slot, REASON) else { return };
-    info!(task = task_of(&slot), %run, "inspection {REASON}");
-    if let Some(grace) = runs.get(run).map(|attempt| attempt.grace.min(GRACE_MAX)) {
-        runs.cancel(run, REASON, Some(grace), state);
+    let Some(task_name) = callers.one_off_task_name(caller).cloned() else { return };
+    let Some((run, _)) = state.tasks.requests().cancel_one_off(&task_name, CANCEL_REASON) else { return };
+    info!(task = base_task_name(&task_name), %run, "inspection {CANCEL_REASON}");
+    if let Some(grace) = runs.get(run).map(|attempt| attempt.grace.min(MAX_GRACE)) {
+        runs.cancel(run, CANCEL_REASON, Some(grace), state);
     }
 }

@@ -50,7 +50,7 @@ pub(super) struct LeaderTaskState {
     /// The deployment whose plan the next apply uses.
     pub(super) confirmed_plan: Option<Box<PlannedRevision>>,
     /// The tickets of the stored requests whose run has not finished.
-    pub(super) requests: BTreeSet<u64>,
+    pub(super) request_tickets: BTreeSet<u64>,
     /// The part of the task history that has been written to the registers.
     pub(super) written_history: PersistedHistory,
     /// Whether the task history is waiting for the result of a previous leader's run.
@@ -66,7 +66,7 @@ impl LeaderState {
     /// Decodes the leader state from its registers. `undecodable` lists the other registers that failed to decode.
     pub(super) fn read(
         values: &Values,
-        written: BTreeMap<TaskName, PersistedHistory>,
+        written_histories: BTreeMap<TaskName, PersistedHistory>,
         mut undecodable: Undecodable,
     ) -> Self {
         let mut leader_state = Self::default();
@@ -79,8 +79,8 @@ impl LeaderState {
         leader_state
             .fill(records::TERRAFORM_RUNS.decode_all(values, &mut undecodable), |task, it| task.terraform_runs = it);
         leader_state.fill(records::RENAME.decode_all(values, &mut undecodable), |task, it| task.rename = Some(it));
-        leader_state.fill(records::RUN_REQUEST.all(values), |task, it| task.requests = [it.ticket].into());
-        leader_state.fill(written, |task, it| task.written_history = it);
+        leader_state.fill(records::RUN_REQUEST.all(values), |task, it| task.request_tickets = [it.ticket].into());
+        leader_state.fill(written_histories, |task, it| task.written_history = it);
         leader_state.fill(undecodable, |task, key| task.undecodable_key = Some(key));
         leader_state
     }
@@ -98,8 +98,8 @@ impl LeaderState {
             let mut successes = history.events.iter().filter(|event| event.is_success()).peekable();
             successes.peek()?;
             // The first release recorded the agent only in the journal.
-            let latest = journal.0.get(task).filter(|run| !run.is_non_applying()).map(|run| run.agent.clone());
-            Some((task.clone(), latest.or_else(|| successes.find_map(|event| event.agent.clone()))?))
+            let journal_agent = journal.0.get(task).filter(|run| !run.is_non_applying()).map(|run| run.agent.clone());
+            Some((task.clone(), journal_agent.or_else(|| successes.find_map(|event| event.agent.clone()))?))
         };
         self.fill(histories.iter().filter_map(last_agent).collect_map(), |task, agent| task.last_agent = Some(agent));
     }

@@ -15,18 +15,18 @@ use crate::task::{Outcome, TaskError, TaskName};
 
 /// A manual run in progress.
 #[derive(Debug)]
-pub(super) struct Manual {
-    by: Caller,
+pub(super) struct ManualRequest {
+    caller: Caller,
     pub(super) run: ManualRun,
     /// Whether the request disabled the task.
-    has_disabled: bool,
+    disabled_task: bool,
 }
 
 /// Starts a manual run. The caller gets a response when the run finishes.
 pub(super) fn begin(
     task: TaskName,
     run: ManualRun,
-    by: Caller,
+    caller: Caller,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     let spec = cx.task(&task)?;
@@ -34,7 +34,7 @@ pub(super) fn begin(
         return Err(ChangeError::Invalid(format!("task '{task}' runs a command: it has no module and no state")));
     }
     if let ManualRun::MoveState { from } = &run
-        && cx.state.settings.keeps_states
+        && cx.state.settings.stores_terraform_state
     {
         return Err(ChangeError::Conflict(format!(
             "the cluster has no Terraform state for '{from}': see `quorate state list`. {}",
@@ -42,62 +42,62 @@ pub(super) fn begin(
         )));
     }
     cx.check_one_off_allowed(&spec)?;
-    let has_disabled = spec.enabled && matches!(run, ManualRun::Destroy { .. });
+    let disabled_task = spec.enabled && matches!(run, ManualRun::Destroy { .. });
     let time = cx.state.time;
-    let id = match cx.state.tasks.begin_manual(spec, run.clone(), by.to_stored(), time.moment()) {
+    let id = match cx.state.tasks.begin_manual(spec, run.clone(), caller.to_stored(), time.moment()) {
         Err(TaskError::Active(_)) => {
             return Err(ChangeError::Active(format!(
                 "task '{task}' is active: wait for its run to finish, or cancel it (quorate task cancel {task})"
             )));
         }
-        begun => begun?,
+        result => result?,
     };
-    if has_disabled && cx.state.settings.rules.is_enabled(Rule::DisableBeforeDestroy) {
-        cx.set_enabled(&task, false, &by)?;
+    if disabled_task && cx.state.settings.rules.is_enabled(Rule::DisableBeforeDestroy) {
+        cx.set_enabled(&task, false, &caller)?;
     }
     Ok(RequestProgress::AwaitingOneOff(
         id,
-        OneOffRun::new(task, OneOffPurpose::Manual(Manual { by, run, has_disabled }), None),
+        OneOffRun::new(task, OneOffPurpose::Manual(ManualRequest { caller, run, disabled_task }), None),
     ))
 }
 
-impl Manual {
+impl ManualRequest {
     /// Returns the response for a finished manual run, and re-enables the task if a destroy was rejected. `is_outdated`
     /// means that another request changed the task during the run.
-    pub(super) fn end(
+    pub(super) fn handle_result(
         &self,
         task: &TaskName,
         outcome: Outcome,
-        found: Option<OneOffResult>,
+        run_result: Option<OneOffResult>,
         is_outdated: bool,
         cx: &mut Context<'_>,
     ) -> Result<ManualResult, ChangeError> {
-        let result = if let Some(OneOffResult::Manual(result)) = found { Some(result) } else { None };
+        let result = if let Some(OneOffResult::Manual(result)) = run_result { Some(result) } else { None };
         let rejection = match (result, outcome) {
-            (Some(ManualResult::Refused(why)), _) => ChangeError::Failed(why),
-            (Some(ManualResult::Conflict(why)), _) => ChangeError::Conflict(why),
-            (Some(result @ ManualResult::Printed(_)), _) => return Ok(result),
-            (Some(result), Outcome::Success) => return self.finish(task, is_outdated, cx).map(|()| result),
-            (_, outcome) => return ChangeError::check_outcome(outcome).and(Err(ChangeError::Lost)),
+            (Some(ManualResult::Rejected(reason)), _) => ChangeError::Failed(reason),
+            (Some(ManualResult::Conflict(reason)), _) => ChangeError::Conflict(reason),
+            (Some(result @ ManualResult::Output(_)), _) => return Ok(result),
+            (Some(result), Outcome::Success) => return self.handle_success(task, is_outdated, cx).map(|()| result),
+            (_, outcome) => return ChangeError::check_outcome(outcome).and(Err(ChangeError::LeadershipLost)),
         };
-        if self.has_disabled && !is_outdated {
+        if self.disabled_task && !is_outdated {
             // The task runs if its inputs have changed meanwhile.
-            cx.set_enabled(task, true, &self.by)?;
+            cx.set_enabled(task, true, &self.caller)?;
             cx.state.tasks.definitions().handle_reload([task], cx.state.time.moment());
         }
         Err(rejection)
     }
 
     /// Records a successful run's effect on the Terraform state, and deletes the task if the caller requested it.
-    fn finish(&self, task: &TaskName, is_outdated: bool, cx: &mut Context<'_>) -> Result<(), ChangeError> {
+    fn handle_success(&self, task: &TaskName, is_outdated: bool, cx: &mut Context<'_>) -> Result<(), ChangeError> {
         if let ManualRun::MoveState { from } = &self.run {
             renames::record_state_deleted(from, Some(task), cx);
         }
         let ManualRun::Destroy { deletes_task, .. } = &self.run else { return Ok(()) };
-        info!(task = task.as_str(), by = self.by.to_stored(), "task resources destroyed");
+        info!(task = task.as_str(), by = self.caller.to_stored(), "task resources destroyed");
         super::workspaces::record_destroyed(task, cx.state);
         match (deletes_task, is_outdated) {
-            (true, false) => cx.delete(task, &self.by),
+            (true, false) => cx.delete(task, &self.caller),
             (true, true) if cx.state.registry.has(task) => Err(ChangeError::Conflict(format!(
                 "the resources were destroyed, but task '{task}' was changed in the meantime, so it was not deleted"
             ))),

@@ -9,7 +9,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
-use super::{DeployOptions, Deployment, Recap, TaskEvent};
+use super::{DeployOptions, Deployment, EventReplay, TaskEvent};
 use crate::access::{Caller, ScopedRoles};
 use crate::cluster::leadership::Postponement;
 use crate::cluster::view::MemberChange;
@@ -22,14 +22,14 @@ use crate::delegation::exits::Receipt;
 use crate::hold::HoldChange;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
+use crate::registry::{LocalSettings, ModuleScans, RegistryError, ReloadDiff, Source};
 use crate::revision::RevisionId;
 use crate::rollout::wait::{InstanceLocation, InstanceName, WaitError, WaitPoll, WaitStatus};
 use crate::rollout::{Outputs, RolloutBlocks};
-use crate::roster::{Machine, ModuleScans, RegistryError, ReloadDiff, Source};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
-use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, Seen, Start, TaskError, TaskName};
+use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, SeenNames, StartAttempt, TaskError, TaskName};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Time {
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// This agent's ID.
-    pub me: MemberId,
+    pub local_id: MemberId,
     /// How the agent runs its tasks.
     pub mode: Mode,
     /// Whether there are, or may be, other agents.
@@ -59,7 +59,7 @@ pub struct Settings {
     /// Whether this agent is a witness, which votes but never becomes the leader.
     pub is_witness: bool,
     /// Whether the cluster stores Terraform state, in which case state locks reveal lost applies.
-    pub keeps_states: bool,
+    pub stores_terraform_state: bool,
     /// The settings that control when tasks start.
     pub tasks: SchedulerSettings,
     /// This agent's executor settings. `None` if the leader executes all runs.
@@ -67,9 +67,9 @@ pub struct Settings {
     /// The timing parameters for delegated runs.
     pub delegation: DelegationTiming,
     /// The agent-local values that are added to task definitions.
-    pub machine: Machine,
+    pub machine: LocalSettings,
     /// The IDs of the providers with `auto_commit`.
-    pub committing_providers: BTreeSet<String>,
+    pub auto_commit_providers: BTreeSet<String>,
     /// The enabled protocol rules.
     pub rules: Rules,
 }
@@ -90,11 +90,11 @@ pub enum Mode {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PendingWork {
     /// Whether run logs are still being replicated to a majority.
-    pub writes_logs: bool,
+    pub has_unreplicated_logs: bool,
     /// Whether this agent is executing runs for another leader.
-    pub executes_for_others: bool,
+    pub has_delegated_runs: bool,
     /// Whether Terraform state that a run failed to save has yet to be delivered to a leader.
-    pub delivers_states: bool,
+    pub has_undelivered_states: bool,
 }
 
 /// Correlates a request or call with its response. Assigned by the driver.
@@ -106,42 +106,42 @@ pub struct CallId(pub u64);
 #[expect(missing_docs, reason = "the fields identify the caller or are named as in the API")]
 pub enum Request {
     /// Create a task. With [`RunMode::Inspect`], return its plan without changing anything.
-    Create { by: Caller, spec: Box<TaskSpec>, run: RunMode },
+    Create { caller: Caller, spec: Box<TaskSpec>, run: RunMode },
     /// Delete a task. It is removed once its last run finishes.
-    Delete { by: Caller, task: TaskName },
+    Delete { caller: Caller, task: TaskName },
     /// Enable or disable a task.
-    SetEnabled { by: Caller, task: TaskName, enabled: bool, run: RunMode },
+    SetEnabled { caller: Caller, task: TaskName, enabled: bool, run: RunMode },
     /// Run a task. The response does not wait for the run.
-    Run { by: Caller, task: TaskName },
+    Run { caller: Caller, task: TaskName },
     /// Run Terraform manually for a task. The response waits for the run to finish.
-    Manual { by: Caller, task: TaskName, run: ManualRun },
+    Manual { caller: Caller, task: TaskName, run: ManualRun },
     /// Report that an operator is about to replace or delete a task's Terraform state. The task need not exist.
     ReplaceState { task: TaskName },
     /// Report that a task's Terraform state was deleted, or moved to the task `to`.
-    StateGone { task: TaskName, to: Option<TaskName> },
+    StateRemoved { task: TaskName, to: Option<TaskName> },
     /// Cancel a task's run. The response does not wait for the run to exit.
-    Cancel { by: Caller, task: TaskName, force: bool },
+    Cancel { caller: Caller, task: TaskName, force: bool },
     /// Approve or reject the pending plan, if it has this ID.
-    Decide { by: Caller, task: TaskName, plan: RunId, approved: bool },
+    DecidePlan { caller: Caller, task: TaskName, plan: RunId, approved: bool },
     /// Stop or resume assigning new runs to a member.
-    Drain { by: Caller, member: MemberId, drained: bool },
+    Drain { caller: Caller, member: MemberId, drained: bool },
     /// Plan a task's latest revision, even if it was rejected. Changes nothing.
     Inspect { task: TaskName },
     /// Plan a new revision of a task, which need not exist. Nothing changes without [`DeployOptions::auto_approve`].
-    PlanRevision { by: Caller, task: TaskName, source: Source, options: DeployOptions },
+    PlanRevision { caller: Caller, task: TaskName, source: Source, options: DeployOptions },
     /// Store the revision with this [`Deployment::id`] if its plan is still valid, and run the task. The response waits
     /// for the run.
-    SubmitRevision { by: Caller, task: TaskName, planned: RevisionId },
+    SubmitRevision { caller: Caller, task: TaskName, plan_id: RevisionId },
     /// Change the holds of a task, which need not exist. With no changes, only queries whether the task is held.
     ChangeHolds { task: TaskName, changes: Vec<HoldChange> },
     /// Stop starting runs until [`Request::Resume`], or for this duration.
-    Pause { by: Caller, reason: String, duration: Option<Duration> },
+    Pause { caller: Caller, reason: String, duration: Option<Duration> },
     /// Resume the cluster if it is paused.
-    Resume { by: Caller },
+    Resume { caller: Caller },
     /// Serve the wrapped run request even during a pause.
     Forced(Box<Self>),
     /// Stop comparing a task's failing queries with the service, node and key names that earlier runs saw.
-    AcceptHidden { by: Caller, task: TaskName },
+    AcceptHidden { caller: Caller, task: TaskName },
     /// Return the inputs that a run would get if it started now.
     ShowInputs { task: TaskName },
     /// Replace the agent's configured tasks, modules, targets and windows. Served by any agent; a follower responds
@@ -156,7 +156,7 @@ pub enum Request {
     /// Transfer leadership. The response is sent once this agent is no longer the leader.
     StepDown,
     /// Remove a member that is down, and its vote.
-    ForceLeave { by: Caller, member: MemberId },
+    ForceLeave { caller: Caller, member: MemberId },
     /// Leave the cluster permanently, then stop. Served by any agent.
     Leave,
 }
@@ -183,11 +183,11 @@ pub enum ChangeResponse {
     /// The run ID and result for [`Request::Manual`].
     Manual(RunId, ManualResult),
     /// The response to [`Request::Cancel`].
-    Cancelled(CancelledReport),
+    Cancelled(CancellationReport),
     /// The ticket that identifies the run for [`Request::Run`]. `None` if the cluster version does not store tickets.
     Ticket(Option<u64>),
-    /// The response to [`Request::Decide`], with the run ticket if the plan was approved.
-    Decided(PlanView, Option<u64>),
+    /// The response to [`Request::DecidePlan`], with the run ticket if the plan was approved.
+    PlanDecided(PlanView, Option<u64>),
     /// The response to [`Request::PlanRevision`] and [`Request::SubmitRevision`].
     Deployment(Deployment),
     /// Why the task is held after [`Request::ChangeHolds`], if it is.
@@ -227,8 +227,8 @@ pub struct Plan {
 }
 
 impl From<Option<OneOffResult>> for Plan {
-    fn from(found: Option<OneOffResult>) -> Self {
-        if let Some(OneOffResult::Plan(plan)) = found { plan } else { Self::default() }
+    fn from(result: Option<OneOffResult>) -> Self {
+        if let Some(OneOffResult::Plan(plan)) = result { plan } else { Self::default() }
     }
 }
 
@@ -243,7 +243,7 @@ pub struct InputsView {
 
 /// A run cancellation that a majority has stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CancelledReport {
+pub struct CancellationReport {
     /// The ID of the canceled run.
     pub run: RunId,
     /// When the scheduler decided to start the run.
@@ -251,11 +251,11 @@ pub struct CancelledReport {
     /// What triggered the run.
     pub trigger: String,
     /// The caller that canceled the run.
-    pub by: String,
+    pub cancelled_by: String,
     /// The grace period for the run's process. `None` if no process was running, so the run is already finished.
-    pub ends_within: Option<Duration>,
+    pub grace_period: Option<Duration>,
     /// The queued trigger that will run the task again, if any.
-    pub queued: Option<&'static str>,
+    pub queued_trigger: Option<&'static str>,
 }
 
 /// The reason why this agent cannot decrypt the stored data.
@@ -309,7 +309,7 @@ pub enum ChangeError {
     Cancelled(String),
     /// Leadership was lost before the response, so it is unknown whether the change took effect.
     #[error("leadership was lost before the change was acknowledged; whether it took effect is unknown")]
-    Lost,
+    LeadershipLost,
 }
 
 impl ChangeError {
@@ -322,18 +322,18 @@ impl ChangeError {
     pub(super) fn blocked_by(task: &str, obstacle: &Obstacle) -> Self {
         let may_force = obstacle.kind.waiver() == Waiver::Force;
         let hint = if may_force { " (or bypass it once with -force; in the API: force=true)" } else { "" };
-        let opens = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
-        let opens = opens.map(|at| format!(". The window next opens at {at}")).unwrap_or_default();
-        Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{opens}{hint}"))
+        let opens_at = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
+        let window_hint = opens_at.map(|at| format!(". The window next opens at {at}")).unwrap_or_default();
+        Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{window_hint}{hint}"))
     }
 
     /// Converts a one-off run's outcome to a result.
     pub(super) fn check_outcome(outcome: Outcome) -> Result<(), Self> {
         match outcome {
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => Ok(()),
-            Outcome::Failure(why) | Outcome::TimedOut(why) => Err(Self::Failed(why)),
-            Outcome::Interrupted(why) => Err(Self::Failed(format!("it was interrupted: {why}"))),
-            Outcome::Cancelled(by) => Err(Self::Cancelled(by)),
+            Outcome::Failure(reason) | Outcome::TimedOut(reason) => Err(Self::Failed(reason)),
+            Outcome::Interrupted(reason) => Err(Self::Failed(format!("it was interrupted: {reason}"))),
+            Outcome::Cancelled(cancelled_by) => Err(Self::Cancelled(cancelled_by)),
         }
     }
 }
@@ -368,7 +368,7 @@ pub enum Output {
     Cluster(ClusterCommand),
     /// Write this batch under this epoch, then call `handle_written`.
     Propose(Epoch, Vec<Entry>),
-    /// Read `records::COORDINATOR_REGISTERS`, then call `handle_stored`.
+    /// Read `records::COORDINATOR_REGISTERS`, then call `handle_recovered_data`.
     Recover(Epoch),
     /// Read the Terraform state of these tasks, then call `handle_states`.
     ReadStates(Epoch, BTreeSet<TaskName>),
@@ -380,35 +380,35 @@ pub enum Output {
     /// The snapshot or the leadership state changed. Publish it before processing the next output.
     Publish,
     /// A new leader's initial events. The tasks that it loaded have already been published.
-    Recap(Box<Recap>),
+    Replay(Box<EventReplay>),
     /// The next task event. The underlying change is committed and published.
     Event(Box<TaskEvent>),
     /// The next member event, ordered like task events.
     MemberEvent(MemberChange),
     /// Compare the next results of these queries with these service, node and key names instead of with any earlier
     /// result.
-    Expect(BTreeMap<Query, Seen>),
+    ExpectNames(BTreeMap<Query, SeenNames>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
     /// Also watch these queries of a new task. Some may be watched already.
-    WatchAlso(BTreeSet<Query>),
-    /// Repeat these queries. After each response, pass this time to [`super::Coordinator::handle_fresh`].
+    AddWatches(BTreeSet<Query>),
+    /// Repeat these queries. After each response, pass this time to [`super::Coordinator::handle_refreshed`].
     Refresh(BTreeSet<Query>, Duration),
     /// The response to a request.
-    Answer(CallId, Result<ChangeResponse, ChangeError>),
+    Response(CallId, Result<ChangeResponse, ChangeError>),
     /// The reply to a call.
     Reply(CallId, Reply),
     /// Execute this attempt locally, then call `handle_run_ended`. No process may start before its `Call::Begin` is
     /// granted.
-    Run(Box<Start>),
+    Run(Box<StartAttempt>),
     /// Send this attempt to a member. Call `handle_not_assigned` unless it accepts.
-    Assign(Box<Start>, MemberId),
+    Assign(Box<StartAttempt>, MemberId),
     /// Cancel a local run. `grace` overrides the run's own grace period.
-    Cancel { task: TaskName, run: RunId, by: String, grace: Option<Duration> },
+    Cancel { task: TaskName, run: RunId, cancelled_by: String, grace: Option<Duration> },
     /// Send a cancellation to the run's executor. Call `handle_cancel_unanswered` if it does not respond.
-    CancelAt { member: MemberId, run: RunId, by: String, grace: Option<Duration> },
+    CancelRemote { member: MemberId, run: RunId, cancelled_by: String, grace: Option<Duration> },
     /// Terminate all local runs under this epoch, except those executed for another leader.
-    StopRuns { epoch: Epoch, why: String },
+    StopRuns { epoch: Epoch, reason: String },
     /// Terminate the runs that this agent executes for another leader, and reject new ones.
     StopExecuting(String),
     /// A delegated run started or was inherited from the previous leader. Its log arrives through [`Output::Log`].
@@ -422,7 +422,7 @@ pub enum Output {
     /// Close the log of a run whose leader was lost, appending this final line.
     CloseLog { epoch: Epoch, task: TaskName, run: RunId, line: String },
     /// Delete the logs of a deleted task.
-    ForgetLogs(Epoch, TaskName),
+    DeleteLogs(Epoch, TaskName),
     /// The configuration took effect. Generate the directories of these disabled tasks, so that operators can inspect
     /// them.
     PrepareDisabled(Vec<TaskSpec>),
@@ -438,7 +438,7 @@ pub enum ClusterCommand {
     /// Transfer leadership.
     StepDown {
         /// A human-readable reason.
-        why: String,
+        reason: String,
         /// Whether this process must never become the leader again.
         leaving: bool,
     },
@@ -451,7 +451,7 @@ pub enum ClusterCommand {
     /// All runs of the lost epoch have exited.
     RunsEnded(Epoch),
     /// Notify the voters that this scheduled command succeeded.
-    RunSucceeded(crate::cluster::Success),
+    RunSucceeded(crate::cluster::RunSuccess),
     /// Remove a member that is down.
     ForceLeave(MemberId),
     /// Announce that this agent is leaving.
@@ -462,10 +462,10 @@ impl ClusterCommand {
     /// Executes the command on `cluster`.
     pub fn apply(self, cluster: &mut crate::cluster::Cluster, now: Now) {
         match self {
-            Self::StepDown { why, leaving } => cluster.step_down(&why, leaving, now),
-            Self::PostponeTransfer(why) => cluster.postpone_transfer(why, now),
+            Self::StepDown { reason, leaving } => cluster.step_down(&reason, leaving, now),
+            Self::PostponeTransfer(reason) => cluster.postpone_transfer(reason, now),
             Self::RunsStopped => cluster.runs_stopped(now),
-            Self::EndLease(why) => cluster.end_lease(&why, now),
+            Self::EndLease(reason) => cluster.end_lease(&reason, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),
             Self::RunSucceeded(success) => cluster.report_success(success),
             Self::ForceLeave(member) => cluster.force_leave(&member, now),
@@ -489,20 +489,20 @@ pub struct RunReport {
     /// read-only run for a caller.
     pub started_at: Option<Duration>,
     /// What to do with the run log.
-    pub log: LogEnd,
+    pub log: LogAction,
     /// Whether the result was journaled. `None` for a delegated attempt, whose executor tracks that.
     pub receipt: Option<Receipt>,
 }
 
 /// What to do with a run's log when an attempt finishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogEnd {
+pub enum LogAction {
     /// Store the log.
     Store {
         /// The epoch to write under.
         epoch: Epoch,
         /// Whether this was the last attempt.
-        is_over: bool,
+        is_last_attempt: bool,
     },
     /// Keep the log open for the next attempt.
     Continue,

@@ -31,13 +31,13 @@ pub(super) enum StoredPause {
 
 impl StoredPause {
     pub(super) fn read(values: &Values) -> Self {
-        match PAUSE.each(values).find(|(rest, _)| rest.is_empty()) {
+        match PAUSE.scan(values).find(|(suffix, _)| suffix.is_empty()) {
             Some((_, Some(pause))) => Self::Paused(pause),
             Some((_, None)) => {
                 let reason = "the stored pause cannot be read; a newer version may have written it".to_owned();
                 Self::Paused(Pause::new("an unknown caller".to_owned(), reason, DateTime::UNIX_EPOCH, None))
             }
-            None if TASK.each(values).next().is_none() && RESUMED.each(values).next().is_none() => Self::New,
+            None if TASK.scan(values).next().is_none() && RESUMED.scan(values).next().is_none() => Self::New,
             None => Self::Running,
         }
     }
@@ -62,7 +62,7 @@ impl PauseState {
 
     /// Restores the stored pause, or starts one if the cluster was bootstrapped as paused. Call it before the scheduler
     /// gets the lease.
-    pub(super) fn fail_over(stored: StoredPause, state: &mut State) {
+    pub(super) fn recover(stored: StoredPause, state: &mut State) {
         match stored {
             StoredPause::Paused(pause) if state.settings.rules.is_enabled(Rule::PauseOutlivesLeader) => {
                 warn!(by = pause.by, reason = pause.reason, "the cluster is paused: automatic runs are suspended");
@@ -78,19 +78,19 @@ impl PauseState {
 
     /// Pauses the cluster, or updates the reason and expiry time of the current pause.
     pub(super) fn pause(
-        by: &Caller,
+        caller: &Caller,
         reason: String,
         duration: Option<Duration>,
         state: &mut State,
     ) -> Result<(), ChangeError> {
-        state.view.version.require(Feature::Pause).map_err(|why| ChangeError::Conflict(why.to_string()))?;
+        state.view.version.require(Feature::Pause).map_err(|error| ChangeError::Conflict(error.to_string()))?;
         let now = state.time.wall.to_utc();
-        let end = |duration| now.checked_add_signed(TimeDelta::from_std(duration).ok()?);
+        let expiry_after = |duration| now.checked_add_signed(TimeDelta::from_std(duration).ok()?);
         let too_long = || ChangeError::Invalid("the pause is too long: omit the duration".to_owned());
-        let until = duration.map(|duration| end(duration).ok_or_else(too_long)).transpose()?;
-        let before = state.term.pause.current.clone();
-        let mut pause = Pause::new(by.to_stored(), reason, before.as_ref().map_or(now, |it| it.since()), until);
-        pause.forced = before.map(|it| it.forced.clone()).unwrap_or_default();
+        let until = duration.map(|duration| expiry_after(duration).ok_or_else(too_long)).transpose()?;
+        let previous = state.term.pause.current.clone();
+        let mut pause = Pause::new(caller.to_stored(), reason, previous.as_ref().map_or(now, |it| it.since()), until);
+        pause.forced = previous.map(|it| it.forced.clone()).unwrap_or_default();
         Self::begin(pause, state);
         Ok(())
     }
@@ -103,25 +103,25 @@ impl PauseState {
     }
 
     /// Lifts the pause and returns it. `resumed_by` is human-readable.
-    pub(super) fn resume(by: &str, state: &mut State) -> Option<Arc<Pause>> {
-        let ended = state.term.pause.current.clone()?;
-        info!(by, "cluster resumed; tasks are catching up");
+    pub(super) fn resume(resumed_by: &str, state: &mut State) -> Option<Arc<Pause>> {
+        let lifted_pause = state.term.pause.current.clone()?;
+        info!(by = resumed_by, "cluster resumed; tasks are catching up");
         state.recorder.write([PAUSE.delete(""), RESUMED.put("", &state.time.wall.timestamp())]);
         Self::set(None, state);
-        Some(ended)
+        Some(lifted_pause)
     }
 
     /// Lets the run with this ticket bypass the obstacles that `-force` overrides, even after a failover.
     pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
-        let passes = state.tasks.requests().forceable_obstacles(task, state.time.moment());
-        if passes.is_empty() {
+        let bypassed = state.tasks.requests().forceable_obstacles(task, state.time.moment());
+        if bypassed.is_empty() {
             return;
         }
         if let Some(pause) = state.term.pause.current.as_mut().map(Arc::make_mut) {
             pause.forced.insert(task.clone(), ticket);
             state.recorder.write([PAUSE.put("", pause)]);
         }
-        state.tasks.requests().force(task, ticket, &passes);
+        state.tasks.requests().force(task, ticket, &bypassed);
     }
 
     /// Lets the previous leader's unfinished forced runs bypass the pause. Call it after the scheduler gets the lease.
@@ -140,14 +140,15 @@ impl PauseState {
     }
 
     /// Schedules the next expiry check. A leader that cannot lift an expired pause leaves that to its successor.
-    pub(super) fn schedule(may_end: bool, state: &mut State) {
-        if !may_end {
+    pub(super) fn schedule_expiry_check(may_resume: bool, state: &mut State) {
+        if !may_resume {
             state.term.pause.check_at = None;
             return;
         }
         let until = state.term.pause.current.as_ref().and_then(|it| it.until());
-        let left = until.map(|until| (until - state.time.wall.to_utc()).to_std().unwrap_or_default());
-        state.term.pause.check_at = left.map(|left| state.time.now.mono + left.min(CLOCK_CHECK_INTERVAL));
+        let remaining = until.map(|until| (until - state.time.wall.to_utc()).to_std().unwrap_or_default());
+        state.term.pause.check_at =
+            remaining.map(|remaining| state.time.now.mono + remaining.min(CLOCK_CHECK_INTERVAL));
     }
 
     /// Replaces the in-memory pause, and blocks or unblocks the tasks.
@@ -155,7 +156,7 @@ impl PauseState {
         state.term.pause.current = pause.map(Arc::new);
         state.is_snapshot_stale = true;
         state.tasks.obstacles().set_pause(state.term.pause.current.as_deref().map(Pause::obstacle));
-        Self::schedule(true, state);
+        Self::schedule_expiry_check(true, state);
     }
 }
 

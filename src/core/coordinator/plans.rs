@@ -20,7 +20,7 @@ use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, PlanBasis, PlanRecord, PlanView};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{Inputs, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ impl ApprovedPlan {
         match (self.comparison, record.fingerprint) {
             (BasisMatch::Same, _) | (BasisMatch::Unknown, Some(_)) => record,
             (BasisMatch::Changed, _) | (BasisMatch::Unknown, None) => {
-                PlanRecord { fingerprint: Some(plans::OUTDATED), ..record }
+                PlanRecord { fingerprint: Some(plans::OUTDATED_FINGERPRINT), ..record }
             }
         }
     }
@@ -74,32 +74,35 @@ fn unknown_basis(plan: RunId, review: ReviewSettings) -> PlanBasis {
 }
 
 /// Compares the revision, inputs and review settings of a task's stored plan with those of a run.
-fn compare(task: &TaskName, now: &PlanBasis, state: &State) -> BasisMatch {
-    let Some(then) = stored_plan_basis(task, state) else { return BasisMatch::Unknown };
-    let has_other_revision = then.revision.is_some() && then.revision != revision_digest(task, now.plan, state);
-    if then.is_state_replaced || then.review != now.review || has_other_revision {
+fn compare_basis(task: &TaskName, current: &PlanBasis, state: &State) -> BasisMatch {
+    let Some(stored) = stored_plan_basis(task, state) else { return BasisMatch::Unknown };
+    let revision_changed = stored.revision.is_some() && stored.revision != revision_digest(task, current.plan, state);
+    if stored.is_state_replaced || stored.review != current.review || revision_changed {
         return BasisMatch::Changed;
     }
-    if !state.settings.rules.is_enabled(Rule::PlanNamesInputs) {
+    if !state.settings.rules.is_enabled(Rule::PlanIsBoundToInputs) {
         return BasisMatch::Same;
     }
-    match then.data.zip(now.data) {
-        Some((then, now)) if then != now => BasisMatch::Changed,
-        Some(_) if then.revision.is_some() => BasisMatch::Same,
+    match stored.data.zip(current.data) {
+        Some((stored_hash, current_hash)) if stored_hash != current_hash => BasisMatch::Changed,
+        Some(_) if stored.revision.is_some() => BasisMatch::Same,
         // This hash includes the definition.
-        _ if then.inputs.is_some() && then.inputs == now.inputs => BasisMatch::Same,
+        _ if stored.inputs.is_some() && stored.inputs == current.inputs => BasisMatch::Same,
         _ => BasisMatch::Unknown,
     }
 }
 
 /// Whether a task's plan is known to match its current revision, inputs and Terraform state.
 pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
-    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.view().inputs_for(spec));
-    state.term.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == BasisMatch::Same)
+    let current_basis = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.view().inputs_for(spec));
+    state
+        .term
+        .plan(&spec.name)
+        .is_some_and(|plan| compare_basis(&spec.name, &current_basis(plan), state) == BasisMatch::Same)
 }
 
 /// Returns whether a run that is about to start is needed. A run that would only regenerate the pending plan is not.
-pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
+pub(super) fn handle_start(start: &mut StartAttempt, state: &mut State) -> bool {
     if start.kind == RunKind::Terraform && start.writes_state() {
         record_state_replaced(&start.task, state);
     }
@@ -107,20 +110,20 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
         return true;
     }
     let Some(plan) = state.term.plan(&start.task) else { return true };
-    let comparison = compare(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
+    let comparison = compare_basis(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
     // A new plan might not need approval, whereas the previous leader would have waited for one.
-    if comparison == BasisMatch::Changed && start.trigger != Trigger::TakeOver {
+    if comparison == BasisMatch::Changed && start.trigger != Trigger::Failover {
         start.skip_if_fingerprint = None;
     }
-    let may_stay = match &plan.decision {
+    let may_keep_plan = match &plan.decision {
         // Only the run can detect whether these triggers changed any secrets or files.
-        None => !matches!(start.trigger, Trigger::TakeOver | Trigger::Reload),
+        None => !matches!(start.trigger, Trigger::Failover | Trigger::Reload),
         Some(decision) => !decision.approved && start.trigger.is_condition_change(),
     };
-    let latest = state.tasks.view().history(&start.task).and_then(|stored| stored.events.front());
+    let last_run = state.tasks.view().history(&start.task).and_then(|history| history.events.front());
     let is_repeat =
-        start.tickets.is_empty() && start.attempt == 0 && latest.is_some_and(|it| it.result == RunResult::Planned);
-    !(comparison == BasisMatch::Same && may_stay && is_repeat)
+        start.tickets.is_empty() && start.attempt == 0 && last_run.is_some_and(|it| it.result == RunResult::Planned);
+    !(comparison == BasisMatch::Same && may_keep_plan && is_repeat)
 }
 
 /// Stores a run's plan with the revision, inputs and review settings that it was generated for. These are unknown for a
@@ -133,7 +136,7 @@ pub(super) fn store(task: &TaskName, record: &PlanRecord, basis: Option<PlanBasi
     if state.term.plan(task).is_some_and(|stored| stored.id == record.run) {
         return;
     }
-    state.forget_plan_parts(task);
+    state.delete_plan_parts(task);
     state.term.entry(task).plan_parts = record.parts();
     state.recorder.write(plans::store(task, record));
     // The revision digest may have changed since the run started, because `terraform init` adds modules and provider
@@ -151,10 +154,14 @@ pub(super) fn delete_plan(task: &TaskName, state: &mut State) {
 
 /// Returns a task's plan if it is approved. `current_basis` has the requesting run's inputs and review settings, if
 /// known.
-pub(super) fn approved_plan(task: &TaskName, now: Option<&PlanBasis>, state: &State) -> Option<ApprovedPlan> {
+pub(super) fn approved_plan(task: &TaskName, current_basis: Option<&PlanBasis>, state: &State) -> Option<ApprovedPlan> {
     let plan = state.term.plan(task).filter(|plan| plan.is_approved())?;
-    let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, current_review(task, state)));
-    Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), comparison: compare(task, &now, state) })
+    let current_basis = current_basis.cloned().unwrap_or_else(|| unknown_basis(plan.id, current_review(task, state)));
+    Some(ApprovedPlan {
+        task: task.clone(),
+        plan: plan.clone(),
+        comparison: compare_basis(task, &current_basis, state),
+    })
 }
 
 /// Rejects an approval that would override a task's guards for inputs other than those in its plan.
@@ -176,9 +183,9 @@ pub(super) fn record_state_replaced(task: &TaskName, state: &mut State) {
         return;
     }
     let Some(plan) = state.term.plan(task) else { return };
-    let known =
+    let basis =
         stored_plan_basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, current_review(task, state)));
-    record_basis(task, PlanBasis { is_state_replaced: true, ..known }, state);
+    record_basis(task, PlanBasis { is_state_replaced: true, ..basis }, state);
 }
 
 /// Deletes the plan of a task whose `approval` or `policy` has changed. Call it before the task is triggered.
@@ -191,15 +198,15 @@ pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
 /// Publishes the stored plans after a failover, and deletes those generated under a different `approval` or `policy`.
 /// Because the leader's configuration may be stale, a plan is retained if the next run would otherwise apply its
 /// changes without approval.
-pub(super) fn fail_over(state: &mut State) {
+pub(super) fn recover(state: &mut State) {
     for (task, plan) in state.term.plans.clone() {
         state.update_plan_obstacles(&task);
         // Only the first-run check holds back a plan that needs no approval. This agent repeats that check itself.
-        let is_of_first_run = stored_plan_basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);
-        let is_harmless = |spec: TaskSpec| {
-            is_of_first_run || spec.module().is_none() || spec.run.review.approval.is_required(plan.summary.destroy)
+        let is_first_run_plan = stored_plan_basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);
+        let is_safe_to_discard = |spec: TaskSpec| {
+            is_first_run_plan || spec.module().is_none() || spec.run.review.approval.is_required(plan.summary.destroy)
         };
-        if spec_if_review_changed(&task, state).is_some_and(is_harmless) {
+        if spec_if_review_changed(&task, state).is_some_and(is_safe_to_discard) {
             discard(&task, state);
             state.recorder.end_decision();
         }
@@ -209,8 +216,8 @@ pub(super) fn fail_over(state: &mut State) {
 /// Deletes the plan that a finished attempt made stale. Returns `false` if the attempt's own plan is stale, because a
 /// reload changed `approval` or `policy` during the run.
 pub(super) fn handle_end(task: &TaskName, review: &ReviewSettings, outcome: &Outcome, state: &mut State) -> bool {
-    let is_other = state.tasks.view().spec(task).is_some_and(|spec| spec.run.review != *review);
-    let is_obsolete = is_other && matches!(outcome, Outcome::Planned(_));
+    let review_changed = state.tasks.view().spec(task).is_some_and(|spec| spec.run.review != *review);
+    let is_obsolete = review_changed && matches!(outcome, Outcome::Planned(_));
     // A run with `approval` or `policy` deletes the earlier plan itself.
     if is_obsolete || review.is_off() && !matches!(outcome, Outcome::Interrupted(_) | Outcome::Planned(_)) {
         delete_plan(task, state);
@@ -224,8 +231,8 @@ fn spec_if_review_changed(task: &TaskName, state: &State) -> Option<TaskSpec> {
         return None;
     }
     state.registry.task(task).filter(|spec| {
-        let has_no_plans = spec.module().is_none() || spec.run.review.approval == Approval::Never;
-        has_no_plans || stored_plan_basis(task, state).is_some_and(|basis| basis.review != spec.run.review)
+        let needs_no_approval = spec.module().is_none() || spec.run.review.approval == Approval::Never;
+        needs_no_approval || stored_plan_basis(task, state).is_some_and(|basis| basis.review != spec.run.review)
     })
 }
 
@@ -245,7 +252,7 @@ fn stored_plan_basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a PlanBa
         .get(task)?
         .plan_basis
         .as_ref()
-        .filter(|basis| basis.plan == plan.id && state.settings.rules.is_enabled(Rule::PlanKeepsBasis))
+        .filter(|basis| basis.plan == plan.id && state.settings.rules.is_enabled(Rule::StalePlanIsRejected))
 }
 
 fn current_review(task: &TaskName, state: &State) -> ReviewSettings {

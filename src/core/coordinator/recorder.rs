@@ -33,17 +33,17 @@ pub(super) enum DeferredAction {
     /// An output that is dropped if leadership is lost first.
     Event(Output),
     /// The response to a request, and the error to return if leadership is lost first.
-    Answer {
+    Response {
         id: CallId,
         result: Result<ChangeResponse, ChangeError>,
-        otherwise: ChangeError,
+        fallback_error: ChangeError,
     },
     Reply(CallId, Reply),
     /// Responds to this call with permission to execute, once the delegated run's start is journaled.
     StartJournaled(CallId, RunId),
     /// Signals that a previous leader's run is journaled under this epoch.
     Adopted(RunId),
-    Ended(RunReport),
+    RunEnded(RunReport),
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ pub(super) struct Recorder {
     /// When to propose a rejected batch again.
     retry_at: Option<Duration>,
     /// Whether the batch still needs to be proposed.
-    is_due: bool,
+    needs_proposal: bool,
 }
 
 impl Recorder {
@@ -77,12 +77,12 @@ impl Recorder {
         Self { rules, ..Self::default() }
     }
 
-    pub(super) fn begin(&mut self, epoch: Epoch) {
+    pub(super) fn begin_term(&mut self, epoch: Epoch) {
         self.epoch = Some(epoch);
     }
 
     /// Drops the uncommitted writes at the end of a leadership term. Returns the actions that were waiting for them.
-    pub(super) fn end(&mut self) -> VecDeque<DeferredAction> {
+    pub(super) fn end_term(&mut self) -> VecDeque<DeferredAction> {
         let Self { mut current, mut next, .. } = std::mem::replace(self, Self::new(self.rules));
         current.deferred.append(&mut next.deferred);
         current.deferred
@@ -119,7 +119,7 @@ impl Recorder {
 
     /// Whether the next [`Self::flush`] starts a new round.
     pub(super) fn is_ready(&self) -> bool {
-        self.batch.is_none() || !self.rules.is_enabled(Rule::ShowCommitted)
+        self.batch.is_none() || !self.rules.is_enabled(Rule::RespondAfterCommit)
     }
 
     /// Whether all writes are committed.
@@ -131,19 +131,19 @@ impl Recorder {
     pub(super) fn flush(&mut self) -> (Option<Output>, VecDeque<DeferredAction>) {
         self.end_decision();
         let mut released = VecDeque::new();
-        if !self.rules.is_enabled(Rule::ShowCommitted) {
+        if !self.rules.is_enabled(Rule::RespondAfterCommit) {
             released.extend(
                 self.next.deferred.pop_front_if(|deferred| matches!(deferred, DeferredAction::PublishSnapshot(_))),
             );
         }
-        if !self.rules.is_enabled(Rule::OneOrder) {
+        if !self.rules.is_enabled(Rule::OrderedWrites) {
             self.next.decisions.make_contiguous().reverse();
         }
         if self.batch.is_none() {
             self.current = std::mem::take(&mut self.next);
             released.append(&mut self.next_batch());
         }
-        let batch = if std::mem::take(&mut self.is_due) { self.batch.clone() } else { None };
+        let batch = if std::mem::take(&mut self.needs_proposal) { self.batch.clone() } else { None };
         (self.epoch.zip(batch).map(|(epoch, entries)| Output::Propose(epoch, entries)), released)
     }
 
@@ -159,9 +159,9 @@ impl Recorder {
                 merged.insert(key, value);
             }
         }
-        self.is_due = !merged.is_empty();
-        self.batch = self.is_due.then(|| merged.into_iter().map(|(key, value)| Entry { key, value }).collect());
-        if self.is_due { VecDeque::new() } else { std::mem::take(&mut self.current.deferred) }
+        self.needs_proposal = !merged.is_empty();
+        self.batch = self.needs_proposal.then(|| merged.into_iter().map(|(key, value)| Entry { key, value }).collect());
+        if self.needs_proposal { VecDeque::new() } else { std::mem::take(&mut self.current.deferred) }
     }
 
     /// Advances after a committed batch, or schedules a retry for a rejected one. Returns the actions to release.
@@ -175,8 +175,8 @@ impl Recorder {
             _ if self.epoch != Some(epoch) || self.batch.is_none() => {}
             Ok(()) => return self.next_batch(),
             // Later decisions build on this one, so it cannot be left out.
-            Err(ProposeError::Refused(why)) => {
-                warn!(reason = why, "failed to store a task change; later changes are waiting for it");
+            Err(ProposeError::Rejected(reason)) => {
+                warn!(reason = reason, "failed to store a task change; later changes are waiting for it");
                 self.retry_at = Some(now.mono + RETRY_DELAY);
             }
             // Leadership is about to be lost.
@@ -186,7 +186,7 @@ impl Recorder {
     }
 
     pub(super) fn handle_timeout(&mut self, now: Now) {
-        self.is_due |= self.retry_at.take_if(|at| *at <= now.mono).is_some();
+        self.needs_proposal |= self.retry_at.take_if(|at| *at <= now.mono).is_some();
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {

@@ -16,13 +16,13 @@ use crate::cluster::tolerance::Tolerance;
 use crate::records::DRAINED;
 
 /// The interval at which the cluster command is repeated.
-const PERIOD: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum number of times to notify the members, because datagrams can be lost.
-const ROUNDS_MIN: u32 = 4;
+const MIN_ROUNDS: u32 = 4;
 /// After this many rounds, the response stops waiting for a replacement voter.
-const ROUNDS_FOR_REPLACEMENT: u32 = 100;
+const REPLACEMENT_WAIT_ROUNDS: u32 = 100;
 /// After this many rounds, the request fails.
-const ROUNDS_MAX: u32 = 300;
+const MAX_ROUNDS: u32 = 300;
 
 #[derive(Debug)]
 struct Removal {
@@ -40,20 +40,20 @@ pub(super) struct Removals(Vec<Removal>);
 
 impl Removals {
     /// Starts removing a member, or rejects the request.
-    pub(super) fn begin(&mut self, caller: CallId, member: MemberId, by: &Caller, state: &mut State) {
+    pub(super) fn begin(&mut self, caller: CallId, member: MemberId, requester: &Caller, state: &mut State) {
         let voter = state.view.voter_set.iter().find(|voter| voter.id == member).cloned();
-        if let Err(rejection) = check(&member, voter.is_some(), &state.view) {
+        if let Err(rejection) = check_removable(&member, voter.is_some(), &state.view) {
             return state.respond_unchanged(caller, Err(rejection));
         }
-        info!(%member, %by, "removing a member that is down");
+        info!(%member, by = %requester, "removing a member that is down");
         self.0.push(Removal { caller, member, voter, rounds: 0, next_round: state.time.now.mono });
         self.handle_timeout(state);
     }
 
     /// Notifies the waiting callers that leadership was lost.
-    pub(super) fn end(&mut self, state: &mut State) {
+    pub(super) fn fail_all(&mut self, state: &mut State) {
         for removal in self.0.drain(..) {
-            state.emit(Output::Answer(removal.caller, Err(ChangeError::Lost)));
+            state.emit(Output::Response(removal.caller, Err(ChangeError::LeadershipLost)));
         }
     }
 
@@ -75,39 +75,40 @@ impl Removal {
         let member = &self.member;
         let time = state.time;
         let is_removed = self.voter.as_ref().is_none_or(|voter| !view.voter_set.contains(voter));
-        let waits = self.rounds < ROUNDS_FOR_REPLACEMENT && Tolerance::replacement(&view, member).is_some();
-        if is_removed && self.rounds >= ROUNDS_MIN && !waits {
+        let needs_replacement =
+            self.rounds < REPLACEMENT_WAIT_ROUNDS && Tolerance::replacement(&view, member).is_some();
+        if is_removed && self.rounds >= MIN_ROUNDS && !needs_replacement {
             state.tasks.executors().drain(member, false);
             // This write is ordered after the voter set change, so the response waits for both.
             state.recorder.write([DRAINED.delete(member.as_str())]);
             state.respond(self.caller, Ok(ChangeResponse::Done));
             return true;
         }
-        if self.rounds >= ROUNDS_MAX {
-            let text = format!("{member} is still a voter: it rejoined, or too few voters have all the data");
-            state.respond(self.caller, Err(ChangeError::Conflict(text)));
+        if self.rounds >= MAX_ROUNDS {
+            let message = format!("{member} is still a voter: it rejoined, or too few voters have all the data");
+            state.respond(self.caller, Err(ChangeError::Conflict(message)));
             return true;
         }
         state.emit(Output::Cluster(ClusterCommand::ForceLeave(member.clone())));
         self.rounds += 1;
-        self.next_round = time.now.mono + PERIOD;
+        self.next_round = time.now.mono + RETRY_INTERVAL;
         false
     }
 }
 
 /// Rejects the removal of a member that is unknown or still responding. The exception is an agent with a new data
 /// directory that reuses a lost voter's ID.
-fn check(id: &MemberId, has_vote: bool, view: &View) -> Result<(), ChangeError> {
+fn check_removable(id: &MemberId, has_vote: bool, view: &View) -> Result<(), ChangeError> {
     let Some(member) = view.members.iter().find(|member| member.id == *id) else {
-        let unknown =
+        let not_found =
             || ChangeError::Invalid(format!("member {id} not found: run `quorate members` to list the members"));
-        return if has_vote || view.removed_voters.contains(id) { Ok(()) } else { Err(unknown()) };
+        return if has_vote || view.removed_voters.contains(id) { Ok(()) } else { Err(not_found()) };
     };
-    let why = match member.state {
+    let reason = match member.state {
         MemberState::Down | MemberState::Left => return Ok(()),
         _ if has_vote && !member.voter => return Ok(()),
         MemberState::Alive => "is alive: run `quorate leave` on its machine, or stop it first",
         MemberState::Suspect => "is suspected, but not down yet: try again in a few seconds",
     };
-    Err(ChangeError::Conflict(format!("{id} {why}")))
+    Err(ChangeError::Conflict(format!("{id} {reason}")))
 }

@@ -19,71 +19,85 @@ use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Services};
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::records::{RENAME, RemovedTask, Rename};
+use crate::registry::{Task, TaskRevision, plain_variables};
 use crate::revision::RevisionCause;
-use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
 use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
-const READING: &str = "the leader is reading the Terraform state of a removed task with the same module";
+const READING_STATE_MESSAGE: &str = "the leader is reading the Terraform state of a removed task with the same module";
 
 /// Records the removed tasks that these new tasks may have been renamed from. `stored_histories` provides the histories
 /// during failover.
-pub(super) fn detect_renames(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
-    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.view().history(name));
-    if added.is_empty() || !state.settings.rules.is_enabled(Rule::RenameWaits) {
+pub(super) fn detect_renames(
+    added: &[TaskName],
+    stored_histories: Option<&BTreeMap<TaskName, SavedHistory>>,
+    state: &mut State,
+) {
+    let history = |name: &TaskName| {
+        stored_histories.and_then(|histories| histories.get(name)).or_else(|| state.tasks.view().history(name))
+    };
+    if added.is_empty() || !state.settings.rules.is_enabled(Rule::RenamedTaskIsHeld) {
         return;
     }
-    let previous = |(name, task): &(&TaskName, &Arc<Task>)| {
+    let to_removed_task = |(name, task): &(&TaskName, &Arc<Task>)| {
         let was_used = || {
             task.revisions.last().is_some_and(|last| !last.needs_validation())
                 && !state.term.workspaces.get(*name).is_some_and(|it| it.is_destroyed())
         };
         RemovedTask { name: (*name).clone(), has_applied: history(name).map_or_else(was_used, has_applied) }
     };
-    let gone: Vec<_> = state.registry.stored_tasks().iter().filter(|(_, task)| task.desired().is_none()).collect();
-    let suspect = |name: &TaskName| {
+    let removed_tasks: Vec<_> =
+        state.registry.stored_tasks().iter().filter(|(_, task)| task.desired().is_none()).collect();
+    let suspected_rename = |name: &TaskName| {
         if state.term.rename(name).is_some() {
             return None;
         }
-        let new = state.registry.revision(name)?;
+        let new_revision = state.registry.revision(name)?;
         // Correcting a module's directory does not create a revision.
-        let spec = state.registry.spec_of(new);
+        let spec = state.registry.spec_of(new_revision);
         let source = spec.module()?;
-        let from: Vec<_> = gone
+        let predecessors: Vec<_> = removed_tasks
             .iter()
-            .filter(|(_, task)| may_be_rename_of(new, source, task, state.settings.rules))
-            .map(previous)
+            .filter(|(_, task)| may_be_rename_of(new_revision, source, task, state.settings.rules))
+            .map(to_removed_task)
             .collect();
-        (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
+        (!predecessors.is_empty()).then(|| (name.clone(), Rename { predecessors, is_held: false }))
     };
-    store_suspected_renames(added.iter().filter_map(suspect).collect_map(), state);
+    store_suspected_renames(added.iter().filter_map(suspected_rename).collect_map(), state);
 }
 
 /// Whether a new task would do the same work as a removed one. Unknown values, such as secrets, are treated as equal.
-fn may_be_rename_of(new: &TaskRevision, source: &str, removed: &Task, rules: Rules) -> bool {
+fn may_be_rename_of(new_revision: &TaskRevision, source: &str, removed: &Task, rules: Rules) -> bool {
     if !removed.record.deleted {
         // Earlier releases stored at most the module source.
-        return removed.record.module.as_deref().is_none_or(|known| may_be_same_source(known, source));
+        return removed.record.module.as_deref().is_none_or(|old_source| may_be_same_source(old_source, source));
     }
-    let contents = |it: &TaskRevision| Some(it.module.as_ref()?.packages.get(it.spec.name.as_str())?.digest);
-    removed.revisions.iter().any(|last| {
-        let has_module = last.spec.module().is_some_and(|known| match contents(last).zip(contents(new)) {
-            Some((was, is)) => was == is || Path::new(known) == Path::new(source),
-            None => may_be_same_source(known, source),
+    let module_digest = |it: &TaskRevision| Some(it.module.as_ref()?.packages.get(it.spec.name.as_str())?.digest);
+    removed.revisions.iter().any(|old_revision| {
+        let has_same_module = old_revision.spec.module().is_some_and(|old_source| {
+            match module_digest(old_revision).zip(module_digest(new_revision)) {
+                Some((old_digest, new_digest)) => {
+                    old_digest == new_digest || Path::new(old_source) == Path::new(source)
+                }
+                None => may_be_same_source(old_source, source),
+            }
         });
-        let has_arguments = || arguments(&last.spec, &new.spec) == arguments(&new.spec, &last.spec);
-        has_module && (has_arguments() || !rules.is_enabled(Rule::OtherTasksRun))
+        let has_same_arguments = || {
+            normalized_arguments(&old_revision.spec, &new_revision.spec)
+                == normalized_arguments(&new_revision.spec, &old_revision.spec)
+        };
+        has_same_module && (has_same_arguments() || !rules.is_enabled(Rule::UnrelatedTaskIsNotHeld))
     })
 }
 
 /// Returns a task's condition and variables, normalized for comparison with those of `other`.
-fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, String>) {
+fn normalized_arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, String>) {
     let mut blocks = spec.condition.blocks().to_vec();
     let mut variables = plain_variables(spec);
     for block in &mut blocks {
         if let Condition::Services { services: Services::Names(names), .. } = block {
-            names.order_by(|one, other| one.query.cmp(&other.query));
+            names.order_by(|a, b| a.query.cmp(&b.query));
             names.dedup();
         }
     }
@@ -94,16 +108,17 @@ fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, 
 }
 
 /// Whether two module sources may be the same. Each agent may keep its local modules in a different directory.
-fn may_be_same_source(one: &str, other: &str) -> bool {
-    let one = Path::new(one);
-    let other = Path::new(other);
-    one == other || one.is_absolute() && other.is_absolute() && one.file_name() == other.file_name()
+fn may_be_same_source(a: &str, b: &str) -> bool {
+    let a = Path::new(a);
+    let b = Path::new(b);
+    a == b || a.is_absolute() && b.is_absolute() && a.file_name() == b.file_name()
 }
 
 /// Whether any run since the last destroy got past the plan stage.
 fn has_applied(history: &SavedHistory) -> bool {
-    let mut since = history.events.iter().take_while(|it| !(it.is_success() && it.has_trigger(Trigger::Destroy)));
-    since.any(|event| event.result != RunResult::Planned)
+    let mut events_since_destroy =
+        history.events.iter().take_while(|it| !(it.is_success() && it.has_trigger(Trigger::Destroy)));
+    events_since_destroy.any(|event| event.result != RunResult::Planned)
 }
 
 /// Stores new suspected renames. A task that is renamed again passes on its own predecessors.
@@ -112,11 +127,14 @@ fn store_suspected_renames(suspects: BTreeMap<TaskName, Rename>, state: &mut Sta
         return;
     }
     for (task, mut rename) in suspects {
-        let earlier =
-            rename.from.iter().filter_map(|previous| state.term.rename(&previous.name)).flat_map(|it| &it.from);
-        for previous in earlier.cloned().collect::<Vec<_>>() {
-            if previous.name != task && rename.from.iter().all(|known| known.name != previous.name) {
-                rename.from.push(previous);
+        let inherited = rename
+            .predecessors
+            .iter()
+            .filter_map(|previous| state.term.rename(&previous.name))
+            .flat_map(|it| &it.predecessors);
+        for previous in inherited.cloned().collect::<Vec<_>>() {
+            if previous.name != task && rename.predecessors.iter().all(|existing| existing.name != previous.name) {
+                rename.predecessors.push(previous);
             }
         }
         state.recorder.write([RENAME.put(&task, &rename)]);
@@ -129,8 +147,8 @@ fn store_suspected_renames(suspects: BTreeMap<TaskName, Rename>, state: &mut Sta
 pub(super) fn read_states(state: &mut State) {
     let mut tasks = BTreeSet::new();
     let mut blocked = Vec::new();
-    for (task, rename) in state.term.renames().iter().filter(|(task, _)| is_decidable(task, state)) {
-        tasks.extend(rename.from.iter().map(|previous| previous.name.clone()).chain([task.clone()]));
+    for (task, rename) in state.term.renames().iter().filter(|(task, _)| can_check_rename(task, state)) {
+        tasks.extend(rename.predecessors.iter().map(|previous| previous.name.clone()).chain([task.clone()]));
         blocked.extend((!rename.is_held).then(|| task.clone()));
     }
     if !tasks.is_empty()
@@ -139,18 +157,18 @@ pub(super) fn read_states(state: &mut State) {
         state.emit(Output::ReadStates(epoch, tasks));
     }
     for task in &blocked {
-        state.tasks.obstacles().place(task, ObstacleKind::RenameCheck.self_clearing(READING));
+        state.tasks.obstacles().set_obstacle(task, ObstacleKind::RenameCheck.self_clearing(READING_STATE_MESSAGE));
     }
 }
 
 /// Whether this leader can check a suspected rename. A leader with a different configuration leaves it unchanged.
-fn is_decidable(task: &TaskName, state: &State) -> bool {
+fn can_check_rename(task: &TaskName, state: &State) -> bool {
     state.registry.has(task) && !state.term.is_undecodable(task)
 }
 
 /// Which tasks have resources in their Terraform state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StatesRead {
+pub struct StateReadResult {
     /// The tasks that [`Output::ReadStates`] requested.
     pub tasks: BTreeSet<TaskName>,
     /// The tasks whose state has resources or is unreadable. `None` if an external backend stores the states.
@@ -159,61 +177,67 @@ pub struct StatesRead {
 
 /// Holds or releases each suspected rename. `may_be_running` returns whether a task may have a run in progress whose
 /// resources are not in any state yet.
-pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, state: &mut State) {
+pub(super) fn resolve_renames(states: &StateReadResult, may_be_running: impl Fn(&TaskName) -> bool, state: &mut State) {
     let is_read = |task: &TaskName, rename: &Rename| {
-        read.tasks.contains(task) && rename.from.iter().all(|previous| read.tasks.contains(&previous.name))
+        states.tasks.contains(task) && rename.predecessors.iter().all(|previous| states.tasks.contains(&previous.name))
     };
     for (task, mut rename) in state.term.renames() {
-        if !is_decidable(&task, state) || !is_read(&task, &rename) {
+        if !can_check_rename(&task, state) || !is_read(&task, &rename) {
             continue;
         }
-        let stored = |task: &TaskName| read.with_resources.as_ref().map(|tasks| tasks.contains(task));
+        let state_has_resources = |task: &TaskName| states.with_resources.as_ref().map(|tasks| tasks.contains(task));
 
         // A leader may have moved the state and died before moving the pinned versions.
-        let is_moved =
-            |it: &&RemovedTask| rename.is_held && (stored(&it.name), stored(&task)) == (Some(false), Some(true));
-        if let Some(previous) = rename.from.iter().find(is_moved) {
-            state.registry.record_state_deleted(&previous.name, Some(&task), &definitions::leader(state));
+        let is_moved = |it: &&RemovedTask| {
+            rename.is_held && (state_has_resources(&it.name), state_has_resources(&task)) == (Some(false), Some(true))
+        };
+        if let Some(previous) = rename.predecessors.iter().find(is_moved) {
+            state.registry.record_state_deleted(&previous.name, Some(&task), &definitions::leader_info(state));
         }
         let has_resources = |it: &RemovedTask| {
-            let is_elsewhere = state.term.workspaces.get(&it.name).is_some_and(|workspace| workspace.is_in_backend());
-            may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
+            let is_in_backend = state.term.workspaces.get(&it.name).is_some_and(|workspace| workspace.is_in_backend());
+            may_be_running(&it.name)
+                || state_has_resources(&it.name).unwrap_or(it.has_applied)
+                || is_in_backend && it.has_applied
         };
-        rename.from.retain(|previous| !state.registry.has(&previous.name) && has_resources(previous));
+        rename.predecessors.retain(|previous| !state.registry.has(&previous.name) && has_resources(previous));
         let is_dismissed =
-            rename.is_held && !state.tasks.view().holds_of(&task).iter().any(|it| it.reason == Reason::Renamed);
-        if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
-            rename.from.clear();
+            rename.is_held && !state.tasks.view().task_holds(&task).iter().any(|it| it.reason == Reason::Renamed);
+        if is_dismissed || !rename.is_held && state_has_resources(&task) == Some(true) {
+            rename.predecessors.clear();
         }
         hold_or_release(&task, rename, state);
     }
 }
 
 /// Updates all references to a task's Terraform state after it is deleted, or moved to the task `successor`.
-pub(super) fn record_state_deleted(previous: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
-    super::applied::transfer_baseline(previous, to, cx.state);
-    super::workspaces::record_state_deleted(previous, to, cx.state);
-    if to.is_some() && !cx.state.registry.has(previous) && cx.state.registry.is_known(previous) {
+pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskName>, cx: &mut Context<'_>) {
+    super::applied::transfer_baseline(previous, successor, cx.state);
+    super::workspaces::record_state_deleted(previous, successor, cx.state);
+    if successor.is_some() && !cx.state.registry.has(previous) && cx.state.registry.is_known(previous) {
         delete_task_records(previous, cx.runs, cx.recovery, cx.state);
     }
-    cx.state.registry.record_state_deleted(previous, to, &definitions::leader(cx.state));
+    cx.state.registry.record_state_deleted(previous, successor, &definitions::leader_info(cx.state));
     definitions::apply_registry_changes(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
-    if let Some(to) = to {
-        let lost = state.tasks.view().holds_of(previous).iter().filter(|hold| hold.reason == Reason::LostApply);
-        for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
-            state.change_holds(to, &HoldChange::Place(hold));
+    if let Some(successor) = successor {
+        let lost_applies =
+            state.tasks.view().task_holds(previous).iter().filter(|hold| hold.reason == Reason::LostApply);
+        for hold in
+            lost_applies.map(|hold| Hold { command: dismiss_command(successor), ..hold.clone() }).collect::<Vec<_>>()
+        {
+            state.change_holds(successor, &HoldChange::Place(hold));
         }
     }
     state.change_holds(previous, &HoldChange::Dismiss);
     for (task, mut rename) in state.term.renames() {
-        let before = rename.from.clone();
+        let old_predecessors = rename.predecessors.clone();
         // A state that is moved to an unused name, such as a typo, may still belong to the renamed task.
-        if let Some(to) = to.filter(|to| !state.registry.has(to)) {
-            rename.from.iter_mut().filter(|it| it.name == *previous).for_each(|it| it.name = to.clone());
+        if let Some(successor) = successor.filter(|successor| !state.registry.has(successor)) {
+            rename.predecessors.iter_mut().filter(|it| it.name == *previous).for_each(|it| it.name = successor.clone());
         }
-        rename.from.retain(|it| it.name != *previous && to != Some(&task));
-        if rename.from != before && (rename.is_held || rename.from.is_empty()) {
+        rename.predecessors.retain(|it| it.name != *previous && successor != Some(&task));
+        if rename.predecessors != old_predecessors && (rename.is_held || rename.predecessors.is_empty()) {
             hold_or_release(&task, rename, state);
         }
     }
@@ -221,43 +245,44 @@ pub(super) fn record_state_deleted(previous: &TaskName, to: Option<&TaskName>, c
 
 /// Completes a rename check. Holds the task if a possible predecessor remains, and releases it otherwise.
 fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
-    if rename.from.is_empty() {
+    if rename.predecessors.is_empty() {
         state.term.entry(task).rename = None;
         state.recorder.write([RENAME.delete(task)]);
         state.change_holds(task, &HoldChange::Release(Reason::Renamed));
     } else {
         rename.is_held = true;
         state.recorder.write([RENAME.put(task, &rename)]);
-        state.change_holds(task, &HoldChange::Place(hold(task, &rename.from, state)));
+        state.change_holds(task, &HoldChange::Place(rename_hold(task, &rename.predecessors, state)));
         state.term.entry(task).rename = Some(rename);
     }
-    state.tasks.obstacles().lift(task, ObstacleKind::RenameCheck);
+    state.tasks.obstacles().clear_obstacle(task, ObstacleKind::RenameCheck);
 }
 
 /// Builds the hold for a task that may be a rename of one of these removed tasks, with the commands that an operator
 /// can choose from.
-fn hold(task: &TaskName, from: &[RemovedTask], state: &State) -> Hold {
-    let previous = &from[0].name;
+fn rename_hold(task: &TaskName, predecessors: &[RemovedTask], state: &State) -> Hold {
+    let previous = &predecessors[0].name;
     let dismiss = dismiss_command(task);
-    let others: Vec<&str> = from[1..].iter().take(5).map(|it| it.name.as_str()).collect();
-    let others = if others.is_empty() { String::new() } else { format!(" (like {})", others.join(", ")) };
-    let delete = if state.settings.keeps_states {
+    let other_names: Vec<&str> = predecessors[1..].iter().take(5).map(|it| it.name.as_str()).collect();
+    let others_hint =
+        if other_names.is_empty() { String::new() } else { format!(" (like {})", other_names.join(", ")) };
+    let delete_hint = if state.settings.stores_terraform_state {
         format!("`quorate state delete {previous}` stops tracking those resources, and ")
     } else {
         String::new()
     };
-    let last = state.registry.entry(previous).revisions.last().map(|last| last.cause);
-    let deployed = if matches!(last, Some(RevisionCause::Deploy | RevisionCause::Rollback)) {
+    let last_cause = state.registry.entry(previous).revisions.last().map(|last_cause| last_cause.cause);
+    let deployment_hint = if matches!(last_cause, Some(RevisionCause::Deploy | RevisionCause::Rollback)) {
         format!(" It runs its own definition and does not inherit the last deployment or rollback of '{previous}'.")
     } else {
         String::new()
     };
-    let text = format!(
+    let message = format!(
         "it would recreate the resources of '{previous}', a removed task with the same module, condition and \
-         variables{others}.{deployed} If it is a different task, {delete}`{dismiss}` keeps the old Terraform \
+         variables{others_hint}.{deployment_hint} If it is a different task, {delete_hint}`{dismiss}` keeps the old Terraform \
          state and lets the task run. Otherwise, make sure that it is '{previous}' under a new name"
     );
-    Hold { command: format!("quorate state move {previous} {task}"), ..Hold::new(task, Reason::Renamed, text) }
+    Hold { command: format!("quorate state move {previous} {task}"), ..Hold::new(task, Reason::Renamed, message) }
 }
 
 #[cfg(test)]
@@ -265,8 +290,8 @@ mod tests {
     use super::*;
     use crate::definition::consul_query::ServiceQuery;
     use crate::definition::spec::{NamedService, TerraformWork, Work};
+    use crate::registry::Providers;
     use crate::revision::{Digest, Package, PackedModule};
-    use crate::roster::Providers;
 
     fn revision(name: &str, module: &str, contents: &str, tenant: &str) -> TaskRevision {
         let variables = BTreeMap::from([("tenant".to_owned(), tenant.to_owned())]);
@@ -281,7 +306,9 @@ mod tests {
     #[test]
     fn a_new_task_continues_one_with_its_condition_its_variables_and_its_module() {
         let removed = Task { revisions: vec![revision("old", "/a/m", "one", "1").into()], ..Task::default() };
-        let waits = |new: &TaskRevision| may_be_rename_of(new, new.spec.module().unwrap(), &removed, Rules::default());
+        let waits = |new_revision: &TaskRevision| {
+            may_be_rename_of(new_revision, new_revision.spec.module().unwrap(), &removed, Rules::default())
+        };
         assert!(waits(&revision("new", "/a/m/", "edited", "1")), "the same source");
         assert!(waits(&revision("new", "/a/renamed", "one", "1")), "the same contents");
         assert!(!waits(&revision("new", "/b/m", "other", "1")), "another module with the same name");
@@ -309,9 +336,9 @@ mod tests {
                 Condition::Services { services: Services::Names(names.map(named).into()), use_as_module_input: true };
             revision
         };
-        let waits = |old: &TaskRevision, new: &TaskRevision| {
+        let waits = |old: &TaskRevision, new_revision: &TaskRevision| {
             may_be_rename_of(
-                new,
+                new_revision,
                 "/a/m",
                 &Task { revisions: vec![old.clone().into()], ..Task::default() },
                 Rules::default(),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_proto::MemberId;
 use tracing::warn;
 
-use super::definitions::{self, leader};
+use super::definitions::{self, leader_info};
 use super::runs::Attempt;
 use super::state::State;
 use super::{Mode, callers, deployments, first_init};
@@ -17,14 +17,14 @@ use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{DeploymentRunKind, ModuleSnapshot, RevisionAssignment, RevisionId};
-use crate::roster::{
-    Adoption, Leader, ModuleScan, ModuleScanRequest, Reconciler, ReporterRole, RevisionOutcome, Task, TaskId,
-    TaskRegistry, TaskRevision, UntilReload,
+use crate::registry::{
+    Adoption, LeaderInfo, ModuleScan, ModuleScanRequest, PendingReloadBehavior, Reconciler, ReporterRole,
+    RevisionOutcome, Task, TaskId, TaskRegistry, TaskRevision,
 };
+use crate::revision::{DeploymentRunKind, ModuleSnapshot, RevisionAssignment, RevisionId};
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger};
 
 /// The maximum number of retries for a revision that is not validated yet, because the current revision cannot run in
 /// the meantime.
@@ -32,11 +32,11 @@ const CANDIDATE_RETRIES: u32 = 2;
 
 /// What the driver must read before the leader assigns a revision to a run.
 #[derive(Debug, Clone, Default)]
-pub struct RunReads {
+pub struct RequiredReads {
     /// The leader's local module, whose edits take effect with this run.
     pub module: Option<ModuleScanRequest>,
     /// The task, and the agent that ran it last, if the cluster has not stored its module yet.
-    pub last_used: Option<(TaskSpec, MemberId)>,
+    pub last_run: Option<(TaskSpec, MemberId)>,
 }
 
 /// The revision of one attempt.
@@ -47,7 +47,7 @@ struct RevisionInUse {
     owner: Option<TaskId>,
     attempt: u32,
     kind: RunKind,
-    deploying: Option<DeploymentRunKind>,
+    deployment_role: Option<DeploymentRunKind>,
 }
 
 /// The revision of each attempt in progress.
@@ -59,19 +59,19 @@ pub(super) struct Revisions {
 impl Revisions {
     /// Returns the revision that an attempt uses.
     pub(super) fn for_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
-        self.by_run.get(&run).map(|used| &used.revision)
+        self.by_run.get(&run).map(|in_use| &in_use.revision)
     }
 
     /// Returns an attempt's role in a deployment.
     pub(super) fn deployment_role(&self, run: RunId) -> Option<DeploymentRunKind> {
-        self.by_run.get(&run)?.deploying
+        self.by_run.get(&run)?.deployment_role
     }
 }
 
 /// Selects the revision for a starting attempt: either the one that an operator is trying, or the stored one that
 /// matches the attempt's definition. This need not be the latest, because the scheduler captured the definition
 /// earlier.
-pub(super) fn begin(start: &Start, state: &mut State) {
+pub(super) fn begin_attempt(start: &StartAttempt, state: &mut State) {
     let registry = &state.registry;
     let task = registry.entry(&start.task);
     let has_definition =
@@ -88,23 +88,23 @@ pub(super) fn begin(start: &Start, state: &mut State) {
     };
     let Some(revision) = revision.cloned() else { return };
     callers::respond_superseded(&start.tickets, revision.number, state);
-    let deploying = deployments::role_of(start, &revision, state);
+    let deployment_role = deployments::deployment_role(start, &revision, state);
     record_revision_number(start.run, Some(revision.number), state);
-    state
-        .term
-        .revisions
-        .by_run
-        .insert(start.run, RevisionInUse { revision, owner, attempt: start.attempt, kind: start.kind, deploying });
+    state.term.revisions.by_run.insert(
+        start.run,
+        RevisionInUse { revision, owner, attempt: start.attempt, kind: start.kind, deployment_role },
+    );
 }
 
 /// Records the revision of a run inherited from a previous leader, and triggers another run if the task has a newer
 /// revision. `number` is the run's revision number, if it was journaled.
 pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state: &mut State) {
-    let stored = state.registry.entry(task);
-    if number.zip(stored.desired()).is_some_and(|(number, desired)| number != desired.number) {
+    let stored_task = state.registry.entry(task);
+    if number.zip(stored_task.desired()).is_some_and(|(number, desired)| number != desired.number) {
         state.tasks.definitions().handle_reload([task], state.time.moment());
     }
-    if let Some(revision) = number.map_or_else(|| stored.desired(), |number| stored.revision_by_number(number)).cloned()
+    if let Some(revision) =
+        number.map_or_else(|| stored_task.desired(), |number| stored_task.revision_by_number(number)).cloned()
     {
         state.tasks.run(run).record_module(if revision.needs_validation() { None } else { revision.id() });
         record_revision_number(run, Some(revision.number), state);
@@ -115,7 +115,7 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
                 owner: state.registry.id(task),
                 attempt: 0,
                 kind: RunKind::Apply,
-                deploying: None,
+                deployment_role: None,
             },
         );
     }
@@ -130,22 +130,22 @@ fn record_revision_number(run: RunId, number: Option<u64>, state: &mut State) {
 pub(super) fn last_run_without_stored_module(task: &TaskName, state: &State) -> Option<(TaskSpec, MemberId)> {
     let revision = state.registry.revision(task).filter(|it| it.module.is_none() && it.spec.module().is_some())?;
     let agent = state.term.get(task)?.last_agent.as_ref()?;
-    leader(state).stores_modules.then(|| (state.registry.spec_of(revision), agent.clone()))
+    leader_info(state).stores_modules.then(|| (state.registry.spec_of(revision), agent.clone()))
 }
 
 /// Lists what the driver must read before this run gets its revision.
-pub(super) fn required_reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
+pub(super) fn required_reads(task: &TaskName, run: RunId, picks_up_edits: bool, state: &State) -> RequiredReads {
     let lacks_module = state.term.revisions.for_run(run).is_some_and(|revision| revision.module.is_none());
     let module = match state.term.callers.one_off_run(run).and_then(|one_off| one_off.submission.as_ref()) {
         _ if state.settings.mode != Mode::Daemon => None,
-        Some(_) if !leader(state).stores_modules => None,
+        Some(_) if !leader_info(state).stores_modules => None,
         Some(submission) => submission.scan_request(&state.registry),
-        None if takes_edits || lacks_module => {
+        None if picks_up_edits || lacks_module => {
             state.registry.local_config().scan_request(task, &state.registry.entry(task))
         }
         None => None,
     };
-    RunReads { module, last_used: last_run_without_stored_module(task, state) }
+    RequiredReads { module, last_run: last_run_without_stored_module(task, state) }
 }
 
 /// How a run relates to its task's desired revision after the leader has read the module.
@@ -167,74 +167,74 @@ pub(super) fn handle_module_scan(
     module_scan: Option<ModuleScan>,
     state: &mut State,
 ) -> RunRevisionMatch {
-    let leader = leader(state);
-    let Some(used) = state.term.revisions.by_run.get_mut(&run) else { return RunRevisionMatch::KeepsOriginal };
+    let leader = leader_info(state);
+    let Some(in_use) = state.term.revisions.by_run.get_mut(&run) else { return RunRevisionMatch::KeepsOriginal };
     if !leader.stores_modules {
         // The run uses the files on disk, so what the leader read only determines whether it must wait for a reload.
         if let Some(module_scan) = module_scan {
             state.registry.record_scan(task, &module_scan);
             state.registry.cache_module_scan(task, module_scan);
         }
-        let is_reloaded = state.registry.revision(task).is_some_and(|desired| desired.number > used.revision.number);
+        let is_reloaded = state.registry.revision(task).is_some_and(|desired| desired.number > in_use.revision.number);
         let is_one_off = state.term.callers.one_off_run(run).is_some();
         return if is_reloaded && !is_one_off { RunRevisionMatch::Outdated } else { RunRevisionMatch::KeepsOriginal };
     }
     // An edit made after a deployment's plan is deferred to the next run.
-    if matches!(used.deploying, Some(DeploymentRunKind::Check | DeploymentRunKind::Apply(_))) {
+    if matches!(in_use.deployment_role, Some(DeploymentRunKind::Check | DeploymentRunKind::Apply(_))) {
         return RunRevisionMatch::KeepsOriginal;
     }
     if let Some(submission) = state.term.callers.submission(run) {
         module_scan.inspect(|module_scan| submission.apply_module_scan(module_scan));
-        used.revision = submission.revision.clone();
+        in_use.revision = submission.revision.clone();
         return RunRevisionMatch::KeepsOriginal;
     }
-    if used.owner != state.registry.id(task) {
+    if in_use.owner != state.registry.id(task) {
         return RunRevisionMatch::KeepsOriginal;
     }
     if let Some(module_scan) = &module_scan {
         state.registry.record_scan(task, module_scan);
     }
-    let kind = used.kind;
+    let kind = in_use.kind;
     let is_preview = kind == RunKind::Inspect
         || kind == RunKind::Terraform && !state.settings.rules.is_enabled(Rule::StoreBeforeWrite);
-    let stored = state.registry.revision(task).cloned();
+    let stored_revision = state.registry.revision(task).cloned();
     let mut preview = is_preview.then(|| (state.registry.clone(), state.adoption.clone()));
     let (registry, adoption) = match &mut preview {
         Some((registry, adoption)) => (registry, adoption),
         None => (&mut state.registry, &mut state.adoption),
     };
     adopt_module_edit(task, module_scan, registry, adoption, &leader);
-    let is_edited = registry.revision(task).map(|it| it.number) != stored.as_ref().map(|it| it.number);
+    let is_edited = registry.revision(task).map(|it| it.number) != stored_revision.as_ref().map(|it| it.number);
     if state.term.callers.inspects_newest(run) {
         registry.retry(task, &leader);
     }
     let Some(desired) = registry.revision(task) else { return RunRevisionMatch::KeepsOriginal };
     // The run's inputs belong to one definition. An edit that supersedes a rollback restores the definition from the
     // configuration files.
-    if desired.number != used.revision.number && registry.spec_of(desired) != registry.spec_of(&used.revision) {
+    if desired.number != in_use.revision.number && registry.spec_of(desired) != registry.spec_of(&in_use.revision) {
         if !is_edited {
             return RunRevisionMatch::KeepsOriginal;
         }
-        if !is_preview || !differ_only_in_variables(registry.spec_of(desired), registry.spec_of(&used.revision)) {
+        if !is_preview || !differ_only_in_variables(registry.spec_of(desired), registry.spec_of(&in_use.revision)) {
             return RunRevisionMatch::Outdated;
         }
     }
-    used.revision = desired.clone();
-    if is_preview && stored.as_ref() != Some(desired) {
-        used.owner = None;
+    in_use.revision = desired.clone();
+    if is_preview && stored_revision.as_ref() != Some(desired) {
+        in_use.owner = None;
     }
     RunRevisionMatch::UsesDesired
 }
 
 /// Whether a plan that started with one definition can use the other. Variables are delivered to a run with its module.
-fn differ_only_in_variables(one: TaskSpec, other: TaskSpec) -> bool {
-    let [one, other] = [one, other].map(|mut spec| {
+fn differ_only_in_variables(a: TaskSpec, b: TaskSpec) -> bool {
+    let [a, b] = [a, b].map(|mut spec| {
         if let Work::Terraform(work) = &mut spec.work {
             work.variables.retain(|name, _| spec.run.sensitive.contains(name));
         }
         spec
     });
-    one == other
+    a == b
 }
 
 /// Passes what the leader read from a task's module directory to the registry, and creates a revision if it has an edit
@@ -244,14 +244,14 @@ fn adopt_module_edit(
     module_scan: Option<ModuleScan>,
     registry: &mut TaskRegistry,
     adoption: &mut Adoption,
-    leader: &Leader,
+    leader: &LeaderInfo,
 ) {
     let is_edited = module_scan.is_some_and(|module_scan| registry.cache_module_scan(task, module_scan));
-    if registry.until_reload(task).is_some() {
+    if registry.pending_reload_behavior(task).is_some() {
         return;
     }
     registry.add_missing_module(task, leader);
-    if is_edited || !registry.entry(task).record.offers.is_settled() {
+    if is_edited || !registry.entry(task).record.pending_changes.is_settled() {
         Reconciler::new(registry, adoption, leader).record_local_config(task, ReporterRole::Leader);
     }
     if is_edited && let Some(name) = adoption.first_outdated_item(task) {
@@ -268,16 +268,16 @@ fn adopt_module_edit(
 pub(super) fn check_files_are_loaded(
     task: &TaskName,
     run: RunId,
-    fit: RunRevisionMatch,
+    revision_match: RunRevisionMatch,
     state: &mut State,
 ) -> Result<(), Reply> {
     let needs_reload = match state.term.callers.submission(run) {
         Some(submission) => submission.needs_reload(),
-        None => state.registry.until_reload(task) == Some(UntilReload::Waits),
+        None => state.registry.pending_reload_behavior(task) == Some(PendingReloadBehavior::Wait),
     };
-    let text = if needs_reload {
-        format!("{}: run `quorate reload` on that agent", definitions::unloaded_files_text(state))
-    } else if fit == RunRevisionMatch::Outdated {
+    let message = if needs_reload {
+        format!("{}: run `quorate reload` on that agent", definitions::unloaded_files_message(state))
+    } else if revision_match == RunRevisionMatch::Outdated {
         format!(
             "because its module was edited, the task also uses the task block from the leader's \
              configuration files: `quorate task deploy -inspect {task}` shows that plan"
@@ -285,7 +285,11 @@ pub(super) fn check_files_are_loaded(
     } else {
         return Ok(());
     };
-    Err(if state.term.callers.one_off_run(run).is_some() { Reply::Refused(text) } else { Reply::Postponed(text) })
+    Err(if state.term.callers.one_off_run(run).is_some() {
+        Reply::Rejected(message)
+    } else {
+        Reply::Postponed(message)
+    })
 }
 
 /// Returns which module a run must use or validate, or `None` if the run uses its agent's local files.
@@ -294,20 +298,25 @@ pub(super) fn revision_assignment(
     run: RunId,
     state: &mut State,
 ) -> Option<(RevisionAssignment, Arc<TaskRevision>)> {
-    let used = state.term.revisions.by_run.get(&run)?;
-    let revision = used.revision.clone();
-    let deploying = used.deploying;
+    let in_use = state.term.revisions.by_run.get(&run)?;
+    let revision = in_use.revision.clone();
+    let deployment_role = in_use.deployment_role;
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
-    let is_kept = used.owner.is_some() || state.term.callers.submission(run).is_some();
+    let is_persisted = in_use.owner.is_some() || state.term.callers.submission(run).is_some();
     state.tasks.run(run).record_module(module.is_validated.then(|| module.id()));
-    record_revision_number(run, is_kept.then_some(revision.number), state);
+    record_revision_number(run, is_persisted.then_some(revision.number), state);
     let current = state.registry.entry(task).current().and_then(|current| current.module.as_deref().cloned());
-    let order = if module.is_validated {
-        RevisionAssignment { stored: Some(module), draft: None, is_kept, deploying }
+    let assignment = if module.is_validated {
+        RevisionAssignment { stored: Some(module), draft: None, is_persisted, deployment_role }
     } else {
-        RevisionAssignment { stored: current.filter(|it| it.is_validated), draft: Some(module), is_kept, deploying }
+        RevisionAssignment {
+            stored: current.filter(|it| it.is_validated),
+            draft: Some(module),
+            is_persisted,
+            deployment_role,
+        }
     };
-    Some((order, revision))
+    Some((assignment, revision))
 }
 
 /// Why the leader rejects a module that a run validated.
@@ -335,35 +344,35 @@ pub(super) fn store_validated(
         return Err(StoreRevisionError::TooLarge);
     }
     let id = module.id();
-    let used = state.term.revisions.by_run.get_mut(&run).ok_or(StoreRevisionError::Changed)?;
-    match &used.revision.module {
+    let in_use = state.term.revisions.by_run.get_mut(&run).ok_or(StoreRevisionError::Changed)?;
+    match &in_use.revision.module {
         // This is a retry after a lost reply.
-        Some(known) if known.is_validated && known.id() == id => return Ok(id),
-        Some(known) if known.is_validated || known.variables != module.variables => {
+        Some(existing) if existing.is_validated && existing.id() == id => return Ok(id),
+        Some(existing) if existing.is_validated || existing.variables != module.variables => {
             return Err(StoreRevisionError::Changed);
         }
-        _ => used.revision = used.revision.with_validated_module(module, content).into(),
+        _ => in_use.revision = in_use.revision.with_validated_module(module, content).into(),
     }
     if let Some(submission) = state.term.callers.submission(run) {
-        submission.revision = used.revision.clone();
+        submission.revision = in_use.revision.clone();
         if kind.applies() {
-            state.registry.retain_orphan_revision(&used.revision);
+            state.registry.retain_orphan_revision(&in_use.revision);
             definitions::store(task, state);
         }
-    } else if used.owner == state.registry.id(task) {
-        state.registry.validate(TaskRevision::clone(&used.revision), state.time.wall.timestamp());
-    } else if used.owner == Some(state.registry.entry(task).record.id) && kind.applies() {
+    } else if in_use.owner == state.registry.id(task) {
+        state.registry.validate(TaskRevision::clone(&in_use.revision), state.time.wall.timestamp());
+    } else if in_use.owner == Some(state.registry.entry(task).record.id) && kind.applies() {
         // The task was removed during this run. Its pinned versions stay with the state that the run writes.
-        state.registry.retain_orphan_revision(&used.revision);
+        state.registry.retain_orphan_revision(&in_use.revision);
     }
     Ok(id)
 }
 
-/// Records an apply's outcome on the attempt's revision. Call it before [`end`].
+/// Records an apply's outcome on the attempt's revision. Call it before [`end_attempt`].
 pub(super) fn record_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, state: &mut State) {
     let task = &attempt.task;
-    let Some(used) = state.term.revisions.by_run.get(&run) else { return };
-    if !attempt.kind.applies() || used.owner != state.registry.id(task) {
+    let Some(in_use) = state.term.revisions.by_run.get(&run) else { return };
+    if !attempt.kind.applies() || in_use.owner != state.registry.id(task) {
         return;
     }
     // A run is also skipped if the same plan is awaiting approval or was rejected.
@@ -376,15 +385,15 @@ pub(super) fn record_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, s
         Outcome::Cancelled(_) | Outcome::Interrupted(_) if attempt.is_journaled => RevisionOutcome::Failed,
         _ => return,
     };
-    state.registry.record_outcome(task, used.revision.number, outcome, state.time.wall.timestamp());
+    state.registry.record_outcome(task, in_use.revision.number, outcome, state.time.wall.timestamp());
 }
 
 /// Returns the revision number that this event's run used, if known.
-pub(super) fn number_of_event(event: &RunEvent, task: &Task) -> Option<u64> {
+pub(super) fn event_revision_number(event: &RunEvent, task: &Task) -> Option<u64> {
     // Earlier releases did not record the number. A run picks up edits after it starts, so only the module ID
     // identifies the revision.
     let time = if event.revision.is_some() { event.end_time } else { event.start_time };
-    let is_match = |it: &&Arc<TaskRevision>| it.at <= time.timestamp() && it.id() == event.revision;
+    let is_match = |it: &&Arc<TaskRevision>| it.created_at <= time.timestamp() && it.id() == event.revision;
     event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_match)?.number))
 }
 
@@ -399,7 +408,7 @@ pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
             RunResult::Planned => RevisionOutcome::NotRun,
             _ => RevisionOutcome::Failed,
         };
-        if let Some(number) = number_of_event(event, &task) {
+        if let Some(number) = event_revision_number(event, &task) {
             state.registry.record_outcome(name, number, outcome, state.time.wall.timestamp());
         }
     }
@@ -407,19 +416,19 @@ pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
 
 /// Stops tracking a finished attempt's revision. If the revision is not validated yet and its last validation attempt
 /// failed, rejects it so that runs fall back to the current revision. An inspection changes nothing.
-pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
+pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
     if let Some(RevisionInUse { revision, owner, attempt, kind, .. }) = state.term.revisions.by_run.remove(&run)
         && kind != RunKind::Inspect
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.registry.id(task) == Some(id))
         && (!state.tasks.view().is_in_progress(run) || attempt >= CANDIDATE_RETRIES)
     {
-        let mut why = format!("`quorate task logs -run {run} {task}` shows the error");
+        let mut reason = format!("`quorate task logs -run {run} {task}` shows the error");
         if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
-            why = format!("{why}. {advice}");
+            reason = format!("{reason}. {advice}");
             state.tasks.histories().set_advice(task, run, advice);
         }
-        state.registry.reject(task, revision.number, why, state.time.wall.timestamp());
+        state.registry.reject(task, revision.number, reason, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {
             state.tasks.requests().reopen_requests(task, state.time.moment());
         }

@@ -10,14 +10,14 @@ use crate::definition::TaskSpec;
 use crate::journal::Journal;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::wait::WaitPoll;
-use crate::rollout::{ChainProgress, Order, Outputs, Targets};
+use crate::rollout::{ChainProgress, Outputs, RolloutOrder, Targets};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunKind, TaskName};
 
 /// Restores the chains and targets from the registers. Each unfinished run holds its targets until `recovery` closes
 /// it.
-pub(super) fn fail_over(
-    mut stored: BTreeMap<TaskName, ChainProgress>,
+pub(super) fn recover(
+    mut stored_progress: BTreeMap<TaskName, ChainProgress>,
     journal: &Journal,
     epoch: Epoch,
     state: &mut State,
@@ -30,17 +30,20 @@ pub(super) fn fail_over(
             break;
         }
         // A start time in the future comes from a clock that was ahead.
-        let ago = time.wall.timestamp_micros().saturating_sub(entry.begun.as_ref().map_or(0, |begun| begun.at));
-        let ago = std::time::Duration::from_micros(ago.try_into().unwrap_or_default());
-        targets.inherit(&entry.targets, (!entry.finished).then_some((task, entry.run)), ago, time.now.mono);
+        let elapsed = time.wall.timestamp_micros().saturating_sub(entry.start.as_ref().map_or(0, |start| start.at));
+        let elapsed = std::time::Duration::from_micros(elapsed.try_into().unwrap_or_default());
+        targets.inherit(&entry.targets, (!entry.finished).then_some((task, entry.run)), elapsed, time.now.mono);
     }
     if !rules.is_enabled(Rule::ProgressOutlivesLeader) {
-        stored.clear();
+        stored_progress.clear();
     }
-    for (task, progress) in &mut stored {
+    for (task, progress) in &mut stored_progress {
         progress.record_journal(journal.0.get(task).map(|entry| entry.run));
     }
-    state.tasks.failover().restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
+    state
+        .tasks
+        .failover()
+        .restore_rollout(RolloutOrder::new(stored_progress, epoch, state.view.restore_epoch, rules), targets);
     for spec in state.tasks.view().specs().collect::<Vec<_>>() {
         state
             .tasks
@@ -63,13 +66,13 @@ pub(super) fn query_wait(request: &WaitPoll, state: &mut State) -> ChangeRespons
 /// other strings.
 pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeError> {
     let name = &task.name;
-    let why = match state.tasks.view().outputs_of(name) {
+    let reason = match state.tasks.view().task_outputs(name) {
         Some(outputs) => return Ok(Outputs { unmarked: outputs.unmarked.clone(), ..outputs.redacted() }),
         None if task.module().is_none() => "runs a command, and only a module has outputs",
         None if state.tasks.view().exports_outputs(name) => "has no outputs yet: its next successful run stores them",
         None => "does not store its outputs: set `outputs = true` in the task block",
     };
-    Err(ChangeError::Conflict(format!("task '{name}' {why}")))
+    Err(ChangeError::Conflict(format!("task '{name}' {reason}")))
 }
 
 /// Whether a closed window is the only obstacle to the first run of a newly created or enabled task.
@@ -115,9 +118,9 @@ pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), Cha
 
 /// Rejects the deletion of a task that other tasks depend on.
 pub(super) fn check_removal(task: &TaskName, state: &State) -> Result<(), ChangeError> {
-    let naming =
+    let dependents =
         state.tasks.view().all_specs().filter(|it| it.depends_on().next().is_some() && state.registry.has(&it.name));
-    Ok(Chains::new(naming).check_removal(task)?)
+    Ok(Chains::new(dependents).check_removal(task)?)
 }
 
 /// Rejects a reload that would result in `tasks` if any of them references a missing task or is part of a cycle.
@@ -128,7 +131,7 @@ pub(super) fn check_all(tasks: &[TaskSpec]) -> Result<(), ChangeError> {
 
 impl From<ChainError> for ChangeError {
     fn from(error: ChainError) -> Self {
-        let text = error.to_string();
-        if matches!(error, ChainError::HasDependents(..)) { Self::Conflict(text) } else { Self::Invalid(text) }
+        let message = error.to_string();
+        if matches!(error, ChainError::HasDependents(..)) { Self::Conflict(message) } else { Self::Invalid(message) }
     }
 }

@@ -11,19 +11,19 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::recorder::DeferredAction;
 use super::state::State;
-use super::successes::success_of;
-use super::{CallId, LogEnd, OneOffResult, Output, Plan, RunReport, plans, revisions};
-use crate::cluster::Success;
+use super::successes::success_report_for;
+use super::{CallId, LogAction, OneOffResult, Output, Plan, RunReport, plans, revisions};
+use crate::cluster::RunSuccess;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::delegation::exits::Receipt;
 use crate::journal::{self, JournalEntry, JournalStart, RunInputs, RunPlacement};
 use crate::records::plans::PlanBasis;
 use crate::records::{self, Owner, PLAN};
-use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger, speculative};
+use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, speculative};
 
 /// How often to resend the cancellation of a delegated run.
-const CANCEL_PERIOD: Duration = Duration::from_secs(1);
+const CANCEL_RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leader's record of one attempt of a run.
 #[derive(Debug)]
@@ -38,11 +38,11 @@ pub(super) struct Attempt {
     /// The inputs and review settings that the attempt plans with. `None` if a previous leader started it.
     pub(super) basis: Option<PlanBasis>,
     /// The report to send to the voters if the attempt succeeds but this agent cannot store the result (O16).
-    pub(super) success: Option<Success>,
+    pub(super) success_report: Option<RunSuccess>,
     /// The remote executor, or `None` if this agent executes the attempt under its own lease.
     pub(super) executor: Option<ExecutorProcess>,
     /// When this leader started tracking the attempt.
-    pub(super) since: Duration,
+    pub(super) tracked_since: Duration,
     /// When the executor last requested permission to continue.
     pub(super) last_heartbeat: Duration,
     pub(super) entry: JournalEntry,
@@ -52,8 +52,8 @@ pub(super) struct Attempt {
 
 /// A pending cancellation of a delegated run.
 #[derive(Debug)]
-struct Cancel {
-    by: String,
+struct PendingCancel {
+    cancelled_by: String,
     grace: Option<Duration>,
     resend_at: Duration,
 }
@@ -62,8 +62,8 @@ struct Cancel {
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     attempts: BTreeMap<RunId, Attempt>,
-    cancels: BTreeMap<RunId, Cancel>,
-    ending: Vec<EndingAttempt>,
+    cancels: BTreeMap<RunId, PendingCancel>,
+    ending_attempts: Vec<EndingAttempt>,
 }
 
 /// An attempt whose result is being stored.
@@ -73,21 +73,21 @@ struct EndingAttempt {
     /// Whether the attempt ran locally.
     is_local: bool,
     /// The value of [`Attempt::success`], if the attempt succeeded.
-    success: Option<Success>,
+    success_report: Option<RunSuccess>,
 }
 
 impl Attempt {
     /// Creates the attempt and journal entry for `start`. `executor` is `None` for a local run.
-    pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
-        let task = &start.slot;
+    pub(super) fn new(start: &StartAttempt, executor: Option<ExecutorProcess>, state: &State) -> Self {
+        let task = &start.run_name;
         let run = start.run;
         let trigger = start.trigger.as_str().to_owned();
-        let at = start.start_time(state.time.wall).timestamp_micros();
-        let agent = executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone();
+        let started_at = start.start_time(state.time.wall).timestamp_micros();
+        let agent = executor.as_ref().map_or(&state.settings.local_id, |process| &process.id).clone();
         let entry = JournalEntry {
-            begun: Some(JournalStart { trigger, at, only_looks: !start.kind.applies() }),
+            start: Some(JournalStart { trigger, at: started_at, is_non_applying: !start.kind.applies() }),
             inputs: executor.is_some().then(|| RunInputs {
-                instances: state.tasks.view().instances_of(run).cloned(),
+                instances: state.tasks.view().run_instances(run).cloned(),
                 ..RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))
             }),
             targets: start.spec.run.rollout.targets.clone(),
@@ -100,9 +100,9 @@ impl Attempt {
             kind: start.kind,
             grace: start.spec.grace,
             basis: Some(plans::basis_of(run, &start.spec, &start.inputs)),
-            success: if executor.is_none() { success_of(start, state.settings.rules) } else { None },
+            success_report: if executor.is_none() { success_report_for(start, state.settings.rules) } else { None },
             executor,
-            since: state.time.now.mono,
+            tracked_since: state.time.now.mono,
             last_heartbeat: state.time.now.mono,
             entry,
             is_journaled: false,
@@ -110,7 +110,7 @@ impl Attempt {
     }
 
     fn agent(&self, state: &State) -> MemberId {
-        self.executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone()
+        self.executor.as_ref().map_or(&state.settings.local_id, |process| &process.id).clone()
     }
 
     /// Whether this agent is still the leader in the attempt's epoch, and can therefore write its result.
@@ -133,12 +133,12 @@ impl Attempt {
         let run = self.entry.run;
         let is_current_term = self.is_in_current_term(state);
         // This agent may be the leader again, and may have recorded the success as it would for any previous leader.
-        let is_taken = end.outcome == WireOutcome::Success
-            && self.success.is_some()
+        let is_already_recorded = end.outcome == WireOutcome::Success
+            && self.success_report.is_some()
             && state.is_recovered
-            && state.tasks.view().history(&self.task).is_some_and(|it| it.ends_with_success_of(run));
-        let journalled = if is_current_term || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
-        let outcome = journal::outcome(end.outcome.clone().into(), journalled);
+            && state.tasks.view().history(&self.task).is_some_and(|it| it.is_latest_success(run));
+        let journal_result = if is_current_term || is_already_recorded { Ok(()) } else { Err(ProposeError::NotLeader) };
+        let outcome = journal::outcome(end.outcome.clone().into(), journal_result);
         let keeps_fingerprint = match &self.basis {
             Some(basis) if is_current_term && self.kind.applies() => {
                 plans::handle_end(&self.task, &basis.review, &outcome, state)
@@ -147,7 +147,7 @@ impl Attempt {
         };
         let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
         let agent = self.agent(state);
-        state.tasks.run(run).record_process_end(agent, end.exit_code, fingerprint, state.time.wall);
+        state.tasks.run(run).record_process_exit(agent, end.exit_code, fingerprint, state.time.wall);
         outcome
     }
 
@@ -160,7 +160,7 @@ impl Attempt {
         }
         let exists = state.registry.has(&self.task);
         if !exists && !state.tasks.view().is_provisional(&self.task) {
-            state.forget_task(&self.task);
+            state.purge_task(&self.task);
             state.recorder.write(records::delete_owned(Owner::Run, &self.task));
         }
         if *outcome == Outcome::Success && self.kind.applies() {
@@ -175,15 +175,15 @@ impl Attempt {
     }
 
     /// Returns what to do with the run's log after this attempt.
-    fn log_end(&self, outcome: &Outcome, state: &State) -> LogEnd {
-        let is_open = state.tasks.view().is_in_progress(self.entry.run);
+    fn log_action(&self, outcome: &Outcome, state: &State) -> LogAction {
+        let is_in_progress = state.tasks.view().is_in_progress(self.entry.run);
         match self.is_journaled {
             true if self.task_exists(state) && self.kind.keeps_log(outcome) => {
-                LogEnd::Store { epoch: self.epoch, is_over: !is_open }
+                LogAction::Store { epoch: self.epoch, is_last_attempt: !is_in_progress }
             }
-            false if is_open => LogEnd::Continue,
-            false if !self.kind.is_one_off() => LogEnd::Close,
-            _ => LogEnd::Discard,
+            false if is_in_progress => LogAction::Continue,
+            false if !self.kind.is_one_off() => LogAction::Close,
+            _ => LogAction::Discard,
         }
     }
 }
@@ -201,8 +201,8 @@ impl Runs {
         self.attempts.entry(run).and_modify(|attempt| attempt.last_heartbeat = now);
     }
 
-    pub(super) fn has(&self, run: RunId) -> bool {
-        self.attempts.contains_key(&run) || self.ending.iter().any(|ending| ending.run == run)
+    pub(super) fn contains(&self, run: RunId) -> bool {
+        self.attempts.contains_key(&run) || self.ending_attempts.iter().any(|ending| ending.run == run)
     }
 
     pub(super) fn has_task(&self, task: &TaskName) -> bool {
@@ -210,7 +210,7 @@ impl Runs {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.attempts.is_empty() && self.ending.is_empty()
+        self.attempts.is_empty() && self.ending_attempts.is_empty()
     }
 
     fn local_attempts(&self) -> impl Iterator<Item = &Attempt> {
@@ -219,11 +219,11 @@ impl Runs {
 
     /// Whether all runs under this agent's own lease have exited and their results are stored.
     pub(super) fn is_locally_idle(&self) -> bool {
-        self.local_attempts().next().is_none() && !self.ending.iter().any(|ending| ending.is_local)
+        self.local_attempts().next().is_none() && !self.ending_attempts.iter().any(|ending| ending.is_local)
     }
 
     /// Whether this agent executes speculative plans, and no other run.
-    pub(super) fn only_speculative_locally(&self) -> bool {
+    pub(super) fn has_only_speculative_runs(&self) -> bool {
         self.local_attempts().next().is_some()
             && self.local_attempts().all(|attempt| speculative::is_speculative_name(&attempt.task))
     }
@@ -238,18 +238,18 @@ impl Runs {
     }
 
     /// Returns a run's task, if the process `sender` executes the run.
-    pub(super) fn task_if_executed_by(&self, from: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
-        let attempt = self.get(run).filter(|attempt| attempt.executor.as_ref().is_none_or(|process| process == from));
+    pub(super) fn task_if_executed_by(&self, sender: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
+        let attempt = self.get(run).filter(|attempt| attempt.executor.as_ref().is_none_or(|process| process == sender));
         attempt.map(|attempt| &attempt.task)
     }
 
     /// Whether the call comes from a run under this agent's own lease.
     pub(super) fn is_local(&self, call: &Call) -> bool {
         let (Call::Begin { run, .. }
-        | Call::KeepPlan { run, .. }
-        | Call::ForgetPlan { run, .. }
-        | Call::KeepWorkspace { run, .. }
-        | Call::KeepRevision { run, .. }
+        | Call::StorePlan { run, .. }
+        | Call::DeletePlan { run, .. }
+        | Call::StoreWorkspace { run, .. }
+        | Call::StoreRevision { run, .. }
         | Call::Outputs { run, .. }
         | Call::Changes { run, .. }) = call
         else {
@@ -261,45 +261,45 @@ impl Runs {
     /// Writes the start of a local run, or the plan or revision of any run.
     pub(super) fn handle_call(&mut self, id: CallId, call: Call, state: &mut State) {
         let (Call::Begin { from, run, .. }
-        | Call::KeepPlan { from, run, .. }
-        | Call::ForgetPlan { from, run }
-        | Call::KeepWorkspace { from, run, .. }
-        | Call::KeepRevision { from, run, .. }
+        | Call::StorePlan { from, run, .. }
+        | Call::DeletePlan { from, run }
+        | Call::StoreWorkspace { from, run, .. }
+        | Call::StoreRevision { from, run, .. }
         | Call::Outputs { from, run, .. }
         | Call::Inspected { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
-            return state.emit(Output::Reply(id, Reply::Refused("this call is only for executors".to_owned())));
+            return state.emit(Output::Reply(id, Reply::Rejected("this call is only for executors".to_owned())));
         };
         let run = *run;
         let is_current_term = self.get(run).is_some_and(|attempt| attempt.is_in_current_term(state));
         let task = if is_current_term { self.task_if_executed_by(from, run).cloned() } else { None };
         let Some(task) = task else {
-            return state.emit(Output::Reply(id, Reply::NotLeading));
+            return state.emit(Output::Reply(id, Reply::NotLeader));
         };
         match call {
-            Call::KeepPlan { plan, .. } => {
+            Call::StorePlan { plan, .. } => {
                 let Some(record) = PLAN.decode(&plan) else {
-                    return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
+                    return state.emit(Output::Reply(id, Reply::Rejected("the plan cannot be read".to_owned())));
                 };
                 plans::store(&task, &record, self.get(run).and_then(|attempt| attempt.basis.clone()), state);
             }
-            Call::ForgetPlan { .. } => {
+            Call::DeletePlan { .. } => {
                 if plans::approved_plan(&task, None, state).is_some() {
                     state.tasks.run(run).use_approval();
                 }
                 plans::delete_plan(&task, state);
             }
-            Call::KeepRevision { revision, content, .. } => {
+            Call::StoreRevision { revision, content, .. } => {
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
                 match revisions::store_validated(&task, run, kind, (&revision, &content), state) {
                     Ok(revision) => state.tasks.run(run).record_module(Some(revision)),
-                    Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why.to_string()))),
+                    Err(error) => return state.emit(Output::Reply(id, Reply::Rejected(error.to_string()))),
                 }
             }
-            Call::KeepWorkspace { workspace, .. } => {
+            Call::StoreWorkspace { workspace, .. } => {
                 let Some(workspace) = records::WORKSPACE.decode(&workspace) else {
-                    return state.emit(Output::Reply(id, Reply::Refused("the workspace cannot be read".to_owned())));
+                    return state.emit(Output::Reply(id, Reply::Rejected("the workspace cannot be read".to_owned())));
                 };
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
                 if let Err(owner) = super::workspaces::store_from_run(&task, kind, workspace, state) {
@@ -309,7 +309,7 @@ impl Runs {
             Call::Outputs { outputs, .. } => match serde_json::from_slice(&outputs) {
                 Ok(outputs) => state.tasks.run(run).record_outputs(&task, outputs),
                 Err(_) => {
-                    return state.emit(Output::Reply(id, Reply::Refused("the outputs cannot be read".to_owned())));
+                    return state.emit(Output::Reply(id, Reply::Rejected("the outputs cannot be read".to_owned())));
                 }
             },
             Call::Inspected { changes_present, text, .. } => {
@@ -328,9 +328,9 @@ impl Runs {
     /// Writes an attempt to the journal under this leader's epoch.
     pub(super) fn journal_start(&mut self, run: RunId, state: &mut State) {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
-        let outlives_ms = millis(state.settings.delegation.max_overrun);
-        attempt.entry.placed =
-            attempt.executor.as_ref().map(|process| RunPlacement { boot: process.boot, outlives_ms });
+        let max_overrun_ms = millis(state.settings.delegation.max_overrun);
+        attempt.entry.placement =
+            attempt.executor.as_ref().map(|process| RunPlacement { boot: process.boot, max_overrun_ms });
         attempt.entry.revision = state.term.revisions.for_run(run).map(|it| it.number);
         attempt.is_journaled = true;
         super::deployments::consume_confirmed_plan(&attempt.task, run, state);
@@ -343,7 +343,7 @@ impl Runs {
     /// name.
     pub(super) fn mark_task_deleted(&mut self, task: &TaskName, state: &mut State) {
         for attempt in self.attempts.values_mut().filter(|attempt| attempt.task == *task) {
-            attempt.entry.disown();
+            attempt.entry.mark_task_deleted();
             // An entry from an earlier leadership term is handled as a previous leader's run, and may already be
             // closed.
             if attempt.is_journaled && attempt.is_in_current_term(state) {
@@ -353,37 +353,50 @@ impl Runs {
     }
 
     /// Cancels a run. `grace` overrides the run's own grace period. Returns how long the run has to exit.
-    pub(super) fn cancel(&mut self, run: RunId, by: &str, grace: Option<Duration>, state: &mut State) -> Duration {
+    pub(super) fn cancel(
+        &mut self,
+        run: RunId,
+        cancelled_by: &str,
+        grace: Option<Duration>,
+        state: &mut State,
+    ) -> Duration {
         let Some(attempt) = self.attempts.get(&run) else { return Duration::ZERO };
-        let ends_within = grace.unwrap_or(attempt.grace);
+        let grace_period = grace.unwrap_or(attempt.grace);
         if attempt.executor.is_some() {
-            let grace = grace.or(self.cancels.get(&run).and_then(|before| before.grace));
-            self.cancels.insert(run, Cancel { by: by.to_owned(), grace, resend_at: Duration::ZERO });
-            self.repeat_cancels(state);
+            let grace = grace.or(self.cancels.get(&run).and_then(|pending| pending.grace));
+            self.cancels
+                .insert(run, PendingCancel { cancelled_by: cancelled_by.to_owned(), grace, resend_at: Duration::ZERO });
+            self.resend_cancels(state);
         } else {
-            state.emit(Output::Cancel { task: attempt.task.clone(), run, by: by.to_owned(), grace });
+            state.emit(Output::Cancel {
+                task: attempt.task.clone(),
+                run,
+                cancelled_by: cancelled_by.to_owned(),
+                grace,
+            });
         }
-        ends_within
+        grace_period
     }
 
     /// Resends cancellations to executors until their runs finish.
-    pub(super) fn repeat_cancels(&mut self, state: &mut State) {
+    pub(super) fn resend_cancels(&mut self, state: &mut State) {
         let now = state.time.now.mono;
         for (run, cancel) in self.cancels.iter_mut().filter(|(_, cancel)| cancel.resend_at <= now) {
-            cancel.resend_at = now + CANCEL_PERIOD;
+            cancel.resend_at = now + CANCEL_RESEND_INTERVAL;
             if let Some(process) = self.attempts.get(run).and_then(|attempt| attempt.executor.as_ref()) {
                 let member = process.id.clone();
-                let by = cancel.by.clone();
-                state.emit(Output::CancelAt { member, run: *run, by, grace: cancel.grace });
+                let cancelled_by = cancel.cancelled_by.clone();
+                state.emit(Output::CancelRemote { member, run: *run, cancelled_by, grace: cancel.grace });
             }
         }
     }
 
     /// Finishes an attempt as interrupted: none of its processes remain, and its effects are unknown. `reason` is
     /// human-readable.
-    pub(super) fn end_interrupted(&mut self, run: RunId, why: String, state: &mut State) {
-        let counts = self.get(run).is_some_and(|attempt| attempt.is_journaled && attempt.kind.is_counted_in_metrics());
-        self.end(run, RunEnd { counts, interrupted: true, ..RunEnd::not_started(why) }, state);
+    pub(super) fn end_interrupted(&mut self, run: RunId, reason: String, state: &mut State) {
+        let counts_in_metrics =
+            self.get(run).is_some_and(|attempt| attempt.is_journaled && attempt.kind.is_counted_in_metrics());
+        self.end(run, RunEnd { counts_in_metrics, interrupted: true, ..RunEnd::not_started(reason) }, state);
     }
 
     /// Stops tracking a delegated attempt without journaling a result. The attempt may continue under the next leader.
@@ -400,10 +413,10 @@ impl Runs {
 
     /// Returns the success report if a scheduled command succeeded after this agent lost the leadership under which it
     /// started.
-    pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<Success> {
+    pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<RunSuccess> {
         let is_late = |attempt: &&Attempt| attempt.is_journaled && !attempt.is_in_current_term(state);
         let attempt = self.get(run).filter(is_late)?;
-        if end.outcome == WireOutcome::Success { attempt.success } else { None }
+        if end.outcome == WireOutcome::Success { attempt.success_report } else { None }
     }
 
     /// Finishes an attempt whose processes have all exited, and updates the scheduler, the journal and the driver.
@@ -419,24 +432,23 @@ impl Runs {
         state.events.record_attempt(run, &outcome, end.exit_code);
         state.tasks.handle_run_finished(run, outcome.clone(), state.time.moment());
         if is_current_term && state.tasks.view().pending_trigger(&attempt.task) == Some(Trigger::Reload) {
-            state.end_cancellation(&attempt.task);
+            state.clear_cancellation(&attempt.task);
         }
         revisions::record_outcome(run, &attempt, &outcome, state);
-        revisions::end(&attempt.task, run, &attempt.agent(state), &outcome, state);
+        revisions::end_attempt(&attempt.task, run, &attempt.agent(state), &outcome, state);
         if is_current_term {
             attempt.record_end(&outcome, end.interrupted, state);
         }
         let has_succeeded = is_current_term && attempt.is_journaled && outcome == Outcome::Success;
-        let success = if has_succeeded { attempt.success } else { None };
-        self.ending.push(EndingAttempt { run, is_local: attempt.executor.is_none(), success });
-        let log = attempt.log_end(&outcome, state);
+        let success_report = if has_succeeded { attempt.success_report } else { None };
+        self.ending_attempts.push(EndingAttempt { run, is_local: attempt.executor.is_none(), success_report });
+        let log = attempt.log_action(&outcome, state);
         let receipt = if is_current_term { Receipt::Stored } else { missing_receipt(run, state) };
         let receipt = attempt.executor.is_none().then_some(receipt);
-        let begun = end.counts.then_some(attempt.since);
-        let report =
-            RunReport { task: attempt.task, run, attempt: attempt.number, outcome, started_at: begun, log, receipt };
+        let started_at = end.counts_in_metrics.then_some(attempt.tracked_since);
+        let report = RunReport { task: attempt.task, run, attempt: attempt.number, outcome, started_at, log, receipt };
         if is_current_term {
-            state.recorder.defer(DeferredAction::Ended(report));
+            state.recorder.defer(DeferredAction::RunEnded(report));
         } else {
             self.report(report, true, state);
         }
@@ -445,13 +457,13 @@ impl Runs {
     /// Reports an attempt's result. If the result may not be committed, the next leader may repeat the run, so it is
     /// not reported as complete.
     pub(super) fn report(&mut self, mut report: RunReport, is_committed: bool, state: &mut State) {
-        let index = self.ending.iter().position(|ending| ending.run == report.run);
-        let ending = index.map(|index| self.ending.swap_remove(index));
+        let index = self.ending_attempts.iter().position(|ending| ending.run == report.run);
+        let ending = index.map(|index| self.ending_attempts.swap_remove(index));
         if !is_committed {
-            if let Some(success) = ending.and_then(|ending| ending.success) {
+            if let Some(success) = ending.and_then(|ending| ending.success_report) {
                 state.successes.record(success, true, state.time.wall);
             }
-            report.outcome = journal::outcome(report.outcome, Err(ProposeError::Unknown));
+            report.outcome = journal::outcome(report.outcome, Err(ProposeError::OutcomeUnknown));
             report.receipt = report.receipt.map(|_| missing_receipt(report.run, state));
         }
         state.emit(Output::RunEnded(Box::new(report)));

@@ -41,13 +41,13 @@ impl Sequence {
     }
 
     /// Fails the current task because leadership was lost.
-    pub(super) fn end(&mut self, why: &str, state: &mut State) {
+    pub(super) fn abort(&mut self, reason: &str, state: &mut State) {
         if let Some((_, task, _)) = self.current.take() {
-            fail(&task, &format!("it was interrupted: {why}"), state);
+            fail(&task, &format!("it was interrupted: {reason}"), state);
         }
     }
 
-    pub(super) fn has(&self, run: RunId) -> bool {
+    pub(super) fn is_current_run(&self, run: RunId) -> bool {
         self.current.as_ref().is_some_and(|(current, ..)| *current == run)
     }
 
@@ -67,10 +67,10 @@ impl Sequence {
 
     /// Starts the one-off run of the next task that needs one, or finishes the sequence.
     fn start_next(&mut self, state: &mut State) {
-        let once = state.settings.mode == Mode::Once;
+        let is_once = state.settings.mode == Mode::Once;
         while let Some(spec) = self.tasks.pop_front() {
             let task = spec.name.clone();
-            let kind = match (once, spec.enabled) {
+            let kind = match (is_once, spec.enabled) {
                 (true, true) => {
                     info!(task_name = task.as_str(), "running task once");
                     RunKind::FirstApply
@@ -87,20 +87,20 @@ impl Sequence {
                     continue;
                 }
             };
-            let at = state.time.moment();
-            let begun =
-                state.check_decodable(&task).and_then(|()| Ok(state.tasks.begin_one_off(spec, kind, None, at)?));
-            return match begun {
+            let now = state.time.moment();
+            let result =
+                state.check_decodable(&task).and_then(|()| Ok(state.tasks.begin_one_off(spec, kind, None, now)?));
+            return match result {
                 Ok(run) => self.current = Some((run, task, kind)),
                 Err(error) => fail(&task, &error.to_string(), state),
             };
         }
-        info!("{}", if once { "all tasks completed once" } else { "all tasks inspected" });
+        info!("{}", if is_once { "all tasks completed once" } else { "all tasks inspected" });
         state.recorder.defer(DeferredAction::Output(Output::Finished(Ok(()))));
     }
 }
 
-fn fail(task: &TaskName, why: &str, state: &mut State) {
+fn fail(task: &TaskName, reason: &str, state: &mut State) {
     let error = if state.settings.mode == Mode::Once { SequenceError::Run } else { SequenceError::Inspect };
-    state.recorder.defer(DeferredAction::Output(Output::Finished(Err(error(task.clone(), why.to_owned())))));
+    state.recorder.defer(DeferredAction::Output(Output::Finished(Err(error(task.clone(), reason.to_owned())))));
 }

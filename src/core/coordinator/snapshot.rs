@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::definition::TaskSpec;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
-use crate::roster::{DefinitionDiff, TasksByName};
+use crate::registry::{DefinitionDiff, TasksByName};
 use crate::task::{ExecutorView, RunId, TaskList, TaskName, TaskReport};
 
 /// The state of all tasks as of a decision whose writes are all committed.

@@ -7,13 +7,13 @@ use super::deployments::DeploymentStep;
 use super::state::State;
 use super::{ChangeError, DeployOptions, Request};
 use crate::cluster::Feature;
-use crate::roster::Submission;
+use crate::registry::Submission;
 use crate::task::TaskName;
 use crate::task::speculative::speculative_names;
 
 /// Whether a plan with these options is speculative. In a cluster with older agents, it runs as the task itself and
 /// cannot overlap the task's runs.
-pub(super) fn applies_to(options: &DeployOptions, state: &State) -> bool {
+pub(super) fn is_speculative(options: &DeployOptions, state: &State) -> bool {
     options.speculative && !options.auto_approve && state.view.version.allows(Feature::SpeculativePlans)
 }
 
@@ -21,15 +21,15 @@ pub(super) fn applies_to(options: &DeployOptions, state: &State) -> bool {
 pub(super) fn is_requested(request: &Request, state: &State) -> bool {
     match request {
         Request::Forced(request) => is_requested(request, state),
-        Request::PlanRevision { options, .. } => applies_to(options, state),
+        Request::PlanRevision { options, .. } => is_speculative(options, state),
         _ => false,
     }
 }
 
 /// Returns a speculative plan name, such as `web@plan-1`, that has no run from this leader or a previous one.
-pub(super) fn free_slot(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
+pub(super) fn unused_plan_name(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
     speculative_names(task)
-        .find(|slot| cx.state.tasks.view().spec(slot).is_none() && !cx.recovery.has_previous_run(slot))
+        .find(|name| cx.state.tasks.view().spec(name).is_none() && !cx.recovery.has_previous_run(name))
 }
 
 /// Starts a speculative plan, unless the task already has the maximum number of them.
@@ -38,15 +38,15 @@ pub(super) fn start(
     step: DeploymentStep,
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
-    let Some(slot) = free_slot(&submission.spec.name, cx) else {
+    let Some(plan_name) = unused_plan_name(&submission.spec.name, cx) else {
         return Ok(RequestProgress::Busy(submission.spec.name));
     };
-    start_one_off_in(slot, submission.spec.clone(), Some(submission), OneOffPurpose::Deploy(step), cx)
+    start_one_off_in(plan_name, submission.spec.clone(), Some(submission), OneOffPurpose::Deploy(step), cx)
 }
 
 /// Returns the task or speculative plan name whose run `task cancel` cancels. The task's own run takes precedence over
 /// its speculative plans.
-pub(super) fn slot_to_cancel(task: &TaskName, state: &State) -> TaskName {
-    let mut slots = std::iter::once(task.clone()).chain(speculative_names(task));
-    slots.find(|slot| state.tasks.view().has_run(slot)).unwrap_or_else(|| task.clone())
+pub(super) fn cancel_target(task: &TaskName, state: &State) -> TaskName {
+    let mut names = std::iter::once(task.clone()).chain(speculative_names(task));
+    names.find(|name| state.tasks.view().has_run(name)).unwrap_or_else(|| task.clone())
 }

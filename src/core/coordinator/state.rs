@@ -7,7 +7,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
-use super::ability::EligibilityTracker;
+use super::eligibility::EligibilityTracker;
 use super::events::{Events, TaskEventKind};
 use super::leader_state::LeaderState;
 use super::recorder::{DeferredAction, Recorder};
@@ -21,7 +21,7 @@ use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
 use crate::records::{self, Owner};
-use crate::roster::{Adoption, Leader, LocalConfig, Reconciler, TaskRegistry};
+use crate::registry::{Adoption, LeaderInfo, LocalConfig, Reconciler, TaskRegistry};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
@@ -56,10 +56,10 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(settings: Settings, files: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
-        let mut tasks = Tasks::new(files.clone(), settings.tasks, seed).with_rules(settings.rules);
+    pub(super) fn new(settings: Settings, specs: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
+        let mut tasks = Tasks::new(specs.clone(), settings.tasks, seed).with_rules(settings.rules);
         if let Some(executor) = &settings.executor {
-            tasks.delegate_with(Assigner::new(settings.me.clone(), executor.clone()));
+            tasks.enable_delegation(Assigner::new(settings.local_id.clone(), executor.clone()));
         }
         if settings.mode != Mode::Daemon {
             tasks.start_only_one_offs();
@@ -67,7 +67,7 @@ impl State {
         Self {
             recorder: Recorder::new(settings.rules),
             adoption: Adoption::default(),
-            registry: TaskRegistry::new(LocalConfig::new(files, settings.machine.clone()), settings.rules),
+            registry: TaskRegistry::new(LocalConfig::new(specs, settings.machine.clone()), settings.rules),
             settings,
             time,
             view,
@@ -92,13 +92,13 @@ impl State {
     pub(super) fn end_leadership(&mut self) -> VecDeque<DeferredAction> {
         self.is_recovered = false;
         self.term = LeaderState::default();
-        self.events.end();
+        self.events.end_term();
         self.eligibility.end();
         self.tasks.handle_lease_lost();
         // Without a watch, the data would silently become stale.
-        self.tasks.inputs().forget_data();
+        self.tasks.inputs().clear_results();
         self.emit(Output::Watch(BTreeSet::new()));
-        self.recorder.end()
+        self.recorder.end_term()
     }
 
     // Outputs.
@@ -126,20 +126,20 @@ impl State {
     /// Responds to a request that may have made a change, once that change is committed.
     pub(super) fn respond(&mut self, id: CallId, result: Result<ChangeResponse, ChangeError>) {
         self.is_snapshot_stale = true;
-        self.recorder.defer(DeferredAction::Answer { id, result, otherwise: ChangeError::Lost });
+        self.recorder.defer(DeferredAction::Response { id, result, fallback_error: ChangeError::LeadershipLost });
     }
 
     /// Responds to a request that changed nothing. The response is still deferred, because it may reveal an earlier
     /// decision.
     pub(super) fn respond_unchanged(&mut self, id: CallId, result: Result<ChangeResponse, ChangeError>) {
-        self.recorder.defer(DeferredAction::Answer { id, result, otherwise: ChangeError::NotLeader });
+        self.recorder.defer(DeferredAction::Response { id, result, fallback_error: ChangeError::NotLeader });
     }
 
     /// Starts publishing events, beginning with a replay from the data that this leader loaded.
     pub(super) fn begin_events(&mut self, epoch: Epoch) {
-        let found = self.snapshot();
-        let recap = self.events.begin(epoch, &found);
-        self.defer_event(Output::Recap(Box::new(recap)));
+        let snapshot = self.snapshot();
+        let replay = self.events.begin_term(epoch, &snapshot);
+        self.defer_event(Output::Replay(Box::new(replay)));
     }
 
     /// Defers the queued events until their writes are committed.
@@ -158,7 +158,7 @@ impl State {
 
     /// Defers an event until all earlier writes are committed.
     fn defer_event(&mut self, output: Output) {
-        if self.settings.rules.is_enabled(Rule::TellCommitted) {
+        if self.settings.rules.is_enabled(Rule::PublishAfterCommit) {
             self.recorder.defer(DeferredAction::Event(output));
         } else {
             self.emit(output);
@@ -167,7 +167,7 @@ impl State {
 
     /// Watches exactly the queries that the tasks use. Call it whenever they change.
     pub(super) fn update_watches(&mut self) {
-        self.tasks.definitions().forget_removed();
+        self.tasks.definitions().prune_removed_tasks();
         let queries: BTreeSet<Query> = self.tasks.view().queries();
         self.emit(Output::Watch(queries));
     }
@@ -199,21 +199,21 @@ impl State {
     // Writes.
 
     /// Returns the reconciler, which applies configuration changes and submitted revisions to the registry.
-    pub(super) fn reconciler<'a>(&'a mut self, leader: &'a Leader) -> Reconciler<'a> {
+    pub(super) fn reconciler<'a>(&'a mut self, leader: &'a LeaderInfo) -> Reconciler<'a> {
         Reconciler::new(&mut self.registry, &mut self.adoption, leader)
     }
 
     /// Triggers tasks whose definition changed. The next leader runs them too, even if their last run was canceled.
     pub(super) fn trigger_changed(&mut self, tasks: &[&TaskName]) {
         for task in tasks {
-            self.end_cancellation(task);
+            self.clear_cancellation(task);
         }
         self.tasks.definitions().handle_reload(tasks.iter().copied(), self.time.moment());
     }
 
     /// Prevents skipping the next run of a newly enabled module task, because operators disable a task to edit its
     /// Terraform state.
-    pub(super) fn expect_edited_state(&mut self, task: &TaskName) {
+    pub(super) fn assume_state_edited(&mut self, task: &TaskName) {
         if self.registry.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
             super::applied::forbid_skip(task, self);
         }
@@ -225,8 +225,8 @@ impl State {
     }
 
     /// Deletes the stored cancellation of a task that a reload has triggered, so that a later leader runs it too.
-    pub(super) fn end_cancellation(&mut self, task: &TaskName) {
-        if self.tasks.histories().end_cancellation(task) {
+    pub(super) fn clear_cancellation(&mut self, task: &TaskName) {
+        if self.tasks.histories().clear_cancellation(task) {
             self.recorder.write([records::CANCELLATION.delete(task)]);
         }
     }
@@ -246,23 +246,23 @@ impl State {
     /// not concern that state.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
         super::applied::keep_baseline(task, self);
-        let ending: Vec<Hold> =
-            self.tasks.view().holds_of(task).iter().filter(|it| !it.reason.implies_stale_state()).cloned().collect();
-        self.events.record_holds(task, &ending, &[]);
+        let released_holds: Vec<Hold> =
+            self.tasks.view().task_holds(task).iter().filter(|it| !it.reason.implies_stale_state()).cloned().collect();
+        self.events.record_holds(task, &released_holds, &[]);
     }
 
     /// Deletes the stored records of a task that does not exist, except its journal entry.
-    pub(super) fn forget_task(&mut self, task: &TaskName) {
+    pub(super) fn purge_task(&mut self, task: &TaskName) {
         self.events.record_removed(task);
         self.take_plan(task);
-        super::applied::forget_task(task, self);
+        super::applied::remove_task(task, self);
         let is_undecodable = self.term.remove(task).undecodable_key.is_some();
-        self.tasks.obstacles().lift(task, ObstacleKind::Unreadable);
-        if is_undecodable || !self.tasks.view().holds_of(task).is_empty() {
+        self.tasks.obstacles().clear_obstacle(task, ObstacleKind::Unreadable);
+        if is_undecodable || !self.tasks.view().task_holds(task).is_empty() {
             let retained: Vec<Hold> = self
                 .tasks
                 .view()
-                .holds_of(task)
+                .task_holds(task)
                 .iter()
                 .filter(|hold| hold.reason.implies_stale_state())
                 .cloned()
@@ -274,7 +274,7 @@ impl State {
         );
         self.recorder.write(records::delete_owned(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
-            self.recorder.defer(DeferredAction::Output(Output::ForgetLogs(epoch, task.clone())));
+            self.recorder.defer(DeferredAction::Output(Output::DeleteLogs(epoch, task.clone())));
         }
     }
 
@@ -290,11 +290,11 @@ impl State {
 
     /// Drops the plan of a task. Returns whether it had one. The caller deletes its records.
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
-        self.forget_plan_parts(task);
+        self.delete_plan_parts(task);
         self.term.entry(task).plan_basis = None;
         let Some(plan) = self.term.plans.remove(task) else { return false };
         self.tasks.requests().set_approved(task, false);
-        self.events.enqueue(task, TaskEventKind::PlanGone(plan));
+        self.events.enqueue(task, TaskEventKind::PlanRemoved(plan));
         self.update_plan_obstacles(task);
         self.is_snapshot_stale = true;
         true
@@ -302,16 +302,16 @@ impl State {
 
     /// Updates the task's `Approval` and `Rejected` obstacles from its plan.
     pub(super) fn update_plan_obstacles(&mut self, task: &TaskName) {
-        self.tasks.obstacles().lift(task, ObstacleKind::Approval);
-        self.tasks.obstacles().lift(task, ObstacleKind::Rejected);
+        self.tasks.obstacles().clear_obstacle(task, ObstacleKind::Approval);
+        self.tasks.obstacles().clear_obstacle(task, ObstacleKind::Rejected);
         let basis = self.term.get(task).and_then(|it| it.plan_basis.as_ref());
         if let Some(obstacle) = self.term.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
-            self.tasks.obstacles().place(task, obstacle);
+            self.tasks.obstacles().set_obstacle(task, obstacle);
         }
     }
 
     /// Deletes the stored parts of a plan that is being deleted or replaced.
-    pub(super) fn forget_plan_parts(&mut self, task: &TaskName) {
+    pub(super) fn delete_plan_parts(&mut self, task: &TaskName) {
         if let Some(parts) = self.term.entry(task).plan_parts.take() {
             self.recorder.write(parts.delete());
         }
@@ -323,14 +323,14 @@ impl State {
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &HoldChange) {
         let mut change = change.clone();
         if let HoldChange::Place(hold) = &mut change
-            && let Some(lost) = super::detached_runs::as_lost_apply(task, hold, self)
+            && let Some(warning) = super::detached_runs::as_lost_apply(task, hold, self)
         {
-            *hold = lost;
+            *hold = warning;
         }
         if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.registry.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
-        let mut holds = self.tasks.view().holds_of(task).to_vec();
+        let mut holds = self.tasks.view().task_holds(task).to_vec();
         if change == HoldChange::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::handle_dismissal(task, self);
         }
@@ -344,7 +344,7 @@ impl State {
         }
         if let HoldChange::Place(hold) = change {
             let kind = if hold.blocks { "hold" } else { "warning" };
-            warn!(task = task.as_str(), reason = hold.reason.as_str(), "{kind} placed on task: {}", hold.line());
+            warn!(task = task.as_str(), reason = hold.reason.as_str(), "{kind} placed on task: {}", hold.summary());
         } else {
             info!(task = task.as_str(), left = holds.len(), "task hold or warning released");
         }
@@ -354,7 +354,8 @@ impl State {
     /// Places a warning on a task whose apply may have exited without saving its Terraform state. If the cluster stores
     /// the state, the state lock detects this more reliably (`state::holds`).
     pub(super) fn record_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
-        if !self.settings.keeps_states && self.registry.task(task).is_some_and(|spec| spec.module().is_some()) {
+        if !self.settings.stores_terraform_state && self.registry.task(task).is_some_and(|spec| spec.module().is_some())
+        {
             super::workspaces::record_lost_run(task, self);
             self.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
         }
@@ -362,9 +363,9 @@ impl State {
 
     /// Replaces a task's holds: persists them, publishes the changes, and blocks or unblocks the task.
     fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
-        self.recorder.write([records::holds(task, holds)]);
+        self.recorder.write([records::holds_entry(task, holds)]);
         if self.registry.has(task) {
-            self.events.record_holds(task, self.tasks.view().holds_of(task), holds);
+            self.events.record_holds(task, self.tasks.view().task_holds(task), holds);
         }
         self.tasks.obstacles().set_holds(task, holds, self.time.moment());
     }
@@ -390,14 +391,14 @@ impl State {
         for (task, key) in self.term.undecodable() {
             let obstacle = ObstacleKind::Unreadable
                 .cleared_by(format!("quorate task delete {task}"), undecodable_message(task, key));
-            self.tasks.obstacles().place(task, obstacle);
+            self.tasks.obstacles().set_obstacle(task, obstacle);
         }
     }
 
     /// Rejects a task that the cluster version does not support, because an older leader would run it without its
     /// options.
     pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.tasks.view().check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
+        self.tasks.view().check_version(spec).map_err(|error| ChangeError::Conflict(error.to_string()))
     }
 
     /// Rejects a definition that an older leader would partly discard when rewriting the record.
@@ -406,22 +407,22 @@ impl State {
         if spec.run.is_default() {
             return Ok(());
         }
-        self.view.version.require(Feature::RunOptions).map_err(|why| ChangeError::Conflict(why.to_string()))
+        self.view.version.require(Feature::RunOptions).map_err(|error| ChangeError::Conflict(error.to_string()))
     }
 
     /// Describes the first `auto_commit` provider that two of these tasks share. The earlier task is treated as its
     /// owner.
     ///
     /// As in CTS, only one task may use such a provider, because a commit would include another task's partial changes.
-    pub(super) fn shared_provider<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
-        let mut users = BTreeMap::new();
+    pub(super) fn provider_conflict<'a>(&self, tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Option<String> {
+        let mut owners = BTreeMap::new();
         for task in tasks {
             let Work::Terraform(work) = &task.work else { continue };
-            for provider in work.providers.iter().filter(|id| self.settings.committing_providers.contains(*id)) {
-                if let Some(first) = users.insert(provider, &task.name).filter(|first| **first != task.name) {
+            for provider in work.providers.iter().filter(|id| self.settings.auto_commit_providers.contains(*id)) {
+                if let Some(owner) = owners.insert(provider, &task.name).filter(|owner| **owner != task.name) {
                     return Some(format!(
                         "provider {provider:?} has `auto_commit`, so only one task may use it, and task \
-                         '{first}' already does: give task '{}' its own provider with an `alias`",
+                         '{owner}' already does: give task '{}' its own provider with an `alias`",
                         task.name
                     ));
                 }

@@ -11,30 +11,32 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local};
 
-use crate::cluster::Success;
+use crate::cluster::RunSuccess;
 use crate::rules::Rules;
-use crate::task::{RunId, Start};
+use crate::task::{RunId, StartAttempt};
 
 /// The maximum number of successes to remember: enough for all runs of sixteen guardians.
-const REPORTED_MAX: usize = 1024;
+const MAX_REPORTS: usize = 1024;
 /// The interval at which this agent broadcasts the successes.
 const BROADCAST_INTERVAL: Duration = Duration::from_millis(100);
 /// How many times to broadcast a success once the next leader is known. Until then, this agent may be partitioned.
 const BROADCAST_COUNT: u8 = 3;
 
 /// Returns the report to send to the voters if this attempt succeeds but its agent cannot store the result.
-pub fn success_of(start: &Start, rules: Rules) -> Option<Success> {
-    start.reports_late_success(rules).then(|| Success { run: start.run, ticket: start.tickets.iter().max().copied() })
+pub fn success_report_for(start: &StartAttempt, rules: Rules) -> Option<RunSuccess> {
+    start
+        .reports_late_success(rules)
+        .then(|| RunSuccess { run: start.run, ticket: start.tickets.iter().max().copied() })
 }
 
 /// A success that this agent knows about.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReportedSuccess {
-    pub(super) success: Success,
+    pub(super) success: RunSuccess,
     /// When this agent first learned of the success.
-    pub(super) at: DateTime<Local>,
+    pub(super) received_at: DateTime<Local>,
     /// Whether this agent executed the run.
-    is_own: bool,
+    is_local: bool,
     broadcasts_left: u8,
 }
 
@@ -50,14 +52,14 @@ pub(super) struct Successes {
 impl Successes {
     /// Records a success and schedules its broadcast to the voters. `is_local` means that this agent executed the run
     /// and lost leadership.
-    pub(super) fn record(&mut self, success: Success, is_own: bool, at: DateTime<Local>) {
-        let reported = ReportedSuccess { success, at, is_own, broadcasts_left: BROADCAST_COUNT };
+    pub(super) fn record(&mut self, success: RunSuccess, is_local: bool, received_at: DateTime<Local>) {
+        let reported = ReportedSuccess { success, received_at, is_local, broadcasts_left: BROADCAST_COUNT };
         match self.reports.iter_mut().find(|it| it.success.run == success.run) {
-            Some(known) if is_own => *known = ReportedSuccess { at: known.at, ..reported },
+            Some(existing) if is_local => *existing = ReportedSuccess { received_at: existing.received_at, ..reported },
             Some(_) => return,
             None => self.reports.push_back(reported),
         }
-        self.reports.drain(..self.reports.len().saturating_sub(REPORTED_MAX));
+        self.reports.drain(..self.reports.len().saturating_sub(MAX_REPORTS));
         self.broadcast_at = Some(Duration::ZERO);
     }
 
@@ -66,13 +68,13 @@ impl Successes {
     }
 
     /// Returns the successes to broadcast now. `has_leader` is whether this agent knows of a leader.
-    pub(super) fn take_due(&mut self, has_leader: bool, now: Duration) -> Vec<Success> {
+    pub(super) fn take_due(&mut self, has_leader: bool, now: Duration) -> Vec<RunSuccess> {
         if self.broadcast_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
         let mut due = Vec::new();
         for reported in &mut self.reports {
-            reported.is_own &= reported.broadcasts_left > 0;
+            reported.is_local &= reported.broadcasts_left > 0;
             due.extend((reported.broadcasts_left > 0).then_some(reported.success));
             reported.broadcasts_left = reported.broadcasts_left.saturating_sub(has_leader.into());
         }
@@ -81,8 +83,8 @@ impl Successes {
     }
 
     /// Whether all broadcasts for this agent's own successful runs have been sent.
-    pub(super) fn own_broadcasts_done(&self) -> bool {
-        self.broadcast_at.is_none() || !self.reports.iter().any(|it| it.is_own)
+    pub(super) fn local_broadcasts_done(&self) -> bool {
+        self.broadcast_at.is_none() || !self.reports.iter().any(|it| it.is_local)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
@@ -94,8 +96,8 @@ impl Successes {
 mod tests {
     use super::*;
 
-    fn success(number: u128) -> Success {
-        Success { run: RunId::from_u128(number), ticket: None }
+    fn success(number: u128) -> RunSuccess {
+        RunSuccess { run: RunId::from_u128(number), ticket: None }
     }
 
     #[test]
@@ -104,7 +106,7 @@ mod tests {
         successes.record(success(1), true, DateTime::UNIX_EPOCH.into());
         let mut told = |has_leader, periods| {
             successes.record(success(1), false, DateTime::UNIX_EPOCH.into());
-            (successes.take_due(has_leader, BROADCAST_INTERVAL * periods).len(), successes.own_broadcasts_done())
+            (successes.take_due(has_leader, BROADCAST_INTERVAL * periods).len(), successes.local_broadcasts_done())
         };
         assert!((0..50).all(|periods| told(false, periods) == (1, false)));
         let with_leader: Vec<_> = (50..55).map(|periods| told(true, periods)).collect();
@@ -114,7 +116,7 @@ mod tests {
     #[test]
     fn the_oldest_success_is_forgotten() {
         let mut successes = Successes::default();
-        for number in 0..=REPORTED_MAX as u128 {
+        for number in 0..=MAX_REPORTS as u128 {
             successes.record(success(number), false, DateTime::UNIX_EPOCH.into());
         }
         assert_eq!([0, 1].map(|number| successes.for_run(success(number).run).is_some()), [false, true]);

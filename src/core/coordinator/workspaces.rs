@@ -20,7 +20,7 @@ use crate::workspace::usage::Claim;
 
 /// Loads the stored locations and releases the holds for missing state. This leader may use a different backend, so its
 /// runs search again.
-pub(super) fn fail_over(
+pub(super) fn recover(
     stored: BTreeMap<TaskName, Workspace>,
     holds: &mut BTreeMap<TaskName, Vec<Hold>>,
     state: &mut State,
@@ -28,7 +28,7 @@ pub(super) fn fail_over(
     state.term.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect_map();
     holds.retain(|task, holds| {
         if HoldChange::Release(Reason::StateNotFound).apply(holds, 0) {
-            state.recorder.write([records::holds(task, holds)]);
+            state.recorder.write([records::holds_entry(task, holds)]);
         }
         !holds.is_empty()
     });
@@ -40,7 +40,7 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
     if spec.module().is_none() || !stores_state_locations(state) {
         return None;
     }
-    let mut workspace = record_of(&spec.name, state);
+    let mut workspace = workspace_record(&spec.name, state);
     // A run starts only after all earlier runs of its task have exited (I9).
     workspace.usage.record_unclean_exit(state.time.wall.timestamp_millis());
     Some(Arc::new(workspace))
@@ -48,10 +48,12 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
 
 /// Returns a task's stored workspace record. Without one, infers from the task's events whether it has Terraform state
 /// somewhere.
-fn record_of(task: &TaskName, state: &State) -> Workspace {
+fn workspace_record(task: &TaskName, state: &State) -> Workspace {
     match state.term.workspaces.get(task) {
         Some(workspace) => Workspace::clone(workspace),
-        None if state.tasks.view().history(task).is_some_and(has_created_resources) => Workspace::unlocated(),
+        None if state.tasks.view().history(task).is_some_and(has_created_resources) => {
+            Workspace::with_unknown_location()
+        }
         None => Workspace::default(),
     }
 }
@@ -60,22 +62,22 @@ fn record_of(task: &TaskName, state: &State) -> Workspace {
 pub(super) fn store_from_run(
     task: &TaskName,
     kind: RunKind,
-    sent: Workspace,
+    reported: Workspace,
     state: &mut State,
 ) -> Result<(), TaskName> {
-    let mut known = record_of(task, state);
-    if let Some(claim @ Claim::Owns(_)) = &sent.usage.claim
-        && known.usage.claim != sent.usage.claim
+    let mut stored = workspace_record(task, state);
+    if let Some(claim @ Claim::Owns(_)) = &reported.usage.claim
+        && stored.usage.claim != reported.usage.claim
         && let Some(owner) = owner_of(claim, state)
     {
         return Err(owner.clone());
     }
-    known.usage.clone_from(&sent.usage);
+    stored.usage.clone_from(&reported.usage);
     let is_read_only = matches!(kind, RunKind::Inspect | RunKind::DriftCheck | RunKind::Prepare);
-    if is_read_only || known == sent {
-        store(task, known, state);
+    if is_read_only || stored == reported {
+        store(task, stored, state);
     } else {
-        store(task, sent, state);
+        store(task, reported, state);
         state.change_holds(task, &HoldChange::Release(Reason::StateNotFound));
     }
     Ok(())
@@ -92,9 +94,9 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
 fn store(task: &TaskName, workspace: Workspace, state: &mut State) {
     match &workspace.usage.blocked_by {
         Some(lock) => {
-            state.tasks.obstacles().place(task, ObstacleKind::StateLocked.cleared_by(&lock.command, &lock.text));
+            state.tasks.obstacles().set_obstacle(task, ObstacleKind::StateLocked.cleared_by(&lock.command, &lock.text));
         }
-        None => state.tasks.obstacles().lift(task, ObstacleKind::StateLocked),
+        None => state.tasks.obstacles().clear_obstacle(task, ObstacleKind::StateLocked),
     }
     // Without a record, an existing task's events would imply that it has Terraform state.
     if state.registry.has(task) || workspace != Workspace::default() {
@@ -117,13 +119,13 @@ pub(super) fn record_lost_run(task: &TaskName, state: &mut State) {
 /// Clears a state location after an operator dismisses `state-not-found`. Does nothing for a task that was held for
 /// using another task's URL, because it has not lost its own state.
 pub(super) fn handle_dismissal(task: &TaskName, state: &mut State) {
-    if record_of(task, state).usage.claim != Some(Claim::Refused) {
-        forget_location(task, state);
+    if workspace_record(task, state).usage.claim != Some(Claim::Refused) {
+        clear_location(task, state);
     }
 }
 
 /// Clears a task's state location, so that its next run proceeds with whatever the backend contains.
-fn forget_location(task: &TaskName, state: &mut State) {
+fn clear_location(task: &TaskName, state: &mut State) {
     if !stores_state_locations(state) || state.term.is_undecodable(task) {
         return;
     }
@@ -134,13 +136,15 @@ fn forget_location(task: &TaskName, state: &mut State) {
 
 /// Clears the location of a deleted or moved state. The destination task `successor` inherits the expected state
 /// version.
-pub(super) fn record_state_deleted(previous: &TaskName, to: Option<&TaskName>, state: &mut State) {
+pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskName>, state: &mut State) {
     let version = state.term.workspaces.get(previous).and_then(|workspace| workspace.version().cloned());
-    forget_location(previous, state);
-    if let Some((to, workspace)) = to.and_then(|to| Some((to, state.term.workspaces.get(to)?))) {
+    clear_location(previous, state);
+    if let Some((successor, workspace)) =
+        successor.and_then(|successor| Some((successor, state.term.workspaces.get(successor)?)))
+    {
         let mut workspace = Workspace::clone(workspace);
         workspace.set_version(version);
-        store(to, workspace, state);
+        store(successor, workspace, state);
     }
 }
 
@@ -164,7 +168,7 @@ fn stores_state_locations(state: &State) -> bool {
 
 /// Whether any run since the last destroy created a resource.
 fn has_created_resources(history: &SavedHistory) -> bool {
-    let since = history.events.iter().take_while(|event| !event.has_trigger(Trigger::Destroy));
-    let applied = since.filter(|event| event.result == RunResult::Success);
-    applied.filter_map(|event| event.resources.as_ref()).any(|resources| resources.summary.add > 0)
+    let events_since_destroy = history.events.iter().take_while(|event| !event.has_trigger(Trigger::Destroy));
+    let successes = events_since_destroy.filter(|event| event.result == RunResult::Success);
+    successes.filter_map(|event| event.resources.as_ref()).any(|resources| resources.summary.add > 0)
 }

@@ -24,19 +24,19 @@ const PUBLIC_PARAMETERS: [&str; 13] = [
 
 /// Redacts the credentials of every address in `text`. Use this wherever a module source is displayed.
 pub fn redact_credentials(text: &str) -> String {
-    let hide = |word: &str| {
+    let redact_word = |word: &str| {
         let address = word.trim_end().trim_end_matches(['"', '\'', ':', ',', '.']);
-        let mut shown = word.to_owned();
+        let mut redacted = word.to_owned();
         let AddressCredentials { user, parameters } = AddressCredentials::find(address);
         for range in user.into_iter().chain(parameters).rev() {
             // An existing redaction marker contains a space, so each word has only half of it.
             if !REDACTED.split(' ').any(|half| word[range.clone()].ends_with(half)) {
-                shown.replace_range(range, REDACTED);
+                redacted.replace_range(range, REDACTED);
             }
         }
-        shown
+        redacted
     };
-    text.split_inclusive(char::is_whitespace).map(hide).collect()
+    text.split_inclusive(char::is_whitespace).map(redact_word).collect()
 }
 
 /// The byte ranges of the credentials in an address.
@@ -55,8 +55,8 @@ impl AddressCredentials {
             return Self::default();
         }
         let user = userinfo_range(address);
-        let host = user.as_ref().map_or(0, |user| user.end);
-        let query = address[host..].split_once('?').map_or("", |(_, query)| query);
+        let host_start = user.as_ref().map_or(0, |user| user.end);
+        let query = address[host_start..].split_once('?').map_or("", |(_, query)| query);
         let mut start = address.len() - query.len();
         let mut parameters = Vec::new();
         for pair in query.split('&') {
@@ -76,9 +76,9 @@ fn userinfo_range(address: &str) -> Option<Range<usize>> {
     let (scheme, rest) = address.split_once("://").or_else(|| address.split_once("::")).unwrap_or(("", address));
     let authority = rest.split(['/', '?', '#']).next()?;
     // A password with one of these characters truncates the authority, leaving something that is not a valid port.
-    let is_cut = address.contains("://")
+    let is_truncated = address.contains("://")
         && authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err() && !port.ends_with(']'));
-    let length = authority.rfind('@').or_else(|| if is_cut { rest.find('@') } else { None })?;
+    let length = authority.rfind('@').or_else(|| if is_truncated { rest.find('@') } else { None })?;
     let start = address.len() - rest.len();
     (rest[..length].contains(':') || scheme.contains("http")).then_some(start..start + length)
 }

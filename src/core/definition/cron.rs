@@ -27,11 +27,11 @@
 //! System clock adjustments are handled in `task/timers.rs`.
 
 mod calendar;
-mod doubt;
 mod field;
 #[cfg(test)]
 mod tests;
 mod upcoming;
+mod warnings;
 mod zone;
 
 use std::fmt;
@@ -41,13 +41,13 @@ use std::str::FromStr;
 use chrono::{DateTime, FixedOffset, Offset as _, TimeZone};
 
 use calendar::Calendar;
-pub use doubt::{ScheduleWarning, schedule_warnings, with_second_first};
 pub use field::weekdays_that_cts_misreads;
 pub use upcoming::Upcoming;
+pub use warnings::{ScheduleWarning, convert_seconds_first, schedule_warnings};
 pub use zone::Zone;
 
 /// One day in seconds. No time zone has shifted by more than a day, or twice within one.
-const DAY: i64 = 24 * 60 * 60;
+const SECONDS_PER_DAY: i64 = 24 * 60 * 60;
 
 /// Why a cron expression is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -112,8 +112,9 @@ impl Cron {
 
     /// Parses a schedule in the named time zone, or in local time if `zone` is `None`.
     pub fn in_zone(text: &str, zone: Option<&str>) -> Result<Self, CronError> {
-        let zone = zone.map(|name| Zone::named(name).ok_or_else(|| CronError::Zone(name.to_owned()))).transpose()?;
-        Ok(Self { text: text.trim().to_owned(), calendar: field::calendar(text)?, zone })
+        let zone =
+            zone.map(|name| Zone::from_name(name).ok_or_else(|| CronError::Zone(name.to_owned()))).transpose()?;
+        Ok(Self { text: text.trim().to_owned(), calendar: field::parse_calendar(text)?, zone })
     }
 
     /// Returns the expression as written.
@@ -123,9 +124,9 @@ impl Cron {
 
     /// Returns the first scheduled time after `after`, if any. The time zone of `after` is used as local time.
     pub fn next_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> Option<DateTime<Tz>> {
-        let local = after.timezone();
-        let next = self.next(after.timestamp(), &|at| self.offset(&local, at))?;
-        Some(DateTime::from_timestamp(next, 0)?.with_timezone(&local))
+        let local_zone = after.timezone();
+        let next = self.next(after.timestamp(), &|at| self.offset(&local_zone, at))?;
+        Some(DateTime::from_timestamp(next, 0)?.with_timezone(&local_zone))
     }
 
     /// Returns all scheduled times after `after`, in the schedule's time zone.
@@ -140,42 +141,42 @@ impl Cron {
     }
 
     /// Returns the schedule's UTC offset at `timestamp`, in seconds.
-    fn offset(&self, local: &impl TimeZone, at: i64) -> i64 {
-        let of_local = || {
-            let at = DateTime::from_timestamp(at, 0).unwrap_or_default().naive_utc();
-            local.offset_from_utc_datetime(&at).fix().local_minus_utc()
+    fn offset(&self, local_zone: &impl TimeZone, timestamp: i64) -> i64 {
+        let local_offset = || {
+            let at = DateTime::from_timestamp(timestamp, 0).unwrap_or_default().naive_utc();
+            local_zone.offset_from_utc_datetime(&at).fix().local_minus_utc()
         };
-        i64::from(self.zone.as_ref().map_or_else(of_local, |zone| zone.offset(at)))
+        i64::from(self.zone.as_ref().map_or_else(local_offset, |zone| zone.offset(timestamp)))
     }
 
     /// Finds the next scheduled time by stepping through offset transitions. Only looks up the offset at an instant,
     /// which is never ambiguous. Times are in Unix seconds.
     fn next(&self, after: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
-        let names_hours = !self.calendar.every_hour();
-        let mut from = after + 1;
+        let has_fixed_hours = !self.calendar.matches_every_hour();
+        let mut search_start = after + 1;
         let mut offset = offset_at(after);
         loop {
-            let local = DateTime::from_timestamp(from + offset, 0)?.naive_utc();
+            let local = DateTime::from_timestamp(search_start + offset, 0)?.naive_utc();
             let local = self.calendar.at_or_after(local)?.and_utc().timestamp();
-            let found = local - offset;
-            let horizon = (local - offset).min(from + DAY);
-            if let Some(change) = first_change(from..=horizon, offset, offset_at) {
-                from = change;
-                offset = offset_at(change);
-                if names_hours && local < change + offset {
-                    return Some(change);
+            let candidate = local - offset;
+            let search_end = (local - offset).min(search_start + SECONDS_PER_DAY);
+            if let Some(transition) = first_transition(search_start..=search_end, offset, offset_at) {
+                search_start = transition;
+                offset = offset_at(transition);
+                if has_fixed_hours && local < transition + offset {
+                    return Some(transition);
                 }
-            } else if found > horizon {
+            } else if candidate > search_end {
                 // Only transitions in the two days before the scheduled time matter.
-                from = horizon.max(found - 2 * DAY);
-                offset = offset_at(from);
+                search_start = search_end.max(candidate - 2 * SECONDS_PER_DAY);
+                offset = offset_at(search_start);
             } else {
-                let before = offset_at(found - DAY);
-                let is_second_pass = before > offset && offset_at(local - before) == before;
-                if !(names_hours && is_second_pass) {
-                    return Some(found);
+                let earlier_offset = offset_at(candidate - SECONDS_PER_DAY);
+                let is_repeated_time = earlier_offset > offset && offset_at(local - earlier_offset) == earlier_offset;
+                if !(has_fixed_hours && is_repeated_time) {
+                    return Some(candidate);
                 }
-                from = found + 1;
+                search_start = candidate + 1;
             }
         }
     }
@@ -196,8 +197,8 @@ impl FromStr for Cron {
 }
 
 /// Returns the first second at which the UTC offset differs from `offset`. `range` spans at most a day.
-fn first_change(within: RangeInclusive<i64>, offset: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
-    let (mut first, mut last) = within.into_inner();
+fn first_transition(range: RangeInclusive<i64>, offset: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
+    let (mut first, mut last) = range.into_inner();
     if offset_at(last) == offset {
         return None;
     }

@@ -23,9 +23,9 @@ impl Data {
     /// Returns the number of instances, service names or keys.
     pub fn len(&self) -> usize {
         match self {
-            Self::Services(all) => all.len(),
-            Self::Catalog(all) => all.len(),
-            Self::Kv(all) => all.len(),
+            Self::Services(instances) => instances.len(),
+            Self::Catalog(services) => services.len(),
+            Self::Kv(pairs) => pairs.len(),
         }
     }
 
@@ -36,7 +36,7 @@ impl Data {
 
     /// Returns the instances, or an empty slice for other kinds of data.
     pub fn instances(&self) -> &[Instance] {
-        if let Self::Services(all) = self { all } else { &[] }
+        if let Self::Services(instances) = self { instances } else { &[] }
     }
 }
 

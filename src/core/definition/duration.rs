@@ -48,10 +48,10 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     }
     let mut total: u128 = 0;
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(rest.len());
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
+        let number_len = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(rest.len());
+        let (number, tail) = rest.split_at(number_len);
+        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(DurationError::Malformed);
@@ -65,15 +65,15 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         let whole: u128 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| DurationError::TooLong)? };
         total =
             whole.checked_mul(u128::from(*scale)).and_then(|ns| total.checked_add(ns)).ok_or(DurationError::TooLong)?;
-        let mut place = *scale;
+        let mut place_value = *scale;
         for digit in fraction.bytes() {
-            place /= 10;
-            total += u128::from(digit - b'0') * u128::from(place);
+            place_value /= 10;
+            total += u128::from(digit - b'0') * u128::from(place_value);
         }
         if total > u128::from(i64::MAX.unsigned_abs()) {
             return Err(DurationError::TooLong);
         }
-        rest = after;
+        rest = tail;
     }
     if negative && total > 0 {
         return Err(DurationError::Negative);
@@ -89,7 +89,7 @@ pub fn show(duration: Duration) -> String {
         return "0s".to_owned();
     }
     if seconds == 0 {
-        let scaled = |unit: u32, name: &str| decimal(u64::from(nanos / unit), nanos % unit, unit) + name;
+        let scaled = |unit: u32, name: &str| format_decimal(u64::from(nanos / unit), nanos % unit, unit) + name;
         return match nanos {
             1_000_000.. => scaled(1_000_000, "ms"),
             1_000.. => scaled(1_000, "us"),
@@ -104,15 +104,15 @@ pub fn show(duration: Duration) -> String {
         }
     }
     if !seconds.is_multiple_of(60) || nanos > 0 {
-        out.push_str(&decimal(seconds % 60, nanos, 1_000_000_000));
+        out.push_str(&format_decimal(seconds % 60, nanos, 1_000_000_000));
         out.push('s');
     }
     out
 }
 
-fn decimal(whole: u64, part: u32, of: u32) -> String {
-    let width = of.ilog10() as usize;
-    let fraction = format!("{part:0width$}");
+fn format_decimal(whole: u64, numerator: u32, denominator: u32) -> String {
+    let width = denominator.ilog10() as usize;
+    let fraction = format!("{numerator:0width$}");
     let fraction = fraction.trim_end_matches('0');
     if fraction.is_empty() { whole.to_string() } else { format!("{whole}.{fraction}") }
 }

@@ -94,7 +94,7 @@ impl Query {
     }
 
     /// Whether this query could list an instance that is registered in this datacenter. Empty means unknown.
-    pub fn may_read(&self, datacenter: &str) -> bool {
+    pub fn may_cover_datacenter(&self, datacenter: &str) -> bool {
         self.datacenter().is_empty() || datacenter.is_empty() || self.datacenter().eq_ignore_ascii_case(datacenter)
     }
 
@@ -130,23 +130,23 @@ impl fmt::Display for Query {
 
 /// Why a query has no current result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct QueryFault {
     /// The human-readable error message.
-    pub text: String,
+    pub message: String,
     /// Whether the source responded but may have withheld data. `task accept-hidden` accepts such a response.
-    pub is_hidden: bool,
+    pub may_be_filtered: bool,
 }
 
-impl Fault {
+impl QueryFault {
     /// Creates a fault for a source that returned no usable response.
     pub fn new(error: impl fmt::Display) -> Self {
-        Self { text: error.to_string(), is_hidden: false }
+        Self { message: error.to_string(), may_be_filtered: false }
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for QueryFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.message)
     }
 }
 

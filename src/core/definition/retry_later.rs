@@ -32,7 +32,7 @@ impl RetryLater {
 
     /// Whether reruns are enabled for a task with this condition. They are off by default for commands, which may not
     /// be idempotent, and for scheduled tasks, which run again anyway.
-    pub fn applies(&self, condition: &Condition, is_module: bool) -> bool {
+    pub fn is_enabled_for(&self, condition: &Condition, is_module: bool) -> bool {
         self.enabled.unwrap_or(is_module && !matches!(condition, Condition::Schedule { .. } | Condition::None))
     }
 }
@@ -41,6 +41,6 @@ impl RetryLater {
 pub(crate) fn retry_delay(spec: &TaskSpec, failures: u32) -> Option<Duration> {
     let policy = spec.run.retry_later;
     let doublings = failures.checked_sub(1)?.min(31);
-    let applies = policy.applies(&spec.condition, spec.module().is_some());
-    applies.then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap))
+    let is_enabled = policy.is_enabled_for(&spec.condition, spec.module().is_some());
+    is_enabled.then(|| policy.base.saturating_mul(1 << doublings).min(policy.cap))
 }

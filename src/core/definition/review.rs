@@ -55,10 +55,10 @@ impl Approval {
     }
 
     /// Whether a plan that destroys this many resources needs approval.
-    pub fn is_required(self, destroys: u64) -> bool {
+    pub fn is_required(self, destroy_count: u64) -> bool {
         match self {
             Self::Never => false,
-            Self::Destroy => destroys > 0,
+            Self::Destroy => destroy_count > 0,
             Self::Always => true,
         }
     }

@@ -52,17 +52,17 @@ impl Rollout {
 impl fmt::Display for Rollout {
     /// Formats the configured keys on one line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fn listed(key: &str, names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+        fn format_list(key: &str, names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
             let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
             (!names.is_empty()).then(|| format!("{key} {}", names.join(", ")))
         }
         let keys = [
-            listed("after", &self.after),
-            listed("removes within", self.remove_within.map(duration::show)),
-            listed("targets", &self.targets),
-            listed("only in", &self.only_in),
-            listed("never in", &self.never_in),
-            listed("parallelism", self.parallelism),
+            format_list("after", &self.after),
+            format_list("removes within", self.remove_within.map(duration::show)),
+            format_list("targets", &self.targets),
+            format_list("only in", &self.only_in),
+            format_list("never in", &self.never_in),
+            format_list("parallelism", self.parallelism),
             self.outputs.then(|| "stores its outputs".to_owned()),
         ];
         f.write_str(&keys.into_iter().flatten().collect::<Vec<_>>().join("; "))

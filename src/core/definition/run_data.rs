@@ -38,21 +38,23 @@ impl InputData<'_> {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct InputBlock<'a> {
     /// The data that this part holds.
-    pub subject: InputData<'a>,
+    pub data: InputData<'a>,
     /// Whether the module receives the data. If `false`, the data is only watched and appears only in the template.
     pub rendered: bool,
 }
 
 /// Returns a task's input blocks in order: one per condition, then the module inputs for the remaining variables.
-pub fn parts(task: &TaskSpec) -> Vec<InputBlock<'_>> {
-    let of = |subject, rendered: &bool| Some(InputBlock { subject, rendered: *rendered });
+pub fn input_blocks(task: &TaskSpec) -> Vec<InputBlock<'_>> {
+    let new_block = |data, rendered: &bool| Some(InputBlock { data, rendered: *rendered });
     let conditions = task.condition.blocks().iter().filter_map(|block| match block {
-        Condition::Services { services, use_as_module_input } => of(InputData::Services(services), use_as_module_input),
-        Condition::CatalogServices { catalog, use_as_module_input } => {
-            of(InputData::Catalog(catalog), use_as_module_input)
+        Condition::Services { services, use_as_module_input } => {
+            new_block(InputData::Services(services), use_as_module_input)
         }
-        Condition::ConsulKv { kv, use_as_module_input } => of(InputData::Kv(kv), use_as_module_input),
-        Condition::Members { use_as_module_input } => of(InputData::Members, use_as_module_input),
+        Condition::CatalogServices { catalog, use_as_module_input } => {
+            new_block(InputData::Catalog(catalog), use_as_module_input)
+        }
+        Condition::ConsulKv { kv, use_as_module_input } => new_block(InputData::Kv(kv), use_as_module_input),
+        Condition::Members { use_as_module_input } => new_block(InputData::Members, use_as_module_input),
         Condition::Schedule { .. } | Condition::None | Condition::Multiple(_) => None,
     });
     let input = |input| match input {
@@ -61,35 +63,36 @@ pub fn parts(task: &TaskSpec) -> Vec<InputBlock<'_>> {
         ModuleInput::Services(services) => InputData::Services(services),
         ModuleInput::ConsulKv(kv) => InputData::Kv(kv),
     };
-    let mut parts: Vec<InputBlock<'_>> = conditions.collect();
-    for subject in task.inputs.iter().map(input) {
-        let known = parts.iter().any(|part| part.rendered && part.subject.variable() == subject.variable());
-        if !known {
-            parts.push(InputBlock { subject, rendered: true });
+    let mut blocks: Vec<InputBlock<'_>> = conditions.collect();
+    for data in task.inputs.iter().map(input) {
+        let is_duplicate = blocks.iter().any(|part| part.rendered && part.data.variable() == data.variable());
+        if !is_duplicate {
+            blocks.push(InputBlock { data, rendered: true });
         }
     }
-    parts
+    blocks
 }
 
 /// One variable that a run receives.
 #[derive(Debug, Clone, PartialEq)]
 pub struct InputVariable<'a> {
     /// The first block that supplies the variable. All its blocks are of this kind.
-    pub first: InputData<'a>,
-    /// Every block that supplies the variable, with its index in [`parts`].
+    pub first_block: InputData<'a>,
+    /// Every block that supplies the variable, with its index in [`input_blocks`].
     pub blocks: Vec<(usize, InputData<'a>)>,
 }
 
 /// Groups the input blocks that a task passes to its runs by variable, in order of first appearance.
 pub fn variables(task: &TaskSpec) -> Vec<InputVariable<'_>> {
-    let mut all: Vec<InputVariable<'_>> = Vec::new();
-    for (index, InputBlock { subject, .. }) in parts(task).into_iter().enumerate().filter(|(_, part)| part.rendered) {
-        match all.iter_mut().find(|it| it.first.variable() == subject.variable()) {
-            Some(variable) => variable.blocks.push((index, subject)),
-            None => all.push(InputVariable { first: subject, blocks: vec![(index, subject)] }),
+    let mut groups: Vec<InputVariable<'_>> = Vec::new();
+    for (index, InputBlock { data, .. }) in input_blocks(task).into_iter().enumerate().filter(|(_, part)| part.rendered)
+    {
+        match groups.iter_mut().find(|it| it.first_block.variable() == data.variable()) {
+            Some(variable) => variable.blocks.push((index, data)),
+            None => groups.push(InputVariable { first_block: data, blocks: vec![(index, data)] }),
         }
     }
-    all
+    groups
 }
 
 /// Concatenates the entries of a variable's blocks. A key belongs to the first block that has it.

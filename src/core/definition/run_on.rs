@@ -44,8 +44,8 @@ impl RunOn {
 
     /// Whether a member with this ID and these labels may run the task.
     pub fn allows(&self, id: &MemberId, labels: &BTreeMap<String, String>) -> bool {
-        let named = self.ids.is_empty() || self.ids.contains(id.as_str());
-        named && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
+        let id_matches = self.ids.is_empty() || self.ids.contains(id.as_str());
+        id_matches && self.labels.iter().all(|(label, value)| labels.get(label) == Some(value))
     }
 }
 

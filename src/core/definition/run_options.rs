@@ -57,7 +57,7 @@ pub struct RunOptions {
     #[serde(skip_serializing_if = "RetryLater::is_default")]
     pub retry_later: RetryLater,
     /// How long the task may be out of sync before a notification is sent. Defaults to
-    /// [`WARN_BEHIND`](crate::task::sync::WARN_BEHIND).
+    /// [`DEFAULT_WARN_BEHIND`](crate::task::sync::DEFAULT_WARN_BEHIND).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warn_behind: Option<std::time::Duration>,
     /// The global defaults that the task block does not override. Only set for tasks in this agent's configuration.
@@ -104,8 +104,8 @@ impl fmt::Debug for RunEnv {
     /// Omits the variable values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let set: Vec<&String> = self.set.keys().collect();
-        let mut shown = f.debug_struct("RunEnv");
-        shown.field("inherit", &self.inherit).field("names", &self.names).field("set", &set).finish()
+        let mut builder = f.debug_struct("RunEnv");
+        builder.field("inherit", &self.inherit).field("names", &self.names).field("set", &set).finish()
     }
 }
 

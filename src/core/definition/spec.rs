@@ -91,7 +91,7 @@ impl TaskSpec {
     pub fn skips_unchanged(&self) -> bool {
         self.module().is_some()
             && !self.run.applies_unchanged
-            && super::run_data::parts(self).iter().all(|part| part.rendered)
+            && super::run_data::input_blocks(self).iter().all(|part| part.rendered)
     }
 
     /// Whether the task uses or watches the cluster membership.
@@ -143,7 +143,7 @@ impl TaskSpec {
     /// Whether the task is a *pool*, which keeps running while one of its `services` sources is down. A pool has
     /// instances and several conditions, or deprecated `service` blocks for several datacenters.
     pub fn is_pool(&self) -> bool {
-        self.services().any(|services| self.condition.is_repeated() || services.spans_datacenters())
+        self.services().any(|services| self.condition.has_multiple_blocks() || services.spans_datacenters())
     }
 
     /// Returns the sources that the task queries.
@@ -199,7 +199,7 @@ pub enum Condition {
 
 impl Condition {
     /// The maximum number of `condition` blocks in a task.
-    pub const BLOCKS_MAX: usize = 64;
+    pub const MAX_BLOCKS: usize = 64;
 
     /// Combines the `condition` blocks of a task. A single block keeps its stored form, and so its hash.
     pub fn from_blocks(mut blocks: Vec<Self>) -> Self {
@@ -216,7 +216,7 @@ impl Condition {
     }
 
     /// Whether the task has more than one `condition` block.
-    pub fn is_repeated(&self) -> bool {
+    pub fn has_multiple_blocks(&self) -> bool {
         matches!(self, Self::Multiple(_))
     }
 
@@ -319,16 +319,16 @@ pub struct NamedService {
 
 impl Services {
     fn spans_datacenters(&self) -> bool {
-        matches!(self, Self::Names(all) if all.iter().any(|it| it.query.datacenter != all[0].query.datacenter))
+        matches!(self, Self::Names(services) if services.iter().any(|it| it.query.datacenter != services[0].query.datacenter))
     }
 
     /// Returns one query per named Consul service, or a single query for a regexp or inventory.
     pub fn queries(&self) -> Vec<Query> {
-        self.with_meta().into_iter().map(|(query, _)| query).collect()
+        self.queries_with_meta().into_iter().map(|(query, _)| query).collect()
     }
 
     /// Returns the queries, each with the `cts_user_defined_meta` for its instances.
-    pub fn with_meta(&self) -> Vec<(Query, &BTreeMap<String, String>)> {
+    pub fn queries_with_meta(&self) -> Vec<(Query, &BTreeMap<String, String>)> {
         match self {
             Self::Names(services) => services.iter().map(|it| (it.query.clone().into(), &it.meta)).collect(),
             Self::Regexp { query, meta } => vec![(query.clone().into(), meta)],
@@ -388,12 +388,12 @@ impl fmt::Debug for TerraformWork {
     /// Omits the variable values.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let variables: Vec<&String> = self.variables.keys().collect();
-        let mut shown = f.debug_struct("TerraformWork");
-        shown
+        let mut builder = f.debug_struct("TerraformWork");
+        builder
             .field("module", &super::address::redact_credentials(&self.module))
             .field("version", &self.version)
             .field("providers", &self.providers);
-        shown.field("variables", &variables).finish()
+        builder.field("variables", &variables).finish()
     }
 }
 

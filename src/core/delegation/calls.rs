@@ -35,13 +35,13 @@ pub struct RunQuery {
     /// What triggered the run, as in [`crate::task::Trigger`].
     pub trigger: String,
     /// When the leader scheduled the run, in Unix microseconds.
-    pub began: i64,
+    pub started_at_micros: i64,
     /// The retry number, or 0 for the first attempt.
     pub attempt: u32,
     /// The time between SIGINT and SIGKILL.
     pub grace: Duration,
     /// Whether the run has received its first delegated lease.
-    pub begun: bool,
+    pub has_started: bool,
     /// The IDs of the run requests that this run fulfills.
     pub tickets: Vec<u64>,
     /// The run's progress: current step, completed changes and planned changes.
@@ -64,7 +64,7 @@ pub struct RunEnd {
     /// The fingerprint of the run's inputs, if known.
     pub fingerprint: Option<Fingerprint>,
     /// Whether the run did any work, or was prevented from doing so by its own error.
-    pub counts: bool,
+    pub counts_in_metrics: bool,
     /// Whether the run's effect is unknown, in which case the task runs again even if nothing changed.
     pub interrupted: bool,
     /// The exit code of the run's last process, unless it was stopped or killed.
@@ -73,9 +73,9 @@ pub struct RunEnd {
 
 impl RunEnd {
     /// Creates the report for a run that never started. `reason` is human-readable.
-    pub fn not_started(why: String) -> Self {
-        let outcome = WireOutcome::Interrupted(why);
-        Self { outcome, fingerprint: None, counts: false, interrupted: false, exit_code: None }
+    pub fn not_started(reason: String) -> Self {
+        let outcome = WireOutcome::Interrupted(reason);
+        Self { outcome, fingerprint: None, counts_in_metrics: false, interrupted: false, exit_code: None }
     }
 }
 
@@ -110,8 +110,8 @@ impl std::convert::From<Outcome> for WireOutcome {
 }
 
 impl std::convert::From<WireOutcome> for Outcome {
-    fn from(ended: WireOutcome) -> Self {
-        match ended {
+    fn from(outcome: WireOutcome) -> Self {
+        match outcome {
             WireOutcome::Success => Self::Success,
             WireOutcome::Unchanged => Self::Unchanged,
             WireOutcome::Planned(text) => Self::Planned(text),
@@ -130,42 +130,42 @@ impl std::convert::From<WireOutcome> for Outcome {
 #[expect(missing_docs, reason = "each variant's documentation covers its fields")]
 pub enum Call {
     /// From an executor: reports that it is available, and requests a lease extension for these runs.
-    Ask { from: ExecutorProcess, labels: Vec<(String, String)>, capacity: u32, runs: Vec<RunQuery> },
+    Poll { from: ExecutorProcess, labels: Vec<(String, String)>, capacity: u32, runs: Vec<RunQuery> },
     /// From an executor: the run is ready to start. Requests a journal entry and the first delegated lease.
     Begin { from: ExecutorProcess, run: RunId, attempt: u32 },
     /// From an executor: all processes of the attempt have exited. The reply is `Done` once a majority has stored the
     /// result.
     Ended { from: ExecutorProcess, run: RunId, attempt: u32, end: RunEnd },
     /// From an executor: the next chunk of the run's log, from byte `offset` to byte `next_offset`.
-    Log { from: ExecutorProcess, run: RunId, at: u64, next: u64, text: String },
+    Log { from: ExecutorProcess, run: RunId, offset: u64, next_offset: u64, text: String },
     /// From an executor: stores a plan that needs approval, as an encoded [`crate::records::plans::PlanRecord`].
-    KeepPlan { from: ExecutorProcess, run: RunId, plan: Vec<u8> },
+    StorePlan { from: ExecutorProcess, run: RunId, plan: Vec<u8> },
     /// From an executor: the pending plan was applied or replaced.
-    ForgetPlan { from: ExecutorProcess, run: RunId },
+    DeletePlan { from: ExecutorProcess, run: RunId },
     /// From an executor: requests the approved plan that this run must apply.
     ApprovedPlan { from: ExecutorProcess, run: RunId },
     /// From the leader: assigns a run. `start` is a `StartRecord` as JSON.
     Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
     /// From the leader: cancels a run.
-    Cancel { run: RunId, by: String, grace: Option<Duration> },
+    Cancel { run: RunId, cancelled_by: String, grace: Option<Duration> },
     /// From an executor: requests the run's revision. The reply is `Done` if there is none. With `picks_up_edits`,
     /// edits to the leader's local module files take effect.
-    Revision { from: ExecutorProcess, run: RunId, takes_edits: bool },
+    Revision { from: ExecutorProcess, run: RunId, picks_up_edits: bool },
     /// From an executor: requests a revision's content.
     RevisionContent { from: ExecutorProcess, run: RunId, id: RevisionId },
     /// From an executor: the draft of revision `base` is valid. Stores its final form.
-    KeepRevision { from: ExecutorProcess, run: RunId, base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
+    StoreRevision { from: ExecutorProcess, run: RunId, base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
     /// From a release 0.2 leader to any agent: requests the agent's local copy of this task.
-    OwnCopy { task: TaskName },
+    LocalCopy { task: TaskName },
     /// From the leader to any agent: requests what the task's last run left in the task directory.
-    LastUsed { task: TaskName },
+    LastRunFiles { task: TaskName },
     /// From an executor: the resources that the finishing attempt changed. Sent once, and may be lost.
     Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
     /// From an executor: stores the location of the run's Terraform state, as an encoded `workspace::Workspace`.
-    KeepWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
+    StoreWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
     /// From a follower: reports its configuration files, as a JSON [`crate::roster::FilesReport`]. The reply describes
     /// which changes took effect.
-    Files { report: Vec<u8> },
+    ReportFiles { report: Vec<u8> },
     /// From an executor: the module outputs of a successful apply, as JSON. Stored together with the run's result.
     Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },
     /// From an executor: the plan that an inspection generated. The run's result follows.
@@ -179,22 +179,28 @@ pub enum Call {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 #[expect(missing_docs, reason = "each variant's documentation covers its fields")]
 pub enum Reply {
-    /// To [`Call::Ask`] and [`Call::Begin`]: `runs` may continue for `lease_remaining` plus `adoption_window`. The
+    /// To [`Call::Poll`] and [`Call::Begin`]: `runs` may continue for `lease_remaining` plus `adoption_window`. The
     /// leader has not yet decided on the runs in `undecided`.
-    Authority { epoch: Epoch, left: Duration, keep: Duration, runs: Vec<RunId>, undecided: Vec<RunId> },
+    Grant {
+        epoch: Epoch,
+        lease_remaining: Duration,
+        adoption_window: Duration,
+        runs: Vec<RunId>,
+        undecided: Vec<RunId>,
+    },
     /// To [`Call::Log`]: the leader has this many bytes of the log.
-    Have(u64),
+    LogOffset(u64),
     /// To [`Call::ApprovedPlan`]: the encoded plan and its approver, or `None` if there is no approved plan.
     Plan(Option<(Vec<u8>, String)>),
     /// The request succeeded.
     Done,
     /// The request was rejected, for this reason.
-    Refused(String),
+    Rejected(String),
     /// This agent is not the leader.
-    NotLeading,
+    NotLeader,
     /// To revision requests: the revision metadata as JSON, and the encoded [`crate::revision::RevisionContent`].
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
-    /// The named task already owns the URL that [`Call::KeepWorkspace`] claims. Agents that predate this reply never
+    /// The named task already owns the URL that [`Call::StoreWorkspace`] claims. Agents that predate this reply never
     /// claim a URL.
     UrlOwnedBy(String),
     /// To [`Call::Revision`]: the task must wait for this reason, so the run stops without failing. A release 0.3

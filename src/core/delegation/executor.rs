@@ -45,11 +45,11 @@ pub enum AssignmentDecision {
     /// The run is new and will be executed.
     New,
     /// The assignment is a duplicate, because the earlier response was lost.
-    Known,
+    Duplicate,
     /// Temporarily rejected: this other run of the same task has not finished locally.
     Busy(RunId),
     /// Permanently rejected: the assignment is from a previous leader (D7).
-    Late,
+    Stale,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -77,18 +77,18 @@ pub struct DelegatedRuns {
 impl DelegatedRuns {
     /// Creates an empty set. `adoption_window` is how long a run may outlive its lease (see
     /// [`super::DelegationTiming`]); a leader may specify less.
-    pub fn new(rules: DelegationRules, keep: Duration) -> Self {
-        Self { rules, adoption_window: keep, highest_epoch: Epoch::default(), by_id: BTreeMap::new() }
+    pub fn new(rules: DelegationRules, adoption_window: Duration) -> Self {
+        Self { rules, adoption_window, highest_epoch: Epoch::default(), by_id: BTreeMap::new() }
     }
 
     /// Handles the assignment of an attempt. The attempt must not start until the leader grants it a lease.
     pub fn handle_assignment(&mut self, task: &str, run: RunId, attempt: u32, epoch: Epoch) -> AssignmentDecision {
         if self.is_stale(epoch, self.highest_epoch) {
-            return AssignmentDecision::Late;
+            return AssignmentDecision::Stale;
         }
         self.highest_epoch = self.highest_epoch.max(epoch);
         if self.by_id.get(&run).is_some_and(|tracked| tracked.attempt == attempt) {
-            return AssignmentDecision::Known;
+            return AssignmentDecision::Duplicate;
         }
         if let Some(other) = self.run_for_task(task) {
             return AssignmentDecision::Busy(other);
@@ -103,20 +103,21 @@ impl DelegatedRuns {
     }
 
     /// Whether `epoch` belongs to a previous leader, which no longer has authority (D7).
-    fn is_stale(&self, epoch: Epoch, newest: Epoch) -> bool {
-        epoch < newest && self.rules.is_enabled(DelegationRule::NewestLeaderOnly)
+    fn is_stale(&self, epoch: Epoch, highest_epoch: Epoch) -> bool {
+        epoch < highest_epoch && self.rules.is_enabled(DelegationRule::NewestLeaderOnly)
     }
 
     /// Records that a leader was elected in `epoch`. Returns the unstarted runs of previous leaders, which must not
     /// start because no leader waits for them.
     pub fn handle_leader(&mut self, epoch: Epoch) -> Vec<RunId> {
         self.highest_epoch = self.highest_epoch.max(epoch);
-        let late = self.by_id.iter_mut().filter(|(_, it)| it.lease.is_none() && !it.stopped && it.epoch < epoch);
-        late.map(|(run, tracked)| {
-            tracked.stopped = true;
-            *run
-        })
-        .collect()
+        let stale_runs = self.by_id.iter_mut().filter(|(_, it)| it.lease.is_none() && !it.stopped && it.epoch < epoch);
+        stale_runs
+            .map(|(run, tracked)| {
+                tracked.stopped = true;
+                *run
+            })
+            .collect()
     }
 
     /// Handles a response received at `now` to a request sent at `sent_at`. `attempts` lists the attempts in the
@@ -124,39 +125,39 @@ impl DelegatedRuns {
     pub fn handle_response(
         &mut self,
         response: &LeaderResponse,
-        about: &[(RunId, u32)],
-        asked: Now,
+        attempts: &[(RunId, u32)],
+        sent_at: Now,
         now: Now,
     ) -> Vec<(RunId, RunDecision)> {
-        let from = if self.rules.is_enabled(DelegationRule::CountFromAsking) { asked } else { now };
-        let mut verdicts = Vec::new();
+        let lease_start = if self.rules.is_enabled(DelegationRule::MeasureFromSend) { sent_at } else { now };
+        let mut decisions = Vec::new();
         if self.is_stale(response.epoch, self.highest_epoch) {
-            return verdicts;
+            return decisions;
         }
         self.highest_epoch = self.highest_epoch.max(response.epoch);
-        for (run, attempt) in about.iter().filter(|(run, _)| !response.undecided.contains(run)) {
+        for (run, attempt) in attempts.iter().filter(|(run, _)| !response.undecided.contains(run)) {
             let tracked = self.by_id.get_mut(run).filter(|tracked| !tracked.stopped && tracked.attempt == *attempt);
             let Some(tracked) = tracked else { continue };
-            if response.runs.contains(run) || !self.rules.is_enabled(DelegationRule::NamedRunsOnly) {
+            if response.runs.contains(run) || !self.rules.is_enabled(DelegationRule::ListedRunsOnly) {
                 let lease = Lease::delegated(
                     response.epoch,
-                    from,
+                    lease_start,
                     response.lease_remaining,
                     self.adoption_window.min(response.adoption_window),
                 );
                 let adopted = response.epoch > tracked.epoch;
                 tracked.epoch = response.epoch;
-                let older = tracked
-                    .lease
-                    .filter(|tracked| tracked.epoch() == lease.epoch() && tracked.expiry_boot() > lease.expiry_boot());
-                tracked.lease = Some(older.unwrap_or(lease));
-                verdicts.push((*run, RunDecision::Extended { lease, adopted }));
+                let longer_lease = tracked.lease.filter(|existing| {
+                    existing.epoch() == lease.epoch() && existing.expiry_boot() > lease.expiry_boot()
+                });
+                tracked.lease = Some(longer_lease.unwrap_or(lease));
+                decisions.push((*run, RunDecision::Extended { lease, adopted }));
             } else if tracked.lease.is_some() || response.epoch > tracked.epoch {
                 tracked.stopped = true;
-                verdicts.push((*run, RunDecision::Stop));
+                decisions.push((*run, RunDecision::Stop));
             }
         }
-        verdicts
+        decisions
     }
 
     /// Returns a run's latest delegated lease, which may have expired.
@@ -248,14 +249,14 @@ mod tests {
         assert_eq!(delegated.handle_leader(Epoch(6)), [RUN], "a started run may be taken over");
         assert!(delegated.is_stopped(RUN) && !delegated.is_stopped(begun));
         let third = RunId::from_u128(3);
-        assert_eq!(delegated.handle_assignment("third", third, 0, Epoch(5)), AssignmentDecision::Late);
+        assert_eq!(delegated.handle_assignment("third", third, 0, Epoch(5)), AssignmentDecision::Stale);
         assert_eq!(delegated.handle_assignment("third", third, 0, Epoch(6)), AssignmentDecision::New);
     }
 
     #[test]
     fn a_run_is_taken_once_and_its_next_attempt_after_its_end() {
         let mut delegated = holding();
-        assert_eq!(delegated.handle_assignment("fw", RUN, 0, Epoch(5)), AssignmentDecision::Known);
+        assert_eq!(delegated.handle_assignment("fw", RUN, 0, Epoch(5)), AssignmentDecision::Duplicate);
         assert_eq!(delegated.handle_assignment("fw", RUN, 1, Epoch(5)), AssignmentDecision::Busy(RUN));
         assert_eq!(delegated.handle_assignment("fw", RunId::from_u128(9), 0, Epoch(5)), AssignmentDecision::Busy(RUN));
         delegated.remove(RUN);

@@ -11,7 +11,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
-use crate::cluster::{Now, Success};
+use crate::cluster::{Now, RunSuccess};
 use crate::task::{RunId, TaskName};
 
 /// The interval between two reports.
@@ -37,7 +37,7 @@ pub struct DetachedRun {
 pub struct Exit {
     /// The time since the run's last process exited, or `None` if it never started one. A stopped clock makes this too
     /// short, which at worst repeats a run.
-    pub ago: Option<Duration>,
+    pub time_since_exit: Option<Duration>,
     /// Whether the run is a scheduled command that succeeded (O16).
     pub has_succeeded: bool,
     /// The request that the scheduled command served.
@@ -50,14 +50,14 @@ pub enum Receipt {
     /// A majority has stored the completion.
     Stored,
     /// A leader may still be waiting for the attempt. Contains the success record of a scheduled command, if any.
-    Missing(Option<Success>),
+    Missing(Option<RunSuccess>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ExitStage {
     Attached,
     Detached,
-    Ended(Option<Success>),
+    Ended(Option<RunSuccess>),
 }
 
 #[derive(Debug)]
@@ -73,11 +73,11 @@ struct TrackedAttempt {
 
 /// Tracks local attempts from their start until a leader knows that they finished.
 #[derive(Debug, Default)]
-pub struct Exits {
+pub struct ExitTracker {
     runs: BTreeMap<RunId, TrackedAttempt>,
 }
 
-impl Exits {
+impl ExitTracker {
     /// Tracks an attempt that this agent is about to execute.
     pub fn begin(&mut self, task: &TaskName, run: RunId, attempt: u32, epoch: Epoch) {
         let tracked = TrackedAttempt {
@@ -92,8 +92,8 @@ impl Exits {
     }
 
     /// Records when one of the run's processes exited.
-    pub fn record_exit(&mut self, run: RunId, at: Now) {
-        self.runs.entry(run).and_modify(|it| it.last_exit = Some(at));
+    pub fn record_exit(&mut self, run: RunId, exited_at: Now) {
+        self.runs.entry(run).and_modify(|it| it.last_exit = Some(exited_at));
     }
 
     /// Starts to report the runs that have lost their leader.
@@ -150,7 +150,7 @@ impl TrackedAttempt {
     fn exit(&self, now: Now) -> Option<Exit> {
         let ExitStage::Ended(success) = self.stage else { return None };
         (self.undelivered == 0).then(|| Exit {
-            ago: self.last_exit.map(|at| now.since(at)),
+            time_since_exit: self.last_exit.map(|exited_at| now.since(exited_at)),
             has_succeeded: success.is_some(),
             ticket: success.and_then(|it| it.ticket),
         })
@@ -165,8 +165,8 @@ mod tests {
         Now { mono: Duration::from_secs(seconds), boot: Duration::from_secs(seconds) }
     }
 
-    fn running() -> (Exits, RunId) {
-        let (mut exits, run) = (Exits::default(), RunId::from_u128(1));
+    fn running() -> (ExitTracker, RunId) {
+        let (mut exits, run) = (ExitTracker::default(), RunId::from_u128(1));
         exits.begin(&"pool".into(), run, 0, Epoch(3));
         (exits, run)
     }
@@ -191,7 +191,7 @@ mod tests {
         exits.acknowledge(&alive);
 
         let exited = exits.report(at(9));
-        assert_eq!(exited[0].exit.unwrap().ago, Some(Duration::from_secs(7)));
+        assert_eq!(exited[0].exit.unwrap().time_since_exit, Some(Duration::from_secs(7)));
         exits.acknowledge(&exited);
         assert_eq!(exits.report(at(9)), []);
     }

@@ -17,7 +17,7 @@ pub struct InheritedRun {
     /// Identifies the executor's process.
     pub boot: BootNonce,
     /// The monotonic time by which the run is guaranteed to have exited.
-    pub until: Duration,
+    pub exit_deadline: Duration,
 }
 
 impl InheritedRun {
@@ -32,6 +32,6 @@ impl InheritedRun {
         now: Duration,
     ) -> bool {
         let is_match = self.run == run && self.executor == *executor && self.boot == boot;
-        is_match && self.until > now || !rules.is_enabled(DelegationRule::AdoptWhileWaiting)
+        is_match && self.exit_deadline > now || !rules.is_enabled(DelegationRule::AdoptWhileWaiting)
     }
 }

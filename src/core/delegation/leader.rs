@@ -53,15 +53,15 @@ enum DelegationPhase {
     /// The run is not in the journal.
     Assigned,
     /// The journal write is in progress. The run has no lease yet.
-    Entering,
+    Journaling,
     /// The run may have live processes until this monotonic time plus its termination time (W).
-    Begun(Duration),
+    Running(Duration),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct TrackedAssignment {
     assignment: Assignment,
-    step: DelegationPhase,
+    phase: DelegationPhase,
     /// Whether the run's lease must no longer be extended.
     withdrawn: bool,
 }
@@ -87,19 +87,19 @@ impl Delegations {
         }
         self.assignments.insert(
             assignment.run,
-            TrackedAssignment { assignment, step: DelegationPhase::Assigned, withdrawn: false },
+            TrackedAssignment { assignment, phase: DelegationPhase::Assigned, withdrawn: false },
         );
         true
     }
 
     /// Marks the start of the journal write that must precede the attempt (D1). Returns `false` if the run was
     /// withdrawn, belongs to another process, or is already being written.
-    pub fn start_journaling(&mut self, it: &RemoteAttempt) -> bool {
+    pub fn start_journaling(&mut self, attempt: &RemoteAttempt) -> bool {
         let is_match = self
-            .find_assignment(it)
-            .is_some_and(|tracked| !tracked.withdrawn && tracked.step == DelegationPhase::Assigned);
-        if is_match && let Some(tracked) = self.assignments.get_mut(&it.run) {
-            tracked.step = DelegationPhase::Entering;
+            .find_assignment(attempt)
+            .is_some_and(|tracked| !tracked.withdrawn && tracked.phase == DelegationPhase::Assigned);
+        if is_match && let Some(tracked) = self.assignments.get_mut(&attempt.run) {
+            tracked.phase = DelegationPhase::Journaling;
         }
         is_match
     }
@@ -107,14 +107,14 @@ impl Delegations {
     /// Records that a majority stored the run's journal entry, and allows the run to continue for `duration` from
     /// `now`, which includes the extra time for a failover. Returns `false` and removes the run if it was withdrawn in
     /// the meantime.
-    pub fn handle_journaled(&mut self, run: RunId, lasts: Duration, now: Duration) -> bool {
+    pub fn handle_journaled(&mut self, run: RunId, duration: Duration, now: Duration) -> bool {
         let Some(tracked) = self.assignments.get_mut(&run) else { return false };
         if tracked.withdrawn {
             self.assignments.remove(&run);
             return false;
         }
-        tracked.step = DelegationPhase::Begun(now);
-        self.extend(run, lasts, now);
+        tracked.phase = DelegationPhase::Running(now);
+        self.extend(run, duration, now);
         true
     }
 
@@ -124,13 +124,13 @@ impl Delegations {
     }
 
     /// Takes over a previous leader's run (D7). The executor learns of this from the response to its poll.
-    pub fn adopt(&mut self, assignment: Assignment, lasts: Duration, now: Duration) -> bool {
+    pub fn adopt(&mut self, assignment: Assignment, duration: Duration, now: Duration) -> bool {
         let run = assignment.run;
         if !self.assign(assignment) {
             return false;
         }
-        self.assignments.entry(run).and_modify(|tracked| tracked.step = DelegationPhase::Begun(now));
-        self.extend(run, lasts, now);
+        self.assignments.entry(run).and_modify(|tracked| tracked.phase = DelegationPhase::Running(now));
+        self.extend(run, duration, now);
         true
     }
 
@@ -138,36 +138,38 @@ impl Delegations {
     /// extra time for a failover (D5).
     pub fn respond<'a>(
         &mut self,
-        asked: impl IntoIterator<Item = &'a RemoteAttempt>,
-        lasts: Duration,
+        attempts: impl IntoIterator<Item = &'a RemoteAttempt>,
+        duration: Duration,
         now: Duration,
     ) -> RunsResponse {
         let mut response = RunsResponse::default();
-        for it in asked {
-            match self.find_assignment(it) {
-                Some(TrackedAssignment { step: DelegationPhase::Begun(_), withdrawn: false, .. }) => {
-                    self.extend(it.run, lasts, now);
-                    response.extended.push(it.run);
+        for attempt in attempts {
+            match self.find_assignment(attempt) {
+                Some(TrackedAssignment { phase: DelegationPhase::Running(_), withdrawn: false, .. }) => {
+                    self.extend(attempt.run, duration, now);
+                    response.extended.push(attempt.run);
                 }
-                Some(TrackedAssignment { step: DelegationPhase::Assigned | DelegationPhase::Entering, .. }) => {
-                    response.undecided.push(it.run);
+                Some(TrackedAssignment { phase: DelegationPhase::Assigned | DelegationPhase::Journaling, .. }) => {
+                    response.undecided.push(attempt.run);
                 }
-                Some(TrackedAssignment { step: DelegationPhase::Begun(_), .. }) | None => {}
+                Some(TrackedAssignment { phase: DelegationPhase::Running(_), .. }) | None => {}
             }
         }
         response
     }
 
-    fn extend(&mut self, run: RunId, lasts: Duration, now: Duration) {
-        if let Some(TrackedAssignment { step: DelegationPhase::Begun(until), .. }) = self.assignments.get_mut(&run) {
-            *until = (*until).max(now.saturating_add(lasts));
+    fn extend(&mut self, run: RunId, duration: Duration, now: Duration) {
+        if let Some(TrackedAssignment { phase: DelegationPhase::Running(deadline), .. }) =
+            self.assignments.get_mut(&run)
+        {
+            *deadline = (*deadline).max(now.saturating_add(duration));
         }
     }
 
-    fn find_assignment(&self, it: &RemoteAttempt) -> Option<&TrackedAssignment> {
-        self.assignments.get(&it.run).filter(
+    fn find_assignment(&self, remote: &RemoteAttempt) -> Option<&TrackedAssignment> {
+        self.assignments.get(&remote.run).filter(
             |TrackedAssignment { assignment: Assignment { attempt, executor, boot, .. }, .. }| {
-                *attempt == it.number && *executor == it.executor && *boot == it.boot
+                *attempt == remote.number && *executor == remote.executor && *boot == remote.boot
             },
         )
     }
@@ -176,7 +178,7 @@ impl Delegations {
     pub fn withdraw(&mut self, run: RunId) -> bool {
         let Some(tracked) = self.assignments.get_mut(&run) else { return false };
         tracked.withdrawn = true;
-        if tracked.step == DelegationPhase::Assigned {
+        if tracked.phase == DelegationPhase::Assigned {
             self.assignments.remove(&run);
             return true;
         }
@@ -185,30 +187,30 @@ impl Delegations {
 
     /// Handles the executor's report that all processes of an attempt have exited (D6). Returns whether the run belongs
     /// to this leader.
-    pub fn handle_attempt_exit(&mut self, it: &RemoteAttempt) -> bool {
-        let is_match = self.find_assignment(it).is_some();
+    pub fn handle_attempt_exit(&mut self, attempt: &RemoteAttempt) -> bool {
+        let is_match = self.find_assignment(attempt).is_some();
         if is_match {
-            self.assignments.remove(&it.run);
+            self.assignments.remove(&attempt.run);
         }
         is_match
     }
 
     /// Handles a guardian's report that an executor process and all its runs have exited (D6). Returns those runs.
     pub fn handle_process_exit(&mut self, executor: &MemberId, boot: BootNonce) -> Vec<Assignment> {
-        self.take(|tracked| tracked.assignment.executor == *executor && tracked.assignment.boot == boot)
+        self.remove_where(|tracked| tracked.assignment.executor == *executor && tracked.assignment.boot == boot)
     }
 
     /// Removes and returns the runs that are guaranteed to have exited, because their deadline and the time to
     /// terminate them have passed (D6).
     pub fn take_expired(&mut self, now: Duration) -> Vec<Assignment> {
         let rules = self.rules;
-        self.take(|tracked| exit_deadline(tracked, rules).is_some_and(|over| over <= now))
+        self.remove_where(|tracked| exit_deadline(tracked, rules).is_some_and(|deadline| deadline <= now))
     }
 
-    fn take(&mut self, is_over: impl Fn(&TrackedAssignment) -> bool) -> Vec<Assignment> {
-        let over: Vec<RunId> =
-            self.assignments.iter().filter(|(_, tracked)| is_over(tracked)).map(|(run, _)| *run).collect();
-        over.iter().filter_map(|run| self.assignments.remove(run)).map(|tracked| tracked.assignment).collect()
+    fn remove_where(&mut self, has_exited: impl Fn(&TrackedAssignment) -> bool) -> Vec<Assignment> {
+        let exited_runs: Vec<RunId> =
+            self.assignments.iter().filter(|(_, tracked)| has_exited(tracked)).map(|(run, _)| *run).collect();
+        exited_runs.iter().filter_map(|run| self.assignments.remove(run)).map(|tracked| tracked.assignment).collect()
     }
 
     /// Returns the earliest time by which a run is guaranteed to have exited, unless it is extended.
@@ -222,7 +224,7 @@ impl Delegations {
     }
 
     /// Returns a run's assignment.
-    pub fn executor(&self, run: RunId) -> Option<&Assignment> {
+    pub fn assignment(&self, run: RunId) -> Option<&Assignment> {
         self.assignments.get(&run).map(|tracked| &tracked.assignment)
     }
 
@@ -230,7 +232,7 @@ impl Delegations {
     pub fn not_started(&self) -> impl Iterator<Item = &Assignment> {
         self.assignments
             .values()
-            .filter(|tracked| !matches!(tracked.step, DelegationPhase::Begun(_)))
+            .filter(|tracked| !matches!(tracked.phase, DelegationPhase::Running(_)))
             .map(|tracked| &tracked.assignment)
     }
 
@@ -247,16 +249,16 @@ impl Delegations {
 
 /// Returns the time by which the run is guaranteed to have exited, unless it is extended.
 fn exit_deadline(tracked: &TrackedAssignment, rules: DelegationRules) -> Option<Duration> {
-    let DelegationPhase::Begun(until) = tracked.step else { return None };
-    let wait = if rules.is_enabled(DelegationRule::WaitForAuthority) {
+    let DelegationPhase::Running(deadline) = tracked.phase else { return None };
+    let wait = if rules.is_enabled(DelegationRule::WaitForDeadline) {
         tracked.assignment.termination_time
     } else {
         Duration::ZERO
     };
-    if !rules.is_enabled(DelegationRule::WaitForAuthority) && tracked.withdrawn {
+    if !rules.is_enabled(DelegationRule::WaitForDeadline) && tracked.withdrawn {
         return Some(Duration::ZERO);
     }
-    Some(until.saturating_add(wait))
+    Some(deadline.saturating_add(wait))
 }
 
 #[cfg(test)]

@@ -5,17 +5,17 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DelegationRule {
     /// Authority is measured from sending the request, not from receiving the response (D2).
-    CountFromAsking,
+    MeasureFromSend,
     /// The leader grants authority only while it holds a valid lease (D3).
-    LeaseBehindAuthority,
+    GrantRequiresLease,
     /// A response extends only the runs that it lists (D5).
-    NamedRunsOnly,
+    ListedRunsOnly,
     /// A task has at most one assignment (D6).
     OneAssignment,
     /// An executor reports a run as finished only after reaping all its processes (D6).
     EndAfterReaping,
     /// The next run waits until the previous run's deadline and termination time (W) have passed (D6).
-    WaitForAuthority,
+    WaitForDeadline,
     /// A run is adopted only while its task is waiting for it (D7).
     AdoptWhileWaiting,
     /// Only the latest known leader has authority (D7).

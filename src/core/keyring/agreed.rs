@@ -16,7 +16,7 @@ pub const REGISTER: &str = "keyring";
 const PADDED_SIZE: usize = 1_600;
 
 /// Maximum number of removed key fingerprints to retain.
-const REMOVED_MAX: usize = 48;
+const MAX_REMOVED_KEYS: usize = 48;
 
 /// The replicated cluster keyring.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,25 +70,25 @@ impl ClusterKeyring {
 
     /// Encodes the keyring as a register value.
     pub fn encode(&self) -> Vec<u8> {
-        let mut text = StoredKeyring {
+        let mut stored = StoredKeyring {
             revision: self.revision,
             keys: self.ring.keys().map(encode_key).collect(),
             removed: self.removed.iter().map(ToString::to_string).collect(),
             padding: String::new(),
         };
-        let bare = serde_json::to_vec(&text).map_or(0, |bytes| bytes.len());
-        text.padding = " ".repeat(PADDED_SIZE.saturating_sub(bare));
-        serde_json::to_vec(&text).unwrap_or_default()
+        let unpadded_len = serde_json::to_vec(&stored).map_or(0, |bytes| bytes.len());
+        stored.padding = " ".repeat(PADDED_SIZE.saturating_sub(unpadded_len));
+        serde_json::to_vec(&stored).unwrap_or_default()
     }
 
     /// Decodes a register value. Errors contain no key material.
     pub fn decode(value: &[u8]) -> Result<Self, InvalidKeyring> {
-        let text: StoredKeyring =
+        let stored: StoredKeyring =
             serde_json::from_slice(value).map_err(|error| InvalidKeyring::Syntax(error.column()))?;
-        let keys: Option<Vec<Key>> = text.keys.iter().map(|text| parse_key(text)).collect();
+        let keys: Option<Vec<Key>> = stored.keys.iter().map(|text| parse_key(text)).collect();
         let ring = Ring::new(keys.ok_or(InvalidKeyring::Key)?)?;
-        let removed = text.removed.iter().filter_map(|text| text.parse().ok()).collect();
-        Ok(Self { revision: text.revision, ring, removed })
+        let removed = stored.removed.iter().filter_map(|text| text.parse().ok()).collect();
+        Ok(Self { revision: stored.revision, ring, removed })
     }
 
     /// Returns a copy with the keys of `ring`, and marks the current keys as removed.
@@ -101,15 +101,16 @@ impl ClusterKeyring {
 
     /// Whether entries may have been pruned from `removed`. Each removal takes one revision.
     pub(super) fn may_have_pruned(&self) -> bool {
-        self.revision >= REMOVED_MAX as u64
+        self.revision >= MAX_REMOVED_KEYS as u64
     }
 
     /// Returns the next revision of the keyring.
-    pub(super) fn next(&self, ring: Ring, removed: Option<Fingerprint>) -> Self {
-        let mut all: Vec<_> = self.removed.iter().copied().filter(|fingerprint| !ring.contains(*fingerprint)).collect();
-        all.extend(removed);
-        let from = all.len().saturating_sub(REMOVED_MAX);
-        Self { revision: self.revision + 1, ring, removed: all.split_off(from) }
+    pub(super) fn next_revision(&self, ring: Ring, removed: Option<Fingerprint>) -> Self {
+        let mut removed_keys: Vec<_> =
+            self.removed.iter().copied().filter(|fingerprint| !ring.contains(*fingerprint)).collect();
+        removed_keys.extend(removed);
+        let excess = removed_keys.len().saturating_sub(MAX_REMOVED_KEYS);
+        Self { revision: self.revision + 1, ring, removed: removed_keys.split_off(excess) }
     }
 }
 

@@ -28,11 +28,11 @@ impl KeyringChange {
     }
 
     /// Whether `report` shows that the agent has applied the change.
-    pub fn is_seen_in(&self, report: &KeyringReport) -> bool {
+    pub fn is_applied_in(&self, report: &KeyringReport) -> bool {
         match self {
-            Self::Install(key) => report.has(Fingerprint::from_key(key)),
+            Self::Install(key) => report.has_key(Fingerprint::from_key(key)),
             Self::Use(fingerprint) => report.encrypts_with(*fingerprint),
-            Self::Remove(fingerprint) => !report.has(*fingerprint),
+            Self::Remove(fingerprint) => !report.has_key(*fingerprint),
         }
     }
 }
@@ -43,9 +43,9 @@ pub enum MemberKeyState {
     /// The member is alive and reported its keys.
     Reported(KeyringReport),
     /// The member is alive but did not report its keys, for this reason.
-    Silent(String),
+    Unreported(String),
     /// The member is down or has left, so it is only affected when it rejoins.
-    Away,
+    Unavailable,
 }
 
 /// The key state of every member, including the leader.
@@ -79,82 +79,88 @@ pub enum KeyringChangeError {
     )]
     Primary(Fingerprint),
     /// Some members are not ready for the change. `force` overrides this.
-    #[error("{what}: {}. {then}", .who.join("; "))]
+    #[error("{problem}: {}. {advice}", .messages.join("; "))]
     NotReady {
         /// The unmet condition.
-        what: &'static str,
+        problem: &'static str,
         /// One message per member that is not ready.
-        who: Vec<String>,
+        messages: Vec<String>,
         /// Advice for the operator.
-        then: &'static str,
+        advice: &'static str,
     },
 }
 
 /// Finds a key by a fingerprint prefix of at least four digits.
 pub fn find(ring: &Ring, text: &str) -> Result<Fingerprint, KeyringChangeError> {
-    let wanted = text.trim().to_ascii_lowercase();
-    let mut found =
-        ring.fingerprints().filter(|fingerprint| wanted.len() >= 4 && fingerprint.to_string().starts_with(&wanted));
-    match (found.next(), found.next()) {
+    let prefix = text.trim().to_ascii_lowercase();
+    let mut candidates =
+        ring.fingerprints().filter(|fingerprint| prefix.len() >= 4 && fingerprint.to_string().starts_with(&prefix));
+    match (candidates.next(), candidates.next()) {
         (Some(fingerprint), None) => Ok(fingerprint),
-        (Some(_), Some(_)) => Err(KeyringChangeError::Ambiguous(wanted)),
-        (None, _) => Err(KeyringChangeError::Unknown(wanted)),
+        (Some(_), Some(_)) => Err(KeyringChangeError::Ambiguous(prefix)),
+        (None, _) => Err(KeyringChangeError::Unknown(prefix)),
     }
 }
 
 /// Validates a change and computes the next keyring. `force` allows the change even if live members are not ready.
 pub fn decide(
-    now: &ClusterKeyring,
+    current: &ClusterKeyring,
     change: &KeyringChange,
     members: &MemberKeyStates,
     force: bool,
 ) -> Result<KeyringDecision, KeyringChangeError> {
     let key = change.key();
-    let known = now.ring.contains(key);
+    let is_installed = current.ring.contains(key);
     let unchanged = KeyringDecision { next: None, warnings: Vec::new() };
     match change {
-        KeyringChange::Install(_) if known => Ok(unchanged),
-        KeyringChange::Install(new) => {
-            let keys = now.ring.keys().cloned().chain([new.clone()]);
+        KeyringChange::Install(_) if is_installed => Ok(unchanged),
+        KeyringChange::Install(new_key) => {
+            let keys = current.ring.keys().cloned().chain([new_key.clone()]);
             let ring = Ring::new(keys).map_err(|_| KeyringChangeError::Full)?;
-            Ok(KeyringDecision { next: Some(now.next(ring, None)), warnings: unreported_key_warnings(members) })
+            Ok(KeyringDecision {
+                next: Some(current.next_revision(ring, None)),
+                warnings: unreported_key_warnings(members),
+            })
         }
-        KeyringChange::Use(_) | KeyringChange::Remove(_) if !known => {
+        KeyringChange::Use(_) | KeyringChange::Remove(_) if !is_installed => {
             // Removal is idempotent, but using a removed key is an error.
-            let is_removed = matches!(change, KeyringChange::Remove(_)) && now.removed.contains(&key);
+            let is_removed = matches!(change, KeyringChange::Remove(_)) && current.removed.contains(&key);
             if is_removed { Ok(unchanged) } else { Err(KeyringChangeError::Unknown(key.to_string())) }
         }
-        KeyringChange::Use(_) if now.ring.primary() == key => Ok(unchanged),
+        KeyringChange::Use(_) if current.ring.primary() == key => Ok(unchanged),
         KeyringChange::Use(_) => {
-            let what = "not every available member has the key yet";
-            let then =
+            let problem = "not every available member has the key yet";
+            let advice =
                 "Try again in a moment, or use -force: those members keep using the old key while it is installed";
-            let is_missing_key = |report: &KeyringReport| (!report.has(key)).then(|| "does not have it".to_owned());
-            let mut warnings = check_members_ready(members, force, what, then, is_missing_key)?;
-            let comes_back = "is unavailable: it can rejoin with the old key while that key is installed";
-            warnings.extend(unavailable(members).map(|id| format!("{id} {comes_back}")));
-            let first = now.ring.key(key).cloned();
-            let rest = now.ring.fingerprints().zip(now.ring.keys()).filter(|(fingerprint, _)| *fingerprint != key);
-            let keys = first.into_iter().chain(rest.map(|(_, other)| other.clone()));
+            let is_missing_key = |report: &KeyringReport| (!report.has_key(key)).then(|| "does not have it".to_owned());
+            let mut warnings = check_members_ready(members, force, problem, advice, is_missing_key)?;
+            let rejoin_warning = "is unavailable: it can rejoin with the old key while that key is installed";
+            warnings.extend(unavailable(members).map(|id| format!("{id} {rejoin_warning}")));
+            let primary = current.ring.key(key).cloned();
+            let other_keys =
+                current.ring.fingerprints().zip(current.ring.keys()).filter(|(fingerprint, _)| *fingerprint != key);
+            let keys = primary.into_iter().chain(other_keys.map(|(_, other)| other.clone()));
             let ring = Ring::new(keys).map_err(|_| KeyringChangeError::Full)?;
-            Ok(KeyringDecision { next: Some(now.next(ring, None)), warnings })
+            Ok(KeyringDecision { next: Some(current.next_revision(ring, None)), warnings })
         }
-        KeyringChange::Remove(_) if now.ring.primary() == key => Err(KeyringChangeError::Primary(key)),
+        KeyringChange::Remove(_) if current.ring.primary() == key => Err(KeyringChangeError::Primary(key)),
         KeyringChange::Remove(_) => {
-            let what = "not every available member encrypts with another key yet";
-            let then = "Try again in a moment, or use -force: those members are cut off until their key file \
+            let problem = "not every available member encrypts with another key yet";
+            let advice = "Try again in a moment, or use -force: those members are cut off until their key file \
                  contains an installed key";
             let uses_old_key = |report: &KeyringReport| {
-                let lacks = !report.has(now.ring.primary());
-                (report.encrypts_with(key) || lacks).then(|| "still encrypts with this key".to_owned())
+                let is_missing_primary = !report.has_key(current.ring.primary());
+                (report.encrypts_with(key) || is_missing_primary).then(|| "still encrypts with this key".to_owned())
             };
-            let mut warnings = check_members_ready(members, force, what, then, uses_old_key)?;
-            let cut_off = "is unavailable: unless it has another installed key, it cannot rejoin until its encrypt_file \
+            let mut warnings = check_members_ready(members, force, problem, advice, uses_old_key)?;
+            let lockout_warning = "is unavailable: unless it has another installed key, it cannot rejoin until its encrypt_file \
                  contains the current key";
-            warnings.extend(unavailable(members).map(|id| format!("{id} {cut_off}")));
-            let rest = now.ring.fingerprints().zip(now.ring.keys()).filter(|(fingerprint, _)| *fingerprint != key);
-            let ring = Ring::new(rest.map(|(_, other)| other.clone())).map_err(|_| KeyringChangeError::Primary(key))?;
-            Ok(KeyringDecision { next: Some(now.next(ring, Some(key))), warnings })
+            warnings.extend(unavailable(members).map(|id| format!("{id} {lockout_warning}")));
+            let other_keys =
+                current.ring.fingerprints().zip(current.ring.keys()).filter(|(fingerprint, _)| *fingerprint != key);
+            let ring =
+                Ring::new(other_keys.map(|(_, other)| other.clone())).map_err(|_| KeyringChangeError::Primary(key))?;
+            Ok(KeyringDecision { next: Some(current.next_revision(ring, Some(key))), warnings })
         }
     }
 }
@@ -163,27 +169,31 @@ pub fn decide(
 fn check_members_ready(
     members: &MemberKeyStates,
     force: bool,
-    what: &'static str,
-    then: &'static str,
-    fault: impl Fn(&KeyringReport) -> Option<String>,
+    problem: &'static str,
+    advice: &'static str,
+    unready_reason: impl Fn(&KeyringReport) -> Option<String>,
 ) -> Result<Vec<String>, KeyringChangeError> {
     let unready = members.iter().filter_map(|(id, key_state)| match key_state {
-        MemberKeyState::Reported(report) => fault(report).map(|why| format!("{id} {why}")),
-        MemberKeyState::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
-        MemberKeyState::Away => None,
+        MemberKeyState::Reported(report) => unready_reason(report).map(|reason| format!("{id} {reason}")),
+        MemberKeyState::Unreported(reason) => Some(format!("{id} does not report its keys ({reason})")),
+        MemberKeyState::Unavailable => None,
     });
-    let who: Vec<String> = unready.collect();
-    if who.is_empty() || force { Ok(who) } else { Err(KeyringChangeError::NotReady { what, who, then }) }
+    let messages: Vec<String> = unready.collect();
+    if messages.is_empty() || force {
+        Ok(messages)
+    } else {
+        Err(KeyringChangeError::NotReady { problem, messages, advice })
+    }
 }
 
 fn unavailable(members: &MemberKeyStates) -> impl Iterator<Item = &MemberId> {
-    members.iter().filter(|(_, key_state)| **key_state == MemberKeyState::Away).map(|(id, _)| id)
+    members.iter().filter(|(_, key_state)| **key_state == MemberKeyState::Unavailable).map(|(id, _)| id)
 }
 
 fn unreported_key_warnings(members: &MemberKeyStates) -> Vec<String> {
-    let silent = members.iter().filter_map(|(id, key_state)| match key_state {
-        MemberKeyState::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
-        MemberKeyState::Reported(_) | MemberKeyState::Away => None,
+    let warnings = members.iter().filter_map(|(id, key_state)| match key_state {
+        MemberKeyState::Unreported(reason) => Some(format!("{id} does not report its keys ({reason})")),
+        MemberKeyState::Reported(_) | MemberKeyState::Unavailable => None,
     });
-    silent.collect()
+    warnings.collect()
 }

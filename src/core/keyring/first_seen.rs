@@ -21,8 +21,9 @@ impl FirstSeen {
     /// keyring.
     #[must_use]
     pub fn after_start(&self, configured: &Ring, stored: Option<&ClusterKeyring>) -> Self {
-        let now = stored.map_or(0, |cluster_keyring| cluster_keyring.revision);
-        let entry = |key: Fingerprint| (key.to_string(), self.0.get(&key.to_string()).copied().unwrap_or(now));
+        let current_revision = stored.map_or(0, |cluster_keyring| cluster_keyring.revision);
+        let entry =
+            |key: Fingerprint| (key.to_string(), self.0.get(&key.to_string()).copied().unwrap_or(current_revision));
         Self(configured.fingerprints().map(entry).collect_map())
     }
 

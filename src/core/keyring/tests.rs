@@ -53,7 +53,7 @@ fn the_register_is_read_back_and_never_fits_a_datagram() {
         let cluster_keyring = agreed(7, keys, &all);
         let value = cluster_keyring.encode();
         assert_eq!(ClusterKeyring::decode(&value), Ok(cluster_keyring));
-        assert!(value.len() > quorate_proto::seal::PLAIN_MAX && value.len() <= 2_048, "{} bytes", value.len());
+        assert!(value.len() > quorate_proto::seal::PLAINTEXT_MAX && value.len() <= 2_048, "{} bytes", value.len());
     }
     for wrong in [&b"{"[..], b"{}", b"{\"revision\":1,\"keys\":[]}", b"{\"revision\":1,\"keys\":[\"c2VjcmV0\"]}"] {
         let why = ClusterKeyring::decode(wrong).unwrap_err().to_string();
@@ -67,7 +67,7 @@ fn a_removed_key_of_the_configuration_stays_removed_after_any_number_of_rotation
     let mut first_seen = FirstSeen::default().after_start(&ring(&[1]), None);
     let mut now = ClusterKeyring::initial(ring(&[1]));
     for new in 2..200 {
-        now = now.next(ring(&[new]), Some(print(new - 1)));
+        now = now.next_revision(ring(&[new]), Some(print(new - 1)));
         first_seen = first_seen.after_start(&ring(&[1]), Some(&now));
         let (own, notes) = LocalKeyring::new(ring(&[1]), Some(now.clone()), &first_seen);
         assert_eq!(
@@ -109,13 +109,13 @@ fn a_rotation_goes_through_its_three_steps() {
 fn a_key_is_used_only_when_all_present_members_have_it() {
     let now = agreed(1, &[1, 2], &[]);
     let wants = KeyringChange::Use(print(2));
-    for is_missing_key in [told(&[1]), MemberKeyState::Silent("old".to_owned())] {
+    for is_missing_key in [told(&[1]), MemberKeyState::Unreported("old".to_owned())] {
         let all = [told(&[1, 2]), is_missing_key];
         let why = decide(&now, &wants, &members(&all), false).unwrap_err();
         assert!(why.to_string().contains("a1"), "{why}");
         assert!(keys_after(&now, &wants, &all, true).is_some(), "by force");
     }
-    let outcome = decide(&now, &wants, &members(&[told(&[1, 2]), MemberKeyState::Away]), false).unwrap();
+    let outcome = decide(&now, &wants, &members(&[told(&[1, 2]), MemberKeyState::Unavailable]), false).unwrap();
     assert!(outcome.next.is_some() && outcome.warnings[0].contains("a1 is unavailable"));
 }
 
@@ -133,7 +133,7 @@ fn a_key_is_removed_only_when_no_present_member_seals_with_it() {
         decide(&now, &KeyringChange::Remove(print(3)), &members(&[]), true),
         Err(KeyringChangeError::Unknown(print(3).to_string()))
     );
-    let outcome = decide(&now, &wants, &members(&[told(&[2, 1]), MemberKeyState::Away]), false).unwrap();
+    let outcome = decide(&now, &wants, &members(&[told(&[2, 1]), MemberKeyState::Unavailable]), false).unwrap();
     assert!(outcome.warnings[0].contains("a1 is unavailable") && outcome.warnings[0].contains("encrypt_file"));
 }
 
@@ -180,18 +180,18 @@ fn agreed_keys_override_the_configuration() {
 #[test]
 fn a_file_with_nothing_but_new_keys_counts_until_something_else_is_agreed() {
     let (mut own, notes) = LocalKeyring::new(ring(&[7]), Some(agreed(5, &[2, 1], &[])), &FirstSeen::default());
-    assert_eq!((own.ring(), notes), (&ring(&[7]), vec![ConfiguredKeyStatus::Instead(print(7))]));
+    assert_eq!((own.ring(), notes), (&ring(&[7]), vec![ConfiguredKeyStatus::Overrides(print(7))]));
     assert!(!own.apply(agreed(5, &[2, 1], &[])), "the register as it was brings nothing back");
     assert_eq!(own.ring(), &ring(&[7]));
     // The next change starts from this key.
-    let base = own.base(Some(agreed(5, &[2, 1], &[])));
+    let base = own.base_keyring(Some(agreed(5, &[2, 1], &[])));
     assert_eq!(base, agreed(5, &[7], &[2, 1]));
     let next = decide(&base, &KeyringChange::Install(key(8)), &members(&[]), false).unwrap().next.unwrap();
     assert_eq!((next.revision, next.ring.clone()), (6, ring(&[7, 8])));
     assert!(own.apply(next.clone()));
-    assert_eq!(own.base(Some(next.clone())), next);
+    assert_eq!(own.base_keyring(Some(next.clone())), next);
     assert_eq!(
-        LocalKeyring::new(ring(&[3]), None, &FirstSeen::default()).0.base(None),
+        LocalKeyring::new(ring(&[3]), None, &FirstSeen::default()).0.base_keyring(None),
         ClusterKeyring::initial(ring(&[3]))
     );
 }
@@ -255,7 +255,7 @@ impl World {
 
     fn key_states(&self) -> MemberKeyStates {
         let key_state = |agent: &Agent| {
-            if agent.away { MemberKeyState::Away } else { MemberKeyState::Reported(agent.own.report()) }
+            if agent.away { MemberKeyState::Unavailable } else { MemberKeyState::Reported(agent.own.report()) }
         };
         self.agents.iter().enumerate().map(|(n, agent)| (id(n), key_state(agent))).collect()
     }

@@ -2,14 +2,15 @@
 //! the changes.
 
 /// Sections that a review does not read.
-const UNREAD: [&[u8]; 4] = [b"\"variables\":", b"\"planned_values\":", b"\"prior_state\":", b"\"configuration\":"];
+const UNUSED_SECTIONS: [&[u8]; 4] =
+    [b"\"variables\":", b"\"planned_values\":", b"\"prior_state\":", b"\"configuration\":"];
 /// The fields of a change that contain resource values.
-const VALUES: [&[u8]; 5] =
+const VALUE_FIELDS: [&[u8]; 5] =
     [b"\"before\":", b"\"after\":", b"\"after_unknown\":", b"\"before_sensitive\":", b"\"after_sensitive\":"];
 /// Maximum string length. Longer strings are replaced by their length and hash.
-const STRING_MAX: usize = 256 << 10;
+const MAX_STRING_LEN: usize = 256 << 10;
 /// The output size, in bytes, after which resource values are omitted.
-const VALUES_MAX: usize = 8 << 20;
+const MAX_VALUES_BYTES: usize = 8 << 20;
 /// The nesting depths of the resource list and of a change's fields.
 const DEPTH: (usize, usize) = (2, 4);
 
@@ -19,10 +20,10 @@ pub struct PlanFilter {
     output: Vec<u8>,
     depth: usize,
     string: Option<OpenString>,
-    skipped: Option<Skipped>,
+    skipped: Option<SkippedValue>,
     in_changes: bool,
     /// The offset of the current resource in `output`.
-    resource: usize,
+    resource_start: usize,
     is_unchanged: bool,
     /// A hash of the omitted change values, so that plans that differ only in those values do not match.
     omitted_hash: Option<blake3::Hasher>,
@@ -30,7 +31,7 @@ pub struct PlanFilter {
 
 /// A value that is being omitted.
 #[derive(Debug, Clone, Copy)]
-struct Skipped {
+struct SkippedValue {
     /// The nesting depth of the value's field.
     depth: usize,
     /// Whether the value belongs to a change, and is therefore included in the hash of omitted values.
@@ -42,7 +43,7 @@ struct OpenString {
     start: usize,
     after_backslash: bool,
     /// Length and hash of a string that is too long.
-    long: Option<Box<(usize, blake3::Hasher)>>,
+    overflow: Option<Box<(usize, blake3::Hasher)>>,
 }
 
 impl PlanFilter {
@@ -71,7 +72,7 @@ impl PlanFilter {
     fn emit(&mut self, bytes: &[u8]) {
         match self.skipped {
             None => self.output.extend_from_slice(bytes),
-            Some(Skipped { belongs_to_change: true, .. }) => {
+            Some(SkippedValue { belongs_to_change: true, .. }) => {
                 self.omitted_hash.get_or_insert_default().update(bytes);
             }
             Some(_) => {}
@@ -88,7 +89,7 @@ impl PlanFilter {
             match byte {
                 b',' => return,
                 b'{' => {
-                    self.resource = self.output.len();
+                    self.resource_start = self.output.len();
                     self.is_unchanged = false;
                     self.output.extend((self.output.last() != Some(&b'[')).then_some(b','));
                 }
@@ -97,7 +98,7 @@ impl PlanFilter {
         }
         self.emit(&[byte]);
         match byte {
-            b'"' => self.string = Some(OpenString { start: self.output.len(), after_backslash: false, long: None }),
+            b'"' => self.string = Some(OpenString { start: self.output.len(), after_backslash: false, overflow: None }),
             b'{' | b'[' => self.depth += 1,
             b'}' | b']' => {
                 self.depth = self.depth.saturating_sub(1);
@@ -113,24 +114,28 @@ impl PlanFilter {
 
     /// Decides whether to omit the field value that starts next, and if so writes a placeholder.
     fn begin_value(&mut self) {
-        let field = |names: &[&[u8]]| names.iter().position(|name| self.output.ends_with(name));
+        let find_field = |names: &[&[u8]]| names.iter().position(|name| self.output.ends_with(name));
         if self.depth == 1 {
             self.in_changes = self.output.ends_with(b"\"resource_changes\":");
-            if field(&UNREAD).is_some() {
+            if find_field(&UNUSED_SECTIONS).is_some() {
                 self.output.extend(b"null");
-                self.skipped = Some(Skipped { depth: self.depth, belongs_to_change: false });
+                self.skipped = Some(SkippedValue { depth: self.depth, belongs_to_change: false });
             }
-        } else if self.in_changes && self.depth == DEPTH.1 && self.resource > VALUES_MAX && field(&VALUES).is_some() {
+        } else if self.in_changes
+            && self.depth == DEPTH.1
+            && self.resource_start > MAX_VALUES_BYTES
+            && find_field(&VALUE_FIELDS).is_some()
+        {
             self.output.extend(b"\"(left out)\"");
-            self.skipped = Some(Skipped { depth: self.depth, belongs_to_change: !self.is_unchanged });
+            self.skipped = Some(SkippedValue { depth: self.depth, belongs_to_change: !self.is_unchanged });
         }
     }
 
     /// Drops the unchanged resource that was just read, unless it is moved or imported.
     fn drop_resource(&mut self) {
-        let text = std::str::from_utf8(&self.output[self.resource..]).unwrap_or_default();
+        let text = std::str::from_utf8(&self.output[self.resource_start..]).unwrap_or_default();
         if !text.contains("\"previous_address\":") && !text.contains("\"importing\":") {
-            self.output.truncate(self.resource);
+            self.output.truncate(self.resource_start);
         }
     }
 
@@ -143,8 +148,8 @@ impl PlanFilter {
             !is_escaped && *byte == b'"'
         });
         self.emit(&bytes[..end.unwrap_or(bytes.len())]);
-        if string.long.is_some() || self.output.len() - string.start > STRING_MAX {
-            let (length, hash) = &mut **string.long.get_or_insert_default();
+        if string.overflow.is_some() || self.output.len() - string.start > MAX_STRING_LEN {
+            let (length, hash) = &mut **string.overflow.get_or_insert_default();
             *length += self.output.len() - string.start;
             hash.update(&self.output[string.start..]);
             self.output.truncate(string.start);
@@ -153,7 +158,7 @@ impl PlanFilter {
             self.string = Some(string);
             return &[];
         };
-        if let Some((length, hash)) = string.long.as_deref() {
+        if let Some((length, hash)) = string.overflow.as_deref() {
             self.output.extend(format!("({length} bytes with the hash {})", hash.finalize()).bytes());
         }
         self.emit(b"\"");
@@ -194,9 +199,11 @@ mod tests {
 
     #[test]
     fn what_is_left_out_still_tells_two_plans_apart() {
-        let long = |end: &str| json!({"resource_changes": [resource("create", &("x".repeat(STRING_MAX * 2) + end))]});
+        let long =
+            |end: &str| json!({"resource_changes": [resource("create", &("x".repeat(MAX_STRING_LEN * 2) + end))]});
         let many = |end: &str| {
-            let mut resources = vec![resource("create", &"x".repeat(STRING_MAX)); VALUES_MAX / STRING_MAX];
+            let mut resources =
+                vec![resource("create", &"x".repeat(MAX_STRING_LEN)); MAX_VALUES_BYTES / MAX_STRING_LEN];
             resources.push(resource("delete", end));
             json!({"resource_changes": resources})
         };
@@ -205,7 +212,7 @@ mod tests {
         assert_ne!(filtered(&long("a"), 8192), filtered(&long("b"), 8192));
         let one = filtered(&many("a"), 8192);
         let other = filtered(&many("b"), 8192);
-        let last = &one["resource_changes"][VALUES_MAX / STRING_MAX]["change"];
+        let last = &one["resource_changes"][MAX_VALUES_BYTES / MAX_STRING_LEN]["change"];
         assert_eq!(*last, json!({"actions": ["delete"], "before": "(left out)", "after": "(left out)"}));
         assert_ne!(one["left_out"], other["left_out"]);
     }

@@ -8,14 +8,14 @@ use serde_json::Value;
 use super::{PlannedResource, TerraformPlan};
 
 /// Returns the resources that a plan deletes without replacing.
-pub fn deleted(plan: &TerraformPlan) -> BTreeSet<&str> {
+pub fn deleted_resources(plan: &TerraformPlan) -> BTreeSet<&str> {
     // A deposed object is left over from an earlier replacement.
     addresses(plan, |it| it.change.actions == ["delete"] && it.deposed.is_none())
 }
 
 /// Returns the resources that a plan changes because a module's path changed. Each entry of `paths` pairs a
 /// `path.module` value with its suffix that is the same on all agents.
-pub fn moved<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSet<&'a str> {
+pub fn changed_by_module_path<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSet<&'a str> {
     addresses(plan, |resource| {
         // Each agent writes its own local files.
         let is_file = resource.kind.as_ref().is_some_and(|name| name.starts_with("local_"));
@@ -23,18 +23,18 @@ pub fn moved<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSe
     })
 }
 
-fn addresses(plan: &TerraformPlan, is_wanted: impl Fn(&PlannedResource) -> bool) -> BTreeSet<&str> {
+fn addresses(plan: &TerraformPlan, predicate: impl Fn(&PlannedResource) -> bool) -> BTreeSet<&str> {
     plan.managed_resources()
-        .filter(|resource| is_wanted(resource))
+        .filter(|resource| predicate(resource))
         .map(|resource| resource.address.as_str())
         .collect_set()
 }
 
 fn has_moved(before: &Value, after: &Value, paths: &[(String, String)]) -> bool {
     match (before, after) {
-        (Value::String(before), Value::String(after)) => {
-            paths.iter().any(|(here, end)| after.contains(here) && !before.contains(here) && before.contains(end))
-        }
+        (Value::String(before), Value::String(after)) => paths.iter().any(|(local_path, suffix)| {
+            after.contains(local_path) && !before.contains(local_path) && before.contains(suffix)
+        }),
         (Value::Array(before), Value::Array(after)) => before.iter().zip(after).any(|(a, b)| has_moved(a, b, paths)),
         (Value::Object(before), _) => before.iter().any(|(name, value)| has_moved(value, &after[name], paths)),
         _ => false,
@@ -58,7 +58,7 @@ mod tests {
             {"address": "file", "type": "local_file", "change": replaced("/old/part/x", "/new/part/x")},
         ]);
         let plan = TerraformPlan::from_json(json!({"resource_changes": changes}).to_string()).unwrap();
-        assert_eq!(deleted(&plan), ["gone"].into());
-        assert_eq!(moved(&plan, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
+        assert_eq!(deleted_resources(&plan), ["gone"].into());
+        assert_eq!(changed_by_module_path(&plan, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
     }
 }

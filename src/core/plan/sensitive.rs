@@ -7,18 +7,18 @@ pub(super) const REDACTED: &str = "(sensitive value)";
 
 /// Redacts the sensitive parts of a value. `markers` mirrors the value's structure, and `true` redacts a whole subtree.
 /// Terraform before 0.15.2 writes no markers, in which case everything is redacted.
-pub(super) fn redact(value: &mut Value, marks: Option<&Value>) {
-    match (value, marks) {
+pub(super) fn redact(value: &mut Value, markers: Option<&Value>) {
+    match (value, markers) {
         (Value::Null, _) => {}
         (value, None | Some(Value::Bool(true))) => *value = REDACTED.into(),
-        (Value::Object(fields), Some(marks)) => {
+        (Value::Object(fields), Some(markers)) => {
             for (name, field) in fields {
-                redact(field, Some(&marks[name]));
+                redact(field, Some(&markers[name]));
             }
         }
-        (Value::Array(items), Some(marks)) => {
+        (Value::Array(items), Some(markers)) => {
             for (index, item) in items.iter_mut().enumerate() {
-                redact(item, Some(&marks[index]));
+                redact(item, Some(&markers[index]));
             }
         }
         _ => {}

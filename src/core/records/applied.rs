@@ -16,25 +16,29 @@ use std::sync::Arc;
 use quorate_proto::message::{Entry, VALUE_MAX};
 
 use super::{
-    APPLIED, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN, SYNC, SyncRecord, Undecodable, Values,
+    APPLIED_INSTANCES, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN_NAMES, SYNC, SyncRecord,
+    Undecodable, Values,
 };
 use crate::cluster::{ClusterVersion, Feature};
 use crate::rollout::ChainProgress;
-use crate::task::{SavedHistory, SeenByQuery, TaskName};
+use crate::task::{SavedHistory, SeenNamesByQuery, TaskName};
 
 /// Maximum size of a value that contains full instances. A rejected write would block all later ones.
-const SIZE_MAX: usize = VALUE_MAX / 2;
+const MAX_VALUE_SIZE: usize = VALUE_MAX / 2;
 
 /// History data that can exist for a task name under which nothing has run.
 #[derive(Debug)]
 pub(crate) struct ResidualHistory {
     baselines: BTreeMap<TaskName, BTreeSet<u64>>,
-    seen: BTreeMap<TaskName, SeenByQuery>,
+    seen_names: BTreeMap<TaskName, SeenNamesByQuery>,
 }
 
 impl ResidualHistory {
     pub(crate) fn read(values: &Values, undecodable: &mut Undecodable) -> Self {
-        Self { baselines: BASELINE.decode_all(values, undecodable), seen: SEEN.decode_all(values, undecodable) }
+        Self {
+            baselines: BASELINE.decode_all(values, undecodable),
+            seen_names: SEEN_NAMES.decode_all(values, undecodable),
+        }
     }
 
     /// Merges this data into `histories`, creating entries as needed.
@@ -42,23 +46,23 @@ impl ResidualHistory {
         for (task, baseline) in self.baselines {
             histories.entry(task).or_default().last_success.inherited_baseline = Some(baseline);
         }
-        for (task, seen) in self.seen {
-            histories.entry(task).or_default().attempts.latest.seen_names = seen;
+        for (task, seen_names) in self.seen_names {
+            histories.entry(task).or_default().attempts.latest.seen_names = seen_names;
         }
     }
 }
 
-/// Loads the data written by [`after_run`] into `histories`.
+/// Loads the data written by [`entries_after_run`] into `histories`.
 pub(super) fn read_after_run(
     histories: &mut BTreeMap<TaskName, SavedHistory>,
     values: &Values,
     undecodable: &mut Undecodable,
 ) {
-    let mut instances = APPLIED.decode_all(values, undecodable);
+    let mut instances = APPLIED_INSTANCES.decode_all(values, undecodable);
     let mut hashes = INPUT_HASHES.decode_all(values, undecodable);
     for (task, history) in histories {
         history.last_success.instances = instances.remove(task).map(BTreeSet::from_iter);
-        history.attempts.latest.hashes = hashes.remove(task).map(|stored| Arc::new(stored.read()));
+        history.attempts.latest.hashes = hashes.remove(task).map(|stored| Arc::new(stored.into_hashes()));
     }
 }
 
@@ -83,20 +87,20 @@ pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> B
 }
 
 /// Returns the writes that accompany a new event.
-pub(super) fn after_run(task: &str, history: &SavedHistory) -> Vec<Entry> {
+pub(super) fn entries_after_run(task: &str, history: &SavedHistory) -> Vec<Entry> {
     let mut entries = Vec::new();
     if let Some(hashes) = history.attempts.latest.hashes.as_deref() {
         entries.push(INPUT_HASHES.put(task, &hashes.into()));
     }
     if let Some(instances) = &history.last_success.instances {
-        entries.push(APPLIED.put(task, &instances.iter().copied().collect()));
+        entries.push(APPLIED_INSTANCES.put(task, &instances.iter().copied().collect()));
     }
     entries
 }
 
 /// Returns the write that deletes the last applied instances.
 pub(crate) fn delete_instances(task: &str) -> Entry {
-    APPLIED.delete(task)
+    APPLIED_INSTANCES.delete(task)
 }
 
 /// Returns the write that stores the service instances last applied to the Terraform state of a removed or renamed
@@ -106,18 +110,18 @@ pub(crate) fn inherited_instances_entry(task: &str, instances: Option<&BTreeSet<
 }
 
 /// Returns the write for the history fields that change between runs.
-pub(crate) fn sync(task: &str, history: &SavedHistory) -> Entry {
+pub(crate) fn sync_entry(task: &str, history: &SavedHistory) -> Entry {
     SYNC.put(task, &SyncRecord::from_history(history))
 }
 
 /// Returns the write that stores the names in the latest attempt's query results.
-pub(crate) fn seen_names_entry(task: &str, names: &SeenByQuery) -> Entry {
-    if names.is_empty() { SEEN.delete(task) } else { SEEN.put(task, names) }
+pub(crate) fn seen_names_entry(task: &str, names: &SeenNamesByQuery) -> Entry {
+    if names.is_empty() { SEEN_NAMES.delete(task) } else { SEEN_NAMES.put(task, names) }
 }
 
 /// Returns the write for the full inputs of a module run that just succeeded. If they are too large or unknown, as for
 /// a run inherited from a previous leader, the write deletes the previous inputs instead.
-pub(crate) fn full_inputs(task: &str, history: &SavedHistory, version: &ClusterVersion) -> Option<Entry> {
+pub(crate) fn full_inputs_entry(task: &str, history: &SavedHistory, version: &ClusterVersion) -> Option<Entry> {
     let event = history.events.front()?;
     let revision = event.revision?;
     let deletion = delete_full_inputs(task, version)?;
@@ -135,10 +139,10 @@ pub(crate) fn delete_full_inputs(task: &str, version: &ClusterVersion) -> Option
 /// are too many. Pass `None` if the task left the chain.
 pub(crate) fn progress(task: &str, progress: Option<&ChainProgress>) -> Entry {
     let Some(progress) = progress else { return PROGRESS.delete(task) };
-    let whole = PROGRESS.put(task, progress);
-    if fits(&whole) { whole } else { PROGRESS.put(task, &progress.without_instances()) }
+    let full_entry = PROGRESS.put(task, progress);
+    if fits(&full_entry) { full_entry } else { PROGRESS.put(task, &progress.without_instances()) }
 }
 
 fn fits(entry: &Entry) -> bool {
-    entry.value.as_ref().is_some_and(|value| value.len() <= SIZE_MAX)
+    entry.value.as_ref().is_some_and(|value| value.len() <= MAX_VALUE_SIZE)
 }

@@ -1,6 +1,6 @@
 //! Reads and writes task histories.
 //!
-//! `history/<task>` is written after every run. It holds at most [`NEWEST_MAX`] events, so that it is usually small
+//! `history/<task>` is written after every run. It holds at most [`MAX_HEAD_EVENTS`] events, so that it is usually small
 //! enough to store inline. When it is full, its events move to `events/<task>`.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, concat_registers, json, legacy,
+    APPLIED_INSTANCES, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, concat_registers, json,
+    legacy,
 };
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::Fingerprint;
@@ -21,14 +22,14 @@ use crate::task::{LastSuccess, SavedHistory, TaskName};
 
 /// The registers that [`read`] needs.
 pub const REGISTERS: &[Register] = &concat_registers::<{ 4 + legacy::history::REGISTERS.len() }>(
-    &[HISTORY, OLDER_EVENTS.register, APPLIED.register, INPUT_HASHES.register],
+    &[HISTORY, OLDER_EVENTS.register, APPLIED_INSTANCES.register, INPUT_HASHES.register],
     legacy::history::REGISTERS,
 );
 /// Maximum number of events in `history/<task>`.
-const NEWEST_MAX: u64 = 8;
+const MAX_HEAD_EVENTS: u64 = 8;
 /// Maximum total number of resources listed in older events. The rest are only counted, because a new leader loads
 /// every event.
-const OLDER_NAMES_MAX: usize = 200;
+const MAX_OLDER_RESOURCES: usize = 200;
 
 /// The value of `history/<task>`. Generic so that it can be serialized from borrowed events.
 #[derive(Serialize, Deserialize)]
@@ -65,53 +66,53 @@ pub enum PersistedHistory {
 pub fn entries(
     task: &str,
     saved_history: &SavedHistory,
-    written: &mut PersistedHistory,
+    persisted: &mut PersistedHistory,
     version: &ClusterVersion,
 ) -> Vec<Entry> {
     let mut entries = Vec::new();
     if version.allows(Feature::ExtensibleRecords) {
-        if let PersistedHistory::Legacy(_) = written {
+        if let PersistedHistory::Legacy(_) = persisted {
             entries.extend(legacy::history::REGISTERS.iter().map(|register| Entry::new(register.key(task), None)));
         }
-        entries.extend(events(
+        entries.extend(event_entries(
             task,
             saved_history,
-            if let PersistedHistory::Events(count) = *written { count } else { 0 },
+            if let PersistedHistory::Events(count) = *persisted { count } else { 0 },
         ));
-        *written = PersistedHistory::Events(saved_history.count);
+        *persisted = PersistedHistory::Events(saved_history.count);
     } else if saved_history.count > 0 {
-        let stored = match *written {
+        let stored_count = match *persisted {
             PersistedHistory::Legacy(Some((number, count))) if number == version.number => count,
             _ => 0,
         };
-        entries = legacy::history::entries(task, saved_history, stored, version);
-        *written = PersistedHistory::Legacy(Some((version.number, saved_history.count)));
+        entries = legacy::history::entries(task, saved_history, stored_count, version);
+        *persisted = PersistedHistory::Legacy(Some((version.number, saved_history.count)));
     }
-    entries.extend(super::applied::after_run(task, saved_history));
+    entries.extend(super::applied::entries_after_run(task, saved_history));
     entries
 }
 
 /// Returns the writes for the events, of which `stored_count` are already persisted. The split between recent and older
 /// events depends only on the total count, so all leaders agree on it.
-fn events(task: &str, saved_history: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let older = saved_history.count.saturating_sub(1) / NEWEST_MAX * NEWEST_MAX;
-    let recent = usize::try_from(saved_history.count - older).unwrap_or(1);
+fn event_entries(task: &str, saved_history: &SavedHistory, stored_count: u64) -> Vec<Entry> {
+    let older_count = saved_history.count.saturating_sub(1) / MAX_HEAD_EVENTS * MAX_HEAD_EVENTS;
+    let recent_count = usize::try_from(saved_history.count - older_count).unwrap_or(1);
     let history = HistorySummary {
         count: saved_history.count,
         last_success: saved_history.last_success.fingerprint,
         drift: saved_history.drift.clone(),
         unknown: saved_history.unknown.clone(),
     };
-    let newest = HistoryHead { history, events: saved_history.events.iter().take(recent).collect() };
-    let mut entries = vec![Entry::new(HISTORY.key(task), Some(json::encode(&newest)))];
-    if older > 0 && stored <= older {
-        let mut events: Vec<RunEvent> = saved_history.events.iter().skip(recent).cloned().collect();
-        let mut names_left = OLDER_NAMES_MAX;
+    let head = HistoryHead { history, events: saved_history.events.iter().take(recent_count).collect() };
+    let mut entries = vec![Entry::new(HISTORY.key(task), Some(json::encode(&head)))];
+    if older_count > 0 && stored_count <= older_count {
+        let mut events: Vec<RunEvent> = saved_history.events.iter().skip(recent_count).cloned().collect();
+        let mut names_left = MAX_OLDER_RESOURCES;
         for resources in events.iter_mut().filter_map(|event| event.resources.as_mut()) {
-            if resources.named.len() > names_left {
+            if resources.changes.len() > names_left {
                 *resources = Arc::new((**resources).clone().truncated(names_left));
             }
-            names_left -= resources.named.len();
+            names_left -= resources.changes.len();
         }
         entries.push(OLDER_EVENTS.put(task, &events));
     }
@@ -123,20 +124,25 @@ pub fn read(
     values: &Values,
     undecodable: &mut Undecodable,
 ) -> (BTreeMap<TaskName, SavedHistory>, BTreeMap<TaskName, PersistedHistory>) {
-    let mut older = OLDER_EVENTS.decode_all(values, undecodable);
-    legacy::history::check(values, undecodable);
+    let mut older_by_task = OLDER_EVENTS.decode_all(values, undecodable);
+    legacy::history::find_undecodable(values, undecodable);
     let mut histories = BTreeMap::new();
-    let mut written = BTreeMap::new();
-    for (task, value) in HISTORY.each(values) {
+    let mut persisted = BTreeMap::new();
+    for (task, value) in HISTORY.scan(values) {
         let saved_history = if let Some(HistoryHead { history, events }) = json::decode::<HistoryHead<RunEvent>>(value)
         {
-            written.insert(task.into(), PersistedHistory::Events(history.count));
-            let older = if history.count > NEWEST_MAX { older.remove(task).unwrap_or_default() } else { Vec::new() };
+            persisted.insert(task.into(), PersistedHistory::Events(history.count));
+            let older_events = if history.count > MAX_HEAD_EVENTS {
+                older_by_task.remove(task).unwrap_or_default()
+            } else {
+                Vec::new()
+            };
             // The registers are not read atomically, so these events may have moved to the older register in between.
-            let shared = events.last().and_then(|last| older.iter().position(|event| event.id == last.id));
-            let older = older.into_iter().skip(shared.map_or(0, |last| last + 1));
+            let overlap_index =
+                events.last().and_then(|last| older_events.iter().position(|event| event.id == last.id));
+            let older_events = older_events.into_iter().skip(overlap_index.map_or(0, |index| index + 1));
             SavedHistory {
-                events: events.into_iter().chain(older).take(EVENTS_MAX).collect(),
+                events: events.into_iter().chain(older_events).take(EVENTS_MAX).collect(),
                 count: history.count,
                 last_success: LastSuccess { fingerprint: history.last_success, ..LastSuccess::default() },
                 drift: history.drift,
@@ -144,7 +150,7 @@ pub fn read(
                 ..SavedHistory::default()
             }
         } else if let Some(saved_history) = legacy::history::read(task, value, values) {
-            written.insert(task.into(), PersistedHistory::Legacy(None));
+            persisted.insert(task.into(), PersistedHistory::Legacy(None));
             saved_history
         } else {
             undecodable.insert(task.into(), HISTORY.key(task));
@@ -153,7 +159,7 @@ pub fn read(
         histories.insert(task.into(), saved_history);
     }
     super::applied::read_after_run(&mut histories, values, undecodable);
-    (histories, written)
+    (histories, persisted)
 }
 
 /// Returns all histories that can be decoded.

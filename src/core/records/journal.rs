@@ -9,7 +9,7 @@ use crate::journal::{Journal, JournalEntry};
 /// Reads the journal from `values`.
 pub fn read(values: &Values, undecodable: &mut Undecodable) -> Journal {
     let mut journal = Journal(RUN.decode_all(values, undecodable));
-    legacy::journal::complete(&mut journal, values, undecodable);
+    legacy::journal::fill_missing_fields(&mut journal, values, undecodable);
     for (task, inputs) in RUN_INPUTS.decode_all(values, undecodable) {
         if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == inputs.run) {
             entry.inputs = Some(inputs);
@@ -29,10 +29,10 @@ pub fn entries(task: &str, entry: &JournalEntry, version: &ClusterVersion) -> Ve
 
 /// Marks the run in a `run/<task>` value as interrupted, preserving the encoding. Returns `None` if the run already
 /// finished.
-pub fn interrupt(value: &[u8]) -> Option<Vec<u8>> {
+pub fn mark_interrupted(value: &[u8]) -> Option<Vec<u8>> {
     let entry = RUN.decode(value).filter(|entry| !entry.finished)?.into_finished(true);
     let is_legacy = legacy::journal::decode(value).is_some();
-    if is_legacy { legacy::journal::fence("", &entry).value } else { RUN.put("", &entry).value }
+    if is_legacy { legacy::journal::run_entry("", &entry).value } else { RUN.put("", &entry).value }
 }
 
 #[cfg(test)]
@@ -50,8 +50,8 @@ mod tests {
 
     fn delegated(run: u128) -> JournalEntry {
         JournalEntry {
-            placed: Some(RunPlacement { boot: BootNonce([3; 16]), outlives_ms: 9 }),
-            begun: Some(JournalStart { trigger: "schedule".to_owned(), at: 5, only_looks: false }),
+            placement: Some(RunPlacement { boot: BootNonce([3; 16]), max_overrun_ms: 9 }),
+            start: Some(JournalStart { trigger: "schedule".to_owned(), at: 5, is_non_applying: false }),
             inputs: Some(RunInputs::new(RunId::from_u128(run), 2, [7; 32])),
             ..local(run)
         }
@@ -79,7 +79,7 @@ mod tests {
         assert!(written(&entry, 7)["run/t"].ends_with(br#""later":1}"#));
         for version in [6, 7] {
             let expected = written(&entry.clone().into_finished(true), version).remove("run/t");
-            assert_eq!(interrupt(&written(&entry, version)["run/t"]), expected);
+            assert_eq!(mark_interrupted(&written(&entry, version)["run/t"]), expected);
         }
     }
 }

@@ -42,17 +42,17 @@ impl Pause {
 
     /// Returns the obstacle that the pause imposes on every task.
     pub fn obstacle(&self) -> Obstacle {
-        let text = format!("the cluster is {}", self.text());
+        let text = format!("the cluster is {}", self.describe());
         match self.until() {
-            Some(end) => {
-                ObstacleKind::Paused.until(end.into(), format!("{text}; run `quorate resume` to resume earlier"))
+            Some(expiry) => {
+                ObstacleKind::Paused.until(expiry.into(), format!("{text}; run `quorate resume` to resume earlier"))
             }
             None => ObstacleKind::Paused.cleared_by("quorate resume", text),
         }
     }
 
     /// Describes who paused the cluster, until when and why, worded to follow "the cluster is".
-    pub fn text(&self) -> String {
+    pub fn describe(&self) -> String {
         let until = self.until().map(|until| format!(" until {}", until.to_rfc3339_opts(SecondsFormat::Secs, true)));
         let colon = if self.reason.is_empty() { "" } else { ": " };
         format!("paused by {}{}{colon}{}", self.by, until.unwrap_or_default(), self.reason)

@@ -25,7 +25,7 @@ use crate::task::{Obstacle, ObstacleKind, RunId, TaskName};
 
 /// A sentinel [`PlanRecord::fingerprint`] that matches no inputs. Sent to a run when the approved plan's revision,
 /// inputs, state or review settings ([`PlanBasis`]) have changed.
-pub const OUTDATED: Fingerprint = [0; 32];
+pub const OUTDATED_FINGERPRINT: Fingerprint = [0; 32];
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -38,7 +38,7 @@ pub struct PlanRecord {
     /// The epoch in which the plan was generated.
     pub epoch: u64,
     /// Creation time, in Unix microseconds.
-    pub made: i64,
+    pub created_at_micros: i64,
     /// The trigger of the run.
     pub trigger: String,
     /// [`ChangeSummary`]: add, change, destroy, outputs.
@@ -75,7 +75,7 @@ impl PlanRecord {
         let id = self.run;
         PlanView {
             id,
-            made: DateTime::from_timestamp_micros(self.made).unwrap_or_default(),
+            created_at: DateTime::from_timestamp_micros(self.created_at_micros).unwrap_or_default(),
             agent: self.agent.clone(),
             epoch: self.epoch,
             trigger: self.trigger.clone(),
@@ -123,7 +123,7 @@ pub struct PlanView {
     /// The run that generated the plan.
     pub id: RunId,
     /// When the plan was generated.
-    pub made: DateTime<Utc>,
+    pub created_at: DateTime<Utc>,
     /// The agent that generated the plan.
     pub agent: String,
     /// The epoch in which the plan was generated.
@@ -141,10 +141,10 @@ impl PlanView {
     pub fn obstacle(&self, task: &str, basis: Option<&PlanBasis>) -> Option<Obstacle> {
         let summary = self.summary;
         // If the task's settings require no approval, the plan was stopped for changes that its inputs do not explain.
-        let is_of_first_run =
+        let is_first_run_plan =
             basis.is_some_and(|it| it.plan == self.id && !it.review.approval.is_required(summary.destroy));
         match &self.decision {
-            None if is_of_first_run => Some(ObstacleKind::Approval.cleared_by(
+            None if is_first_run_plan => Some(ObstacleKind::Approval.cleared_by(
                 format!("quorate task approve {task}"),
                 format!(
                     "a plan ({summary}) is waiting for approval: it would delete or change resources in a \
@@ -199,9 +199,9 @@ pub fn delete(task: &str) -> Vec<Entry> {
 
 /// Returns all plans in `values`, by task.
 pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
-    let mut decisions: BTreeMap<&str, Option<ApprovalDecision>> = APPROVAL.each(values).collect_map();
+    let mut decisions: BTreeMap<&str, Option<ApprovalDecision>> = APPROVAL.scan(values).collect_map();
     let mut plans = BTreeMap::new();
-    for (task, record) in PLAN.each(values) {
+    for (task, record) in PLAN.scan(values) {
         let decision = decisions.remove(task);
         if decision == Some(None) {
             warn!(task, "failed to decode the approval decision; the plan remains pending");
@@ -222,7 +222,7 @@ pub fn sample(run: u128) -> PlanRecord {
         run: RunId::from_u128(run),
         agent: "a1".to_owned(),
         epoch: 7,
-        made: 1_000_000,
+        created_at_micros: 1_000_000,
         trigger: "services".to_owned(),
         counts: [3, 1, 0, 2],
         fingerprint: Some([7; 32]),

@@ -8,7 +8,8 @@ use crate::task::TaskName;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
     /// The removed tasks that match the new one.
-    pub from: Vec<RemovedTask>,
+    #[serde(rename = "from")]
+    pub predecessors: Vec<RemovedTask>,
     /// Whether the removed tasks' states were checked and the new task was put on hold.
     pub is_held: bool,
 }

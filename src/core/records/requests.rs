@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Caller;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::{CancelledRun, Cancelling, RunId};
+use crate::task::{CancelledRun, PendingCancellation, RunId};
 
 /// An acknowledged request for a run that has not finished. Encoded as an eight-byte ticket followed by the caller's
 /// name.
@@ -14,18 +14,21 @@ pub struct RunRequest {
     /// The request ID, which the `task` module calls a ticket.
     pub ticket: u64,
     /// The requester. Not stored under cluster version 1.
-    pub by: Option<String>,
+    pub requested_by: Option<String>,
 }
 
 impl RunRequest {
     pub(super) fn encode(&self) -> Vec<u8> {
-        [&self.ticket.to_be_bytes(), self.by.as_deref().unwrap_or_default().as_bytes()].concat()
+        [&self.ticket.to_be_bytes(), self.requested_by.as_deref().unwrap_or_default().as_bytes()].concat()
     }
 
     pub(super) fn decode(value: &[u8]) -> Self {
-        let Some((ticket, by)) = value.split_first_chunk() else { return Self { ticket: 0, by: None } };
-        let by = std::str::from_utf8(by).ok().filter(|by| !by.is_empty()).map(str::to_owned);
-        Self { ticket: u64::from_be_bytes(*ticket), by }
+        let Some((ticket, name_bytes)) = value.split_first_chunk() else {
+            return Self { ticket: 0, requested_by: None };
+        };
+        let requested_by =
+            std::str::from_utf8(name_bytes).ok().filter(|requested_by| !requested_by.is_empty()).map(str::to_owned);
+        Self { ticket: u64::from_be_bytes(*ticket), requested_by }
     }
 }
 
@@ -35,18 +38,22 @@ impl RunRequest {
 pub struct Cancellation {
     run: RunId,
     /// The previous run, which stays in the journal until the canceled run replaces it.
-    before: Option<RunId>,
+    #[serde(rename = "before")]
+    previous_run: Option<RunId>,
     epoch: u64,
     trigger: String,
     /// The run's start time, in Unix microseconds.
-    began: i64,
+    #[serde(rename = "began")]
+    started_at: i64,
     /// The cancellation time, in Unix microseconds.
-    at: i64,
+    #[serde(rename = "at")]
+    cancelled_at: i64,
     by: Requester,
     /// A human-readable reason.
     text: String,
     /// [`CancelledRun::watched`]
-    watched: [u8; 32],
+    #[serde(rename = "watched")]
+    watched_hash: [u8; 32],
     queued: bool,
 }
 
@@ -61,33 +68,39 @@ struct Requester {
 
 impl Cancellation {
     /// Records that `caller` is canceling a run.
-    pub fn new(cancelling: &Cancelling, by: Caller) -> Self {
+    pub fn new(cancelling: &PendingCancellation, caller: Caller) -> Self {
         let event = &cancelling.event;
-        let identity = (!by.identity.is_anonymous()).then(|| by.identity.to_string());
+        let identity = (!caller.identity.is_anonymous()).then(|| caller.identity.to_string());
         Self {
             run: event.id,
-            before: cancelling.previous_run,
+            previous_run: cancelling.previous_run,
             epoch: event.epoch,
             trigger: event.trigger.clone(),
-            began: event.start_time.timestamp_micros(),
-            at: event.end_time.timestamp_micros(),
-            by: Requester { address: by.address, agent: by.agent, identity },
+            started_at: event.start_time.timestamp_micros(),
+            cancelled_at: event.end_time.timestamp_micros(),
+            by: Requester { address: caller.address, agent: caller.agent, identity },
             text: event.error.clone().unwrap_or_default(),
-            watched: cancelling.watched,
-            queued: cancelling.queued.is_some(),
+            watched_hash: cancelling.watched_data_hash,
+            queued: cancelling.queued_trigger.is_some(),
         }
     }
 
     /// Returns the canceled run, unless a later run superseded it. `latest_run` comes from the journal.
-    pub fn into_cancelled_run(self, newest: Option<RunId>) -> Option<CancelledRun> {
-        (newest == Some(self.run) || newest == self.before).then(|| CancelledRun {
+    pub fn into_cancelled_run(self, latest_run: Option<RunId>) -> Option<CancelledRun> {
+        (latest_run == Some(self.run) || latest_run == self.previous_run).then(|| CancelledRun {
             event: RunEvent {
-                end_time: from_unix_micros(self.at),
+                end_time: from_unix_micros(self.cancelled_at),
                 error: Some(self.text),
-                ..RunEvent::new(self.run, RunResult::Cancelled, &self.trigger, self.epoch, from_unix_micros(self.began))
+                ..RunEvent::new(
+                    self.run,
+                    RunResult::Cancelled,
+                    &self.trigger,
+                    self.epoch,
+                    from_unix_micros(self.started_at),
+                )
             },
-            watched: self.watched,
-            queued: self.queued,
+            watched_data_hash: self.watched_hash,
+            has_queued_trigger: self.queued,
         })
     }
 }
@@ -98,7 +111,7 @@ fn from_unix_micros(micros: i64) -> DateTime<Local> {
 
 /// A request for a leader to step down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SteppedDown {
+pub struct StepDownRecord {
     /// The leader's member ID.
     pub member: String,
     /// The time of the request, in Unix seconds.
@@ -111,10 +124,10 @@ mod tests {
 
     #[test]
     fn the_requester_is_read_back_and_is_absent_in_older_records() {
-        let request = RunRequest { ticket: 7, by: Some("token 1f2e".to_owned()) };
+        let request = RunRequest { ticket: 7, requested_by: Some("token 1f2e".to_owned()) };
         assert_eq!(RunRequest::decode(&request.encode()), request);
         for value in [&7_u64.to_be_bytes()[..], b"short", &[0xff; 12]] {
-            assert_eq!(RunRequest::decode(value).by, None);
+            assert_eq!(RunRequest::decode(value).requested_by, None);
         }
     }
 
@@ -122,14 +135,14 @@ mod tests {
     fn counts(run: u128, before: Option<u128>, newest: Option<u128>) -> bool {
         let record = Cancellation {
             run: RunId::from_u128(run),
-            before: before.map(RunId::from_u128),
+            previous_run: before.map(RunId::from_u128),
             epoch: 1,
             trigger: "request".to_owned(),
-            began: 1,
-            at: 2,
+            started_at: 1,
+            cancelled_at: 2,
             by: Requester { address: "127.0.0.1:1".to_owned(), agent: "a1".to_owned(), identity: None },
             text: "cancelled by somebody".to_owned(),
-            watched: [7; 32],
+            watched_hash: [7; 32],
             queued: false,
         };
         record

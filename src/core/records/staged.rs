@@ -14,8 +14,8 @@ impl PartSet {
 
     /// Returns the writes that store one part of a large value before any manifest references it.
     pub fn stage(&self, number: u16, bytes: Vec<u8>) -> Vec<Entry> {
-        let staged = (number == 0).then(|| STAGED.put(&hex(&self.id), self));
-        staged.into_iter().chain([Entry::new(self.key(number), Some(bytes))]).collect()
+        let marker = (number == 0).then(|| STAGED.put(&hex(&self.id), self));
+        marker.into_iter().chain([Entry::new(self.key(number), Some(bytes))]).collect()
     }
 
     /// Returns the write that deletes the staging marker. Must be in the same batch as the manifest.

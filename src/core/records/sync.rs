@@ -18,19 +18,23 @@ use crate::task::{DesiredState, RevisionKey, RunId, SavedHistory, SyncDifference
 #[serde(default)]
 pub struct SyncRecord {
     /// A hash of the condition's data at the last successful run, or 0 if the task watches nothing.
-    watched: u64,
+    #[serde(rename = "watched")]
+    watched_data_hash: u64,
     #[serde(skip_serializing_if = "is_default")]
-    since: Option<Timestamp>,
+    #[serde(rename = "since")]
+    differs_since: Option<Timestamp>,
     /// Whether something other than `watched_data_hash` differs.
     #[serde(skip_serializing_if = "is_default")]
     needs_run: bool,
     /// The rest of the last successful run's desired state, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
-    success: Option<Success>,
+    success: Option<SuccessRecord>,
     #[serde(skip_serializing_if = "is_default")]
-    obstructed: Option<Timestamp>,
+    #[serde(rename = "obstructed")]
+    blocked_since: Option<Timestamp>,
     #[serde(skip_serializing_if = "is_default")]
-    counts_from: Option<Timestamp>,
+    #[serde(rename = "counts_from")]
+    warn_timer_start: Option<Timestamp>,
     /// Whether an operator may have edited the Terraform state since the last successful run.
     #[serde(skip_serializing_if = "is_default")]
     is_state_edited: bool,
@@ -40,16 +44,18 @@ pub struct SyncRecord {
     #[serde(skip_serializing_if = "is_default")]
     warning: Option<Warning>,
     #[serde(skip_serializing_if = "is_default")]
-    forced: Option<(u64, BTreeSet<String>)>,
+    #[serde(rename = "forced")]
+    forced_request: Option<(u64, BTreeSet<String>)>,
     #[serde(skip_serializing_if = "is_default")]
-    inspected: Option<u64>,
+    #[serde(rename = "inspected")]
+    inspected_instances_hash: Option<u64>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Success {
+struct SuccessRecord {
     run: Option<RunId>,
     revision: Option<RevisionKey>,
     #[serde(skip_serializing_if = "is_default")]
@@ -65,52 +71,52 @@ impl SyncRecord {
         let sync = history.sync.clone();
         let desired = history.last_success.desired;
         Self {
-            watched: desired.and_then(|desired| desired.watched_data_hash).unwrap_or_default(),
-            since: sync.differs_since,
+            watched_data_hash: desired.and_then(|desired| desired.watched_data_hash).unwrap_or_default(),
+            differs_since: sync.differs_since,
             needs_run: sync.needs_run(),
-            success: desired.map(|desired| Success {
+            success: desired.map(|desired| SuccessRecord {
                 run: history.last_success.run,
                 revision: desired.revision,
                 chain_instances: desired.chain_instances,
                 later_tick: sync.tick.filter(|tick| Some(*tick) != desired.tick),
             }),
-            obstructed: sync.blocked_since,
-            counts_from: sync.warn_timer_start,
+            blocked_since: sync.blocked_since,
+            warn_timer_start: sync.warn_timer_start,
             is_state_edited: history.attempts.includes_manual_edit,
-            stale: history.attempts.stale.clone(),
+            stale: history.attempts.stale_runs.clone(),
             warning: sync.warning,
-            forced: sync.forced_request,
-            inspected: sync.inspected_instances_hash,
+            forced_request: sync.forced_request,
+            inspected_instances_hash: sync.inspected_instances_hash,
             unknown: sync.unknown,
         }
     }
 
     /// Merges the record into a history whose events are already loaded.
     pub fn add_to(self, history: &mut SavedHistory) {
-        let applied = history.events.iter().find(|event| event.result == RunResult::Success && !event.is_skipped);
-        let run = applied.map(|event| event.id);
+        let last_apply = history.events.iter().find(|event| event.result == RunResult::Success && !event.is_skipped);
+        let run = last_apply.map(|event| event.id);
         let success = self.success.filter(|success| run.is_none() || success.run == run);
         let is_known = success.is_some() || !self.needs_run && !history.events.is_empty();
         let success = success.unwrap_or_default();
         history.last_success.run = run.or(success.run);
         history.last_success.desired = is_known.then_some(DesiredState {
             revision: success.revision,
-            watched_data_hash: Some(self.watched),
+            watched_data_hash: Some(self.watched_data_hash),
             chain_instances: success.chain_instances,
             tick: None,
         });
         let difference = if self.needs_run { SyncDifference::Unknown } else { SyncDifference::Inputs };
         history.attempts.includes_manual_edit = self.is_state_edited;
-        history.attempts.stale = self.stale;
+        history.attempts.stale_runs = self.stale;
         history.sync = SyncState {
-            difference: self.since.and(Some(difference)),
-            differs_since: self.since,
-            tick: self.since.and(success.later_tick),
-            blocked_since: self.obstructed,
-            warn_timer_start: self.counts_from,
+            difference: self.differs_since.and(Some(difference)),
+            differs_since: self.differs_since,
+            tick: self.differs_since.and(success.later_tick),
+            blocked_since: self.blocked_since,
+            warn_timer_start: self.warn_timer_start,
             warning: self.warning,
-            forced_request: self.forced,
-            inspected_instances_hash: self.inspected,
+            forced_request: self.forced_request,
+            inspected_instances_hash: self.inspected_instances_hash,
             unknown: self.unknown,
         };
     }

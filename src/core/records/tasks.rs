@@ -12,8 +12,8 @@ pub use self::decoder::TaskDecoder;
 use super::legacy;
 pub use super::legacy::tasks::{DefinitionMatch, LegacyTask};
 use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, concat_registers};
+use crate::registry::{FilesComparison, Reporters, Task, TaskRecord, TaskRegistry, TaskRevision, TasksByName};
 use crate::revision::Digest;
-use crate::roster::{FilesComparison, Reporters, Task, TaskRecord, TaskRegistry, TaskRevision, TasksByName};
 use crate::task::TaskName;
 
 /// The registers that [`StoredTasks::read`] needs.
@@ -43,39 +43,40 @@ impl StoredTasks {
 
     /// Discards the stored revisions, for an agent that runs directly from its own configuration files.
     pub fn discard_revisions(&mut self) {
-        let matters = |task: &Task| !task.record.deleted || task.record.offers.files_in_effect().definition.is_some();
-        let whole = std::mem::take(&mut self.tasks);
-        let whole = whole.iter().filter(|(_, task)| matters(task));
-        self.legacy_tasks.extend(whole.map(|(name, task)| (name.clone(), LegacyTask::new(&task.record))));
+        let is_relevant =
+            |task: &Task| !task.record.deleted || task.record.pending_changes.files_in_effect().definition.is_some();
+        let full_tasks = std::mem::take(&mut self.tasks);
+        let full_tasks = full_tasks.iter().filter(|(_, task)| is_relevant(task));
+        self.legacy_tasks.extend(full_tasks.map(|(name, task)| (name.clone(), LegacyTask::new(&task.record))));
         self.legacy_tasks.values_mut().for_each(LegacyTask::discard_module);
         self.reporters = Reporters::default();
     }
 
     /// Returns each task's [`TaskRecord::due_since`].
     pub fn due_since(&self) -> impl Iterator<Item = (TaskName, Option<i64>)> {
-        let partial = self.legacy_tasks.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
-        let whole = self.tasks.iter().map(|(name, task)| (name, &task.record));
-        whole.chain(partial).map(|(name, record)| (name.clone(), record.due_since()))
+        let legacy_records = self.legacy_tasks.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
+        let full_tasks = self.tasks.iter().map(|(name, task)| (name, &task.record));
+        full_tasks.chain(legacy_records).map(|(name, record)| (name.clone(), record.due_since()))
     }
 
     /// Returns a copy of the task registry `base` that contains these tasks.
-    pub fn registry(&self, of: &TaskRegistry) -> TaskRegistry {
+    pub fn registry(&self, base: &TaskRegistry) -> TaskRegistry {
         let mut tasks = self.tasks.clone();
         for (name, task) in self.legacy_tasks.iter().filter(|(name, _)| !self.tasks.contains_key(*name)) {
-            tasks.insert_mut(name.clone(), Arc::new(task.reconstruct(name, of.local_config())));
+            tasks.insert_mut(name.clone(), Arc::new(task.reconstruct(name, base.local_config())));
         }
-        of.with_tasks(tasks)
+        base.with_tasks(tasks)
     }
 
     /// Like [`TaskRegistry::compare_files`], for a follower's [`Self::registry`]. Tasks in the legacy format were
     /// reconstructed from the follower's local configuration, so they are compared with their stored hashes instead.
-    pub fn compare_files(&self, registry: &TaskRegistry, me: &str) -> FilesComparison {
-        let mut comparison = registry.compare_files(me);
+    pub fn compare_files(&self, registry: &TaskRegistry, local_id: &str) -> FilesComparison {
+        let mut comparison = registry.compare_files(local_id);
         for (name, task) in &self.legacy_tasks {
             comparison.definitions.remove(name);
             comparison
                 .definitions
-                .extend(task.definition_diff(registry.local_config().spec(name)).map(|how| (name.clone(), how)));
+                .extend(task.definition_diff(registry.local_config().spec(name)).map(|diff| (name.clone(), diff)));
             comparison.report.definitions.extend(task.matching_definition(name, registry.local_config()));
         }
         comparison
@@ -91,31 +92,40 @@ fn revisions<'a>(name: &str, task: &'a Task) -> BTreeMap<String, &'a Arc<TaskRev
     task.revisions.iter().map(|it| (format!("{}/{}", prefix(name, &task.record), it.number), it)).collect_map()
 }
 
-fn layers(task: &Task) -> impl Iterator<Item = &String> {
+fn layer_keys(task: &Task) -> impl Iterator<Item = &String> {
     task.revisions.iter().flat_map(|it| &it.layers).map(|layer| &layer.key)
 }
 
 /// Returns the writes that update the stored task from `old_task` to `task`, and assigns keys to new sets of module
 /// files (layers). `all_tasks` holds the other tasks, which may share this task's layers.
-pub fn write(name: &TaskName, before: &Task, task: &mut Task, all: &TasksByName) -> Vec<Entry> {
+pub fn write(name: &TaskName, old_task: &Task, task: &mut Task, all_tasks: &TasksByName) -> Vec<Entry> {
     let (mut entries, prefix) = (Vec::new(), prefix(name, &task.record));
-    let mut stored: BTreeSet<String> = layers(before).cloned().collect_set();
-    let new = task.revisions.iter_mut().filter(|it| it.layers.iter().any(|layer| layer.unstored.is_some()));
-    for layer in new.flat_map(|revision| &mut Arc::make_mut(revision).layers) {
-        let Some(bytes) = layer.unstored.take().and_then(|content| REVISION_CONTENT.put("", &content).value) else {
+    let mut stored_keys: BTreeSet<String> = layer_keys(old_task).cloned().collect_set();
+    let unstored_revisions =
+        task.revisions.iter_mut().filter(|it| it.layers.iter().any(|layer| layer.pending_content.is_some()));
+    for layer in unstored_revisions.flat_map(|revision| &mut Arc::make_mut(revision).layers) {
+        let Some(bytes) = layer.pending_content.take().and_then(|content| REVISION_CONTENT.put("", &content).value)
+        else {
             continue;
         };
         layer.key = format!("{prefix}/{}", String::from(Digest::halves(*blake3::hash(&bytes).as_bytes()).0));
-        if stored.insert(layer.key.clone()) {
+        if stored_keys.insert(layer.key.clone()) {
             entries.push(Entry::new(REVISION_CONTENT.register.key(&layer.key), Some(bytes)));
         }
     }
-    let others = || all.iter().filter(|(other, _)| *other != name).flat_map(|(_, other)| layers(other));
-    let unused = stored.iter().filter(|key| !layers(task).chain(others()).any(|used| used == *key));
+    let other_layers = || all_tasks.iter().filter(|(other, _)| *other != name).flat_map(|(_, other)| layer_keys(other));
+    let unused = stored_keys.iter().filter(|key| !layer_keys(task).chain(other_layers()).any(|used| used == *key));
     entries.extend(unused.map(|key| REVISION_CONTENT.delete(key)));
-    let (was, is) = (revisions(name, before), revisions(name, task));
-    entries.extend(was.keys().filter(|key| !is.contains_key(*key)).map(|key| TASK_REVISION.delete(key)));
-    entries.extend(is.iter().filter(|(key, it)| was.get(*key) != Some(it)).map(|(key, it)| TASK_REVISION.put(key, it)));
+    let (old_revisions, new_revisions) = (revisions(name, old_task), revisions(name, task));
+    entries.extend(
+        old_revisions.keys().filter(|key| !new_revisions.contains_key(*key)).map(|key| TASK_REVISION.delete(key)),
+    );
+    entries.extend(
+        new_revisions
+            .iter()
+            .filter(|(key, it)| old_revisions.get(*key) != Some(it))
+            .map(|(key, it)| TASK_REVISION.put(key, it)),
+    );
     entries.push(if task.is_empty() { TASK.delete(name) } else { TASK.put(name, &task.record) });
     entries
 }

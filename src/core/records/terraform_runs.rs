@@ -11,9 +11,9 @@ use crate::cluster::{ClusterVersion, Feature};
 use crate::task::report::RunEvent;
 
 /// Maximum number of runs retained per task.
-const RUNS_MAX: usize = 20;
+const MAX_RUNS: usize = 20;
 /// Maximum stored error length, in bytes. The run log has the full error.
-const ERROR_MAX: usize = 512;
+const MAX_ERROR_LEN: usize = 512;
 
 /// A task's recent manual Terraform runs, latest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,14 +22,14 @@ pub struct TerraformRuns(pub(super) Vec<RunEvent>);
 impl TerraformRuns {
     /// Adds a finished run. Returns `false` if it was already recorded.
     pub fn add(&mut self, mut event: RunEvent) -> bool {
-        if self.events().any(|known| known.id == event.id) {
+        if self.events().any(|existing| existing.id == event.id) {
             return false;
         }
         if let Some(error) = &mut event.error {
-            error.truncate(error.floor_char_boundary(ERROR_MAX));
+            error.truncate(error.floor_char_boundary(MAX_ERROR_LEN));
         }
         self.0.insert(0, event);
-        self.0.truncate(RUNS_MAX);
+        self.0.truncate(MAX_RUNS);
         true
     }
 

@@ -27,17 +27,17 @@ impl Digest {
 
     /// Splits a 32-byte hash into two digests.
     pub fn halves(hash: [u8; 32]) -> (Self, Self) {
-        (Self(std::array::from_fn(|at| hash[at])), Self(std::array::from_fn(|at| hash[16 + at])))
+        (Self(std::array::from_fn(|index| hash[index])), Self(std::array::from_fn(|index| hash[16 + index])))
     }
 
     /// Joins two digests into a 32-byte hash.
     pub fn join_halves((first, second): (Self, Self)) -> [u8; 32] {
-        std::array::from_fn(|at| if at < 16 { first.0[at] } else { second.0[at - 16] })
+        std::array::from_fn(|index| if index < 16 { first.0[index] } else { second.0[index - 16] })
     }
 
     /// Truncates the digest to a revision ID.
     pub fn short(self) -> RevisionId {
-        RevisionId(std::array::from_fn(|at| self.0[at]))
+        RevisionId(std::array::from_fn(|index| self.0[index]))
     }
 }
 
@@ -49,13 +49,13 @@ pub struct ParseHashError {
 }
 
 fn parse<const N: usize>(text: &str) -> Result<[u8; N], ParseHashError> {
-    let refuse = || ParseHashError { digits: 2 * N };
+    let invalid = || ParseHashError { digits: 2 * N };
     if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(refuse());
+        return Err(invalid());
     }
     let mut bytes = [0; N];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| refuse())?;
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| invalid())?;
     }
     Ok(bytes)
 }

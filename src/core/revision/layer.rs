@@ -18,7 +18,7 @@ pub struct Layer {
     pub key: String,
     /// The layer's content, held in memory until it is stored.
     #[serde(skip)]
-    pub unstored: Option<Arc<RevisionContent>>,
+    pub pending_content: Option<Arc<RevisionContent>>,
     /// Whether the layer contains only a draft's local packages.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_local: bool,
@@ -32,18 +32,18 @@ impl Layer {
     pub fn new(content: RevisionContent) -> Self {
         let RevisionContent { manifest, lock, packages, .. } = content;
         Self {
-            unstored: Some(Arc::new(RevisionContent { manifest, lock, packages, ..RevisionContent::default() })),
+            pending_content: Some(Arc::new(RevisionContent { manifest, lock, packages, ..RevisionContent::default() })),
             ..Self::default()
         }
     }
 
     /// Merges layers into the content of a task's module. Later layers override earlier ones.
-    pub fn stack<'a>(
+    pub fn merge<'a>(
         layers: impl Iterator<Item = (&'a Self, RevisionContent)>,
         task: &str,
         module: &ModuleSnapshot,
     ) -> RevisionContent {
-        let mut all = RevisionContent::default();
+        let mut merged = RevisionContent::default();
         for (layer, mut content) in layers {
             if let Some(previous_name) = &layer.moved_from {
                 let renamed =
@@ -51,13 +51,13 @@ impl Layer {
                 content.packages = renamed.filter(|(key, _)| module.is_fetched(key, task)).collect_map();
                 content.manifest = content.manifest.and_then(|manifest| rename_modules(&manifest, previous_name, task));
             }
-            all.packages.extend(content.packages);
-            all.lock = content.lock.or(all.lock);
+            merged.packages.extend(content.packages);
+            merged.lock = content.lock.or(merged.lock);
             // A revision that has its own lock file does not reuse the manifest in the task directory.
-            all.manifest = content.manifest.or(all.manifest).or(all.lock.as_ref().map(|_| Vec::new()));
+            merged.manifest = content.manifest.or(merged.manifest).or(merged.lock.as_ref().map(|_| Vec::new()));
         }
-        all.packages.retain(|key, _| module.packages.get(key).is_some_and(|package| package.is_stored));
-        all
+        merged.packages.retain(|key, _| module.packages.get(key).is_some_and(|package| package.is_stored));
+        merged
     }
 }
 

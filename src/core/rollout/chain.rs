@@ -29,7 +29,7 @@ pub enum ChainError {
 #[error(
     "task '{later}' gets a new instance as soon as '{earlier}' has it, even if '{between}' has not run or has failed"
 )]
-pub struct Gap<'a> {
+pub struct OrderingGap<'a> {
     /// The task that gets the instance first.
     pub earlier: &'a TaskName,
     /// The task that the instance bypasses.
@@ -38,7 +38,7 @@ pub struct Gap<'a> {
     pub later: &'a TaskName,
 }
 
-impl Gap<'_> {
+impl OrderingGap<'_> {
     /// Returns a hint on how to close the gap.
     pub fn advice(&self) -> String {
         let Self { earlier, between, .. } = self;
@@ -61,23 +61,23 @@ impl<'a> Chains<'a> {
         if let Some(unknown) = task.depends_on().find(|name| !self.0.contains_key(name.as_str())) {
             return Err(ChainError::Unknown(task.name.clone(), unknown.clone()));
         }
-        self.check_known(task)
+        self.check_allowing_missing(task)
     }
 
     /// Validates a task's dependencies, but allows references to tasks that are defined elsewhere.
-    pub fn check_known(&self, task: &'a TaskSpec) -> Result<(), ChainError> {
+    pub fn check_allowing_missing(&self, task: &'a TaskSpec) -> Result<(), ChainError> {
         let is_command = |name: &&TaskName| self.0.get(name.as_str()).is_some_and(|it| it.module().is_none());
         if let Some(command) = task.output_dependencies().find(is_command) {
             return Err(ChainError::NoModule(task.name.clone(), command.clone()));
         }
         let predecessors = self.reachable_from(task, TaskSpec::depends_on);
         let Some(last) = predecessors.get(&task.name) else { return Ok(()) };
-        let back =
+        let reverse_path =
             std::iter::successors(
                 Some(last),
                 |name| if ***name == task.name { None } else { predecessors.get(**name) },
             );
-        let mut cycle: Vec<TaskName> = [&task.name].into_iter().chain(back.copied()).cloned().collect();
+        let mut cycle: Vec<TaskName> = [&task.name].into_iter().chain(reverse_path.copied()).cloned().collect();
         cycle.reverse();
         Err(ChainError::Cycle(cycle))
     }
@@ -106,16 +106,16 @@ impl<'a> Chains<'a> {
     }
 
     /// Returns the gaps in which `task` is the later task.
-    pub fn gaps(&self, task: &'a TaskSpec) -> Vec<Gap<'a>> {
+    pub fn gaps(&self, task: &'a TaskSpec) -> Vec<OrderingGap<'a>> {
         if !has_instances(task) {
             return Vec::new();
         }
-        let named = task.run.rollout.after.iter().filter_map(|name| self.0.get(name.as_str()).copied());
+        let dependencies = task.run.rollout.after.iter().filter_map(|name| self.0.get(name.as_str()).copied());
         let gap = |between: &'a TaskSpec| {
             let earlier = self.upstream_tasks(between).filter(|it| has_instances(it)).max_by_key(|it| self.rank(it))?;
-            Some(Gap { earlier: &earlier.name, between: &between.name, later: &task.name })
+            Some(OrderingGap { earlier: &earlier.name, between: &between.name, later: &task.name })
         };
-        named.filter(|it| !has_instances(it)).filter_map(gap).collect()
+        dependencies.filter(|it| !has_instances(it)).filter_map(gap).collect()
     }
 
     /// Returns a topological rank: a task ranks higher than each of its dependencies.
@@ -126,12 +126,13 @@ impl<'a> Chains<'a> {
     /// Returns a task with its transitive dependencies and dependents, in dependency order. Empty if the task is not in
     /// a chain.
     pub fn chain_of(&self, task: &'a TaskSpec) -> Vec<&'a TaskSpec> {
-        let before: BTreeSet<&TaskName> = self.reachable_from(task, TaskSpec::depends_on).into_keys().collect_set();
-        let is_behind = |other| self.reachable_from(other, TaskSpec::depends_on).contains_key(&task.name);
-        let mut all: Vec<&TaskSpec> = self.0.values().copied().collect();
-        all.retain(|other| other.name == task.name || before.contains(&other.name) || is_behind(other));
-        all.order_by_key(|task| self.rank(task));
-        if all.len() > 1 { all } else { Vec::new() }
+        let dependencies: BTreeSet<&TaskName> =
+            self.reachable_from(task, TaskSpec::depends_on).into_keys().collect_set();
+        let is_dependent = |other| self.reachable_from(other, TaskSpec::depends_on).contains_key(&task.name);
+        let mut chain: Vec<&TaskSpec> = self.0.values().copied().collect();
+        chain.retain(|other| other.name == task.name || dependencies.contains(&other.name) || is_dependent(other));
+        chain.order_by_key(|task| self.rank(task));
+        if chain.len() > 1 { chain } else { Vec::new() }
     }
 
     fn dependents(&self, task: &TaskName) -> impl Iterator<Item = &'a TaskSpec> {
@@ -141,14 +142,14 @@ impl<'a> Chains<'a> {
     /// Returns the tasks reachable from `start` through `edges`, each with its predecessor on the shortest path.
     fn reachable_from<Names: Iterator<Item = &'a TaskName>>(
         &self,
-        from: &'a TaskSpec,
-        links: impl Fn(&'a TaskSpec) -> Names,
+        start: &'a TaskSpec,
+        edges: impl Fn(&'a TaskSpec) -> Names,
     ) -> BTreeMap<&'a TaskName, &'a TaskName> {
-        let (mut predecessors, mut open) = (BTreeMap::new(), VecDeque::from([from]));
-        while let Some(task) = open.pop_front() {
-            for name in links(task) {
+        let (mut predecessors, mut queue) = (BTreeMap::new(), VecDeque::from([start]));
+        while let Some(task) = queue.pop_front() {
+            for name in edges(task) {
                 predecessors.entry(name).or_insert_with(|| {
-                    open.extend(self.0.get(name.as_str()));
+                    queue.extend(self.0.get(name.as_str()));
                     &task.name
                 });
             }

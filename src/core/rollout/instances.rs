@@ -20,7 +20,7 @@ use crate::parts;
 /// The average number of instances in a chunk.
 const CHUNK_LENGTH: u64 = 128;
 /// Lists shorter than this are compressed only on demand, because most are stored uncompressed.
-const CHUNKED_MIN: usize = 16;
+const MIN_CHUNKED_LEN: usize = 16;
 
 /// The hash of the service, key, address and port of an instance.
 pub(super) type InstanceId = u64;
@@ -34,28 +34,29 @@ pub(super) type Chunk = Arc<str>;
 pub(super) struct Instances {
     pub(super) list: Arc<Vec<Instance>>,
     ids: Arc<[InstanceId]>,
-    pub(super) set: IdSet,
+    pub(super) id_set: IdSet,
     chunks: Vec<Chunk>,
 }
 
 impl Instances {
     /// Hashes and compresses a list, reusing unchanged chunks from `previous`.
-    pub(super) fn new(list: Arc<Vec<Instance>>, similar: Option<&Self>) -> Self {
+    pub(super) fn new(list: Arc<Vec<Instance>>, previous: Option<&Self>) -> Self {
         let mut buffer = String::new();
         let ids: Arc<[InstanceId]> = list.iter().map(|instance| id(instance, &mut buffer)).collect();
-        let set = Arc::new(ids.iter().copied().collect_set());
-        let new = Self { list, ids, set, chunks: Vec::new() };
-        if new.list.len() < CHUNKED_MIN {
-            return new;
+        let id_set = Arc::new(ids.iter().copied().collect_set());
+        let instances = Self { list, ids, id_set, chunks: Vec::new() };
+        if instances.list.len() < MIN_CHUNKED_LEN {
+            return instances;
         }
-        let known = similar.into_iter().flat_map(|it| it.pieces().zip(&it.chunks));
-        let known = known.map(|((first, piece), chunk)| (first, (piece, chunk))).collect_map();
-        let chunk = |(first, piece): (InstanceId, &[Instance])| match known.get(&first) {
-            Some((before, chunk)) if *before == piece => Arc::clone(chunk),
-            _ => compress(piece),
+        let reusable_chunks = previous.into_iter().flat_map(|it| it.chunk_slices().zip(&it.chunks));
+        let reusable_chunks =
+            reusable_chunks.map(|((first_id, slice), chunk)| (first_id, (slice, chunk))).collect_map();
+        let chunk = |(first_id, slice): (InstanceId, &[Instance])| match reusable_chunks.get(&first_id) {
+            Some((old_slice, chunk)) if *old_slice == slice => Arc::clone(chunk),
+            _ => compress(slice),
         };
-        let chunks = new.pieces().map(chunk).collect();
-        Self { chunks, ..new }
+        let chunks = instances.chunk_slices().map(chunk).collect();
+        Self { chunks, ..instances }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (InstanceId, &Instance)> {
@@ -64,7 +65,7 @@ impl Instances {
 
     /// Whether the list contains exactly these instances, in this order.
     pub(super) fn equals(&self, instances: &[&Instance]) -> bool {
-        let is_same = |(own, other): (&Instance, &&Instance)| std::ptr::eq(own, *other) || own == *other;
+        let is_same = |(a, b): (&Instance, &&Instance)| std::ptr::eq(a, *b) || a == *b;
         self.list.len() == instances.len() && self.list.iter().zip(instances).all(is_same)
     }
 
@@ -84,7 +85,7 @@ impl Instances {
     }
 
     /// Returns the instances in each chunk, with the ID of the chunk's first instance.
-    fn pieces(&self) -> impl Iterator<Item = (InstanceId, &[Instance])> {
+    fn chunk_slices(&self) -> impl Iterator<Item = (InstanceId, &[Instance])> {
         let mut end = 0;
         self.ids.split_inclusive(|id| id % CHUNK_LENGTH == 0).map(move |ids| {
             end += ids.len();
@@ -106,8 +107,8 @@ impl<'de> Deserialize<'de> for Instances {
 }
 
 /// Returns the IDs in `ids` that are not in `excluded`.
-pub(super) fn difference(all: &IdSet, others: &IdSet) -> BTreeSet<InstanceId> {
-    if Arc::ptr_eq(all, others) { BTreeSet::new() } else { all.difference(others).copied().collect_set() }
+pub(super) fn difference(ids: &IdSet, excluded: &IdSet) -> BTreeSet<InstanceId> {
+    if Arc::ptr_eq(ids, excluded) { BTreeSet::new() } else { ids.difference(excluded).copied().collect_set() }
 }
 
 /// Hashes an instance. The ID is persisted, so it must be stable across releases.

@@ -15,7 +15,7 @@
 
 mod choice;
 mod fallback;
-mod place;
+mod position;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub use self::choice::HeldBack;
 use self::choice::{Chooser, ChosenInstances};
 use self::fallback::Fallbacks;
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
-use self::place::{ChainPosition, chain_positions, needs_position};
+use self::position::{ChainPosition, chain_positions, needs_position};
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances};
 use super::progress::{self, ChainAttempt, ChainProgress, Effect, InstancesByQuery, ListedInstance, Provenance};
@@ -42,11 +42,11 @@ type ResultsByQuery = BTreeMap<Query, QueryResult>;
 
 /// The leader's view of pools, chained tasks, and tasks that export outputs.
 #[derive(Debug, Default)]
-pub struct Order {
+pub struct RolloutOrder {
     rules: Rules,
     epoch: Epoch,
     /// Whether the chain positions reflect the current task definitions.
-    is_defined: bool,
+    has_current_positions: bool,
     are_fallbacks_disabled: bool,
     nodes: BTreeMap<TaskName, ChainNode>,
     /// The instances in the latest response to each query of the tracked tasks.
@@ -82,9 +82,9 @@ struct ChainNode {
 /// When an attempt got its inputs, and how current they were.
 #[derive(Debug, Clone, Copy)]
 struct InputTimes {
-    at: Duration,
+    chosen_at: Duration,
     /// The time of the oldest source change that was held back.
-    lags_since: Option<Duration>,
+    held_back_since: Option<Duration>,
 }
 
 /// What changed when a task's inputs were recomputed.
@@ -104,13 +104,13 @@ pub struct ChangedInputs {
     pub is_due: bool,
 }
 
-impl Order {
+impl RolloutOrder {
     /// Loads the stored progress for the leader of `epoch`. Records older than `restore_epoch` come from a snapshot.
-    pub fn new(stored: BTreeMap<TaskName, ChainProgress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
+    pub fn new(stored: BTreeMap<TaskName, ChainProgress>, epoch: Epoch, restore_epoch: Epoch, rules: Rules) -> Self {
         let node = |(task, progress): (TaskName, ChainProgress)| {
-            let announced = progress.started_after().clone();
-            let is_restored = progress.epoch < restored.0;
-            let mut node = ChainNode { progress, notified_successes: announced, ..ChainNode::default() };
+            let notified_successes = progress.preceding_successes().clone();
+            let is_restored = progress.epoch < restore_epoch.0;
+            let mut node = ChainNode { progress, notified_successes, ..ChainNode::default() };
             node.update(if is_restored { ChainProgress::mark_restored } else { |_: &mut ChainProgress| () });
             (task, node)
         };
@@ -124,23 +124,23 @@ impl Order {
 
     /// Invalidates the chain positions after a task was added, changed or removed.
     pub fn invalidate(&mut self) {
-        self.is_defined = false;
+        self.has_current_positions = false;
     }
 
     /// Like [`Self::invalidate`] for an added or changed task, but does nothing if there are no chains and the task
     /// creates none.
     pub fn record_definition(&mut self, task: &TaskSpec) {
-        self.is_defined &= self.nodes.is_empty() && !needs_position(task);
+        self.has_current_positions &= self.nodes.is_empty() && !needs_position(task);
     }
 
-    /// Whether [`Self::define`] has been called since the last invalidation.
-    pub fn is_defined(&self) -> bool {
-        self.is_defined
+    /// Whether [`Self::compute_positions`] has been called since the last invalidation.
+    pub fn has_current_positions(&self) -> bool {
+        self.has_current_positions
     }
 
     /// Recomputes the chain positions from the complete list of tasks.
-    pub fn define(&mut self, tasks: &[&TaskSpec]) {
-        self.is_defined = true;
+    pub fn compute_positions(&mut self, tasks: &[&TaskSpec]) {
+        self.has_current_positions = true;
         // The removal of a site can be rolled back until it is applied.
         let is_pool = |task: &TaskSpec| {
             task.is_pool() || self.last_applied(&task.name).map(|(query, _)| query.site()).collect_set().len() > 1
@@ -154,13 +154,13 @@ impl Order {
         }
         while let Some((task, position)) = positions.pop_first() {
             let is_new = !self.nodes.contains_key(&task);
-            let served = self.successes(&position.after);
+            let upstream_successes = self.successes(&position.after);
             let node = self.nodes.entry(task.clone()).or_default();
             node.position = position;
             if is_new {
                 // Runs that succeeded before the task was added do not trigger it.
-                node.notified_successes.clone_from(&served);
-                self.update(&task, |progress| progress.served = served);
+                node.notified_successes.clone_from(&upstream_successes);
+                self.update(&task, |progress| progress.handled_successes = upstream_successes);
             }
             self.outdated.insert(task);
         }
@@ -168,8 +168,8 @@ impl Order {
 
     /// Records that one of the task's queries has a new response, started failing, or recovered.
     pub fn record_result(&mut self, task: &TaskName) {
-        let Some(ChainNode { position: place, .. }) = self.nodes.get(task) else { return };
-        self.outdated.extend(place.later.iter().chain(&place.earlier).chain([task]).cloned());
+        let Some(ChainNode { position, .. }) = self.nodes.get(task) else { return };
+        self.outdated.extend(position.downstream.iter().chain(&position.upstream).chain([task]).cloned());
     }
 
     /// Schedules the fallbacks of all pools for reevaluation, because the set of failing queries changed.
@@ -178,18 +178,21 @@ impl Order {
     }
 
     /// Records that an attempt started with the chosen instances. A destroy attempt has no instances.
-    pub fn begin(&mut self, task: &TaskName, run: RunId, destroys: bool) {
+    pub fn begin_attempt(&mut self, task: &TaskName, run: RunId, is_destroy: bool) {
         let Some(node) = self.nodes.get_mut(task) else { return };
-        node.running_attempt =
-            Some(InputTimes { at: self.now, lags_since: node.choice.as_ref().and_then(ChosenInstances::lags_since) });
+        node.running_attempt = Some(InputTimes {
+            chosen_at: self.now,
+            held_back_since: node.choice.as_ref().and_then(ChosenInstances::held_back_since),
+        });
         let node = &self.nodes[task];
         let instances = match &node.choice {
-            Some(choice) if !destroys => choice.listed.clone(),
+            Some(choice) if !is_destroy => choice.by_query.clone(),
             _ => Vec::new(),
         };
-        let serves = self.successes(&node.position.after);
-        let attempt = ChainAttempt { run, instances, serves, outputs: None, unknown: UnknownFields::default() };
-        self.update(task, |progress| progress.begin(attempt));
+        let upstream_successes = self.successes(&node.position.after);
+        let attempt =
+            ChainAttempt { run, instances, upstream_successes, outputs: None, unknown: UnknownFields::default() };
+        self.update(task, |progress| progress.begin_attempt(attempt));
     }
 
     /// Records the outputs that an attempt read.
@@ -202,12 +205,12 @@ impl Order {
     }
 
     /// Records that an attempt finished. A previous leader may have started it.
-    pub fn end(&mut self, task: &TaskName, run: RunId, effect: Effect) {
+    pub fn end_attempt(&mut self, task: &TaskName, run: RunId, effect: Effect) {
         if self.nodes.get(task).and_then(|node| node.progress.attempt.as_ref()).is_some_and(|it| it.run == run) {
-            let before = self.outputs(task).cloned();
-            self.update(task, |progress| progress.end(effect));
+            let old_outputs = self.outputs(task).cloned();
+            self.update(task, |progress| progress.end_attempt(effect));
             self.nodes.entry(task.clone()).and_modify(|node| node.record_end(effect));
-            if self.outputs(task) != before.as_ref() {
+            if self.outputs(task) != old_outputs.as_ref() {
                 for dependent in self.nodes[task].position.dependents.clone() {
                     self.nodes.entry(dependent).and_modify(|node| node.outputs_changed = true);
                 }
@@ -217,47 +220,50 @@ impl Order {
 
     /// Recomputes the inputs that may have changed. For a task that succeeded before it joined its chain,
     /// `applied_filter` returns a predicate for the instances that it may have applied.
-    pub(crate) fn choose<Had: Fn(&Instance) -> bool>(
+    pub(crate) fn choose<Filter: Fn(&Instance) -> bool>(
         &mut self,
-        answers: &ResultsByQuery,
+        results: &ResultsByQuery,
         is_failing: &dyn Fn(&Query) -> bool,
-        had: impl Fn(&TaskName) -> Option<Had>,
+        applied_filter: impl Fn(&TaskName) -> Option<Filter>,
         now: Duration,
     ) -> Vec<ChangedInputs> {
         let is_due = |node: &ChainNode| node.poll_timeout().is_some_and(|at| at <= now);
         self.outdated.extend(self.nodes.iter().filter(|(_, node)| is_due(node)).map(|(task, _)| task.clone()));
         self.now = now;
         if !self.outdated.is_empty() {
-            self.refresh_source_instances(answers);
+            self.refresh_source_instances(results);
         }
-        let with_other_fallbacks = self.update_fallbacks(is_failing);
+        let changed_pools = self.update_fallbacks(is_failing);
         for task in self.outdated.clone() {
-            let new = self.nodes.get(&task).filter(|node| node.progress.basis == Provenance::New);
-            if let Some((present, had)) = new.and_then(|it| it.listed_instances(&self.source_instances).zip(had(&task)))
+            let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
+            if let Some((current_instances, may_have_applied)) =
+                new_node.and_then(|it| it.listed_instances(&self.source_instances).zip(applied_filter(&task)))
             {
-                let possible = progress::collect(progress::entries(&present).filter(|it| had(it.instance)));
-                self.update(&task, |progress| progress.join(possible));
+                let possibly_applied = progress::group_by_query(
+                    progress::entries(&current_instances).filter(|it| may_have_applied(it.instance)),
+                );
+                self.update(&task, |progress| progress.join_chain(possibly_applied));
             }
         }
         let mut changes = Vec::new();
         while let Some(task) = self.outdated.pop_first() {
             let chooser = Chooser {
                 nodes: &self.nodes,
-                results: answers,
+                results,
                 source_instances: &self.source_instances,
                 is_failing,
                 rules: self.rules,
                 now,
             };
-            let found = self.nodes.get(&task).map(|node| (chooser.choose(node), self.successes(&node.position.after)));
-            let has_other_fallbacks = with_other_fallbacks.contains(&task);
-            let mut changed =
-                ChangedInputs { task, fallbacks_changed: has_other_fallbacks, ..ChangedInputs::default() };
-            if let Some((node, (choice, successes))) = self.nodes.get_mut(&changed.task).zip(found) {
-                if let Some((choice, before)) = choice.as_ref().zip(node.choice.as_ref()) {
-                    (changed.queries, changed.instances_changed) = choice.differences(before);
+            let evaluation =
+                self.nodes.get(&task).map(|node| (chooser.choose(node), self.successes(&node.position.after)));
+            let fallbacks_changed = changed_pools.contains(&task);
+            let mut changed = ChangedInputs { task, fallbacks_changed, ..ChangedInputs::default() };
+            if let Some((node, (choice, successes))) = self.nodes.get_mut(&changed.task).zip(evaluation) {
+                if let Some((choice, previous)) = choice.as_ref().zip(node.choice.as_ref()) {
+                    (changed.queries, changed.instances_changed) = choice.differences(previous);
                 }
-                changed.instances_changed &= !node.position.earlier.is_empty() || !node.position.later.is_empty();
+                changed.instances_changed &= !node.position.upstream.is_empty() || !node.position.downstream.is_empty();
                 changed.outputs_changed = std::mem::take(&mut node.outputs_changed);
                 changed.is_due = has_new_success(&successes, &node.notified_successes);
                 node.choice = choice;
@@ -297,19 +303,19 @@ impl Order {
 
     /// Returns the time of the oldest change that was held back from a task's last successful run, or zero if unknown.
     pub fn held_back_since(&self, task: &str) -> Option<Duration> {
-        self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |taken| taken.lags_since)
+        self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |times| times.held_back_since)
     }
 
     /// Returns the instances that a task may have applied, each with whether it is guaranteed to be applied with that
     /// status. Returns `None` if no successful run is known.
-    pub fn applied(&self, task: &str, is_wanted: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
-        let node = self.nodes.get(task).filter(|node| node.progress.basis == Provenance::Success)?;
-        let wanted: Vec<_> = node.progress.possibly_applied().filter(|it| is_wanted(it.instance)).collect();
+    pub fn applied(&self, task: &str, filter: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
+        let node = self.nodes.get(task).filter(|node| node.progress.provenance == Provenance::Success)?;
+        let matching: Vec<_> = node.progress.possibly_applied().filter(|it| filter(it.instance)).collect();
         let is_certain = |entry: &ListedInstance<'_>| {
-            let mut forms = wanted.iter().filter(|it| it.id == entry.id);
-            node.certainly_applied.contains(&entry.id) && forms.all(|it| it.instance.status == entry.instance.status)
+            let mut versions = matching.iter().filter(|it| it.id == entry.id);
+            node.certainly_applied.contains(&entry.id) && versions.all(|it| it.instance.status == entry.instance.status)
         };
-        Some(wanted.iter().map(|it| (it.instance, is_certain(it))).collect())
+        Some(matching.iter().map(|it| (it.instance, is_certain(it))).collect())
     }
 
     /// Returns all instances that a chained task may have applied, including duplicates.
@@ -331,11 +337,11 @@ impl Order {
     /// Returns the tasks that may run before a task triggered at `triggered_at`: those whose outputs it consumes, and
     /// their ancestors. Each gets one attempt, so continuous changes cannot starve the task. None of them may delay a
     /// removal.
-    pub fn upstream_tasks_to_wait_for(&self, task: &str, triggered: Duration) -> impl Iterator<Item = &TaskName> {
-        let node = self.nodes.get(task).filter(|node| !node.choice.as_ref().is_some_and(ChosenInstances::removes));
-        let has_tried = move |node: &ChainNode| node.last_attempt.is_some_and(|taken| taken.at >= triggered);
-        let suppliers = node.into_iter().flat_map(|node| &node.position.output_providers);
-        suppliers.filter(move |name| !self.nodes.get(*name).is_none_or(has_tried))
+    pub fn upstream_tasks_to_wait_for(&self, task: &str, triggered_at: Duration) -> impl Iterator<Item = &TaskName> {
+        let node = self.nodes.get(task).filter(|node| !node.choice.as_ref().is_some_and(ChosenInstances::has_removals));
+        let has_tried = move |node: &ChainNode| node.last_attempt.is_some_and(|times| times.chosen_at >= triggered_at);
+        let providers = node.into_iter().flat_map(|node| &node.position.output_providers);
+        providers.filter(move |name| !self.nodes.get(*name).is_none_or(has_tried))
     }
 
     /// Whether `after` orders `task` after `earlier`, directly or transitively.
@@ -347,60 +353,63 @@ impl Order {
     pub fn share_pending_trigger(&self, task: &str, other: &str) -> bool {
         let Some((node, other)) = self.nodes.get(task).zip(self.nodes.get(other)) else { return false };
         let shared = &node.position.after & &other.position.ancestors;
-        has_new_success(&self.successes(&shared), &node.progress.served)
-            && has_new_success(&self.successes(&other.position.after), &other.progress.served)
+        has_new_success(&self.successes(&shared), &node.progress.handled_successes)
+            && has_new_success(&self.successes(&other.position.after), &other.progress.handled_successes)
     }
 
     /// Returns the earlier task that blocks a task's first apply. The task's applied instances are unknown, so any
     /// choice could remove some that are in use.
-    pub fn waits_for(&self, task: &str) -> Option<&TaskName> {
-        let node = self.nodes.get(task).filter(|node| node.is_unknown())?;
-        let is_awaited = |name: &&TaskName| match self.nodes.get(*name).map(|earlier| earlier.progress.basis) {
+    pub fn blocking_upstream_task(&self, task: &str) -> Option<&TaskName> {
+        let node = self.nodes.get(task).filter(|node| node.has_unknown_instances())?;
+        let is_blocking = |name: &&TaskName| match self.nodes.get(*name).map(|earlier| earlier.progress.provenance) {
             Some(Provenance::Success) => false,
-            Some(Provenance::Joined | Provenance::Restored) => node.position.earlier.contains(*name),
+            Some(Provenance::Joined | Provenance::Restored) => node.position.upstream.contains(*name),
             Some(Provenance::New) | None => true,
         };
-        node.position.after.union(&node.position.earlier).find(is_awaited)
+        node.position.after.union(&node.position.upstream).find(is_blocking)
     }
 
     /// Returns the earlier task whose query responses a first apply needs in order to determine which instances both
     /// tasks watch.
     pub fn upstream_awaiting_response(&self, task: &str) -> Option<&TaskName> {
-        self.nodes.get(task).filter(|node| node.is_unknown())?.choice.as_ref()?.undecided.as_ref()
+        self.nodes.get(task).filter(|node| node.has_unknown_instances())?.choice.as_ref()?.undecided_upstream.as_ref()
     }
 
     /// Whether an earlier task has succeeded since this task's latest attempt started.
     pub fn has_pending_trigger(&self, task: &str) -> bool {
-        self.nodes
-            .get(task)
-            .is_some_and(|node| has_new_success(&self.successes(&node.position.after), node.progress.started_after()))
+        self.nodes.get(task).is_some_and(|node| {
+            has_new_success(&self.successes(&node.position.after), node.progress.preceding_successes())
+        })
     }
 
     /// Whether the task must run even if its inputs are unchanged since its last successful run.
     pub fn must_run(&self, task: &str) -> bool {
         self.nodes.get(task).is_some_and(|node| {
-            node.is_missing_outputs() || has_new_success(&self.successes(&node.position.after), &node.progress.served)
+            node.is_missing_outputs()
+                || has_new_success(&self.successes(&node.position.after), &node.progress.handled_successes)
         })
     }
 
     /// Returns the tasks whose outputs or instances are unknown but needed by their dependents.
     pub fn tasks_needed_by_dependents(&self) -> BTreeSet<TaskName> {
         let lacks_instances =
-            |node: &ChainNode| !node.position.later.is_empty() && node.progress.basis != Provenance::Success;
+            |node: &ChainNode| !node.position.downstream.is_empty() && node.progress.provenance != Provenance::Success;
         let missing = self.nodes.iter().filter(|(_, node)| node.is_missing_outputs() || lacks_instances(node));
         missing.filter(|(_, node)| !node.position.dependents.is_empty()).map(|(task, _)| task.clone()).collect_set()
     }
 
     /// Returns a hash of the instances chosen for a task, if other tasks in its chain also have instances.
     pub fn shared_instances_digest(&self, task: &str) -> Option<u64> {
-        let node =
-            self.nodes.get(task).filter(|node| !node.position.earlier.is_empty() || !node.position.later.is_empty())?;
-        Some(node.choice.as_ref()?.instances.iter().copied().fold(0, u64::wrapping_add))
+        let node = self
+            .nodes
+            .get(task)
+            .filter(|node| !node.position.upstream.is_empty() || !node.position.downstream.is_empty())?;
+        Some(node.choice.as_ref()?.instance_ids.iter().copied().fold(0, u64::wrapping_add))
     }
 
     /// Whether the runs of this task export the outputs of its module.
-    pub fn exports(&self, task: &str) -> bool {
-        self.nodes.get(task).is_some_and(|node| node.position.exports)
+    pub fn exports_outputs(&self, task: &str) -> bool {
+        self.nodes.get(task).is_some_and(|node| node.position.exports_outputs)
     }
 
     /// Returns the outputs of a task's last successful run.
@@ -413,14 +422,14 @@ impl Order {
         let is_enabled = !self.are_fallbacks_disabled && self.rules.is_enabled(Rule::StaleSourceKeepsInstances);
         let mut changed = BTreeSet::new();
         for task in &self.outdated {
-            let Some(ChainNode { position: place, progress, fallbacks, .. }) = self.nodes.get_mut(task) else {
+            let Some(ChainNode { position, progress, fallbacks, .. }) = self.nodes.get_mut(task) else {
                 continue;
             };
-            let applied = progress.last_applied().filter(|_| is_enabled && place.is_pool);
+            let applied = progress.last_applied().filter(|_| is_enabled && position.is_pool);
             // The plan of a rollback may need a failing query that the current revision no longer has.
-            let is_needed = |query: &Query| place.queries.contains(query) || is_failing(query);
-            let is_unanswered = |query: &Query| !self.source_instances.contains_key(query) && is_needed(query);
-            if fallbacks.update(applied, &is_unanswered, is_failing, self.now) {
+            let is_needed = |query: &Query| position.queries.contains(query) || is_failing(query);
+            let has_no_response = |query: &Query| !self.source_instances.contains_key(query) && is_needed(query);
+            if fallbacks.update(applied, &has_no_response, is_failing, self.now) {
                 changed.insert(task.clone());
             }
         }
@@ -437,9 +446,9 @@ impl Order {
                 self.source_instances.remove(query);
                 continue;
             };
-            let before = self.source_instances.get(query);
-            if before.is_none_or(|before| !Arc::ptr_eq(&before.list, list)) {
-                self.source_instances.insert(query.clone(), Instances::new(Arc::clone(list), before));
+            let cached = self.source_instances.get(query);
+            if cached.is_none_or(|old| !Arc::ptr_eq(&old.list, list)) {
+                self.source_instances.insert(query.clone(), Instances::new(Arc::clone(list), cached));
             }
         }
     }
@@ -453,8 +462,8 @@ impl Order {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.progress.epoch = self.epoch.0;
         node.update(change);
-        if self.is_defined && !node.position.is_pool {
-            node.progress.forget_last_applied();
+        if self.has_current_positions && !node.position.is_pool {
+            node.progress.clear_last_applied();
         }
         self.outdated.extend(node.position.dependents.iter().cloned());
         self.unsaved.insert(task.clone());
@@ -469,20 +478,24 @@ impl ChainNode {
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
-        self.choice.as_ref().and_then(|it| it.expires).into_iter().chain(self.fallbacks.poll_timeout()).min()
+        self.choice.as_ref().and_then(|it| it.expires_at).into_iter().chain(self.fallbacks.poll_timeout()).min()
     }
 
     /// Returns the instances in the response to one of the task's queries, or in its fallback.
-    fn instances<'a>(&'a self, query: &Query, present: &'a BTreeMap<Query, Instances>) -> Option<&'a Instances> {
-        present.get(query).or_else(|| Some(&self.fallbacks.get(query)?.instances))
+    fn instances<'a>(
+        &'a self,
+        query: &Query,
+        source_instances: &'a BTreeMap<Query, Instances>,
+    ) -> Option<&'a Instances> {
+        source_instances.get(query).or_else(|| Some(&self.fallbacks.get(query)?.instances))
     }
 
     /// Returns the instances that the task's queries list, or `None` if a response is missing.
-    fn listed_instances(&self, present: &BTreeMap<Query, Instances>) -> Option<InstancesByQuery> {
+    fn listed_instances(&self, source_instances: &BTreeMap<Query, Instances>) -> Option<InstancesByQuery> {
         self.position
             .queries
             .iter()
-            .map(|query| Some((query.clone(), self.instances(query, present)?.clone())))
+            .map(|query| Some((query.clone(), self.instances(query, source_instances)?.clone())))
             .collect()
     }
 
@@ -491,8 +504,8 @@ impl ChainNode {
     fn assign_to_query<'a>(&'a self, entry: ListedInstance<'a>) -> Option<ListedInstance<'a>> {
         let queries = &self.position.queries;
         let successors = queries.iter().filter(|query| query.may_list(&entry.instance.name));
-        let same = queries.iter().find(|query| *query == entry.query);
-        let query = same.or_else(|| successors.min_by_key(|query| self.fallbacks.get(query).is_some()))?;
+        let same_query = queries.iter().find(|query| *query == entry.query);
+        let query = same_query.or_else(|| successors.min_by_key(|query| self.fallbacks.get(query).is_some()))?;
         Some(ListedInstance { query, ..entry })
     }
 
@@ -504,19 +517,19 @@ impl ChainNode {
     }
 
     fn may_have(&self, id: InstanceId) -> bool {
-        self.possibly_applied.contains(&id) || self.progress.basis == Provenance::Restored
+        self.possibly_applied.contains(&id) || self.progress.provenance == Provenance::Restored
     }
 
     /// Whether the task's applied instances are unknown, because it is new or was restored from a snapshot.
-    fn is_unknown(&self) -> bool {
-        matches!(self.progress.basis, Provenance::New | Provenance::Restored)
+    fn has_unknown_instances(&self) -> bool {
+        matches!(self.progress.provenance, Provenance::New | Provenance::Restored)
     }
 
     fn is_missing_outputs(&self) -> bool {
-        self.position.exports && self.progress.outputs.is_none()
+        self.position.exports_outputs && self.progress.outputs.is_none()
     }
 }
 
-fn has_new_success(successes: &BTreeMap<TaskName, RunId>, known: &BTreeMap<TaskName, RunId>) -> bool {
-    successes.iter().any(|(task, run)| known.get(task) != Some(run))
+fn has_new_success(successes: &BTreeMap<TaskName, RunId>, handled: &BTreeMap<TaskName, RunId>) -> bool {
+    successes.iter().any(|(task, run)| handled.get(task) != Some(run))
 }

@@ -33,9 +33,9 @@ impl Outputs {
     /// Returns a copy with the sensitive values redacted.
     #[must_use]
     pub fn redacted(&self) -> Self {
-        let mut shown = Self { unmarked: BTreeMap::new(), ..self.clone() };
-        shown.values.extend(self.sensitive.iter().map(|name| (name.clone(), REDACTED.into())));
-        shown
+        let mut redacted = Self { unmarked: BTreeMap::new(), ..self.clone() };
+        redacted.values.extend(self.sensitive.iter().map(|name| (name.clone(), REDACTED.into())));
+        redacted
     }
 
     /// The sensitive outputs.
@@ -45,19 +45,19 @@ impl Outputs {
 
     /// Returns the strings and numbers in the sensitive outputs, which must be redacted from logs.
     pub fn secret_strings(&self) -> Vec<String> {
-        let mut open: Vec<&Value> = self.secrets().map(|(_, value)| value).collect();
+        let mut stack: Vec<&Value> = self.secrets().map(|(_, value)| value).collect();
         // Terraform may print a part of an unmarked value.
-        let mut texts: Vec<String> = self.unmarked.values().flatten().cloned().collect();
-        while let Some(value) = open.pop() {
+        let mut strings: Vec<String> = self.unmarked.values().flatten().cloned().collect();
+        while let Some(value) = stack.pop() {
             match value {
-                Value::String(text) => texts.push(text.clone()),
-                Value::Number(number) => texts.push(number.to_string()),
-                Value::Array(items) => open.extend(items),
-                Value::Object(fields) => open.extend(fields.values()),
+                Value::String(text) => strings.push(text.clone()),
+                Value::Number(number) => strings.push(number.to_string()),
+                Value::Array(items) => stack.extend(items),
+                Value::Object(fields) => stack.extend(fields.values()),
                 Value::Null | Value::Bool(_) => {}
             }
         }
-        texts
+        strings
     }
 }
 

@@ -39,7 +39,8 @@ pub(super) struct ListedInstance<'a> {
 pub struct ChainProgress {
     /// The epoch of the leader that wrote this record.
     pub(super) epoch: u64,
-    pub(super) basis: Provenance,
+    #[serde(rename = "basis")]
+    pub(super) provenance: Provenance,
     /// The task's latest successful apply.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) success: Option<RunId>,
@@ -47,7 +48,8 @@ pub struct ChainProgress {
     pub(super) outputs: Option<Arc<Outputs>>,
     /// The successful runs of earlier tasks that this task has already run after.
     #[serde(skip_serializing_if = "is_default")]
-    pub(super) served: BTreeMap<TaskName, RunId>,
+    #[serde(rename = "served")]
+    pub(super) handled_successes: BTreeMap<TaskName, RunId>,
     /// `certain` and `possible` do not account for `attempt`.
     certain: IdSet,
     possible: InstancesByQuery,
@@ -81,7 +83,8 @@ pub(super) enum Provenance {
 pub(super) struct ChainAttempt {
     pub(super) run: RunId,
     pub(super) instances: InstancesByQuery,
-    pub(super) serves: BTreeMap<TaskName, RunId>,
+    #[serde(rename = "serves")]
+    pub(super) upstream_successes: BTreeMap<TaskName, RunId>,
     /// The reported outputs. They take effect only if the attempt succeeds.
     pub(super) outputs: Option<Arc<Outputs>>,
     #[serde(flatten)]
@@ -128,57 +131,57 @@ impl ChainProgress {
     /// The instances of the last successful apply, if they are known.
     pub(super) fn last_applied(&self) -> Option<&InstancesByQuery> {
         match &self.at_success {
-            Some((run, listed)) if *run == self.success => Some(listed),
-            _ => matches!(self.basis, Provenance::Success | Provenance::Joined).then_some(&self.possible),
+            Some((run, by_query)) if *run == self.success => Some(by_query),
+            _ => matches!(self.provenance, Provenance::Success | Provenance::Joined).then_some(&self.possible),
         }
     }
 
     /// Drops the copy for [`Self::last_applied`], which only pools need.
-    pub(super) fn forget_last_applied(&mut self) {
+    pub(super) fn clear_last_applied(&mut self) {
         self.at_success = None;
     }
 
-    fn remember_last_applied(&mut self) {
-        self.at_success = self.last_applied().map(|listed| (self.success, listed.clone()));
+    fn save_last_applied(&mut self) {
+        self.at_success = self.last_applied().map(|by_query| (self.success, by_query.clone()));
     }
 
     /// Returns the successful runs of earlier tasks that preceded this task's latest attempt.
-    pub(super) fn started_after(&self) -> &BTreeMap<TaskName, RunId> {
-        self.attempt.as_ref().map_or(&self.served, |attempt| &attempt.serves)
+    pub(super) fn preceding_successes(&self) -> &BTreeMap<TaskName, RunId> {
+        self.attempt.as_ref().map_or(&self.handled_successes, |attempt| &attempt.upstream_successes)
     }
 
     /// Records the latest run that a new leader found in the journal. An attempt of any other run may never have
     /// started, so its triggers remain pending.
     pub fn record_journal(&mut self, latest: Option<RunId>) {
         if let Some(attempt) = self.attempt.as_mut().filter(|attempt| Some(attempt.run) != latest) {
-            attempt.serves.clone_from(&self.served);
+            attempt.upstream_successes.clone_from(&self.handled_successes);
         }
     }
 
     /// Records the instances that a task may have applied before it joined its chain.
-    pub(super) fn join(&mut self, present: InstancesByQuery) {
-        self.basis = Provenance::Joined;
-        self.possible = present;
+    pub(super) fn join_chain(&mut self, instances: InstancesByQuery) {
+        self.provenance = Provenance::Joined;
+        self.possible = instances;
     }
 
     pub(super) fn mark_restored(&mut self) {
-        self.end(Effect::Partial);
-        self.remember_last_applied();
-        self.basis = Provenance::Restored;
+        self.end_attempt(Effect::Partial);
+        self.save_last_applied();
+        self.provenance = Provenance::Restored;
         self.certain = IdSet::default();
     }
 
-    pub(super) fn begin(&mut self, attempt: ChainAttempt) {
-        self.end(Effect::Partial);
+    pub(super) fn begin_attempt(&mut self, attempt: ChainAttempt) {
+        self.end_attempt(Effect::Partial);
         self.attempt = Some(attempt);
     }
 
     /// Updates the applied instances with the effect of the current attempt, if there is one.
-    pub(super) fn end(&mut self, effect: Effect) {
+    pub(super) fn end_attempt(&mut self, effect: Effect) {
         if effect == Effect::Partial && self.attempt.is_some() {
-            self.remember_last_applied();
+            self.save_last_applied();
             (self.certain, _) = self.bounds();
-            self.possible = collect(self.possibly_applied());
+            self.possible = group_by_query(self.possibly_applied());
         }
         let Some(attempt) = self.attempt.take() else { return };
         if effect == Effect::Applied {
@@ -186,13 +189,13 @@ impl ChainProgress {
             self.outputs = attempt.outputs;
         }
         if matches!(effect, Effect::Applied | Effect::Confirmed) {
-            self.basis = Provenance::Success;
+            self.provenance = Provenance::Success;
             self.certain = ids(&attempt.instances);
             self.possible = attempt.instances;
             self.at_success = None;
         }
         if effect != Effect::None {
-            self.served = attempt.serves;
+            self.handled_successes = attempt.upstream_successes;
         }
     }
 
@@ -201,7 +204,7 @@ impl ChainProgress {
     #[must_use]
     pub fn without_instances(&self) -> Self {
         Self {
-            basis: Provenance::Restored,
+            provenance: Provenance::Restored,
             certain: IdSet::default(),
             possible: Vec::new(),
             at_success: None,
@@ -211,23 +214,25 @@ impl ChainProgress {
     }
 }
 
-pub(super) fn entries(listed: &InstancesByQuery) -> impl Iterator<Item = ListedInstance<'_>> {
-    listed.iter().flat_map(|(query, all)| all.iter().map(move |(id, instance)| ListedInstance { query, id, instance }))
+pub(super) fn entries(by_query: &InstancesByQuery) -> impl Iterator<Item = ListedInstance<'_>> {
+    by_query.iter().flat_map(|(query, instances)| {
+        instances.iter().map(move |(id, instance)| ListedInstance { query, id, instance })
+    })
 }
 
 /// Copies the first version of each instance, once per distinct status.
-pub(super) fn collect<'a>(entries: impl Iterator<Item = ListedInstance<'a>>) -> InstancesByQuery {
+pub(super) fn group_by_query<'a>(entries: impl Iterator<Item = ListedInstance<'a>>) -> InstancesByQuery {
     let mut seen = BTreeSet::new();
     let mut merged = BTreeMap::<&Query, Vec<Instance>>::new();
     for entry in entries.filter(|it| seen.insert((it.id, it.query, &it.instance.status))) {
         merged.entry(entry.query).or_default().push(entry.instance.clone());
     }
-    merged.into_iter().map(|(query, all)| (query.clone(), Instances::new(all.into(), None))).collect()
+    merged.into_iter().map(|(query, instances)| (query.clone(), Instances::new(instances.into(), None))).collect()
 }
 
-pub(super) fn ids(listed: &InstancesByQuery) -> IdSet {
-    match listed.as_slice() {
-        [(_, only)] => Arc::clone(&only.set),
-        several => Arc::new(several.iter().flat_map(|(_, instances)| instances.set.iter().copied()).collect_set()),
+pub(super) fn ids(by_query: &InstancesByQuery) -> IdSet {
+    match by_query.as_slice() {
+        [(_, instances)] => Arc::clone(&instances.id_set),
+        lists => Arc::new(lists.iter().flat_map(|(_, instances)| instances.id_set.iter().copied()).collect_set()),
     }
 }

@@ -15,7 +15,7 @@ use crate::ids::{RunId, TaskName};
 
 /// The number of tasks at the head of a queue that are reevaluated when their target changes. The rest just stay
 /// queued.
-const QUEUE_HEAD: usize = 16;
+const QUEUE_HEAD_LEN: usize = 16;
 
 /// A `target` block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum TargetWait {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitingSince {
     /// When the run became due, on the `Now::mono` clock. After a failover, this is the same for all tasks.
-    pub due: Duration,
+    pub due_at: Duration,
     /// The stored time of the task's oldest unapplied change, in Unix microseconds, or `i64::MAX` if there is none.
     pub out_of_sync_since: i64,
 }
@@ -99,14 +99,16 @@ impl Targets {
     pub fn inherit(
         &mut self,
         targets: &BTreeSet<String>,
-        alive: Option<(&TaskName, RunId)>,
-        ago: Duration,
+        active_run: Option<(&TaskName, RunId)>,
+        elapsed: Duration,
         now: Duration,
     ) {
         for target in targets {
             let target = self.usage_mut(target);
-            target.holders.extend(alive.map(|(task, run)| (run, Holder { task: task.clone(), is_journaled: true })));
-            target.last_start = Some((now, target.last_start.map_or(ago, |(_, other)| other.min(ago))));
+            target
+                .holders
+                .extend(active_run.map(|(task, run)| (run, Holder { task: task.clone(), is_journaled: true })));
+            target.last_start = Some((now, target.last_start.map_or(elapsed, |(_, other)| other.min(elapsed))));
         }
     }
 
@@ -120,7 +122,7 @@ impl Targets {
 
     /// Enqueues a task that is blocked only by these targets. Returns whether the queues changed.
     pub fn join_queue(&mut self, task: &TaskName, targets: &BTreeSet<String>, since: WaitingSince) -> bool {
-        if self.waiting.get(task).is_some_and(|known| known.0 == since && known.1 == *targets) {
+        if self.waiting.get(task).is_some_and(|existing| existing.0 == since && existing.1 == *targets) {
             return false;
         }
         self.leave_queue(task);
@@ -141,19 +143,27 @@ impl Targets {
     }
 
     /// Returns the target that a queued task is waiting for and why, or `None` if the task may start.
-    pub fn wait(&self, task: &str, limits: &BTreeMap<String, Target>, now: Duration) -> Option<(TargetWait, &String)> {
+    pub fn wait_reason(
+        &self,
+        task: &str,
+        limits: &BTreeMap<String, Target>,
+        now: Duration,
+    ) -> Option<(TargetWait, &String)> {
         let (_, targets) = self.waiting.get(task)?;
-        targets.iter().filter_map(|name| Some((self.usage.get(name)?.wait(task, *limits.get(name)?, now)?, name))).max()
+        targets
+            .iter()
+            .filter_map(|name| Some((self.usage.get(name)?.wait_reason(task, *limits.get(name)?, now)?, name)))
+            .max()
     }
 
-    /// Returns the tasks for which the result of [`Self::wait`] may have changed since the last call.
+    /// Returns the tasks for which the result of [`Self::wait_reason`] may have changed since the last call.
     pub fn take_affected(&mut self, limits: &BTreeMap<String, Target>, now: Duration) -> BTreeSet<TaskName> {
         for (name, target) in &mut self.usage {
             self.changed.extend(target.timer.filter(|at| *at <= now).map(|_| name.clone()));
             target.timer = target.queue.first().and_then(|_| target.cooldown_until(*limits.get(name)?, now));
         }
         let changed = std::mem::take(&mut self.changed);
-        let heads = changed.iter().flat_map(|target| self.usage[target].queue.iter().take(QUEUE_HEAD + 1));
+        let heads = changed.iter().flat_map(|target| self.usage[target].queue.iter().take(QUEUE_HEAD_LEN + 1));
         heads.map(|(_, task)| task.clone()).collect_set()
     }
 
@@ -171,22 +181,23 @@ impl Targets {
 
 impl TargetUsage {
     fn cooldown_until(&self, limits: Target, now: Duration) -> Option<Duration> {
-        let (at, ago) = self.last_start?;
-        Some(at.saturating_add(limits.min_interval.saturating_sub(ago))).filter(|until| *until > now)
+        let (reference_time, elapsed) = self.last_start?;
+        Some(reference_time.saturating_add(limits.min_interval.saturating_sub(elapsed))).filter(|until| *until > now)
     }
 
-    fn wait(&self, task: &str, limits: Target, now: Duration) -> Option<TargetWait> {
-        let Some(ahead) = self.queue.iter().take(QUEUE_HEAD).position(|(_, waiting)| waiting == task) else {
+    fn wait_reason(&self, task: &str, limits: Target, now: Duration) -> Option<TargetWait> {
+        let Some(tasks_ahead) = self.queue.iter().take(QUEUE_HEAD_LEN).position(|(_, queued_task)| queued_task == task)
+        else {
             return Some(TargetWait::Queued);
         };
-        let is_spaced = !limits.min_interval.is_zero();
-        let free = usize::from(limits.max_parallel).saturating_sub(self.holders.len());
-        if free == 0 || is_spaced && self.holders.values().any(|holder| !holder.is_journaled) {
+        let is_rate_limited = !limits.min_interval.is_zero();
+        let free_slots = usize::from(limits.max_parallel).saturating_sub(self.holders.len());
+        if free_slots == 0 || is_rate_limited && self.holders.values().any(|holder| !holder.is_journaled) {
             Some(TargetWait::Busy(self.holders.values().map(|holder| holder.task.clone()).collect()))
         } else if let Some(until) = self.cooldown_until(limits, now) {
             Some(TargetWait::Interval(until))
         } else {
-            (ahead >= free || is_spaced && ahead > 0).then_some(TargetWait::Queued)
+            (tasks_ahead >= free_slots || is_rate_limited && tasks_ahead > 0).then_some(TargetWait::Queued)
         }
     }
 }

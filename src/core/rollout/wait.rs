@@ -13,10 +13,10 @@
 //! | `freshness` | when the sources are refreshed |
 //! | `pool` | which stale sources a wait can ignore |
 
+mod argument_errors;
 mod freshness;
 mod instance;
 mod lookup;
-mod mistake;
 mod pods;
 mod pool;
 mod selection;
@@ -24,11 +24,11 @@ mod selection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub use self::argument_errors::InstanceArgError;
 use self::freshness::QueryFreshness;
 use self::instance::{Departures, InstanceMatches};
 pub use self::instance::{InstanceName, InstanceNameError};
 pub use self::lookup::Candidates;
-pub use self::mistake::Mistake;
 use self::pods::PodIndex;
 pub use self::pool::{LastListing, PoolQuery};
 pub use self::selection::select;
@@ -38,7 +38,7 @@ use crate::definition::{Data, Instance, PodEndpoints, Presence, Query, SourceId,
 use crate::ids::TaskName;
 
 /// A wait expires if its caller does not poll for this long.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent waits.
 const WAITS_MAX: usize = 4_096;
 /// The status of an instance whose checks all pass.
@@ -97,7 +97,7 @@ pub enum WaitError {
     Ambiguous(String, String),
     /// The argument matches no instance, and cannot be the ID of a removed one.
     #[error("{0:?} does not identify an instance: {1}")]
-    NotAnInstance(String, Mistake),
+    NotAnInstance(String, InstanceArgError),
     /// The caller specified an address, but has no permission to read this task's inputs.
     #[error("looking up an address requires the operate role for task {0}")]
     AddressHidden(TaskName),
@@ -108,7 +108,7 @@ pub enum WaitError {
 
 /// What is known about one selected task.
 #[derive(Debug)]
-pub struct TaskFacts<'a> {
+pub struct TaskWaitInfo<'a> {
     /// The task definition.
     pub spec: &'a TaskSpec,
     /// The task's condition queries and instance queries.
@@ -118,11 +118,11 @@ pub struct TaskFacts<'a> {
     /// Whether the task has applied all current source data and has no pending run.
     pub is_current: bool,
     /// Whether a stale run or an unsaved state may have left the device different from the last success.
-    pub is_in_doubt: bool,
+    pub may_have_diverged: bool,
     /// Whether the task has no pending run but may be missing instances from a `module_input`.
     pub is_untriggered: bool,
     /// When the last successful run received its inputs, or `None` if that was not under this leader.
-    pub inputs_taken_at: Option<Duration>,
+    pub inputs_captured_at: Option<Duration>,
     /// The time of the oldest change that chain ordering held back from the last successful run.
     pub held_back_since: Option<Duration>,
     /// The matching instances that the task's sources list.
@@ -171,7 +171,7 @@ pub enum Hint {
     /// A known instance, pod or allocation has this similar name.
     CloseMatch(String),
     /// The name is invalid, unless an instance with this ID appears.
-    Mistake(Mistake),
+    LikelyInvalid(InstanceArgError),
 }
 
 impl WaitStatus {
@@ -206,7 +206,7 @@ struct ActiveWait {
     request: WaitPoll,
     last_polled: Duration,
     /// Source reads requested before this time are too old for this wait.
-    since: Duration,
+    fresh_after: Duration,
     /// Whether a source listed the instance at the last poll.
     was_listed: bool,
     fresh_points: BTreeMap<TaskName, FreshPoint>,
@@ -219,9 +219,9 @@ struct ActiveWait {
 struct FreshPoint {
     at: Duration,
     /// When the source data last changed.
-    changed: Duration,
+    changed_at: Duration,
     /// Identifies the task's last successful run at that point.
-    inputs_taken_at: Option<Duration>,
+    inputs_captured_at: Option<Duration>,
 }
 
 impl Waits {
@@ -258,35 +258,35 @@ impl Waits {
         &mut self,
         request: &WaitPoll,
         name: Option<&InstanceName>,
-        tasks: &[TaskFacts<'_>],
+        tasks: &[TaskWaitInfo<'_>],
         candidates: &Candidates<'_>,
         now: Duration,
     ) -> Result<WaitStatus, WaitError> {
-        let identified = match name {
+        let instance_matches = match name {
             Some(name) => name.identify(tasks, &self.departures, &request.roles)?,
             None => InstanceMatches::default(),
         };
         let is_listed = tasks.iter().any(|task| !task.listed.is_empty());
         let mut wait = self.resume(request, is_listed, now)?;
-        let is_added = matches!(request.goal, Goal::Added(_));
+        let wants_added = matches!(request.goal, Goal::Added(_));
         // One query returned the instance. Only a fresh response shows whether the other queries return it too.
-        if is_added
+        if wants_added
             && is_listed
             && !wait.was_listed
             && tasks.iter().any(|it| it.listed.is_empty() && has_instances(it.spec))
         {
-            wait.since = now;
+            wait.fresh_after = now;
         }
         wait.was_listed = is_listed;
 
         let mut stages = Vec::new();
         for task in tasks {
             let stage = if selection::watches_nothing(task.spec) {
-                wait.evaluate_follower(task, &stages)
-            } else if identified.excludes(task) && (is_listed || !is_added) {
+                wait.evaluate_dependent(task, &stages)
+            } else if instance_matches.excludes(task) && (is_listed || !wants_added) {
                 None
             } else {
-                self.stage_of_sources(task, &wait, identified.is_seen(), now)
+                self.source_stage(task, &wait, instance_matches.is_seen(), now)
                     .or_else(|| wait.evaluate(task, self.freshness.last_change(&task.queries), now))
             };
             if stage == Some(WaitStage::Done) {
@@ -301,12 +301,12 @@ impl Waits {
         if let Some(name) = name
             && stages.iter().all(|(_, stage)| *stage != WaitStage::Reading)
         {
-            name.check_unique(tasks, !is_added, &request.roles)?;
-            if !identified.is_seen() {
+            name.check_unique(tasks, !wants_added, &request.roles)?;
+            if !instance_matches.is_seen() {
                 hint = self.check_unmatched(name, request, candidates)?;
             }
         }
-        let status = WaitStatus { tasks: stages, is_seen: identified.is_seen() || request.was_seen, hint };
+        let status = WaitStatus { tasks: stages, is_seen: instance_matches.is_seen() || request.was_seen, hint };
         if !status.is_done() {
             self.active.insert(request.id.clone(), wait);
         }
@@ -317,44 +317,44 @@ impl Waits {
     pub fn locate(
         &self,
         name: &InstanceName,
-        tasks: &[TaskFacts<'_>],
+        tasks: &[TaskWaitInfo<'_>],
         roles: &ScopedRoles,
     ) -> Result<Vec<InstanceLocation>, WaitError> {
-        let identified = name.identify(tasks, &self.departures, roles)?;
+        let instance_matches = name.identify(tasks, &self.departures, roles)?;
         name.check_unique(tasks, true, roles)?;
-        let location = |task: &TaskFacts<'_>| InstanceLocation {
+        let location = |task: &TaskWaitInfo<'_>| InstanceLocation {
             task: task.spec.name.clone(),
             presence: task.presence,
             is_listed: !task.listed.is_empty(),
         };
-        Ok(tasks.iter().filter(|task| identified.concerns(task)).map(location).collect())
+        Ok(tasks.iter().filter(|task| instance_matches.is_relevant_to(task)).map(location).collect())
     }
 
     /// Returns the stage of a task whose sources block the wait, or `None` if their responses are fresh enough.
-    fn stage_of_sources(
+    fn source_stage(
         &mut self,
-        task: &TaskFacts<'_>,
+        task: &TaskWaitInfo<'_>,
         wait: &ActiveWait,
         is_seen: bool,
         now: Duration,
     ) -> Option<WaitStage> {
         if task.pool.is_empty() {
-            return (!self.freshness.require(&task.queries, wait.since, now)).then_some(WaitStage::Reading);
+            return (!self.freshness.ensure_fresh(&task.queries, wait.fresh_after, now)).then_some(WaitStage::Reading);
         }
-        pool::stage_of_sources(&task.pool, &wait.request.goal, is_seen, &mut self.freshness, wait.since, now)
+        pool::source_stage(&task.pool, &wait.request.goal, is_seen, &mut self.freshness, wait.fresh_after, now)
     }
 
     /// Removes the request's wait from the active set and returns it, or starts a new wait.
-    fn resume(&mut self, question: &WaitPoll, is_listed: bool, now: Duration) -> Result<ActiveWait, WaitError> {
-        self.active.retain(|_, wait| now < wait.last_polled + IDLE_MAX);
-        let question = WaitPoll { was_seen: false, ..question.clone() };
-        match self.active.remove(&question.id) {
-            Some(wait) if wait.request == question => Ok(ActiveWait { last_polled: now, ..wait }),
+    fn resume(&mut self, request: &WaitPoll, is_listed: bool, now: Duration) -> Result<ActiveWait, WaitError> {
+        self.active.retain(|_, wait| now < wait.last_polled + IDLE_TIMEOUT);
+        let request = WaitPoll { was_seen: false, ..request.clone() };
+        match self.active.remove(&request.id) {
+            Some(wait) if wait.request == request => Ok(ActiveWait { last_polled: now, ..wait }),
             _ if self.active.len() >= WAITS_MAX => Err(WaitError::TooMany),
             _ => Ok(ActiveWait {
-                request: question,
+                request,
                 last_polled: now,
-                since: now,
+                fresh_after: now,
                 was_listed: is_listed,
                 fresh_points: BTreeMap::new(),
                 done_at: BTreeMap::new(),
@@ -366,9 +366,9 @@ impl Waits {
 impl ActiveWait {
     /// Returns the stage of a task whose source data is fresh and last changed at `changed_at`, or `None` if the task
     /// is irrelevant to the goal.
-    fn evaluate(&mut self, task: &TaskFacts<'_>, changed: Option<Duration>, now: Duration) -> Option<WaitStage> {
+    fn evaluate(&mut self, task: &TaskWaitInfo<'_>, changed_at: Option<Duration>, now: Duration) -> Option<WaitStage> {
         let is_done = match self.request.goal {
-            Goal::Applied => self.has_applied(task, changed, now),
+            Goal::Applied => self.has_applied(task, changed_at, now),
             _ if !has_instances(task.spec) => return None,
             Goal::Added(_) if task.listed.is_empty() => return (!self.was_listed).then_some(WaitStage::NotListed),
             Goal::Added(_) if task.listed.iter().any(|it| it.status != PASSING) => return Some(WaitStage::NotListed),
@@ -376,33 +376,34 @@ impl ActiveWait {
             Goal::Removed(_) if !task.listed.is_empty() => return Some(WaitStage::StillListed),
             Goal::Removed(_) => task.presence == Presence::Absent,
         };
-        let open = if task.is_untriggered { WaitStage::Untriggered } else { WaitStage::Applying };
-        Some(if is_done && !task.is_in_doubt { WaitStage::Done } else { open })
+        let pending_stage = if task.is_untriggered { WaitStage::Untriggered } else { WaitStage::Applying };
+        Some(if is_done && !task.may_have_diverged { WaitStage::Done } else { pending_stage })
     }
 
     /// Whether a task has applied the first fresh responses, or newer ones.
-    fn has_applied(&mut self, task: &TaskFacts<'_>, changed: Option<Duration>, now: Duration) -> bool {
-        let first = FreshPoint { at: now, changed: changed.unwrap_or(now), inputs_taken_at: task.inputs_taken_at };
-        let fresh_point = *self.fresh_points.entry(task.spec.name.clone()).or_insert(first);
-        let has_succeeded =
-            task.inputs_taken_at != fresh_point.inputs_taken_at && task.inputs_taken_at >= Some(fresh_point.changed);
-        let had_all = task.held_back_since.is_none_or(|since| since > fresh_point.at);
-        task.is_current || has_succeeded && had_all || self.done_at.contains_key(&task.spec.name)
+    fn has_applied(&mut self, task: &TaskWaitInfo<'_>, changed_at: Option<Duration>, now: Duration) -> bool {
+        let initial_point =
+            FreshPoint { at: now, changed_at: changed_at.unwrap_or(now), inputs_captured_at: task.inputs_captured_at };
+        let fresh_point = *self.fresh_points.entry(task.spec.name.clone()).or_insert(initial_point);
+        let has_succeeded = task.inputs_captured_at != fresh_point.inputs_captured_at
+            && task.inputs_captured_at >= Some(fresh_point.changed_at);
+        let had_all_changes = task.held_back_since.is_none_or(|since| since > fresh_point.at);
+        task.is_current || has_succeeded && had_all_changes || self.done_at.contains_key(&task.spec.name)
     }
 
     /// Returns the stage of a task that watches nothing. Such a task must run after the earlier tasks are done.
-    fn evaluate_follower(&self, task: &TaskFacts<'_>, stages: &[(TaskName, WaitStage)]) -> Option<WaitStage> {
-        let earlier = || stages.iter().filter(|(name, _)| task.spec.run.rollout.after.contains(name));
-        if earlier().any(|(_, stage)| *stage != WaitStage::Done) {
+    fn evaluate_dependent(&self, task: &TaskWaitInfo<'_>, stages: &[(TaskName, WaitStage)]) -> Option<WaitStage> {
+        let upstream_stages = || stages.iter().filter(|(name, _)| task.spec.run.rollout.after.contains(name));
+        if upstream_stages().any(|(_, stage)| *stage != WaitStage::Done) {
             return Some(WaitStage::Following);
         }
-        let due = match earlier().filter_map(|(name, _)| self.done_at.get(name)).max() {
-            Some(due) => *due,
-            None if self.request.goal == Goal::Applied => self.since,
+        let due_at = match upstream_stages().filter_map(|(name, _)| self.done_at.get(name)).max() {
+            Some(due_at) => *due_at,
+            None if self.request.goal == Goal::Applied => self.fresh_after,
             None => return None,
         };
-        let was_done = self.done_at.get(&task.spec.name).is_some_and(|at| *at >= due);
-        let is_done = was_done || task.is_current || task.inputs_taken_at > Some(due);
-        Some(if is_done && !task.is_in_doubt { WaitStage::Done } else { WaitStage::Applying })
+        let was_done = self.done_at.get(&task.spec.name).is_some_and(|at| *at >= due_at);
+        let is_done = was_done || task.is_current || task.inputs_captured_at > Some(due_at);
+        Some(if is_done && !task.may_have_diverged { WaitStage::Done } else { WaitStage::Applying })
     }
 }

@@ -8,7 +8,7 @@ use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
 use crate::definition::Cron;
 
 /// The maximum number of openings to search for an allowed time, because `never_in` may cover all of them.
-const STEPS_MAX: usize = 2_000;
+const MAX_SEARCH_STEPS: usize = 2_000;
 
 /// A `window` block: a change window that opens on a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,12 +22,12 @@ pub struct Window {
 impl Window {
     /// Returns the start and end of the current and future openings as of `at`, in the window's time zone.
     pub fn openings(&self, at: DateTime<Utc>) -> impl Iterator<Item = [DateTime<FixedOffset>; 2]> {
-        let spans = std::iter::successors(self.span(at), |(_, end)| self.span(*end));
+        let spans = std::iter::successors(self.next_opening(at), |(_, end)| self.next_opening(*end));
         spans.map(|(start, end)| [start, end].map(|time| self.cron.to_schedule_zone(&time)))
     }
 
     /// Returns the first opening that closes after `at`.
-    fn span(&self, at: DateTime<Utc>) -> Option<(DateTime<Utc>, DateTime<Utc>)> {
+    fn next_opening(&self, at: DateTime<Utc>) -> Option<(DateTime<Utc>, DateTime<Utc>)> {
         let duration = TimeDelta::from_std(self.duration).ok()?;
         let start = self.cron.next_after(&at.checked_sub_signed(duration)?)?;
         Some((start, start.checked_add_signed(duration)?))
@@ -45,17 +45,17 @@ pub struct TaskWindows<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClosedWindow {
     /// A human-readable reason that identifies the window.
-    pub why: String,
+    pub reason: String,
     /// The earliest time at which the task might apply, or `None` if it never can.
     pub until: Option<DateTime<Utc>>,
     /// Whether the task may apply at `until`. If `false`, the search gave up at that time.
-    pub opens: bool,
+    pub is_exact: bool,
 }
 
 impl TaskWindows<'_> {
     /// Returns why the task may not apply at `now`, or `None` if it may.
     pub fn blocked_at(&self, now: DateTime<Utc>) -> Option<ClosedWindow> {
-        let why = match self.active_blackout(now) {
+        let reason = match self.active_blackout(now) {
             Some((name, _)) => format!("the task never applies in window '{name}', which is open"),
             None if self.allowed_from(now) == Some(now) => return None,
             None => {
@@ -63,22 +63,22 @@ impl TaskWindows<'_> {
                 format!("the task applies only in window {}", names.join(" or "))
             }
         };
-        let mut at = now;
-        for _ in 0..STEPS_MAX {
-            let Some(allowed) = self.allowed_from(at) else {
-                return Some(ClosedWindow { why, until: None, opens: false });
+        let mut cursor = now;
+        for _ in 0..MAX_SEARCH_STEPS {
+            let Some(allowed_at) = self.allowed_from(cursor) else {
+                return Some(ClosedWindow { reason, until: None, is_exact: false });
             };
-            let Some((_, end)) = self.active_blackout(allowed) else {
-                return Some(ClosedWindow { why, until: Some(allowed), opens: true });
+            let Some((_, end)) = self.active_blackout(allowed_at) else {
+                return Some(ClosedWindow { reason, until: Some(allowed_at), is_exact: true });
             };
-            at = end;
+            cursor = end;
         }
-        Some(ClosedWindow { why, until: Some(at), opens: false })
+        Some(ClosedWindow { reason, until: Some(cursor), is_exact: false })
     }
 
     /// When one of the windows next opens or closes.
     pub fn next_change(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-        let spans = self.only_in.iter().chain(&self.never_in).filter_map(|(_, window)| window.span(now));
+        let spans = self.only_in.iter().chain(&self.never_in).filter_map(|(_, window)| window.next_opening(now));
         spans.map(|(start, end)| if start > now { start } else { end }).min()
     }
 
@@ -87,12 +87,12 @@ impl TaskWindows<'_> {
         if self.only_in.is_empty() {
             return Some(at);
         }
-        self.only_in.iter().filter_map(|(_, window)| Some(window.span(at)?.0.max(at))).min()
+        self.only_in.iter().filter_map(|(_, window)| Some(window.next_opening(at)?.0.max(at))).min()
     }
 
     /// Returns a `never_in` window that is open at `at`, and when it closes.
     fn active_blackout(&self, at: DateTime<Utc>) -> Option<(&String, DateTime<Utc>)> {
-        let spans = self.never_in.iter().filter_map(|(name, window)| Some((*name, window.span(at)?)));
+        let spans = self.never_in.iter().filter_map(|(name, window)| Some((*name, window.next_opening(at)?)));
         spans.filter(|(_, (start, _))| *start <= at).map(|(name, (_, end))| (name, end)).max_by_key(|(_, end)| *end)
     }
 }
@@ -116,8 +116,8 @@ mod tests {
     #[test]
     fn never_in_wins_and_any_window_of_only_in_suffices() {
         let frozen = closed(&["night"], &["new-year"], "2027-01-04T23:00:00+01:00").unwrap();
-        assert_eq!((frozen.until, frozen.opens), (Some(time("2027-01-06T00:00:00+01:00")), true));
-        assert!(frozen.why.contains("'new-year'"), "{}", frozen.why);
+        assert_eq!((frozen.until, frozen.is_exact), (Some(time("2027-01-06T00:00:00+01:00")), true));
+        assert!(frozen.reason.contains("'new-year'"), "{}", frozen.reason);
         assert_eq!(closed(&["night", "new-year"], &[], "2027-01-02T12:00:00+01:00"), None);
     }
 
@@ -125,7 +125,7 @@ mod tests {
     fn a_task_may_have_no_opening() {
         let now = "2027-01-04T12:00:00+01:00";
         assert_eq!(closed(&["past"], &[], now).unwrap().until, None);
-        assert!(!closed(&["night"], &["night"], now).unwrap().opens);
+        assert!(!closed(&["night"], &["night"], now).unwrap().is_exact);
         assert_eq!(closed(&[], &["past"], now), None);
     }
 

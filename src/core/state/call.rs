@@ -30,9 +30,9 @@ pub struct Leadership {
     /// The cluster ID.
     pub cluster: ClusterId,
     /// The first epoch after the last snapshot restore. Runs from lower epochs predate the restore.
-    pub restored: Epoch,
+    pub restore_epoch: Epoch,
     /// Whether the cluster version allows an index with [`Orphans`](super::Orphans).
-    pub lists_orphans: bool,
+    pub supports_orphans: bool,
 }
 
 /// The sender of a state request.
@@ -112,20 +112,20 @@ pub enum StateRequest {
     /// Returns the state metadata of all tasks.
     List,
     /// An agent reports a state that one of its runs failed to write.
-    SetAside(super::UnsavedStateRecord),
+    ReportUnsaved(super::UnsavedStateRecord),
     /// An operator has resolved the unsaved states. Drops their records and releases the task.
-    Dismiss,
+    DismissUnsaved,
     /// An agent uploads a state that one of its runs failed to write. The state is stored only if no data would be
     /// lost.
-    Rescue {
+    UploadUnsaved {
         /// The state file and the run that left it.
-        aside: super::UnsavedStateRecord,
+        record: super::UnsavedStateRecord,
         /// At most [`super::CONTENT_MAX`] bytes.
         content: Vec<u8>,
     },
     /// Reports that the run has no live process, so any remaining lock is stale. A stale apply lock adds a warning to
     /// the task. The response is [`StateResponse::Conflict`] if the task is then on hold.
-    Settle,
+    RunExited,
     /// An agent places a hold on the task.
     Hold(Hold),
     /// Stages one part of a large value. A later request carries the manifest as its content.
@@ -147,7 +147,7 @@ pub enum StateRequest {
     /// An operator deletes the state and all its versions. Requires that no run is active.
     Remove {
         /// The latest version number that the caller has seen, or 0 if there is none.
-        newest: u64,
+        latest_version: u64,
     },
     /// An operator checks that no run is active, as [`Self::Remove`] requires. Read-only.
     CheckNoRun,
@@ -165,7 +165,9 @@ impl StateRequest {
     /// Returns the state or manifest that the request carries, if any.
     pub fn content(&self) -> Option<&[u8]> {
         match self {
-            Self::Put { content, .. } | Self::Push { content, .. } | Self::Rescue { content, .. } => Some(content),
+            Self::Put { content, .. } | Self::Push { content, .. } | Self::UploadUnsaved { content, .. } => {
+                Some(content)
+            }
             _ => None,
         }
     }
@@ -176,7 +178,7 @@ impl StateRequest {
         match self {
             Self::Put { lock_id, .. } => Self::Put { lock_id: lock_id.clone(), content },
             Self::Push { force, .. } => Self::Push { content, force: *force },
-            Self::Rescue { aside, .. } => Self::Rescue { aside: aside.clone(), content },
+            Self::UploadUnsaved { record, .. } => Self::UploadUnsaved { record: record.clone(), content },
             other => other.clone(),
         }
     }
@@ -193,14 +195,14 @@ impl fmt::Debug for StateRequest {
             Self::Unlock { .. } => f.write_str("Unlock"),
             Self::Push { content, force } => write!(f, "Push({} bytes, force {force})", content.len()),
             Self::Restore { version } => write!(f, "Restore({version})"),
-            Self::Remove { newest } => write!(f, "Remove({newest})"),
+            Self::Remove { latest_version } => write!(f, "Remove({latest_version})"),
             Self::CheckNoRun => f.write_str("CheckNoRun"),
             Self::Show => f.write_str("Show"),
             Self::List => f.write_str("List"),
-            Self::SetAside(_) => f.write_str("SetAside"),
-            Self::Dismiss => f.write_str("Dismiss"),
-            Self::Rescue { content, .. } => write!(f, "Rescue({} bytes)", content.len()),
-            Self::Settle => f.write_str("Settle"),
+            Self::ReportUnsaved(_) => f.write_str("SetAside"),
+            Self::DismissUnsaved => f.write_str("Dismiss"),
+            Self::UploadUnsaved { content, .. } => write!(f, "Rescue({} bytes)", content.len()),
+            Self::RunExited => f.write_str("Settle"),
             Self::Hold(hold) => write!(f, "Hold({:?})", hold.reason),
             Self::PutPart { number, .. } => write!(f, "PutPart({number})"),
             Self::GetPart { number, .. } => write!(f, "GetPart({number})"),
@@ -239,7 +241,7 @@ pub enum StateResponse {
         /// The leader's epoch.
         epoch: Epoch,
         /// A human-readable explanation.
-        why: String,
+        reason: String,
     },
     /// The request conflicts with the stored state. Nothing changed.
     Conflict(String),
@@ -264,13 +266,13 @@ impl fmt::Display for StateResponse {
             }
             Self::Nothing => f.write_str("it does not exist"),
             Self::Locked { .. } => f.write_str("the state is locked by a run"),
-            Self::NoLeader(why) => write!(f, "there is no leader: {why}"),
-            Self::Fenced { why, .. }
-            | Self::Conflict(why)
-            | Self::Invalid(why)
-            | Self::Unknown(why)
-            | Self::Unavailable(why)
-            | Self::Broken(why) => f.write_str(why),
+            Self::NoLeader(reason) => write!(f, "there is no leader: {reason}"),
+            Self::Fenced { reason, .. }
+            | Self::Conflict(reason)
+            | Self::Invalid(reason)
+            | Self::Unknown(reason)
+            | Self::Unavailable(reason)
+            | Self::Broken(reason) => f.write_str(reason),
         }
     }
 }
@@ -285,13 +287,13 @@ impl fmt::Debug for StateResponse {
             Self::Shown(summary) => write!(f, "Shown({summary:?})"),
             Self::Listed(list) => write!(f, "Listed({list:?})"),
             Self::Locked { info } => write!(f, "Locked({})", String::from_utf8_lossy(info)),
-            Self::Fenced { why, .. } => write!(f, "Fenced({why})"),
-            Self::Conflict(why) => write!(f, "Conflict({why})"),
-            Self::Invalid(why) => write!(f, "Invalid({why})"),
-            Self::NoLeader(why) => write!(f, "NoLeader({why})"),
-            Self::Unknown(why) => write!(f, "Unknown({why})"),
-            Self::Unavailable(why) => write!(f, "Unavailable({why})"),
-            Self::Broken(why) => write!(f, "Broken({why})"),
+            Self::Fenced { reason, .. } => write!(f, "Fenced({reason})"),
+            Self::Conflict(reason) => write!(f, "Conflict({reason})"),
+            Self::Invalid(reason) => write!(f, "Invalid({reason})"),
+            Self::NoLeader(reason) => write!(f, "NoLeader({reason})"),
+            Self::Unknown(reason) => write!(f, "Unknown({reason})"),
+            Self::Unavailable(reason) => write!(f, "Unavailable({reason})"),
+            Self::Broken(reason) => write!(f, "Broken({reason})"),
         }
     }
 }

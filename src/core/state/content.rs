@@ -15,10 +15,10 @@ const LINEAGE_MAX: usize = 128;
 pub enum ContentError {
     /// The state exceeds the size limit.
     #[error("the state has {} bytes, the limit is {CONTENT_MAX} ({} MiB); split the module, or configure another backend", .0, CONTENT_MAX >> 20)]
-    Size(usize),
+    TooLarge(usize),
     /// The content is not JSON, or is missing `lineage` or `serial`.
     #[error("this is not a Terraform state: {0}")]
-    Form(String),
+    Malformed(String),
 }
 
 /// Whether a state is empty, encrypted or readable.
@@ -66,23 +66,23 @@ impl StateMetadata {
     /// Checks a state's size and extracts its metadata. Other fields are ignored, because they vary between Terraform
     /// versions and OpenTofu may encrypt them.
     pub fn parse(bytes: &[u8]) -> Result<Self, ContentError> {
-        if bytes.len() > CONTENT_MAX { Err(ContentError::Size(bytes.len())) } else { Self::parse_unbounded(bytes) }
+        if bytes.len() > CONTENT_MAX { Err(ContentError::TooLarge(bytes.len())) } else { Self::parse_unbounded(bytes) }
     }
 
     /// Extracts the metadata of an existing state file, with no size limit.
     pub fn parse_unbounded(bytes: &[u8]) -> Result<Self, ContentError> {
-        let head = StateFile::parse(bytes).map_err(|error| sanitize_parse_error(&error))?;
-        let kind = ContentKind::from_file(&head);
-        let (lineage, serial) = match (head.lineage, head.serial) {
+        let file = StateFile::parse(bytes).map_err(|error| sanitize_parse_error(&error))?;
+        let kind = ContentKind::from_file(&file);
+        let (lineage, serial) = match (file.lineage, file.serial) {
             (Some(lineage), Some(serial)) => (lineage, serial),
             (lineage, serial) if kind == ContentKind::Encrypted => {
                 (lineage.unwrap_or_default(), serial.unwrap_or_default())
             }
-            (None, _) => return Err(ContentError::Form("missing field `lineage`".to_owned())),
-            (_, None) => return Err(ContentError::Form("missing field `serial`".to_owned())),
+            (None, _) => return Err(ContentError::Malformed("missing field `lineage`".to_owned())),
+            (_, None) => return Err(ContentError::Malformed("missing field `serial`".to_owned())),
         };
         if lineage.len() > LINEAGE_MAX {
-            return Err(ContentError::Form(format!("its lineage has {} characters", lineage.len())));
+            return Err(ContentError::Malformed(format!("its lineage has {} characters", lineage.len())));
         }
         let hash = *blake3::hash(bytes).as_bytes();
         Ok(Self { lineage, serial, size: bytes.len() as u64, md5: md5(bytes), hash, kind })
@@ -92,7 +92,7 @@ impl StateMetadata {
 /// Rejects a user-supplied file that Terraform could not read, in cases where parsing the metadata would succeed or
 /// give an obscure error.
 pub(super) fn check_encoding(bytes: &[u8]) -> Result<(), ContentError> {
-    let why = match bytes {
+    let reason = match bytes {
         [0xef, 0xbb, 0xbf, ..] => "it starts with a byte order mark (BOM); save it as UTF-8 without one".to_owned(),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
             "it is UTF-16; save it as UTF-8".to_owned()
@@ -103,15 +103,15 @@ pub(super) fn check_encoding(bytes: &[u8]) -> Result<(), ContentError> {
             Err(error) => format!("byte {} is not UTF-8; save it as UTF-8", error.valid_up_to()),
         },
     };
-    Err(ContentError::Form(why))
+    Err(ContentError::Malformed(reason))
 }
 
 /// Sanitizes a parse error. The parser quotes values of the wrong type, which could leak a secret or the whole state.
 fn sanitize_parse_error(error: &serde_json::Error) -> ContentError {
     let text = error.to_string();
-    ContentError::Form(if error.is_data() && !text.starts_with("missing field") {
-        let place = format!("line {} column {}", error.line(), error.column());
-        format!("expected an object with a string `lineage` and a numeric `serial` at {place}")
+    ContentError::Malformed(if error.is_data() && !text.starts_with("missing field") {
+        let position = format!("line {} column {}", error.line(), error.column());
+        format!("expected an object with a string `lineage` and a numeric `serial` at {position}")
     } else {
         text
     })
@@ -120,23 +120,23 @@ fn sanitize_parse_error(error: &serde_json::Error) -> ContentError {
 /// Rewrites a state's lineage and serial. All other values are preserved byte for byte; only the order of top-level
 /// fields and the whitespace between them may change.
 pub(super) fn with_lineage(bytes: &[u8], lineage: &str, serial: u64) -> Result<Vec<u8>, ContentError> {
-    let form = |error: serde_json::Error| sanitize_parse_error(&error);
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(bytes).map_err(form)?;
-    let (lineage, serial) = (serde_json::to_string(lineage).map_err(form)?, serial.to_string());
+    let parse_error = |error: serde_json::Error| sanitize_parse_error(&error);
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(bytes).map_err(parse_error)?;
+    let (lineage, serial) = (serde_json::to_string(lineage).map_err(parse_error)?, serial.to_string());
     let mut text = String::with_capacity(bytes.len() + lineage.len());
     for (name, value) in fields.iter().map(|(name, value)| (name.as_str(), value.get())) {
         let value = match name {
             "lineage" | "serial" => continue,
             _ => value,
         };
-        text.push_str(&serde_json::to_string(name).map_err(form)?);
+        text.push_str(&serde_json::to_string(name).map_err(parse_error)?);
         text.extend([":", value, ","]);
     }
     Ok(format!("{{{text}\"lineage\":{lineage},\"serial\":{serial}}}").into_bytes())
 }
 
 /// Derives a deterministic lineage from the hash of a state that has none.
-pub(super) fn lineage_of(hash: [u8; 32]) -> String {
+pub(super) fn derive_lineage(hash: [u8; 32]) -> String {
     let mut bytes = [0; 16];
     bytes.copy_from_slice(&hash[..16]);
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
@@ -187,12 +187,12 @@ mod tests {
             b"\xff",
         ] {
             assert!(
-                matches!(StateMetadata::parse(bad), Err(ContentError::Form(_))),
+                matches!(StateMetadata::parse(bad), Err(ContentError::Malformed(_))),
                 "{}",
                 String::from_utf8_lossy(bad)
             );
         }
-        assert_eq!(StateMetadata::parse(&vec![0; CONTENT_MAX + 1]), Err(ContentError::Size(CONTENT_MAX + 1)));
+        assert_eq!(StateMetadata::parse(&vec![0; CONTENT_MAX + 1]), Err(ContentError::TooLarge(CONTENT_MAX + 1)));
     }
 
     #[test]
@@ -200,8 +200,8 @@ mod tests {
         let bytes = br#"{"version":4,"serial":0,"lineage":"","resources":[{"n":1.0e400,"s":"\u00e9 }"}]}"#;
         let content = StateMetadata::parse(bytes).unwrap();
         assert_eq!((content.lineage.as_str(), content.serial), ("", 0));
-        let lineage = lineage_of(content.hash);
-        assert!(uuid::Uuid::parse_str(&lineage).is_ok() && lineage == lineage_of(content.hash));
+        let lineage = derive_lineage(content.hash);
+        assert!(uuid::Uuid::parse_str(&lineage).is_ok() && lineage == derive_lineage(content.hash));
         let expected = r#"{"resources":[{"n":1.0e400,"s":"\u00e9 }"}],"version":4,"lineage":"l\"","serial":7}"#;
         assert_eq!(String::from_utf8(with_lineage(bytes, "l\"", 7).unwrap()).unwrap(), expected);
         assert_eq!(StateMetadata::parse(expected.as_bytes()).unwrap().serial, 7);

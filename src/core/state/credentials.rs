@@ -44,13 +44,13 @@ pub struct StateAccess {
 
 /// Why a state request was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum StateAuthError {
     /// The run is unknown to this agent, or the password is wrong.
     #[error("the username and password do not match any run on this agent")]
-    Unknown,
+    InvalidCredentials,
     /// The run belongs to another task.
     #[error("this run may not access another task's state")]
-    OtherTask,
+    WrongTask,
 }
 
 /// The credentials of this agent's active runs.
@@ -76,17 +76,17 @@ impl StateCredentials {
     }
 
     /// Authenticates the run that sent a request. Password hashes are compared in constant time (`blake3::Hash`).
-    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, Denied> {
-        let given = blake3::hash(password.as_bytes());
+    pub fn check(&self, username: &str, password: &str, task: &str) -> Result<StateAccess, StateAuthError> {
+        let password_hash = blake3::hash(password.as_bytes());
         match self.runs.get(username) {
-            Some((hash, access)) if blake3::Hash::from_bytes(*hash) == given => {
+            Some((hash, access)) if blake3::Hash::from_bytes(*hash) == password_hash => {
                 if access.task == task {
                     Ok(access.clone())
                 } else {
-                    Err(Denied::OtherTask)
+                    Err(StateAuthError::WrongTask)
                 }
             }
-            _ => Err(Denied::Unknown),
+            _ => Err(StateAuthError::InvalidCredentials),
         }
     }
 }
@@ -109,11 +109,11 @@ mod tests {
         assert_eq!(mine.password.len(), 32);
         assert!(!format!("{mine:?} {credentials:?}").contains(&mine.password));
         assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Ok(access));
-        assert_eq!(credentials.check(&mine.username, &mine.password, "db"), Err(Denied::OtherTask));
+        assert_eq!(credentials.check(&mine.username, &mine.password, "db"), Err(StateAuthError::WrongTask));
         for (user, password) in [(mine.username.as_str(), ""), (&mine.username, "09"), ("", &mine.password)] {
-            assert_eq!(credentials.check(user, password, "fw"), Err(Denied::Unknown), "{user}");
+            assert_eq!(credentials.check(user, password, "fw"), Err(StateAuthError::InvalidCredentials), "{user}");
         }
         credentials.revoke(RunId::from_bytes([7; 16]));
-        assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Err(Denied::Unknown));
+        assert_eq!(credentials.check(&mine.username, &mine.password, "fw"), Err(StateAuthError::InvalidCredentials));
     }
 }

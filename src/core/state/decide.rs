@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::LOCK_INFO_MAX;
 use super::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, StateResponse};
-use super::content::{ContentKind, StateMetadata, lineage_of, with_lineage};
-use super::document::{Lock, StateIndex, UnsavedStateRecord, Version, slot_key};
+use super::content::{ContentKind, StateMetadata, derive_lineage, with_lineage};
+use super::document::{Lock, StateIndex, UnsavedStateRecord, Version, content_key};
 use super::file::StateFile;
 use super::list::summary;
 use super::orphans::Orphans;
@@ -24,7 +24,7 @@ const LOCK_ID_MAX: usize = 128;
 /// Maximum path length of an unsaved state file (Linux's `PATH_MAX`).
 const PATH_MAX: usize = 4096;
 /// An extra lock info field, holding the number of a state version that the lock holder must not read back.
-const PROVISIONAL: &str = "QuorateProvisionalVersion";
+const PROVISIONAL_VERSION_FIELD: &str = "QuorateProvisionalVersion";
 
 /// A response to send once `writes` are durable on a majority, or immediately if there are none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub struct StateDecision {
 }
 
 impl From<StateResponse> for StateDecision {
-    fn from(answer: StateResponse) -> Self {
-        Self { response: answer, writes: Vec::new() }
+    fn from(response: StateResponse) -> Self {
+        Self { response, writes: Vec::new() }
     }
 }
 
@@ -46,17 +46,17 @@ pub fn required_content_key(call: &StateCall, index: &StateIndex) -> Option<Stri
     let number = match call.request {
         StateRequest::Get { version } => version,
         StateRequest::Restore { version } => Some(version),
-        StateRequest::Rescue { .. } => None,
+        StateRequest::UploadUnsaved { .. } => None,
         _ => return None,
     };
-    index.version(number).map(|version| slot_key(&call.task, version.number))
+    index.version(number).map(|version| content_key(&call.task, version.number))
 }
 
 /// Evaluates one request. `fence` is the task's latest run in the journal, and `content` is the value of the register
 /// that [`required_content_key`] returned. `now_ms` is in Unix milliseconds and is used only for display.
 pub fn decide(
     call: StateCall,
-    document: StateIndex,
+    index: StateIndex,
     content: Option<Vec<u8>>,
     fence: Option<Fence>,
     leadership: &Leadership,
@@ -66,7 +66,7 @@ pub fn decide(
     if !is_task_name(&task) {
         return StateResponse::Invalid(format!("{task:?} is not a valid task name")).into();
     }
-    let context = RequestContext { task: &task, index: document, fence, leadership, now_ms };
+    let context = RequestContext { task: &task, index, fence, leadership, now_ms };
     let caller = context.with_current_token(caller);
     let outcome = match (caller, request) {
         (StateCaller::Run { token, .. }, StateRequest::Get { version: None }) => {
@@ -81,16 +81,16 @@ pub fn decide(
         (StateCaller::Run { token, .. }, StateRequest::Unlock { info }) => context.unlock(token, &info),
         (StateCaller::Operator, StateRequest::Push { content, force }) => context.push(content, force),
         (StateCaller::Operator, StateRequest::Restore { version }) => context.restore(version, content),
-        (StateCaller::Operator, StateRequest::Dismiss) => context.dismiss(),
-        (StateCaller::Operator, StateRequest::Remove { newest }) => context.remove(newest),
+        (StateCaller::Operator, StateRequest::DismissUnsaved) => context.dismiss(),
+        (StateCaller::Operator, StateRequest::Remove { latest_version }) => context.remove(latest_version),
         (StateCaller::Operator, StateRequest::CheckNoRun) => {
             context.check_no_active_run().map(|()| StateResponse::Done.into())
         }
-        (StateCaller::Agent(_), StateRequest::SetAside(unsaved_record)) => context.record_unsaved(unsaved_record),
-        (StateCaller::Agent(_), StateRequest::Rescue { aside, content: unsaved }) => {
-            context.recover_unsaved(&aside, unsaved, content)
+        (StateCaller::Agent(_), StateRequest::ReportUnsaved(unsaved_record)) => context.record_unsaved(unsaved_record),
+        (StateCaller::Agent(_), StateRequest::UploadUnsaved { record, content: unsaved }) => {
+            context.recover_unsaved(&record, unsaved, content)
         }
-        (StateCaller::Run { token, .. }, StateRequest::Settle) => context.release_stale_lock(token),
+        (StateCaller::Run { token, .. }, StateRequest::RunExited) => context.release_stale_lock(token),
         (_, StateRequest::Show) => Ok(StateResponse::Shown(Box::new(summary(&task, &context.index))).into()),
         (caller, request) => Err(StateResponse::Invalid(format!("{caller:?} may not request {request:?}"))),
     };
@@ -113,10 +113,10 @@ impl RequestContext<'_> {
     /// Updates a calling run's fencing token, which changes when a new leader takes over the run.
     fn with_current_token(&self, caller: StateCaller) -> StateCaller {
         match (caller, self.fence) {
-            (StateCaller::Run { token, agent }, Some(Fence { token: newest, .. }))
-                if newest.run == token.run && newest.epoch > token.epoch =>
+            (StateCaller::Run { token, agent }, Some(Fence { token: latest_token, .. }))
+                if latest_token.run == token.run && latest_token.epoch > token.epoch =>
             {
-                StateCaller::Run { token: newest, agent }
+                StateCaller::Run { token: latest_token, agent }
             }
             (caller, _) => caller,
         }
@@ -128,8 +128,10 @@ impl RequestContext<'_> {
     /// run's state for its own and lose track of the resources it created. If the read is rejected, it saves them to
     /// `errored.tfstate`.
     fn check_fencing_token(&self, token: Token) -> Result<(), StateResponse> {
-        let why = match (self.fence, self.index.fence) {
-            _ if token.epoch < self.leadership.restored => "a snapshot was restored after the run started".to_owned(),
+        let reason = match (self.fence, self.index.fence) {
+            _ if token.epoch < self.leadership.restore_epoch => {
+                "a snapshot was restored after the run started".to_owned()
+            }
             (None, _) => "the journal has no run for the task".to_owned(),
             (Some(fence), _) if fence.token != token => {
                 format!("the task's latest run started in epoch {}", fence.token.epoch)
@@ -141,19 +143,19 @@ impl RequestContext<'_> {
             (Some(_), _) => return Ok(()),
         };
         let Leadership { leader, epoch, .. } = self.leadership;
-        let why = format!(
-            "this run from epoch {} can no longer access the state of task {:?}: {why}; {leader} is the \
+        let reason = format!(
+            "this run from epoch {} can no longer access the state of task {:?}: {reason}; {leader} is the \
              leader in epoch {epoch}",
             token.epoch, self.task
         );
-        Err(StateResponse::Fenced { leader: leader.clone(), epoch: *epoch, why })
+        Err(StateResponse::Fenced { leader: leader.clone(), epoch: *epoch, reason })
     }
 
     /// Checks that a run holds the lock. With `allow_missing_id`, the request may omit the lock ID.
-    fn check_lock(&self, token: Token, id: Option<&str>, any_id: bool) -> Result<(), StateResponse> {
+    fn check_lock(&self, token: Token, id: Option<&str>, allow_missing_id: bool) -> Result<(), StateResponse> {
         match &self.index.lock {
             Some(lock) if lock.token.run != token.run => Err(lock_required_error()),
-            Some(lock) if id.is_some_and(|id| id == lock.id) || (id.is_none() && any_id) => Ok(()),
+            Some(lock) if id.is_some_and(|id| id == lock.id) || (id.is_none() && allow_missing_id) => Ok(()),
             Some(lock) => Err(StateResponse::Locked { info: lock.info.clone() }),
             None => Err(lock_required_error()),
         }
@@ -180,7 +182,7 @@ impl RequestContext<'_> {
     /// same lock.
     fn is_provisional(&self) -> bool {
         let info = self.index.lock.as_ref().and_then(|lock| serde_json::from_slice::<Value>(&lock.info).ok());
-        info.zip(self.index.current).is_some_and(|(info, current)| info[PROVISIONAL] == current)
+        info.zip(self.index.current).is_some_and(|(info, current)| info[PROVISIONAL_VERSION_FIELD] == current)
     }
 
     /// Hides the next state version from the apply that holds the lock, until the lock is released.
@@ -189,7 +191,7 @@ impl RequestContext<'_> {
         if let Ok(mut info) = serde_json::from_slice::<Value>(&lock.info)
             && info["Operation"] == "OperationTypeApply"
         {
-            info[PROVISIONAL] = (self.index.newest + 1).into();
+            info[PROVISIONAL_VERSION_FIELD] = (self.index.latest_version + 1).into();
             lock.info = info.to_string().into_bytes();
         }
     }
@@ -197,22 +199,22 @@ impl RequestContext<'_> {
     fn put(mut self, token: Token, agent: MemberId, lock_id: Option<&str>, bytes: Vec<u8>) -> DecisionResult {
         self.check_fencing_token(token)?;
         self.check_lock(token, lock_id, false)?;
-        let content = parse_metadata(&bytes)?;
-        if content.lineage.is_empty() && content.kind != ContentKind::Encrypted {
+        let metadata = parse_metadata(&bytes)?;
+        if metadata.lineage.is_empty() && metadata.kind != ContentKind::Encrypted {
             return Err(StateResponse::Invalid("this state has no lineage".to_owned()));
         }
-        if self.is_current_content(&content) {
+        if self.is_current_content(&metadata) {
             return Ok(StateResponse::Done.into());
         }
         let is_first = self.index.current.is_none() || self.is_provisional();
-        if !is_first && !self.is_reencrypted(&content) {
-            self.check_lineage_and_serial(&content)?;
+        if !is_first && !self.is_reencrypted(&metadata) {
+            self.check_lineage_and_serial(&metadata)?;
         }
-        if is_first && content.kind != ContentKind::Plain {
+        if is_first && metadata.kind != ContentKind::Plain {
             self.mark_provisional();
         }
         self.index.fence = Some(token);
-        self.store(content, bytes, Some(token), agent)
+        self.store(metadata, bytes, Some(token), agent)
     }
 
     fn delete(mut self, token: Token, lock_id: Option<&str>) -> DecisionResult {
@@ -255,64 +257,70 @@ impl RequestContext<'_> {
     fn push(mut self, bytes: Vec<u8>, force: bool) -> DecisionResult {
         self.check_no_active_run()?;
         super::content::check_encoding(&bytes).map_err(|error| StateResponse::Invalid(error.to_string()))?;
-        let original = parse_metadata(&bytes)?.hash;
-        let (content, bytes) = self.ensure_lineage(bytes, force)?;
+        let original_hash = parse_metadata(&bytes)?.hash;
+        let (metadata, bytes) = self.ensure_lineage(bytes, force)?;
         // Remove any stale lock, and any unsaved state record that this push resolves.
-        let before = self.index.clone();
+        let old_index = self.index.clone();
         self.index.lock = None;
-        self.index.set_aside.retain(|unsaved_record| unsaved_record.hash != original);
-        if self.is_current_content(&content) {
-            return if self.index == before { Ok(StateResponse::Done.into()) } else { self.write_index() };
+        self.index.unsaved_states.retain(|unsaved_record| unsaved_record.hash != original_hash);
+        if self.is_current_content(&metadata) {
+            return if self.index == old_index { Ok(StateResponse::Done.into()) } else { self.write_index() };
         }
         if !force {
-            self.check_lineage_and_serial(&content)?;
+            self.check_lineage_and_serial(&metadata)?;
         }
         let leader = self.leadership.leader.clone();
-        self.store_between_runs(content, bytes, None, leader)
+        self.store_between_runs(metadata, bytes, None, leader)
     }
 
     /// Assigns a lineage to a state that has none because its first run failed to check for an existing state.
     /// Generates a new lineage or, with `force`, reuses that of the current state.
     fn ensure_lineage(&self, bytes: Vec<u8>, force: bool) -> Result<(StateMetadata, Vec<u8>), StateResponse> {
-        let content = parse_metadata(&bytes)?;
-        if !content.lineage.is_empty() || content.kind == ContentKind::Encrypted {
-            return Ok((content, bytes));
+        let metadata = parse_metadata(&bytes)?;
+        if !metadata.lineage.is_empty() || metadata.kind == ContentKind::Encrypted {
+            return Ok((metadata, bytes));
         }
         let invalid = |error: super::content::ContentError| StateResponse::Invalid(error.to_string());
-        let first = with_lineage(&bytes, &lineage_of(content.hash), 1).map_err(invalid)?;
-        let named = match self.index.version(None) {
+        let with_new_lineage = with_lineage(&bytes, &derive_lineage(metadata.hash), 1).map_err(invalid)?;
+        let rewritten = match self.index.version(None) {
             Some(current)
-                if force && !current.lineage.is_empty() && current.hash != *blake3::hash(&first).as_bytes() =>
+                if force
+                    && !current.lineage.is_empty()
+                    && current.hash != *blake3::hash(&with_new_lineage).as_bytes() =>
             {
                 with_lineage(&bytes, &current.lineage, current.serial + 1).map_err(invalid)?
             }
-            _ => first,
+            _ => with_new_lineage,
         };
-        Ok((parse_metadata(&named)?, named))
+        Ok((parse_metadata(&rewritten)?, rewritten))
     }
 
     fn restore(mut self, number: u64, bytes: Option<Vec<u8>>) -> DecisionResult {
         self.check_no_active_run()?;
         let Some(version) = self.index.version(Some(number)) else {
-            let kept: Vec<_> = self.index.versions.iter().map(|version| version.number.to_string()).collect();
-            let kept = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
-            return Err(StateResponse::Invalid(format!("version {number} is not stored; available versions: {kept}")));
+            let available_versions: Vec<_> =
+                self.index.versions.iter().map(|version| version.number.to_string()).collect();
+            let available_versions =
+                if available_versions.is_empty() { "none".to_owned() } else { available_versions.join(", ") };
+            return Err(StateResponse::Invalid(format!(
+                "version {number} is not stored; available versions: {available_versions}"
+            )));
         };
         if self.index.current.is_some_and(|current| self.have_same_content(current, number)) {
             return Ok(StateResponse::Done.into());
         }
         let bytes = verify_content(number, version.hash, bytes)?;
-        let content = parse_metadata(&bytes)?;
+        let metadata = parse_metadata(&bytes)?;
         self.index.lock = None;
         let leader = self.leadership.leader.clone();
-        self.store_between_runs(content, bytes, None, leader)
+        self.store_between_runs(metadata, bytes, None, leader)
     }
 
     fn dismiss(mut self) -> DecisionResult {
-        if self.index.set_aside.is_empty() {
+        if self.index.unsaved_states.is_empty() {
             return Ok(StateResponse::Done.into());
         }
-        self.index.set_aside.clear();
+        self.index.unsaved_states.clear();
         self.index.orphans.0.clear();
         self.write_index()
     }
@@ -328,9 +336,9 @@ impl RequestContext<'_> {
         }
         if self
             .index
-            .set_aside
+            .unsaved_states
             .iter()
-            .any(|known| known.hash == unsaved_record.hash && known.path == unsaved_record.path)
+            .any(|record| record.hash == unsaved_record.hash && record.path == unsaved_record.path)
         {
             return Ok(StateResponse::Done.into());
         }
@@ -351,8 +359,8 @@ impl RequestContext<'_> {
         bytes: Vec<u8>,
         current: Option<Vec<u8>>,
     ) -> DecisionResult {
-        let (content, bytes) = self.ensure_lineage(bytes, false)?;
-        if self.index.versions.iter().any(|version| version.hash == content.hash) {
+        let (metadata, bytes) = self.ensure_lineage(bytes, false)?;
+        if self.index.versions.iter().any(|version| version.hash == metadata.hash) {
             return Ok(StateResponse::Done.into());
         }
         if let Some(lock) = &self.index.lock {
@@ -364,17 +372,17 @@ impl RequestContext<'_> {
         }
         let version = self.index.version(None);
         let current = version.map(|it| verify_content(it.number, it.hash, current)).transpose()?.unwrap_or_default();
-        if let Err(answer) = self.check_no_data_loss(unsaved_record, &content, &bytes, &current) {
-            let orphans = self.leadership.lists_orphans.then(|| Orphans::find(&bytes, &current)).flatten();
-            let Some(orphans) = orphans else { return Err(answer) };
+        if let Err(response) = self.check_no_data_loss(unsaved_record, &metadata, &bytes, &current) {
+            let orphans = self.leadership.supports_orphans.then(|| Orphans::find(&bytes, &current)).flatten();
+            let Some(orphans) = orphans else { return Err(response) };
             self.index.record_orphans(unsaved_record, orphans);
-            return Ok(StateDecision { response: answer, ..self.write_index()? });
+            return Ok(StateDecision { response, ..self.write_index()? });
         }
-        self.index.set_aside.retain(|known| known.hash != unsaved_record.hash);
+        self.index.unsaved_states.retain(|record| record.hash != unsaved_record.hash);
         // Runs in the intervening epochs have not read this version.
         let token = (unsaved_record.token.epoch != Epoch(0))
             .then_some(Token { epoch: self.leadership.epoch, ..unsaved_record.token });
-        self.store_between_runs(content, bytes, token, unsaved_record.agent.clone())
+        self.store_between_runs(metadata, bytes, token, unsaved_record.agent.clone())
     }
 
     /// Checks that an unsaved state can replace the current one without data loss. Comparing serials is not enough:
@@ -382,32 +390,34 @@ impl RequestContext<'_> {
     fn check_no_data_loss(
         &self,
         unsaved_record: &UnsavedStateRecord,
-        content: &StateMetadata,
+        metadata: &StateMetadata,
         bytes: &[u8],
         current: &[u8],
     ) -> Result<(), StateResponse> {
-        let conflict = |why: &str| Err(StateResponse::Conflict(why.to_owned()));
-        if unsaved_record.token.epoch != Epoch(0) && unsaved_record.token.epoch < self.leadership.restored {
+        let conflict = |reason: &str| Err(StateResponse::Conflict(reason.to_owned()));
+        if unsaved_record.token.epoch != Epoch(0) && unsaved_record.token.epoch < self.leadership.restore_epoch {
             return conflict("a snapshot was restored after that run had read the state");
         }
         let Some(version) = self.index.version(None) else {
-            let is_first = self.index.newest == 0 && self.index.fence.is_some();
+            let is_first = self.index.latest_version == 0 && self.index.fence.is_some();
             return if is_first { Ok(()) } else { conflict("the state of this task is not in the cluster") };
         };
         // An interrupted first apply writes an empty state, and then starts a new lineage.
         if version.number == 1 && version.token.is_some() && parse_metadata(current)?.kind == ContentKind::Blank {
             return Ok(());
         }
-        self.check_lineage_and_serial(content)?;
-        let is_known = |it: &Version| {
-            it.token.is_some_and(|by| unsaved_record.belongs_to(by, &it.agent) || by.epoch < unsaved_record.token.epoch)
+        self.check_lineage_and_serial(metadata)?;
+        let was_visible_to_run = |it: &Version| {
+            it.token.is_some_and(|writer| {
+                unsaved_record.belongs_to(writer, &it.agent) || writer.epoch < unsaved_record.token.epoch
+            })
         };
-        let later = self.index.versions.iter().rev().take_while(|version| !is_known(version));
-        let later: Vec<Option<RunId>> = later.map(|version| Some(version.token?.run)).collect();
+        let later_versions = self.index.versions.iter().rev().take_while(|version| !was_visible_to_run(version));
+        let later_writers: Vec<Option<RunId>> = later_versions.map(|version| Some(version.token?.run)).collect();
         let run = Some(unsaved_record.token.run);
-        if later.is_empty() || self.index.fence.map(|fence| fence.run) == run && !later.contains(&run) {
+        if later_writers.is_empty() || self.index.fence.map(|fence| fence.run) == run && !later_writers.contains(&run) {
             Ok(())
-        } else if later.contains(&None) {
+        } else if later_writers.contains(&None) {
             // The operator may have removed a resource from the state to keep runs from destroying it.
             conflict("an operator changed the state, possibly after that run had read it")
         } else if StateFile::read(bytes).covers(&StateFile::read(current)) {
@@ -417,16 +427,16 @@ impl RequestContext<'_> {
         }
     }
 
-    fn remove(&self, newest: u64) -> DecisionResult {
+    fn remove(&self, latest_version: u64) -> DecisionResult {
         self.check_no_active_run()?;
-        if self.index.newest != newest {
+        if self.index.latest_version != latest_version {
             return Err(StateResponse::Conflict(format!(
                 "the state of task {:?} has changed in the meantime",
                 self.task
             )));
         }
-        let slots = self.index.versions.iter().map(|version| slot_key(self.task, version.number));
-        let writes = slots.chain([super::index_key(self.task)]).map(|key| Entry::new(key, None)).collect();
+        let content_keys = self.index.versions.iter().map(|version| content_key(self.task, version.number));
+        let writes = content_keys.chain([super::index_key(self.task)]).map(|key| Entry::new(key, None)).collect();
         Ok(StateDecision { response: StateResponse::Done, writes })
     }
 
@@ -441,8 +451,8 @@ impl RequestContext<'_> {
         }
     }
 
-    fn is_current_content(&self, content: &StateMetadata) -> bool {
-        self.index.version(None).is_some_and(|version| version.hash == content.hash)
+    fn is_current_content(&self, metadata: &StateMetadata) -> bool {
+        self.index.version(None).is_some_and(|version| version.hash == metadata.hash)
     }
 
     fn have_same_content(&self, one: u64, other: u64) -> bool {
@@ -452,51 +462,51 @@ impl RequestContext<'_> {
 
     /// Whether a run may write this state even though it does not appear newer. Encrypting the same state yields
     /// different bytes each time, and may hide the lineage and serial.
-    fn is_reencrypted(&self, content: &StateMetadata) -> bool {
+    fn is_reencrypted(&self, metadata: &StateMetadata) -> bool {
         self.index.version(None).is_some_and(|current| {
-            let is_same = current.lineage == content.lineage && current.serial == content.serial;
+            let is_same = current.lineage == metadata.lineage && current.serial == metadata.serial;
             current.lineage.is_empty()
-                || content.kind == ContentKind::Encrypted && (is_same || content.lineage.is_empty())
+                || metadata.kind == ContentKind::Encrypted && (is_same || metadata.lineage.is_empty())
         })
     }
 
     /// Enforces Terraform's push rules: the lineage must match and the serial must increase.
-    fn check_lineage_and_serial(&self, content: &StateMetadata) -> Result<(), StateResponse> {
+    fn check_lineage_and_serial(&self, metadata: &StateMetadata) -> Result<(), StateResponse> {
         let Some(current) = self.index.version(None) else { return Ok(()) };
-        let why = if current.lineage.is_empty() && content.lineage.is_empty() {
+        let reason = if current.lineage.is_empty() && metadata.lineage.is_empty() {
             format!(
                 "task {:?} already has a state, and the encrypted states have no lineage or serial to compare",
                 self.task
             )
-        } else if current.lineage != content.lineage {
+        } else if current.lineage != metadata.lineage {
             format!(
                 "lineage mismatch: the stored state of task {:?} has lineage {}, but this state has {}; they \
                  are unrelated states",
-                self.task, current.lineage, content.lineage
+                self.task, current.lineage, metadata.lineage
             )
-        } else if content.serial < current.serial {
+        } else if metadata.serial < current.serial {
             format!(
                 "older serial: the stored state of task {:?} has serial {}, but this state has {}",
-                self.task, current.serial, content.serial
+                self.task, current.serial, metadata.serial
             )
-        } else if content.serial == current.serial {
+        } else if metadata.serial == current.serial {
             format!("the state of task {:?} has serial {} already, with different content", self.task, current.serial)
         } else {
             return Ok(());
         };
-        Err(StateResponse::Conflict(why))
+        Err(StateResponse::Conflict(reason))
     }
 
     fn store(
         mut self,
-        content: StateMetadata,
+        metadata: StateMetadata,
         bytes: Vec<u8>,
         token: Option<Token>,
         agent: MemberId,
     ) -> DecisionResult {
-        let number = self.index.push(content, self.now_ms, token, agent);
+        let number = self.index.push(metadata, self.now_ms, token, agent);
         let mut decision = self.write_index()?;
-        decision.writes.push(Entry { key: slot_key(self.task, number), value: Some(bytes) });
+        decision.writes.push(Entry { key: content_key(self.task, number), value: Some(bytes) });
         Ok(decision)
     }
 
@@ -504,13 +514,13 @@ impl RequestContext<'_> {
     /// token.
     fn store_between_runs(
         mut self,
-        content: StateMetadata,
+        metadata: StateMetadata,
         bytes: Vec<u8>,
         token: Option<Token>,
         agent: MemberId,
     ) -> DecisionResult {
         self.index.fence = self.index.fence.map(|fence| Token { run: RunId::from_u128(0), ..fence });
-        self.store(content, bytes, token, agent)
+        self.store(metadata, bytes, token, agent)
     }
 
     fn write_index(&self) -> DecisionResult {
@@ -521,8 +531,8 @@ impl RequestContext<'_> {
 
 /// Whether `name` is safe to use in register keys: `[A-Za-z_][A-Za-z0-9_-]*`, at most 64 characters.
 pub fn is_task_name(name: &str) -> bool {
-    let first = name.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
-    first && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
+    let has_valid_start = name.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
+    has_valid_start && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
 fn parse_metadata(bytes: &[u8]) -> Result<StateMetadata, StateResponse> {
@@ -530,9 +540,7 @@ fn parse_metadata(bytes: &[u8]) -> Result<StateMetadata, StateResponse> {
 }
 
 fn lock_required_error() -> StateResponse {
-    StateResponse::Conflict(
-        "this run must hold the state lock to write: run Terraform with -lock=true".to_owned(),
-    )
+    StateResponse::Conflict("this run must hold the state lock to write: run Terraform with -lock=true".to_owned())
 }
 
 /// Verifies stored content against its hash. For a manifest, the reader verifies the parts.
@@ -546,18 +554,18 @@ fn verify_content(number: u64, hash: [u8; 32], content: Option<Vec<u8>>) -> Resu
 }
 
 #[derive(Deserialize)]
-struct Info {
+struct LockInfo {
     #[serde(rename = "ID")]
     id: String,
 }
 
 /// Extracts the `ID` from lock info.
 fn lock_id(info: &[u8]) -> Result<String, StateResponse> {
-    let invalid = |why: String| StateResponse::Invalid(format!("invalid Terraform lock info: {why}"));
+    let invalid = |reason: String| StateResponse::Invalid(format!("invalid Terraform lock info: {reason}"));
     if info.len() > LOCK_INFO_MAX {
         return Err(invalid(format!("it has {} bytes, the limit is {LOCK_INFO_MAX}", info.len())));
     }
-    let Info { id } = serde_json::from_slice(info).map_err(|error| invalid(error.to_string()))?;
+    let LockInfo { id } = serde_json::from_slice(info).map_err(|error| invalid(error.to_string()))?;
     if id.is_empty() || id.len() > LOCK_ID_MAX {
         return Err(invalid(format!("its ID has {} characters", id.len())));
     }

@@ -8,7 +8,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::content::StateMetadata;
 use super::orphans::{Orphans, Unencoded};
 use super::token::Token;
-use super::{UNSAVED_STATES_MAX, VERSIONS};
+use super::{RETAINED_VERSIONS, UNSAVED_STATES_MAX};
 
 /// The key prefix for state indexes. No other key has this prefix.
 pub const INDEX_PREFIX: &str = "state/";
@@ -26,8 +26,8 @@ pub fn index_key(task: &str) -> String {
 }
 
 /// Returns the register key of a state version's content.
-pub fn slot_key(task: &str, version: u64) -> String {
-    format!("{CONTENT_PREFIX}{task}/{}", version % VERSIONS)
+pub fn content_key(task: &str, version: u64) -> String {
+    format!("{CONTENT_PREFIX}{task}/{}", version % RETAINED_VERSIONS)
 }
 
 /// The metadata of a task's Terraform state, without the contents.
@@ -38,7 +38,7 @@ pub struct StateIndex {
     /// not written directly by a run.
     pub fence: Option<Token>,
     /// The highest version number ever assigned. Numbering starts at 1.
-    pub newest: u64,
+    pub latest_version: u64,
     /// The version that `GET` returns, or `None` if there is no state or it was deleted.
     pub current: Option<u64>,
     /// Up to [`VERSIONS`] retained versions, oldest first.
@@ -46,7 +46,7 @@ pub struct StateIndex {
     /// The lock, if a run holds it.
     pub lock: Option<Lock>,
     /// Up to [`UNSAVED_STATES_MAX`] states that fenced runs failed to write, oldest first.
-    pub set_aside: Vec<UnsavedStateRecord>,
+    pub unsaved_states: Vec<UnsavedStateRecord>,
     /// The resources that appear only in an unsaved state, by that state's hash, oldest first.
     pub orphans: Unencoded<Vec<([u8; 32], Orphans)>>,
 }
@@ -115,8 +115,8 @@ pub struct UnsavedStateRecord {
 
 impl UnsavedStateRecord {
     /// Creates the record for an unsaved state file.
-    pub fn new(content: &StateMetadata, token: Token, agent: MemberId, path: String, at_ms: u64) -> Self {
-        let StateMetadata { lineage, serial, size, hash, .. } = content.clone();
+    pub fn new(metadata: &StateMetadata, token: Token, agent: MemberId, path: String, at_ms: u64) -> Self {
+        let StateMetadata { lineage, serial, size, hash, .. } = metadata.clone();
         Self { lineage, serial, size, hash, token, agent, path, at_ms }
     }
 
@@ -126,8 +126,8 @@ impl UnsavedStateRecord {
     }
 
     /// Describes what happened, followed by the command that saves the state.
-    pub fn text(&self, task: &str) -> String {
-        format!("{}; review the file, then on {} run: {}", self.describe(task), self.agent, self.command(task))
+    pub fn describe_with_advice(&self, task: &str) -> String {
+        format!("{}; review the file, then on {} run: {}", self.describe(task), self.agent, self.push_command(task))
     }
 
     /// Describes which run left the file, without advice.
@@ -142,15 +142,15 @@ impl UnsavedStateRecord {
     }
 
     /// Returns the command that pushes the state file.
-    pub fn command(&self, task: &str) -> String {
+    pub fn push_command(&self, task: &str) -> String {
         format!("quorate state push {task} {}", shell_quote(&self.path))
     }
 }
 
 /// Quotes a path for a shell.
 pub fn shell_quote(path: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+=@:".contains(c);
-    if path.chars().all(plain) { path.to_owned() } else { format!("'{}'", path.replace('\'', "'\\''")) }
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-+=@:".contains(c);
+    if path.chars().all(is_safe) { path.to_owned() } else { format!("'{}'", path.replace('\'', "'\\''")) }
 }
 
 impl StateIndex {
@@ -158,9 +158,9 @@ impl StateIndex {
     pub fn decode(value: Option<&[u8]>) -> Result<Self, CodecError> {
         let Some(value) = value else { return Ok(Self::default()) };
         match value.split_first() {
-            Some((&FORMAT, rest)) => codec::decode_frame(rest),
-            Some((&FORMAT_WITH_ORPHANS, rest)) => {
-                codec::decode_frame(rest).map(|(index, orphans)| Self { orphans: Unencoded(orphans), ..index })
+            Some((&FORMAT, payload)) => codec::decode_frame(payload),
+            Some((&FORMAT_WITH_ORPHANS, payload)) => {
+                codec::decode_frame(payload).map(|(index, orphans)| Self { orphans: Unencoded(orphans), ..index })
             }
             Some((format, _)) => Err(CodecError::Decode(format!("format {format}, this version reads {FORMAT}"))),
             None => Err(CodecError::Decode("empty".to_owned())),
@@ -183,38 +183,48 @@ impl StateIndex {
     }
 
     /// Adds a new current version and prunes all but the latest [`VERSIONS`]. Returns the new version number.
-    pub(super) fn push(&mut self, content: StateMetadata, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
-        self.newest += 1;
-        let StateMetadata { lineage, serial, size, md5, hash, .. } = content;
-        self.versions.push(Version { number: self.newest, lineage, serial, size, md5, hash, at_ms, token, agent });
-        let newest = self.newest;
-        self.versions.retain(|version| version.number + VERSIONS > newest);
-        self.current = Some(newest);
+    pub(super) fn push(&mut self, metadata: StateMetadata, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
+        self.latest_version += 1;
+        let StateMetadata { lineage, serial, size, md5, hash, .. } = metadata;
+        self.versions.push(Version {
+            number: self.latest_version,
+            lineage,
+            serial,
+            size,
+            md5,
+            hash,
+            at_ms,
+            token,
+            agent,
+        });
+        let latest_version = self.latest_version;
+        self.versions.retain(|version| version.number + RETAINED_VERSIONS > latest_version);
+        self.current = Some(latest_version);
         // Any unsaved state with this content is now saved.
-        self.set_aside.retain(|unsaved_record| unsaved_record.hash != hash);
-        self.orphans.0.retain(|(of, _)| *of != hash);
-        newest
+        self.unsaved_states.retain(|unsaved_record| unsaved_record.hash != hash);
+        self.orphans.0.retain(|(state_hash, _)| *state_hash != hash);
+        latest_version
     }
 
     /// Returns the resources that appear only in this unsaved state, if it was compared with the stored state.
     pub(super) fn orphans_of(&self, unsaved_record: &UnsavedStateRecord) -> Option<&Orphans> {
-        self.orphans.0.iter().find(|(of, _)| *of == unsaved_record.hash).map(|(_, orphans)| orphans)
+        self.orphans.0.iter().find(|(state_hash, _)| *state_hash == unsaved_record.hash).map(|(_, orphans)| orphans)
     }
 
     pub(super) fn record_orphans(&mut self, unsaved_record: &UnsavedStateRecord, orphans: Orphans) {
-        let all = &mut self.orphans.0;
-        all.retain(|(of, _)| *of != unsaved_record.hash);
-        all.push((unsaved_record.hash, orphans));
-        all.drain(..all.len().saturating_sub(UNSAVED_STATES_MAX));
+        let entries = &mut self.orphans.0;
+        entries.retain(|(state_hash, _)| *state_hash != unsaved_record.hash);
+        entries.push((unsaved_record.hash, orphans));
+        entries.drain(..entries.len().saturating_sub(UNSAVED_STATES_MAX));
     }
 
     pub(crate) fn record_unsaved(&mut self, unsaved_record: UnsavedStateRecord) {
         // The file records what the apply created, so its leftover lock must not cause a `lost-apply` warning.
         self.lock.take_if(|lock| unsaved_record.belongs_to(lock.token, &lock.agent));
-        self.set_aside.retain(|known| known.hash != unsaved_record.hash);
-        self.set_aside.push(unsaved_record);
-        let over = self.set_aside.len().saturating_sub(UNSAVED_STATES_MAX);
-        self.set_aside.drain(..over);
+        self.unsaved_states.retain(|record| record.hash != unsaved_record.hash);
+        self.unsaved_states.push(unsaved_record);
+        let excess = self.unsaved_states.len().saturating_sub(UNSAVED_STATES_MAX);
+        self.unsaved_states.drain(..excess);
     }
 }
 
@@ -236,8 +246,8 @@ mod tests {
     #[test]
     fn no_content_is_listed_with_the_indexes() {
         assert!(index_key("fw").starts_with(INDEX_PREFIX));
-        assert!(!slot_key("fw", 3).starts_with(INDEX_PREFIX));
-        assert_eq!(slot_key("fw", 13), slot_key("fw", 3));
+        assert!(!content_key("fw", 3).starts_with(INDEX_PREFIX));
+        assert_eq!(content_key("fw", 13), content_key("fw", 3));
     }
 
     #[test]

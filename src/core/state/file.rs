@@ -66,13 +66,13 @@ impl<'a> StateFile<'a> {
     /// Whether this state contains every managed resource of `older` with the same ID. Returns `false` if either
     /// state's resources are unknown.
     pub(super) fn covers(&self, older: &Self) -> bool {
-        self.objects().zip(older.objects()).is_some_and(|(newer, older)| newer.is_superset(&older))
+        self.managed_instances().zip(older.managed_instances()).is_some_and(|(newer, older)| newer.is_superset(&older))
     }
 
     /// Returns the summary needed to locate a task's state.
-    pub fn outline(&self) -> Outline {
+    pub fn outline(&self) -> StateOutline {
         let resources = self.resources();
-        Outline {
+        StateOutline {
             version: self.version(),
             has_resources: resources.as_ref().is_none_or(|resources| !resources.is_empty()),
             tasks: resources.iter().flatten().map(|resource| resource.task().map(str::to_owned)).collect_set(),
@@ -99,15 +99,15 @@ impl<'a> StateFile<'a> {
     }
 
     /// Returns the address and ID of each managed resource instance.
-    pub(super) fn objects(&self) -> Option<BTreeSet<(String, String)>> {
-        let mut objects = BTreeSet::new();
+    pub(super) fn managed_instances(&self) -> Option<BTreeSet<(String, String)>> {
+        let mut instances = BTreeSet::new();
         for resource in self.resources()?.iter().filter(|resource| resource.is_managed()) {
             for instance in &resource.instances {
                 let id = instance.attributes.as_ref().map_or(&Value::Null, |attributes| &attributes.id);
-                objects.insert((resource.address(instance), id.to_string()));
+                instances.insert((resource.address(instance), id.to_string()));
             }
         }
-        Some(objects)
+        Some(instances)
     }
 }
 
@@ -129,7 +129,7 @@ impl StateVersion {
 
 /// A state's version and the tasks that own its resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outline {
+pub struct StateOutline {
     /// The lineage and serial, if present.
     pub version: Option<StateVersion>,
     /// Whether the state has resources or data sources. `true` if unknown.
@@ -138,10 +138,13 @@ pub struct Outline {
     tasks: BTreeSet<Option<String>>,
 }
 
-impl Outline {
+impl StateOutline {
     /// Whether this state equals `other` or is a later version of it.
     pub fn is_same_or_newer(&self, other: &Self) -> bool {
-        self.version.as_ref().zip(other.version.as_ref()).is_some_and(|(own, other)| own.is_same_or_newer(other))
+        self.version
+            .as_ref()
+            .zip(other.version.as_ref())
+            .is_some_and(|(version, other)| version.is_same_or_newer(other))
     }
 
     /// Whether the state has resources and all of them belong to `task`. A run would destroy any others.

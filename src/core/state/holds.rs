@@ -15,18 +15,18 @@ const WARN_PERCENT: u64 = 80;
 /// The part of a request that matters for holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HoldCause {
-    /// [`StateRequest::Settle`]
-    Settle,
-    /// [`StateRequest::SetAside`]
-    SetAside(UnsavedStateRecord),
-    /// [`StateRequest::Rescue`]
-    Rescue(UnsavedStateRecord),
+    /// [`StateRequest::RunExited`]
+    RunExited,
+    /// [`StateRequest::ReportUnsaved`]
+    ReportUnsaved(UnsavedStateRecord),
+    /// [`StateRequest::UploadUnsaved`]
+    UploadUnsaved(UnsavedStateRecord),
     /// [`StateRequest::Push`]
     Push,
     /// [`StateRequest::Restore`] or [`StateRequest::Remove`]
     Discard,
-    /// [`StateRequest::Dismiss`]
-    Dismiss,
+    /// [`StateRequest::DismissUnsaved`]
+    DismissUnsaved,
     /// Any other request.
     Other,
 }
@@ -44,12 +44,12 @@ impl HoldCause {
     /// Classifies a call.
     pub fn from_call(call: &StateCall) -> Self {
         match &call.request {
-            StateRequest::Settle => Self::Settle,
-            StateRequest::SetAside(unsaved_record) => Self::SetAside(unsaved_record.clone()),
-            StateRequest::Rescue { aside, .. } => Self::Rescue(aside.clone()),
+            StateRequest::RunExited => Self::RunExited,
+            StateRequest::ReportUnsaved(unsaved_record) => Self::ReportUnsaved(unsaved_record.clone()),
+            StateRequest::UploadUnsaved { record, .. } => Self::UploadUnsaved(record.clone()),
             StateRequest::Push { .. } => Self::Push,
             StateRequest::Restore { .. } | StateRequest::Remove { .. } => Self::Discard,
-            StateRequest::Dismiss => Self::Dismiss,
+            StateRequest::DismissUnsaved => Self::DismissUnsaved,
             _ => Self::Other,
         }
     }
@@ -62,40 +62,45 @@ impl HoldCause {
     /// Returns the hold changes for a successful request that changed the index from `before` to `after`. `limit` is
     /// the maximum state size.
     pub fn changes(&self, task: &str, before: &StateIndex, after: &StateIndex, limit: u64) -> HoldChanges {
-        let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Discard) && after.lock.is_none();
-        let lost = before.lock.as_ref().filter(|lock| is_left_over && is_apply_lock(lock));
-        let mut placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
+        let is_stale_lock = matches!(self, Self::RunExited | Self::Push | Self::Discard) && after.lock.is_none();
+        let lost_apply_lock = before.lock.as_ref().filter(|lock| is_stale_lock && is_apply_lock(lock));
+        let mut new_hold = lost_apply_lock.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
         let mut released = Vec::new();
         match self {
-            Self::SetAside(unsaved_record) => {
-                let is_noted = after.set_aside.iter().any(|known| known.hash == unsaved_record.hash);
-                placed = is_noted.then(|| unsaved_state_hold(task, unsaved_record, limit));
+            Self::ReportUnsaved(unsaved_record) => {
+                let is_recorded = after.unsaved_states.iter().any(|record| record.hash == unsaved_record.hash);
+                new_hold = is_recorded.then(|| unsaved_state_hold(task, unsaved_record, limit));
             }
             // A retried request must release nothing, because a later attempt of the run may have been lost since.
-            Self::Rescue(unsaved_record) => {
-                released.extend((after.newest > before.newest).then(|| release_saved_run(unsaved_record)));
+            Self::UploadUnsaved(unsaved_record) => {
+                released
+                    .extend((after.latest_version > before.latest_version).then(|| release_saved_run(unsaved_record)));
             }
             Self::Push => {
-                released
-                    .extend(before.set_aside.iter().filter(|it| !after.set_aside.contains(it)).map(release_saved_run));
+                released.extend(
+                    before.unsaved_states.iter().filter(|it| !after.unsaved_states.contains(it)).map(release_saved_run),
+                );
                 released.push(HoldChange::Release(Reason::StateNotFound));
-                if after.set_aside.is_empty() {
+                if after.unsaved_states.is_empty() {
                     released.push(HoldChange::Release(Reason::UnsavedState));
                 }
             }
-            Self::Dismiss => released.push(HoldChange::Dismiss),
-            Self::Settle | Self::Discard | Self::Other => {}
+            Self::DismissUnsaved => released.push(HoldChange::Dismiss),
+            Self::RunExited | Self::Discard | Self::Other => {}
         }
-        let near = |index: &StateIndex| {
+        let size_near_limit = |index: &StateIndex| {
             index.version(None).map(|version| version.size).filter(|size| is_near_limit(*size, limit))
         };
-        let warning =
-            if before.current == after.current { None } else { near(after).and_then(|size| size_warning(size, limit)) };
+        let warning = if before.current == after.current {
+            None
+        } else {
+            size_near_limit(after).and_then(|size| size_warning(size, limit))
+        };
         let warning = warning.map(|text| Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) });
-        if near(before).is_some() && near(after).is_none() {
+        if size_near_limit(before).is_some() && size_near_limit(after).is_none() {
             released.push(HoldChange::Release(Reason::StateNearLimit));
         }
-        HoldChanges { placed: placed.into_iter().chain(warning).map(HoldChange::Place).collect(), released }
+        HoldChanges { placed: new_hold.into_iter().chain(warning).map(HoldChange::Place).collect(), released }
     }
 }
 
@@ -122,7 +127,7 @@ fn unsaved_state_hold(task: &str, unsaved_record: &UnsavedStateRecord, limit: u6
             "an apply could not save its state, so the stored state is out of date. Compare {path} on \
              {agent} with `quorate state pull {task}`. Push the correct one (`{}`), or import or delete the \
              resources that are missing from the stored state",
-            unsaved_record.command(task)
+            unsaved_record.push_command(task)
         );
         Hold::new(task, Reason::UnsavedState, text)
     };

@@ -99,10 +99,10 @@ pub fn summary(task: &str, index: &StateIndex) -> StateSummary {
     StateSummary {
         task: task.to_owned(),
         current: index.current,
-        versions: index.versions.iter().rev().map(version).collect(),
-        lock: index.lock.as_ref().map(lock),
+        versions: index.versions.iter().rev().map(version_summary).collect(),
+        lock: index.lock.as_ref().map(lock_summary),
         errored: index
-            .set_aside
+            .unsaved_states
             .iter()
             .rev()
             .map(|unsaved_record| unsaved_summary(task, unsaved_record, index))
@@ -110,7 +110,7 @@ pub fn summary(task: &str, index: &StateIndex) -> StateSummary {
     }
 }
 
-fn version(version: &Version) -> VersionSummary {
+fn version_summary(version: &Version) -> VersionSummary {
     VersionSummary {
         version: version.number,
         lineage: version.lineage.clone(),
@@ -125,7 +125,7 @@ fn version(version: &Version) -> VersionSummary {
     }
 }
 
-fn lock(lock: &Lock) -> LockSummary {
+fn lock_summary(lock: &Lock) -> LockSummary {
     LockSummary {
         id: lock.id.clone(),
         run: hex(&lock.token.run.into_bytes()),
@@ -148,9 +148,9 @@ fn unsaved_summary(task: &str, unsaved_record: &UnsavedStateRecord, index: &Stat
         text: if index.orphans_of(unsaved_record).is_some() {
             conflict_text(task, unsaved_record)
         } else {
-            unsaved_record.text(task)
+            unsaved_record.describe_with_advice(task)
         },
-        command: unsaved_record.command(task),
+        command: unsaved_record.push_command(task),
         orphaned: Unencoded(index.orphans_of(unsaved_record).cloned()),
     }
 }
@@ -164,6 +164,6 @@ fn conflict_text(task: &str, unsaved_record: &UnsavedStateRecord) -> String {
         unsaved_record.describe(task),
         crate::hold::dismiss_command(task),
         unsaved_record.agent,
-        unsaved_record.command(task)
+        unsaved_record.push_command(task)
     )
 }

@@ -10,7 +10,7 @@ use super::StateFile;
 
 /// Maximum total size of the listed addresses, in bytes. Kept small because every run writes the state index several
 /// times.
-const LISTED_MAX: usize = 8 << 10;
+const ADDRESS_BYTES_MAX: usize = 8 << 10;
 
 /// The resources of one unsaved state that may be orphaned.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
@@ -25,12 +25,13 @@ pub struct Orphans {
 impl Orphans {
     /// Compares two states by address and ID. Returns `None` if either state's resources are unknown.
     pub(super) fn find(unsaved: &[u8], stored: &[u8]) -> Option<Self> {
-        let (unsaved, stored) = (StateFile::read(unsaved).objects()?, StateFile::read(stored).objects()?);
+        let (unsaved, stored) =
+            (StateFile::read(unsaved).managed_instances()?, StateFile::read(stored).managed_instances()?);
         let (mut orphans, mut size) = (Self::default(), 0);
         for (address, _) in unsaved.difference(&stored) {
             orphans.count += 1;
             size += address.len();
-            orphans.addresses.extend((size <= LISTED_MAX).then(|| address.clone()));
+            orphans.addresses.extend((size <= ADDRESS_BYTES_MAX).then(|| address.clone()));
         }
         Some(orphans)
     }

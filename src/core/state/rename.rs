@@ -21,12 +21,12 @@ pub enum RenameError {
 }
 
 /// A JSON object that preserves field order and the exact bytes of its values, including arbitrary-precision numbers.
-struct Object(Vec<(String, Box<RawValue>)>);
+struct OrderedObject(Vec<(String, Box<RawValue>)>);
 
 /// Removes the resources of all tasks other than `task` from a state.
 pub fn without_other_tasks(content: &[u8], task: &str) -> Result<Vec<u8>, RenameError> {
-    let mut state: Object = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
-    let filtered = state.change("resources", |resources: &mut Vec<Box<RawValue>>| {
+    let mut state: OrderedObject = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
+    let filtered = state.update_field("resources", |resources: &mut Vec<Box<RawValue>>| {
         for raw in std::mem::take(resources) {
             if serde_json::from_str::<StateFileResource>(raw.get())?.task().is_none_or(|owner| owner == task) {
                 resources.push(raw);
@@ -41,7 +41,7 @@ pub fn without_other_tasks(content: &[u8], task: &str) -> Result<Vec<u8>, Rename
 
 /// Rewrites the addresses in the state of task `from` for task `to`.
 pub fn for_task(content: &[u8], from: &str, to: &str) -> Result<Vec<u8>, RenameError> {
-    let mut state: Object = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
+    let mut state: OrderedObject = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
     if state.has("encrypted_data") {
         return Err(RenameError::Encrypted);
     }
@@ -50,63 +50,63 @@ pub fn for_task(content: &[u8], from: &str, to: &str) -> Result<Vec<u8>, RenameE
     }
     let (from, to) = (format!("module.{from}"), format!("module.{to}"));
     let address = |address: &mut String| {
-        if address.strip_prefix(&from).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')) {
+        if address.strip_prefix(&from).is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.')) {
             address.replace_range(..from.len(), &to);
         }
         Ok(())
     };
-    let instance = |instance: &mut Object| instance.change_each("dependencies", address);
-    let resource = |resource: &mut Object| {
-        resource.change("module", address)?;
-        resource.change("provider", address)?;
-        resource.change_each("instances", instance)
+    let instance = |instance: &mut OrderedObject| instance.update_each("dependencies", address);
+    let resource = |resource: &mut OrderedObject| {
+        resource.update_field("module", address)?;
+        resource.update_field("provider", address)?;
+        resource.update_each("instances", instance)
     };
-    let renamed = state.change_each("resources", resource);
+    let renamed = state.update_each("resources", resource);
     // Terraform recomputes check results on its next run.
     state.0.retain(|(name, _)| name != "check_results");
     renamed.and_then(|()| serde_json::to_vec(&state)).map_err(|_| RenameError::Format)
 }
 
-impl Object {
+impl OrderedObject {
     fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(known, _)| known == name)
+        self.0.iter().any(|(key, _)| key == name)
     }
 
-    fn change<T: Serialize + for<'a> Deserialize<'a>>(
+    fn update_field<T: Serialize + for<'a> Deserialize<'a>>(
         &mut self,
         name: &str,
-        change: impl Fn(&mut T) -> serde_json::Result<()>,
+        update: impl Fn(&mut T) -> serde_json::Result<()>,
     ) -> serde_json::Result<()> {
-        for (_, raw) in self.0.iter_mut().filter(|(known, raw)| known == name && raw.get() != "null") {
+        for (_, raw) in self.0.iter_mut().filter(|(key, raw)| key == name && raw.get() != "null") {
             let mut value = serde_json::from_str(raw.get())?;
-            change(&mut value)?;
+            update(&mut value)?;
             *raw = to_raw_value(&value)?;
         }
         Ok(())
     }
 
-    fn change_each<T: Serialize + for<'a> Deserialize<'a>>(
+    fn update_each<T: Serialize + for<'a> Deserialize<'a>>(
         &mut self,
         name: &str,
-        change: impl Fn(&mut T) -> serde_json::Result<()>,
+        update: impl Fn(&mut T) -> serde_json::Result<()>,
     ) -> serde_json::Result<()> {
-        self.change(name, |items: &mut Vec<T>| items.iter_mut().try_for_each(&change))
+        self.update_field(name, |items: &mut Vec<T>| items.iter_mut().try_for_each(&update))
     }
 }
 
-impl Serialize for Object {
+impl Serialize for OrderedObject {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
     }
 }
 
-impl<'de> Deserialize<'de> for Object {
+impl<'de> Deserialize<'de> for OrderedObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(Self(Vec::new()))
     }
 }
 
-impl<'de> Visitor<'de> for Object {
+impl<'de> Visitor<'de> for OrderedObject {
     type Value = Self;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The loss of instances that a request accepts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Accepted {
+pub enum AcceptedLoss {
     /// No guard was tripped at the time of the request, so the operator accepted no loss.
     Nothing,
     /// The hashed names of the instances that remained at the time of the request. Guards measure further losses

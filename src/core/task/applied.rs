@@ -1,6 +1,6 @@
 //! What a task has applied: its last successful apply, and the attempts since.
 //!
-//! Whether a task is in sync is determined by comparing these two values with its triggers ([`Applied::compare`]).
+//! Whether a task is in sync is determined by comparing these two values with its triggers ([`AppliedState::compare`]).
 //! There is no dirty flag, so a change is detected no matter how or when it arrived. Guards and run skipping use the
 //! same two values.
 
@@ -24,7 +24,8 @@ pub struct RevisionKey {
     /// The revision number.
     pub number: u64,
     /// A hash of what the leader adds to the revision, such as the values of sensitive variables.
-    pub supplied: RevisionId,
+    #[serde(rename = "supplied")]
+    pub local_values_hash: RevisionId,
 }
 
 /// The desired state of a task at one point in time. Covers only what triggers the task, so it excludes `module_input`.
@@ -81,20 +82,22 @@ impl SyncDifference {
 impl Triggers {
     /// Compares the current desired state with the one that an attempt received. Data that is currently missing is
     /// ignored.
-    pub(super) fn changed_since(&self, then: Option<DesiredState>) -> Option<SyncDifference> {
-        let now = self.desired;
-        if now.tick.is_some() && now.tick != then.and_then(|then| then.tick) {
+    pub(super) fn changed_since(&self, previous: Option<DesiredState>) -> Option<SyncDifference> {
+        let current = self.desired;
+        if current.tick.is_some() && current.tick != previous.and_then(|previous| previous.tick) {
             return Some(SyncDifference::Tick);
         }
         if self.runs_only_on_schedule {
             return None;
         }
-        let Some(then) = then else { return Some(SyncDifference::Unknown) };
-        let differ = |now: Option<u64>, then: Option<u64>| now.zip(then).is_some_and(|(now, then)| now != then);
-        if now.revision != then.revision {
+        let Some(previous) = previous else { return Some(SyncDifference::Unknown) };
+        let differ = |current: Option<u64>, previous: Option<u64>| {
+            current.zip(previous).is_some_and(|(current, previous)| current != previous)
+        };
+        if current.revision != previous.revision {
             Some(SyncDifference::Revision)
-        } else if differ(now.watched_data_hash, then.watched_data_hash)
-            || differ(now.chain_instances, then.chain_instances)
+        } else if differ(current.watched_data_hash, previous.watched_data_hash)
+            || differ(current.chain_instances, previous.chain_instances)
         {
             Some(SyncDifference::Inputs)
         } else {
@@ -112,7 +115,7 @@ pub(super) struct AttemptBasis {
     pub(super) instances: Option<BTreeSet<u64>>,
     pub(super) results: Option<InstanceResults>,
     /// When the attempt received its inputs, on the `Now::mono` clock.
-    pub(super) taken_at: Option<Duration>,
+    pub(super) inputs_taken_at: Option<Duration>,
     pub(super) input_hashes: Option<Arc<InputHashes>>,
     /// The time of the first change after the attempt started. If the attempt succeeds, the task is out of sync from
     /// that time.
@@ -138,7 +141,7 @@ pub struct LastSuccess {
     /// The full applied instances. They are not persisted: a new leader recovers them if it reads the same data.
     pub(crate) results: Option<InstanceResults>,
     /// When the apply received its inputs, on this leader's `Now::mono` clock.
-    pub(crate) taken_at: Option<Duration>,
+    pub(crate) inputs_taken_at: Option<Duration>,
 }
 
 impl LastSuccess {
@@ -156,17 +159,17 @@ impl LastSuccess {
 
 /// A task's last successful apply and all attempts since, including one in progress.
 #[derive(Debug, Clone, Copy)]
-pub struct Applied<'a> {
+pub struct AppliedState<'a> {
     pub(super) success: &'a LastSuccess,
     pub(super) attempts: &'a Attempts,
     pub(super) running: Option<&'a AttemptBasis>,
     pub(super) difference: Option<SyncDifference>,
 }
 
-impl<'a> Applied<'a> {
+impl<'a> AppliedState<'a> {
     /// Compares the task's triggers with what it has applied. Returns `None` if it is in sync.
     pub(super) fn compare(&self, triggers: &Triggers) -> Option<SyncDifference> {
-        if self.attempts.include_a_run() {
+        if self.attempts.has_run_since_success() {
             return Some(SyncDifference::Attempt);
         }
         triggers
@@ -183,16 +186,17 @@ impl<'a> Applied<'a> {
     /// Returns when the last successful or skipped run received its inputs, on the `Now::mono` clock. `None` if that
     /// was under a previous leader.
     pub fn inputs_taken_at(&self) -> Option<Duration> {
-        self.success.taken_at
+        self.success.inputs_taken_at
     }
 
     /// Whether the device has an instance that matches.
     pub fn presence(&self, matches: impl Fn(&Instance) -> bool) -> Presence {
-        let has = |results: &InstanceResults| results.iter().flat_map(|data| data.instances()).any(&matches);
-        let found: Vec<Option<bool>> = self.results().into_iter().map(|results| results.map(has)).collect();
-        if found.iter().all(|has| *has == Some(true)) {
+        let has_match = |results: &InstanceResults| results.iter().flat_map(|data| data.instances()).any(&matches);
+        let matches_per_attempt: Vec<Option<bool>> =
+            self.results().into_iter().map(|results| results.map(has_match)).collect();
+        if matches_per_attempt.iter().all(|has_match| *has_match == Some(true)) {
             Presence::Present
-        } else if found.iter().all(|has| *has == Some(false)) {
+        } else if matches_per_attempt.iter().all(|has_match| *has_match == Some(false)) {
             Presence::Absent
         } else {
             Presence::Unknown
@@ -206,9 +210,9 @@ impl<'a> Applied<'a> {
 
     /// Returns the responses received by the last success and each attempt since, with `None` for unknown ones.
     fn results(&self) -> Vec<Option<&'a InstanceResults>> {
-        let mut all = vec![self.success.results.as_ref()];
-        all.extend(self.attempts.results());
-        all.extend(self.running.map(|basis| basis.results.as_ref()));
-        all
+        let mut attempt_results = vec![self.success.results.as_ref()];
+        attempt_results.extend(self.attempts.results());
+        attempt_results.extend(self.running.map(|basis| basis.results.as_ref()));
+        attempt_results
     }
 }

@@ -19,7 +19,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 
 use crate::definition::run_on::{Executor, RunOn};
-use crate::task::speculative::task_of;
+use crate::task::speculative::base_task_name;
 use crate::task::{RunId, TaskName};
 
 /// How long a task waits for its last executor while that member is at capacity.
@@ -43,19 +43,19 @@ pub enum NoExecutor {
     Drained(String),
     /// No matching member has free capacity.
     #[error("waiting for free capacity: {0}")]
-    Full(String),
+    AtCapacity(String),
     /// All members rejected the task. Contains the first member's reason.
     #[error("all members rejected the task: {0}")]
-    Refused(String),
+    Rejected(String),
     /// The leader is new, and some members have not yet reported as executors.
     #[error("waiting for {0} to report as an executor")]
-    Arriving(MemberId),
+    NotReported(MemberId),
 }
 
 impl NoExecutor {
     /// Whether no member would accept the task even with free capacity.
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::NoMember(_) | Self::Drained(_) | Self::Refused(_))
+        matches!(self, Self::NoMember(_) | Self::Drained(_) | Self::Rejected(_))
     }
 }
 
@@ -71,7 +71,7 @@ pub struct Candidate {
 /// A member's rejection of a run.
 #[derive(Debug)]
 struct RunRejection {
-    why: String,
+    reason: String,
     /// The member receives no runs of the task before this time.
     until: Duration,
     /// The current backoff.
@@ -81,7 +81,7 @@ struct RunRejection {
 /// Tracks the members, their runs and their eligibility, and chooses executors.
 #[derive(Debug)]
 pub struct Assigner {
-    me: MemberId,
+    local_id: MemberId,
     members: BTreeMap<MemberId, Candidate>,
     /// The drained members, including unavailable ones.
     drained: BTreeSet<MemberId>,
@@ -90,11 +90,11 @@ pub struct Assigner {
     /// The current runs, with their executors.
     runs: BTreeMap<RunId, MemberId>,
     /// When each task started waiting for capacity on its last executor.
-    waiting: BTreeMap<TaskName, Duration>,
+    waiting_since: BTreeMap<TaskName, Duration>,
     /// Members that are alive and have not reported yet.
     unreported_members: BTreeSet<MemberId>,
     /// When the leader stops waiting for the members that have not reported.
-    arrival_deadline: Duration,
+    report_deadline: Duration,
     /// The tasks that each member is ineligible for, according to its last report.
     ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>,
     /// The rejections, by task and member.
@@ -105,17 +105,17 @@ pub struct Assigner {
 
 impl Assigner {
     /// Creates an assigner with the local agent as its only candidate.
-    pub fn new(me: MemberId, own: Executor) -> Self {
-        let members = BTreeMap::from([(me.clone(), Candidate { executor: own, drained: false })]);
+    pub fn new(local_id: MemberId, local_executor: Executor) -> Self {
+        let members = BTreeMap::from([(local_id.clone(), Candidate { executor: local_executor, drained: false })]);
         Self {
-            me,
+            local_id,
             members,
             drained: BTreeSet::new(),
             last_executors: BTreeMap::new(),
             runs: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            waiting_since: BTreeMap::new(),
             unreported_members: BTreeSet::new(),
-            arrival_deadline: Duration::ZERO,
+            report_deadline: Duration::ZERO,
             ineligible: BTreeMap::new(),
             rejections: BTreeMap::new(),
             has_changed: true,
@@ -123,28 +123,28 @@ impl Assigner {
     }
 
     /// Returns the local agent's ID.
-    pub fn me(&self) -> &MemberId {
-        &self.me
+    pub fn local_id(&self) -> &MemberId {
+        &self.local_id
     }
 
     /// Resets the assigner for a new leadership term. The first map has the last executor of each task, from the
     /// journal. `live_members` lists the members that are available or may report soon. [`Assigner::handle_members`]
     /// adds those that have already reported.
-    pub fn begin(
+    pub fn start_term(
         &mut self,
         last_executors: BTreeMap<TaskName, MemberId>,
         drained: BTreeSet<MemberId>,
-        mut alive: BTreeSet<MemberId>,
+        mut live_members: BTreeSet<MemberId>,
         now: Duration,
     ) {
         self.has_changed = true;
-        alive.remove(&self.me);
-        self.unreported_members = alive;
-        self.arrival_deadline = now.saturating_add(EXECUTORS_WAIT);
-        self.members.retain(|id, _| *id == self.me);
+        live_members.remove(&self.local_id);
+        self.unreported_members = live_members;
+        self.report_deadline = now.saturating_add(EXECUTORS_WAIT);
+        self.members.retain(|id, _| *id == self.local_id);
         // Local runs are still in progress.
-        self.runs.retain(|_, member| *member == self.me);
-        self.waiting.clear();
+        self.runs.retain(|_, member| *member == self.local_id);
+        self.waiting_since.clear();
         self.rejections.clear();
         self.last_executors = last_executors;
         self.drained = drained;
@@ -155,16 +155,16 @@ impl Assigner {
     pub fn handle_members(&mut self, available: BTreeMap<MemberId, Executor>) -> bool {
         self.has_changed = true;
         self.unreported_members.retain(|id| !available.contains_key(id));
-        let own = self.members.remove(&self.me);
-        let others = available.into_iter().filter(|(id, _)| *id != self.me);
-        let candidates = others.map(|(id, executor)| {
+        let local_candidate = self.members.remove(&self.local_id);
+        let remote_executors = available.into_iter().filter(|(id, _)| *id != self.local_id);
+        let candidates = remote_executors.map(|(id, executor)| {
             let drained = self.drained.contains(&id);
             (id, Candidate { executor, drained })
         });
         let members: BTreeMap<MemberId, Candidate> = candidates.collect_map();
         let is_changed = members != self.members;
         self.members = members;
-        self.members.extend(own.map(|own| (self.me.clone(), own)));
+        self.members.extend(local_candidate.map(|candidate| (self.local_id.clone(), candidate)));
         is_changed
     }
 
@@ -182,32 +182,32 @@ impl Assigner {
     }
 
     fn is_eligible(&self, task: &str, member: &MemberId) -> bool {
-        self.ineligible.get(member).is_none_or(|tasks| !tasks.contains(task_of(task)))
+        self.ineligible.get(member).is_none_or(|tasks| !tasks.contains(base_task_name(task)))
     }
 
     /// Whether a member other than `member` may run the task and is not known to be ineligible.
-    pub fn has_substitute(&self, task: &str, run_on: &RunOn, member: &MemberId, now: Duration) -> bool {
-        let has_refused = |id: &MemberId| {
+    pub fn has_other_executor(&self, task: &str, run_on: &RunOn, member: &MemberId, now: Duration) -> bool {
+        let has_rejected = |id: &MemberId| {
             self.rejections.get(&(task.into(), id.clone())).is_some_and(|it| now < it.until + REPORT_DELAY)
         };
         let candidates = self.candidates(task, run_on, now).unwrap_or_default();
-        candidates.into_iter().any(|id| id != member && self.is_eligible(task, id) && !has_refused(id))
+        candidates.into_iter().any(|id| id != member && self.is_eligible(task, id) && !has_rejected(id))
     }
 
     /// Backs off from assigning this task to a member that rejected a run. `reason` is shown to users.
-    pub fn record_rejection(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
+    pub fn record_rejection(&mut self, task: &str, member: &MemberId, reason: String, now: Duration) {
         let key = (task.into(), member.clone());
-        let pause = self
+        let backoff = self
             .rejections
             .get(&key)
-            .map_or(REJECTION_BACKOFF, |before| (before.backoff * 2).min(REJECTION_BACKOFF_MAX));
-        self.rejections.insert(key, RunRejection { why, until: now.saturating_add(pause), backoff: pause });
+            .map_or(REJECTION_BACKOFF, |previous| (previous.backoff * 2).min(REJECTION_BACKOFF_MAX));
+        self.rejections.insert(key, RunRejection { reason, until: now.saturating_add(backoff), backoff });
     }
 
     /// Returns the reason if a member recently rejected this task.
     pub fn rejection(&self, task: &str, member: &MemberId, now: Duration) -> Option<&str> {
-        let refusal = self.rejections.get(&(task.into(), member.clone()))?;
-        (now < refusal.until).then_some(refusal.why.as_str())
+        let rejection = self.rejections.get(&(task.into(), member.clone()))?;
+        (now < rejection.until).then_some(rejection.reason.as_str())
     }
 
     /// Stops or resumes assigning new runs to a member.
@@ -230,7 +230,10 @@ impl Assigner {
     /// Whether a task's `run_on` allows it to run locally.
     pub(super) fn may_run_locally(&self, run_on: &RunOn) -> bool {
         run_on.is_default()
-            || self.members.get(&self.me).is_some_and(|own| run_on.allows(&self.me, &own.executor.labels))
+            || self
+                .members
+                .get(&self.local_id)
+                .is_some_and(|candidate| run_on.allows(&self.local_id, &candidate.executor.labels))
     }
 
     /// Returns the drained members, including unavailable ones.
@@ -276,16 +279,16 @@ impl Assigner {
     /// Returns the member on which a task would run now. The only side effect is tracking how long the task has waited
     /// for its last executor.
     pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
-        let found = self.choose(task, run_on, |id| self.active_run_count(id), now);
-        match (&found, self.last_executors.get(task)) {
-            (Err(NoExecutor::Full(_)), Some(_)) => {
-                self.waiting.entry(task.into()).or_insert(now);
+        let result = self.choose(task, run_on, |id| self.active_run_count(id), now);
+        match (&result, self.last_executors.get(task)) {
+            (Err(NoExecutor::AtCapacity(_)), Some(_)) => {
+                self.waiting_since.entry(task.into()).or_insert(now);
             }
             (_, _) => {
-                self.waiting.remove(task);
+                self.waiting_since.remove(task);
             }
         }
-        found
+        result
     }
 
     /// Returns the member for an inspection. Capacity is ignored because a caller is waiting.
@@ -304,7 +307,7 @@ impl Assigner {
         let Some(&first) = ids.first() else { return Err(NoExecutor::Drained(run_on.to_string())) };
         ids.retain(|id| self.rejection(task, id, now).is_none());
         if ids.is_empty() {
-            return Err(NoExecutor::Refused(self.rejection(task, first, now).unwrap_or_default().to_owned()));
+            return Err(NoExecutor::Rejected(self.rejection(task, first, now).unwrap_or_default().to_owned()));
         }
         if ids.iter().any(|id| self.is_eligible(task, id)) {
             ids.retain(|id| self.is_eligible(task, id));
@@ -318,48 +321,49 @@ impl Assigner {
         &self,
         task: &str,
         run_on: &RunOn,
-        used: impl Fn(&MemberId) -> usize,
+        used_capacity: impl Fn(&MemberId) -> usize,
         now: Duration,
     ) -> Result<MemberId, NoExecutor> {
         let candidates = self.candidates(task, run_on, now);
-        let has_capacity = |id: &&MemberId| self.members.get(*id).is_some_and(|it| it.executor.capacity > used(id));
-        let is_candidate = |id: &&MemberId| candidates.as_ref().is_ok_and(|all| all.contains(id));
+        let has_capacity =
+            |id: &&MemberId| self.members.get(*id).is_some_and(|it| it.executor.capacity > used_capacity(id));
+        let is_candidate = |id: &&MemberId| candidates.as_ref().is_ok_and(|ids| ids.contains(id));
         let last_executor =
-            if run_on.spread { None } else { self.last_executors.get(task_of(task)).filter(is_candidate) };
+            if run_on.spread { None } else { self.last_executors.get(base_task_name(task)).filter(is_candidate) };
         // A task whose last executor is available does not need to wait for other members.
         if let Some(last_executor) = last_executor.filter(has_capacity) {
             return Ok(last_executor.clone());
         }
-        if now < self.arrival_deadline
+        if now < self.report_deadline
             && let Some(member) = self.unreported_members.first()
         {
-            return Err(NoExecutor::Arriving(member.clone()));
+            return Err(NoExecutor::NotReported(member.clone()));
         }
-        let waited = self.waiting.get(task).map_or(Duration::ZERO, |since| now.saturating_sub(*since));
-        if waited < AFFINITY_WAIT
+        let wait_time = self.waiting_since.get(task).map_or(Duration::ZERO, |since| now.saturating_sub(*since));
+        if wait_time < AFFINITY_WAIT
             && let Some(last_executor) = last_executor
         {
-            return Err(NoExecutor::Full(format!("{last_executor} ran it last and has no free capacity")));
+            return Err(NoExecutor::AtCapacity(format!("{last_executor} ran it last and has no free capacity")));
         }
         let best = candidates?.into_iter().filter(has_capacity).max_by_key(|id| {
             let load = if run_on.spread { self.active_run_count(id) } else { 0 };
-            (Reverse(load), score(task_of(task), id), Reverse(*id))
+            (Reverse(load), score(base_task_name(task), id), Reverse(*id))
         });
-        best.cloned().ok_or_else(|| NoExecutor::Full("no matching member has free capacity".to_owned()))
+        best.cloned().ok_or_else(|| NoExecutor::AtCapacity("no matching member has free capacity".to_owned()))
     }
 
     /// Returns the next deadline at which a waiting task may become placeable: its affinity wait, the wait for members
     /// to report, or a rejection backoff expires.
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        let full = self.waiting.values().map(|since| since.saturating_add(AFFINITY_WAIT));
-        let arriving = (!self.unreported_members.is_empty()).then_some(self.arrival_deadline);
-        let refused = self.rejections.values().map(|rejection| rejection.until);
-        full.chain(arriving).chain(refused).filter(|at| *at > now).min()
+        let affinity_deadlines = self.waiting_since.values().map(|since| since.saturating_add(AFFINITY_WAIT));
+        let report_deadline = (!self.unreported_members.is_empty()).then_some(self.report_deadline);
+        let backoff_deadlines = self.rejections.values().map(|rejection| rejection.until);
+        affinity_deadlines.chain(report_deadline).chain(backoff_deadlines).filter(|at| *at > now).min()
     }
 
     /// Counts a run against its member's capacity, and makes that member the task's last executor.
     pub fn assign(&mut self, task: &str, run: RunId, member: MemberId) {
-        self.waiting.remove(task);
+        self.waiting_since.remove(task);
         self.last_executors.insert(task.into(), member.clone());
         self.runs.insert(run, member);
     }
@@ -379,7 +383,7 @@ impl Assigner {
     /// Prunes the tasks that no longer exist.
     pub fn retain_tasks(&mut self, exists: impl Fn(&str) -> bool) {
         self.last_executors.retain(|task, _| exists(task));
-        self.waiting.retain(|task, _| exists(task));
+        self.waiting_since.retain(|task, _| exists(task));
         self.rejections.retain(|(task, _), _| exists(task));
     }
 }

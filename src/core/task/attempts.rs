@@ -8,7 +8,7 @@ use super::applied::InstanceResults;
 use super::input_changes::AttemptInputs;
 use super::report::{RunEvent, RunResult};
 use super::stale_runs::StaleRuns;
-use super::{InputChanges, InputHashes, Inputs, SeenByQuery, Trigger};
+use super::{InputChanges, InputHashes, Inputs, SeenNamesByQuery, Trigger};
 use crate::definition::TaskSpec;
 
 /// The maximum number of attempts whose instances are retained. Beyond that, the task's instances are unknown.
@@ -25,7 +25,7 @@ pub struct Attempts {
     /// or scheduled run is not skipped. A failover run is still skipped, because the operator may not be done.
     pub(crate) includes_manual_edit: bool,
     /// Earlier runs that may have outlived the last success.
-    pub(crate) stale: StaleRuns,
+    pub(crate) stale_runs: StaleRuns,
     /// The inputs of the latest attempt, which may be the successful one.
     pub(crate) latest: LatestInputs,
 }
@@ -36,9 +36,9 @@ enum FinishedAttempts {
     #[default]
     None,
     /// The instances of the attempts are known. A plan-only attempt adds none.
-    Known { first: DateTime<Local>, answers: Vec<InstanceResults> },
+    Known { first_started_at: DateTime<Local>, results: Vec<InstanceResults> },
     /// The attempts may have had any instances.
-    Unknown { first: DateTime<Local> },
+    Unknown { first_started_at: DateTime<Local> },
 }
 
 impl Attempts {
@@ -46,36 +46,38 @@ impl Attempts {
     pub(super) fn first_started_at(&self) -> Option<DateTime<Local>> {
         match self.finished {
             FinishedAttempts::None => None,
-            FinishedAttempts::Known { first, .. } | FinishedAttempts::Unknown { first } => Some(first),
+            FinishedAttempts::Known { first_started_at, .. } | FinishedAttempts::Unknown { first_started_at } => {
+                Some(first_started_at)
+            }
         }
     }
 
     /// Whether there was a run after the last success, so that only another success puts the task in sync.
-    pub(super) fn include_a_run(&self) -> bool {
-        self.have_unknown_effects() || self.first_started_at().is_some()
+    pub(super) fn has_run_since_success(&self) -> bool {
+        self.has_unknown_effects() || self.first_started_at().is_some()
     }
 
     /// Whether a stale run may have undone the last success.
-    pub(super) fn include_a_stale_run(&self) -> bool {
-        self.stale.unrepaired.is_some()
+    pub(super) fn has_stale_run(&self) -> bool {
+        self.stale_runs.unrepaired.is_some()
     }
 
     /// Whether the device may have changes that no event shows, so that the next run must not be skipped.
-    pub(super) fn have_unknown_effects(&self) -> bool {
-        self.needs_repeat || self.include_a_stale_run()
+    pub(super) fn has_unknown_effects(&self) -> bool {
+        self.needs_repeat || self.has_stale_run()
     }
 
     /// Returns the instances that each attempt received, with `None` for unknown ones.
     pub(super) fn results(&self) -> Vec<Option<&InstanceResults>> {
-        let mut all = match &self.finished {
+        let mut attempt_results = match &self.finished {
             FinishedAttempts::None => Vec::new(),
-            FinishedAttempts::Known { answers, .. } => answers.iter().map(Some).collect(),
+            FinishedAttempts::Known { results, .. } => results.iter().map(Some).collect(),
             FinishedAttempts::Unknown { .. } => vec![None],
         };
-        if self.have_unknown_effects() {
-            all.push(None);
+        if self.has_unknown_effects() {
+            attempt_results.push(None);
         }
-        all
+        attempt_results
     }
 
     /// Rebuilds the finished attempts from stored events, oldest first. Their instances are not persisted.
@@ -100,20 +102,20 @@ impl Attempts {
     }
 
     /// Adds an attempt that may have applied some of these instances.
-    pub(super) fn add_partial(&mut self, started_at: DateTime<Local>, attempted: Option<InstanceResults>) {
+    pub(super) fn add_partial(&mut self, started_at: DateTime<Local>, instances: Option<InstanceResults>) {
         self.add_unapplied(started_at);
-        let FinishedAttempts::Known { first, answers } = &mut self.finished else { return };
-        match attempted {
-            Some(attempted) if answers.contains(&attempted) => {}
-            Some(attempted) if answers.len() < ATTEMPTS_MAX => answers.push(attempted),
-            _ => self.finished = FinishedAttempts::Unknown { first: *first },
+        let FinishedAttempts::Known { first_started_at, results } = &mut self.finished else { return };
+        match instances {
+            Some(instances) if results.contains(&instances) => {}
+            Some(instances) if results.len() < ATTEMPTS_MAX => results.push(instances),
+            _ => self.finished = FinishedAttempts::Unknown { first_started_at: *first_started_at },
         }
     }
 
     /// Adds an attempt that applied none of its instances.
     fn add_unapplied(&mut self, started_at: DateTime<Local>) {
         if self.finished == FinishedAttempts::None {
-            self.finished = FinishedAttempts::Known { first: started_at, answers: Vec::new() };
+            self.finished = FinishedAttempts::Known { first_started_at: started_at, results: Vec::new() };
         }
     }
 }
@@ -131,29 +133,29 @@ pub(crate) struct LatestInputs {
     /// The input hashes, which let the next leader report what changed. Set when the run finishes.
     pub(crate) hashes: Option<Arc<InputHashes>>,
     /// The input names, which let the next leader detect results that Consul filters out. Set when the attempt starts.
-    pub(crate) seen_names: SeenByQuery,
+    pub(crate) seen_names: SeenNamesByQuery,
 }
 
 impl LatestInputs {
     /// Returns the inputs, if this leader started the attempt.
     pub(crate) fn get(&self) -> Option<&Inputs> {
-        self.full_inputs.as_ref().map(|whole| &whole.inputs)
+        self.full_inputs.as_ref().map(|full_inputs| &full_inputs.inputs)
     }
 
     /// Whether the attempt is known to have had this definition and this version of its inputs.
     pub(super) fn are_current(&self, spec: &TaskSpec, version: u64) -> bool {
-        self.full_inputs.as_ref().is_some_and(|whole| *whole.spec == *spec) && self.version == version
+        self.full_inputs.as_ref().is_some_and(|full_inputs| *full_inputs.spec == *spec) && self.version == version
     }
 
     /// Sets the inputs of a starting attempt. Returns how they differ from the previous run's inputs, or `None` if
     /// unknown.
-    pub(super) fn begin(&mut self, inputs: AttemptInputs, version: u64, attempt: u32) -> Option<InputChanges> {
+    pub(super) fn start_attempt(&mut self, inputs: AttemptInputs, version: u64, attempt: u32) -> Option<InputChanges> {
         if attempt == 0 {
             self.previous_run = self.full_inputs.take();
         }
         let changes = match &self.previous_run {
-            Some(before) => Some(inputs.changes_since(before)),
-            None => self.hashes.as_ref().and_then(|before| inputs.changes_since_hashes(before)),
+            Some(previous) => Some(inputs.changes_since(previous)),
+            None => self.hashes.as_ref().and_then(|previous| inputs.changes_since_hashes(previous)),
         };
         self.full_inputs = Some(inputs);
         self.version = version;

@@ -4,9 +4,9 @@ use chrono::{DateTime, Local};
 
 use super::applied::{AttemptBasis, InstanceResults, Triggers};
 use super::obstacle::WaitKind;
-use super::slot::{Moment, TaskState};
 use super::sources::Sources;
 use super::sync::Timestamp;
+use super::task_state::{Moment, TaskState};
 use super::{DesiredState, SyncDifference, Trigger};
 use crate::definition::spec::Condition;
 use crate::definition::{Query, TaskSpec};
@@ -22,7 +22,7 @@ pub(super) struct SyncCheck<'a> {
 impl SyncCheck<'_> {
     /// Determines whether a task is in sync and, if not, since when.
     pub(super) fn update(self, task_state: &mut TaskState, at: Moment) {
-        if task_state.misses_ticks()
+        if task_state.is_schedule_blocked()
             && let Some(tick) = task_state.schedule.missed_tick(&task_state.history, at.wall)
         {
             task_state.record_tick(tick);
@@ -35,10 +35,10 @@ impl SyncCheck<'_> {
         if let Some(results) = self.recover_applied_instances(task_state, triggers.desired) {
             task_state.history.last_success_mut().results = Some(results);
         }
-        let has_new_earlier_success = self.sources.order.has_pending_trigger(task_state.name());
+        let has_upstream_trigger = self.sources.order.has_pending_trigger(task_state.name());
         if let Some(run) = &mut task_state.run {
             let basis = &mut run.attempt.basis;
-            if has_new_earlier_success || triggers.changed_since(basis.desired).is_some() {
+            if has_upstream_trigger || triggers.changed_since(basis.desired).is_some() {
                 basis.outdated_since.get_or_insert(Timestamp::from_time(at.wall));
             } else {
                 basis.outdated_since = None;
@@ -51,15 +51,15 @@ impl SyncCheck<'_> {
     /// If they match, that run satisfies the failover trigger regardless of its result. Otherwise the task runs again.
     /// Returns whether the failover trigger was dropped.
     pub(super) fn compare_inherited_run(self, task_state: &mut TaskState, at: Moment) -> bool {
-        let Some(adopted) = task_state.last_run.inherited_run_inputs else { return false };
+        let Some(inherited_hash) = task_state.last_run.inherited_run_inputs else { return false };
         if self.sources.missing_input(task_state).is_some() {
             return false;
         }
         let spec = &task_state.definition.spec;
-        let is_same = self.sources.inputs_for(spec).hash(spec) == adopted;
-        let needs_run = self.sources.order.has_pending_trigger(task_state.name())
-            || task_state.history.attempts().include_a_stale_run();
-        let is_served = is_same && task_state.requests.tickets.is_empty() && !needs_run;
+        let is_same = self.sources.inputs_for(spec).hash(spec) == inherited_hash;
+        let needs_run =
+            self.sources.order.has_pending_trigger(task_state.name()) || task_state.history.attempts().has_stale_run();
+        let is_trigger_satisfied = is_same && task_state.requests.tickets.is_empty() && !needs_run;
         if is_same {
             let basis = self.attempt_basis(task_state, spec, at);
             match &mut task_state.run {
@@ -68,17 +68,17 @@ impl SyncCheck<'_> {
             }
         }
         task_state.last_run.inherited_run_inputs = None;
-        task_state.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
+        task_state.pending.take_if(|pending| is_trigger_satisfied && pending.trigger == Trigger::Failover).is_some()
     }
 
     /// Returns what an attempt with this definition would apply if it started now.
     pub(super) fn attempt_basis(self, task_state: &TaskState, spec: &TaskSpec, at: Moment) -> AttemptBasis {
-        let takes_instances = spec.queries().iter().any(Query::lists_instances);
+        let uses_instances = spec.queries().iter().any(Query::lists_instances);
         AttemptBasis {
             desired: Some(self.desired_state(task_state, spec)),
-            instances: takes_instances.then(|| self.sources.instances(spec)),
+            instances: uses_instances.then(|| self.sources.instances(spec)),
             results: Some(self.results_with_instances(spec)),
-            taken_at: Some(at.mono),
+            inputs_taken_at: Some(at.mono),
             ..AttemptBasis::default()
         }
     }
@@ -114,17 +114,20 @@ impl SyncCheck<'_> {
 
     /// Recovers the unknown instances of a previous leader's successful run, if the hashes show that they match the
     /// current ones.
-    fn recover_applied_instances(self, task_state: &TaskState, now: DesiredState) -> Option<InstanceResults> {
+    fn recover_applied_instances(self, task_state: &TaskState, current: DesiredState) -> Option<InstanceResults> {
         let success = &task_state.history.saved().last_success;
-        if success.results.is_some() || now.watched_data_hash.is_none() {
+        if success.results.is_some() || current.watched_data_hash.is_none() {
             return None;
         }
-        let then = success.desired?;
+        let applied = success.desired?;
         let spec = &task_state.definition.spec;
-        let watched = spec.condition.queries();
-        let watches_all =
-            task_state.definition.queries.iter().all(|query| !query.lists_instances() || watched.contains(query));
-        let is_same = then.watched_data_hash == now.watched_data_hash && then.revision == now.revision;
+        let watched_queries = spec.condition.queries();
+        let watches_all = task_state
+            .definition
+            .queries
+            .iter()
+            .all(|query| !query.lists_instances() || watched_queries.contains(query));
+        let is_same = applied.watched_data_hash == current.watched_data_hash && applied.revision == current.revision;
         (watches_all && is_same).then(|| self.results_with_instances(spec))
     }
 
@@ -143,7 +146,7 @@ fn record_difference(task_state: &mut TaskState, triggers: &Triggers, now: DateT
         _ => None,
     };
     let now = Timestamp::from_time(now);
-    let is_obstructed = task_state.obstacles.iter().any(|it| it.kind.wait_kind() == WaitKind::Behind);
+    let is_blocked = task_state.obstacles.iter().any(|it| it.kind.wait_kind() == WaitKind::OutOfSync);
     // Until the sources respond, a new leader cannot tell whether a difference or a source failure has cleared.
     let has_results = triggers.desired.watched_data_hash.is_some();
     let sync = task_state.history.sync_mut();
@@ -154,7 +157,7 @@ fn record_difference(task_state: &mut TaskState, triggers: &Triggers, now: DateT
         sync.difference = None;
         sync.differs_since = None;
     }
-    if is_obstructed {
+    if is_blocked {
         sync.blocked_since.get_or_insert(sync.differs_since.unwrap_or(now));
     } else if has_results {
         sync.blocked_since = None;

@@ -33,22 +33,22 @@ impl fmt::Display for KeyConflict {
 
 /// The conflicts in the inputs of one run.
 pub(super) fn find(task: &TaskSpec, inputs: &Inputs) -> Vec<KeyConflict> {
-    let mut found = BTreeMap::new();
+    let mut conflicts = BTreeMap::new();
     for variable in variables(task).into_iter().filter(|it| it.blocks.len() > 1) {
         let mut winners = BTreeMap::new();
-        for (block, subject) in variable.blocks {
-            for (key, value) in entries(inputs, subject).unwrap_or_default() {
+        for (block, input_data) in variable.blocks {
+            for (key, value) in entries(inputs, input_data).unwrap_or_default() {
                 let Some((first, winner)) = winners.get(&key) else {
                     winners.insert(key, (block, value));
                     continue;
                 };
                 if *winner != value {
                     let blocks = (first + 1, block + 1);
-                    let new = KeyConflict { variable: subject.variable(), blocks, count: 0, example: key };
-                    found.entry(blocks).or_insert(new).count += 1;
+                    let conflict = KeyConflict { variable: input_data.variable(), blocks, count: 0, example: key };
+                    conflicts.entry(blocks).or_insert(conflict).count += 1;
                 }
             }
         }
     }
-    found.into_values().collect()
+    conflicts.into_values().collect()
 }

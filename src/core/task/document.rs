@@ -16,9 +16,9 @@ use crate::definition::{Data, Instance, Query};
 
 /// A JSON object, with its fields in order.
 #[derive(Debug)]
-pub struct Document<'a>(pub(super) Vec<(&'static str, Field<'a>)>);
+pub struct InputsDocument<'a>(pub(super) Vec<(&'static str, Field<'a>)>);
 
-impl Document<'_> {
+impl InputsDocument<'_> {
     /// Serializes the document as JSON.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
@@ -30,7 +30,7 @@ impl Document<'_> {
     }
 }
 
-impl Serialize for Document<'_> {
+impl Serialize for InputsDocument<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serialize_in_order(&self.0, serializer)
     }
@@ -59,22 +59,27 @@ pub(super) enum EntryValue<'a> {
 
 impl<'a> Field<'a> {
     /// Returns one block's data, or `None` if it has not arrived.
-    pub(super) fn from_subject(inputs: &'a Inputs, subject: InputData<'a>) -> Option<Self> {
-        match subject {
+    pub(super) fn from_input_data(inputs: &'a Inputs, input_data: InputData<'a>) -> Option<Self> {
+        match input_data {
             InputData::Members => inputs.members.as_ref().map(Self::Members),
             InputData::Outputs => {
                 Some(Self::Outputs(inputs.outputs.iter().map(|(task, it)| (task.as_str(), &it.values)).collect_map()))
             }
             InputData::Services(_) | InputData::Catalog(_) | InputData::Kv(_) => {
-                entries(inputs, subject).map(Self::Entries)
+                entries(inputs, input_data).map(Self::Entries)
             }
         }
     }
 
     /// Merges the data that has arrived for a variable's blocks.
     pub(super) fn merged(inputs: &'a Inputs, variable: &InputVariable<'a>) -> Option<Self> {
-        let blocks: Vec<_> = variable.blocks.iter().filter_map(|(_, subject)| entries(inputs, *subject)).collect();
-        if blocks.is_empty() { Self::from_subject(inputs, variable.first) } else { Some(Self::Entries(merge(blocks))) }
+        let blocks: Vec<_> =
+            variable.blocks.iter().filter_map(|(_, input_data)| entries(inputs, *input_data)).collect();
+        if blocks.is_empty() {
+            Self::from_input_data(inputs, variable.first_block)
+        } else {
+            Some(Self::Entries(merge(blocks)))
+        }
     }
 
     pub(super) fn to_value(&self) -> Value {
@@ -84,10 +89,10 @@ impl<'a> Field<'a> {
 
 /// Returns the keys and values that a block reads from its source, or `None` if it has no source or the data has not
 /// arrived.
-pub(super) fn entries<'a>(inputs: &'a Inputs, subject: InputData<'a>) -> Option<Vec<(String, EntryValue<'a>)>> {
-    let query = match subject {
+pub(super) fn entries<'a>(inputs: &'a Inputs, input_data: InputData<'a>) -> Option<Vec<(String, EntryValue<'a>)>> {
+    let query = match input_data {
         InputData::Members | InputData::Outputs => return None,
-        InputData::Services(wanted) => return Some(services(inputs, wanted)),
+        InputData::Services(selector) => return Some(services(inputs, selector)),
         InputData::Catalog(query) => Query::from(query.clone()),
         InputData::Kv(query) => Query::from(query.clone()),
     };
@@ -99,20 +104,20 @@ pub(super) fn entries<'a>(inputs: &'a Inputs, subject: InputData<'a>) -> Option<
 }
 
 /// Returns the instances by key. For duplicate keys, the last instance replaces the first at its position.
-fn services<'a>(inputs: &'a Inputs, wanted: &'a Services) -> Vec<(String, EntryValue<'a>)> {
-    let mut all = Vec::new();
-    let mut places = BTreeMap::new();
-    for (query, meta) in wanted.with_meta() {
+fn services<'a>(inputs: &'a Inputs, selector: &'a Services) -> Vec<(String, EntryValue<'a>)> {
+    let mut service_entries = Vec::new();
+    let mut positions = BTreeMap::new();
+    for (query, meta) in selector.queries_with_meta() {
         let Some(Data::Services(instances)) = inputs.data.get(&query).map(AsRef::as_ref) else { continue };
         for instance in instances.iter() {
             let entry = (instance.key(), EntryValue::Service(Service { instance, meta }));
-            match *places.entry(entry.0.clone()).or_insert(all.len()) {
-                index if index == all.len() => all.push(entry),
-                index => all[index] = entry,
+            match *positions.entry(entry.0.clone()).or_insert(service_entries.len()) {
+                index if index == service_entries.len() => service_entries.push(entry),
+                index => service_entries[index] = entry,
             }
         }
     }
-    all
+    service_entries
 }
 
 /// An instance in the form that is passed to a module.
@@ -168,8 +173,8 @@ mod tests {
             }
             inputs.data.insert(Query::from(named(name).query), Arc::new(Data::Services(Arc::new(instances.into()))));
         }
-        let wanted = Services::Names(vec![named("web"), named("db")]);
-        let text = serde_json::to_string(&Field::from_subject(&inputs, InputData::Services(&wanted))).unwrap();
+        let selector = Services::Names(vec![named("web"), named("db")]);
+        let text = serde_json::to_string(&Field::from_input_data(&inputs, InputData::Services(&selector))).unwrap();
         assert_eq!(text, Value::Object(expected).to_string());
     }
 }

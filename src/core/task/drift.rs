@@ -14,16 +14,18 @@ use crate::task::RunId;
 pub struct DriftState {
     /// When the check finished.
     #[serde(with = "extensible::time")]
-    pub checked: DateTime<Local>,
+    #[serde(rename = "checked")]
+    pub checked_at: DateTime<Local>,
     /// The detected drift, if any.
-    pub found: Option<DriftFound>,
+    #[serde(rename = "found")]
+    pub detected: Option<DetectedDrift>,
     /// The error, if the check failed. In that case, `detected` is from the previous check.
     pub error: Option<String>,
 }
 
 /// Drift that a check detected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DriftFound {
+pub struct DetectedDrift {
     /// When the drift was first detected.
     #[serde(with = "extensible::time")]
     pub since: DateTime<Local>,
@@ -38,21 +40,25 @@ pub struct DriftFound {
 impl DriftState {
     /// Returns the state after a check, given the drift that it detected or its error.
     pub(super) fn after_check(
-        before: Option<&Self>,
+        previous: Option<&Self>,
         check_result: Result<Option<String>, String>,
         run: RunId,
         at: DateTime<Local>,
     ) -> Self {
         // Truncate to the stored precision, so that the next leader reports the same time.
         let at = at.trunc_subsecs(6);
-        let known = before.and_then(|before| before.found.clone());
+        let previous_drift = previous.and_then(|previous| previous.detected.clone());
         match check_result {
-            Ok(None) => Self { checked: at, found: None, error: None },
+            Ok(None) => Self { checked_at: at, detected: None, error: None },
             Ok(Some(text)) => {
-                let since = known.map_or(at, |known| known.since);
-                Self { checked: at, found: Some(DriftFound { since, run, text, resources: None }), error: None }
+                let since = previous_drift.map_or(at, |drift| drift.since);
+                Self {
+                    checked_at: at,
+                    detected: Some(DetectedDrift { since, run, text, resources: None }),
+                    error: None,
+                }
             }
-            Err(why) => Self { checked: at, found: known, error: Some(why) },
+            Err(error) => Self { checked_at: at, detected: previous_drift, error: Some(error) },
         }
     }
 }
@@ -69,11 +75,11 @@ mod tests {
         let run = RunId::from_u128;
         let first = DriftState::after_check(None, Ok(Some("one".to_owned())), run(1), at(1));
         let second = DriftState::after_check(Some(&first), Ok(Some("two".to_owned())), run(2), at(2));
-        let found = second.found.clone().unwrap();
+        let found = second.detected.clone().unwrap();
         assert_eq!((found.since, found.run, found.text.as_str()), (at(1), run(2), "two"));
         let failed = DriftState::after_check(Some(&second), Err("no".to_owned()), run(3), at(3));
-        assert_eq!((failed.found.as_ref(), failed.error.as_deref()), (Some(&found), Some("no")));
+        assert_eq!((failed.detected.as_ref(), failed.error.as_deref()), (Some(&found), Some("no")));
         let gone = DriftState::after_check(Some(&failed), Ok(None), run(4), at(4));
-        assert_eq!(gone, DriftState { checked: at(4), found: None, error: None });
+        assert_eq!(gone, DriftState { checked_at: at(4), detected: None, error: None });
     }
 }

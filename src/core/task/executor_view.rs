@@ -27,7 +27,7 @@ pub struct ExecutorView {
 impl ExecutorView {
     /// Returns a view of each member known to the assigner.
     pub(super) fn all(assigner: &Assigner) -> Vec<Self> {
-        let away = |id: &MemberId| Self {
+        let unavailable_view = |id: &MemberId| Self {
             id: id.clone(),
             labels: BTreeMap::new(),
             capacity: 0,
@@ -35,7 +35,7 @@ impl ExecutorView {
             drained: true,
             is_available: false,
         };
-        let here = assigner.load().map(|(id, candidate, running)| Self {
+        let available_views = assigner.load().map(|(id, candidate, running)| Self {
             id: id.clone(),
             labels: candidate.executor.labels.clone(),
             capacity: candidate.executor.capacity,
@@ -43,7 +43,7 @@ impl ExecutorView {
             drained: candidate.drained,
             is_available: true,
         });
-        let all = assigner.drained().iter().map(away).chain(here);
-        all.map(|it| (it.id.clone(), it)).collect_map().into_values().collect()
+        let views = assigner.drained().iter().map(unavailable_view).chain(available_views);
+        views.map(|it| (it.id.clone(), it)).collect_map().into_values().collect()
     }
 }

@@ -9,15 +9,15 @@ use quorate_cluster::collections::Sort as _;
 use super::holds::Holds;
 use super::obstacle::Waiver;
 use super::scheduler::Scheduler;
-use super::slot::{BufferState, Moment, TaskState};
-use super::slots::{TaskStateId, TaskStates};
 use super::sources::Sources;
+use super::task_state::{BufferState, Moment, TaskState};
+use super::task_states::{TaskStateId, TaskStates};
 use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards};
 use crate::definition::{TaskSpec, duration};
 use crate::rollout::{ClosedWindow, HeldBack, TargetWait};
 
 /// The maximum time that a task waits for the tasks whose outputs it reads. This limits the impact of a hung run.
-const YIELD_MAX: Duration = Duration::from_mins(10);
+const UPSTREAM_WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// All state that obstacles are derived from. Any change to it must mark the affected tasks as dirty.
 #[derive(Clone, Copy)]
@@ -31,25 +31,25 @@ pub(super) struct Gate<'a> {
 /// Updates a task's obstacles and its position in the target queues. Returns whether the obstacles changed.
 pub(super) fn update(
     id: TaskStateId,
-    slots: &mut TaskStates,
+    task_states: &mut TaskStates,
     sources: &Sources,
     holds: &Holds,
     scheduler: &mut Scheduler,
     at: Moment,
 ) -> bool {
-    let find_and_store = |slots: &mut TaskStates, scheduler: &Scheduler| {
-        let gate = Gate { task_states: slots, sources, holds, scheduler };
-        let found = gate.find_obstacles(&slots[id], at);
-        let next_window = gate.next_window(&slots[id], at);
-        slots.update(id, |task_state| {
+    let find_and_store = |task_states: &mut TaskStates, scheduler: &Scheduler| {
+        let gate = Gate { task_states, sources, holds, scheduler };
+        let obstacles = gate.find_obstacles(&task_states[id], at);
+        let next_window = gate.next_window(&task_states[id], at);
+        task_states.update(id, |task_state| {
             task_state.stale_sites = sources.stale_sites(task_state);
-            store(task_state, found, next_window, at.wall)
+            store_obstacles(task_state, obstacles, next_window, at.wall)
         })
     };
-    let mut has_changed = find_and_store(slots, scheduler);
+    let mut has_changed = find_and_store(task_states, scheduler);
     // Only a task without other obstacles waits for its targets, and that wait is an obstacle too.
-    if scheduler.queue_for_targets(&slots[id]) {
-        has_changed |= find_and_store(slots, scheduler);
+    if scheduler.queue_for_targets(&task_states[id]) {
+        has_changed |= find_and_store(task_states, scheduler);
     }
     has_changed
 }
@@ -57,19 +57,20 @@ pub(super) fn update(
 impl Gate<'_> {
     /// Returns a task's obstacles, sorted by kind.
     fn find_obstacles(&self, task_state: &TaskState, at: Moment) -> Vec<Obstacle> {
-        let mut all = Vec::new();
+        let mut obstacles = Vec::new();
         if task_state.definition.is_removed() {
-            return all;
+            return obstacles;
         }
         let task = task_state.name();
         if !task_state.definition.enabled {
-            all.push(ObstacleKind::Disabled.cleared_by(format!("quorate task enable {task}"), "the task is disabled"));
+            obstacles
+                .push(ObstacleKind::Disabled.cleared_by(format!("quorate task enable {task}"), "the task is disabled"));
         }
-        if let Err(why) = self.scheduler.check_version(&task_state.definition.spec) {
-            all.push(ObstacleKind::ClusterVersion.self_clearing(why.to_string()));
+        if let Err(reason) = self.scheduler.check_version(&task_state.definition.spec) {
+            obstacles.push(ObstacleKind::ClusterVersion.self_clearing(reason.to_string()));
         }
         if let Some(wait) = &task_state.previous_run_wait {
-            all.push(wait.obstacle.clone());
+            obstacles.push(wait.obstacle.clone());
         }
         if let Some(until) = task_state.parked_until
             && until.mono > at.mono
@@ -77,31 +78,31 @@ impl Gate<'_> {
         {
             let text =
                 format!("the task is parked: its last {} runs failed", task_state.history.consecutive_failures());
-            all.push(ObstacleKind::Parked.until(until.wall, text));
+            obstacles.push(ObstacleKind::Parked.until(until.wall, text));
         }
-        all.extend(self.sources.missing_input(task_state));
-        all.extend(self.sources.failing_query(task_state));
-        all.extend(guards::obstacle(task_state, self.sources));
-        all.extend(self.rollout_obstacles(task_state, at));
-        all.extend(self.holds.obstacles(task));
-        all.order_by_key(|obstacle| obstacle.kind);
-        all
+        obstacles.extend(self.sources.missing_input(task_state));
+        obstacles.extend(self.sources.failing_query(task_state));
+        obstacles.extend(guards::obstacle(task_state, self.sources));
+        obstacles.extend(self.rollout_obstacles(task_state, at));
+        obstacles.extend(self.holds.obstacles(task));
+        obstacles.order_by_key(|obstacle| obstacle.kind);
+        obstacles
     }
 
     /// Returns the obstacles that cause a run request for this task to be rejected. The task does not have to exist.
     pub(super) fn request_blockers(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
-        let mut found = match self.task_states.existing_id(&spec.name) {
+        let mut obstacles = match self.task_states.existing_id(&spec.name) {
             Ok(id) => self.find_obstacles(&self.task_states[id], at),
             Err(_) => self.find_obstacles(&TaskState::new(spec.clone(), None), at),
         };
         let is_waived = |kind: ObstacleKind| match kind.waiver() {
             // The request may be the one that enables the task.
             Waiver::None => kind == ObstacleKind::Disabled && spec.enabled,
-            Waiver::Request | Waiver::Loss => true,
+            Waiver::Request | Waiver::AcceptLoss => true,
             Waiver::Force => force,
         };
-        found.retain(|it| it.kind.blocks(run) && it.is_long_lived() && !is_waived(it.kind));
-        found
+        obstacles.retain(|it| it.kind.blocks(run) && it.is_long_lived() && !is_waived(it.kind));
+        obstacles
     }
 
     /// Returns the outcome for a pending one-off run that could wait forever on an operator, a failing source, an
@@ -111,9 +112,10 @@ impl Gate<'_> {
         if let Some(obstacle) = task_state.long_lived_obstacle() {
             return Some(Outcome::Cancelled(format!("the run did not start: {obstacle}")));
         }
-        let no_executor = task_state.missing_executor().map(|why| format!("no member can execute the run: {why}"));
+        let no_executor =
+            task_state.missing_executor().map(|reason| format!("no member can execute the run: {reason}"));
         self.sources
-            .why_input_may_never_come(task_state)
+            .missing_input_error(task_state)
             .or(no_executor)
             .or_else(|| self.unsatisfiable_dependency(task_state))
             .map(Outcome::Failure)
@@ -121,10 +123,10 @@ impl Gate<'_> {
 
     /// Returns the tasks that must start or stop waiting for a task whose outputs they read, because that task's state
     /// changed.
-    pub(super) fn with_outdated_yield(&self, at: Moment) -> impl Iterator<Item = TaskStateId> {
+    pub(super) fn tasks_with_stale_upstream_wait(&self, at: Moment) -> impl Iterator<Item = TaskStateId> {
         let is_outdated = move |task_state: &TaskState| {
             !task_state.definition.is_removed()
-                && self.yield_to_upstream(task_state, at).as_ref() != current_yield(task_state)
+                && self.upstream_wait_obstacle(task_state, at).as_ref() != current_upstream_wait(task_state)
         };
         self.sources.order.output_consumers().filter_map(move |task| self.task_states.id_by_name_if(task, is_outdated))
     }
@@ -138,9 +140,11 @@ impl Gate<'_> {
         missing.extend(
             spec.depends_on().filter(|it| self.task_states.existing_id(it).is_err()).map(|it| format!("task {it:?}")),
         );
-        let first = |what: &str, other: &TaskName| format!("waiting for the first {what} of task '{other}'");
-        let awaited = order.waits_for(task).map(|other| first("success", other));
-        let awaited = awaited.or_else(|| order.upstream_awaiting_response(task).map(|other| first("instances", other)));
+        let wait_message =
+            |milestone: &str, other: &TaskName| format!("waiting for the first {milestone} of task '{other}'");
+        let upstream_wait = order.blocking_upstream_task(task).map(|other| wait_message("success", other));
+        let upstream_wait = upstream_wait
+            .or_else(|| order.upstream_awaiting_response(task).map(|other| wait_message("instances", other)));
         [
             (!missing.is_empty()).then(|| {
                 let text = format!(
@@ -155,13 +159,13 @@ impl Gate<'_> {
                 .blocked_at(at.wall.to_utc())
                 .map(|closed| window_obstacle(task, closed)),
             self.missing_outputs(task_state)
-                .map(|other| ObstacleKind::NoOutputs.self_clearing(first("outputs", other))),
-            awaited.map(|text| ObstacleKind::EarlierTask.self_clearing(text)),
+                .map(|other| ObstacleKind::NoOutputs.self_clearing(wait_message("outputs", other))),
+            upstream_wait.map(|text| ObstacleKind::EarlierTask.self_clearing(text)),
             self.scheduler
                 .targets
-                .wait(task, &self.scheduler.blocks.targets, at.mono)
+                .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
-            self.yield_to_upstream(task_state, at),
+            self.upstream_wait_obstacle(task_state, at),
             held_back_obstacle(order.held_back(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
@@ -170,54 +174,58 @@ impl Gate<'_> {
 
     /// Makes a task wait for an upstream task whose outputs it reads and that is about to apply the same change.
     /// Without `after`, the upstream run must have started or be able to start now.
-    fn yield_to_upstream(&self, task_state: &TaskState, at: Moment) -> Option<Obstacle> {
+    fn upstream_wait_obstacle(&self, task_state: &TaskState, at: Moment) -> Option<Obstacle> {
         let pending = task_state.pending.as_ref()?;
-        let left = (pending.first_fired_at + YIELD_MAX).saturating_sub(at.mono);
-        if task_state.is_requested() || task_state.run.is_some() || left.is_zero() {
+        let remaining = (pending.first_fired_at + UPSTREAM_WAIT_MAX).saturating_sub(at.mono);
+        if task_state.is_requested() || task_state.run.is_some() || remaining.is_zero() {
             return None;
         }
         let order = &self.sources.order;
-        let serves_the_same = |other: &TaskState| {
+        let applies_same_change = |other: &TaskState| {
             let has_same_trigger = next_triggers(other).any(|trigger| trigger == pending.trigger);
-            let shares_a_query = || {
-                let watched = other.definition.spec.condition.queries();
-                task_state.definition.spec.condition.queries().iter().any(|query| watched.contains(query))
+            let shares_query = || {
+                let watched_queries = other.definition.spec.condition.queries();
+                task_state.definition.spec.condition.queries().iter().any(|query| watched_queries.contains(query))
             };
             let is_same_cause = match pending.trigger {
                 Trigger::Reload | Trigger::Members => has_same_trigger,
-                Trigger::TakeOver => has_same_trigger && other.applied().difference().is_some(),
-                trigger => trigger.is_condition_change() && shares_a_query(),
+                Trigger::Failover => has_same_trigger && other.applied().difference().is_some(),
+                trigger => trigger.is_condition_change() && shares_query(),
             };
             is_same_cause || order.share_pending_trigger(task_state.name(), other.name())
         };
         let mut upstream_tasks = order.upstream_tasks_to_wait_for(task_state.name(), pending.first_fired_at);
-        let goes_first = |other: &TaskState| {
+        let runs_first = |other: &TaskState| {
             is_about_to_run(other)
-                && serves_the_same(other)
+                && applies_same_change(other)
                 && (order.is_after(task_state.name(), other.name()) || self.is_in_progress(other, task_state))
         };
-        let first = upstream_tasks.find(|it| self.task_states.id_by_name_if(it, goes_first).is_some())?;
-        let text = format!("task '{first}' applies the same change first, so that this task gets the new outputs");
+        let upstream = upstream_tasks.find(|it| self.task_states.id_by_name_if(it, runs_first).is_some())?;
+        let text = format!("task '{upstream}' applies the same change first, so that this task gets the new outputs");
         // A recomputed time would differ slightly and be treated as a change.
-        let until = current_yield(task_state).and_then(Obstacle::until).filter(|until| *until > at.wall);
-        Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(left).wall), text))
+        let until = current_upstream_wait(task_state).and_then(Obstacle::until).filter(|until| *until > at.wall);
+        Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(remaining).wall), text))
     }
 
     /// Whether an upstream task is running or can start now, or is only waiting for another upstream task that is or
     /// can.
-    fn is_in_progress(&self, upstream: &TaskState, reader: &TaskState) -> bool {
+    fn is_in_progress(&self, upstream: &TaskState, consumer: &TaskState) -> bool {
         let mut visited = BTreeSet::new();
-        let mut open = vec![upstream];
-        while let Some(task_state) = open.pop() {
-            if !visited.insert(task_state.name()) || !is_about_to_run(task_state) || has_own_delay(task_state, reader) {
+        let mut stack = vec![upstream];
+        while let Some(task_state) = stack.pop() {
+            if !visited.insert(task_state.name())
+                || !is_about_to_run(task_state)
+                || has_independent_delay(task_state, consumer)
+            {
                 continue;
             }
-            let Some(pending) = task_state.pending.as_ref().filter(|_| current_yield(task_state).is_some()) else {
+            let Some(pending) = task_state.pending.as_ref().filter(|_| current_upstream_wait(task_state).is_some())
+            else {
                 return true;
             };
             let upstream_tasks =
                 self.sources.order.upstream_tasks_to_wait_for(task_state.name(), pending.first_fired_at);
-            open.extend(upstream_tasks.filter_map(|task| self.task_states.get(task)));
+            stack.extend(upstream_tasks.filter_map(|task| self.task_states.get(task)));
         }
         false
     }
@@ -236,18 +244,20 @@ impl Gate<'_> {
         let kind = task_state.one_off.as_ref()?.kind;
         let without_outputs =
             if ObstacleKind::NoOutputs.blocks(kind) { self.missing_outputs(task_state) } else { None };
-        let (other, lacks) = match without_outputs {
-            Some(other) if !self.sources.order.exports(other) => {
+        let (other, problem) = match without_outputs {
+            Some(other) if !self.sources.order.exports_outputs(other) => {
                 return Some(format!("task '{other}' does not store its outputs yet: set `outputs = true` in it"));
             }
             Some(other) => (other, "has no outputs"),
-            None if kind.applies() => (self.sources.order.waits_for(task_state.name())?, "has not succeeded"),
+            None if kind.applies() => {
+                (self.sources.order.blocking_upstream_task(task_state.name())?, "has not succeeded")
+            }
             None => return None,
         };
         let will_run =
             |it: &TaskState| (it.run.is_some() || it.pending.is_some()) && it.long_lived_obstacle().is_none();
-        let is_coming = self.task_states.id_by_name_if(other, will_run).is_some() && !self.scheduler.only_one_offs;
-        (!is_coming).then(|| format!("task '{other}' {lacks} yet, and must run first"))
+        let is_scheduled = self.task_states.id_by_name_if(other, will_run).is_some() && !self.scheduler.only_one_offs;
+        (!is_scheduled).then(|| format!("task '{other}' {problem} yet, and must run first"))
     }
 
     /// Returns the first task whose outputs this task needs but which has not stored any.
@@ -257,20 +267,20 @@ impl Gate<'_> {
 }
 
 /// Stores a task's obstacles and the next time that one appears or clears. Returns whether they changed.
-fn store(
+fn store_obstacles(
     task_state: &mut TaskState,
-    found: Vec<Obstacle>,
+    obstacles: Vec<Obstacle>,
     next_window: Option<DateTime<Local>>,
     now: DateTime<Local>,
 ) -> bool {
     task_state.next_obstacle_change =
-        found.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > now).min();
-    let has_ended = |kind: &ObstacleKind| found.iter().all(|it| it.kind != *kind);
-    if task_state.forceable_obstacles().iter().any(has_ended) {
+        obstacles.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > now).min();
+    let has_cleared = |kind: &ObstacleKind| obstacles.iter().all(|it| it.kind != *kind);
+    if task_state.forceable_obstacles().iter().any(has_cleared) {
         catch_up_tick(task_state, now);
     }
-    let has_changed = task_state.obstacles != found;
-    task_state.obstacles = found;
+    let has_changed = task_state.obstacles != obstacles;
+    task_state.obstacles = obstacles;
     has_changed
 }
 
@@ -279,7 +289,7 @@ fn store(
 fn catch_up_tick(task_state: &mut TaskState, now: DateTime<Local>) {
     if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, now)
         && let Some(pending) = &mut task_state.pending
-        && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+        && matches!(pending.trigger, Trigger::Failover | Trigger::Reload | Trigger::DriftCheck)
     {
         pending.trigger = Trigger::Schedule;
         task_state.schedule.last_tick = Some(tick);
@@ -298,53 +308,55 @@ fn next_triggers(task_state: &TaskState) -> impl Iterator<Item = Trigger> {
 
 /// Whether a task is on its first attempt, or is only waiting for its turn.
 fn is_about_to_run(task_state: &TaskState) -> bool {
-    let is_brief = |it: &Obstacle| {
-        matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun) || Some(it) == current_yield(task_state)
+    let is_transient = |it: &Obstacle| {
+        matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun)
+            || Some(it) == current_upstream_wait(task_state)
     };
     next_triggers(task_state).any(|trigger| trigger != Trigger::DriftCheck)
         && task_state.regular_run().is_none_or(|run| run.errors.is_empty())
         && task_state.missing_executor().is_none()
-        && task_state.blocking_obstacles(RunKind::Apply).all(is_brief)
+        && task_state.blocking_obstacles(RunKind::Apply).all(is_transient)
 }
 
 /// Whether an upstream task's run is waiting for something that would not also delay the task that reads its outputs.
-fn has_own_delay(upstream: &TaskState, reader: &TaskState) -> bool {
+fn has_independent_delay(upstream: &TaskState, consumer: &TaskState) -> bool {
     let run = upstream.regular_run().filter(|run| run.trigger != Trigger::DriftCheck);
     if run.is_some() && upstream.is_started() {
         return false;
     }
-    let (theirs, ours) = (&upstream.next_spec().run, &reader.next_spec().run);
+    let (upstream_settings, consumer_settings) = (&upstream.next_spec().run, &consumer.next_spec().run);
     let is_due =
         run.is_some() || upstream.pending.as_ref().is_some_and(|it| matches!(it.buffer_state, BufferState::Due(_)));
-    let is_own = |obstacle: &Obstacle| match obstacle.kind {
-        ObstacleKind::Target => !theirs.rollout.targets.is_subset(&ours.rollout.targets),
-        _ => Some(obstacle) != current_yield(upstream),
+    let is_independent = |obstacle: &Obstacle| match obstacle.kind {
+        ObstacleKind::Target => !upstream_settings.rollout.targets.is_subset(&consumer_settings.rollout.targets),
+        _ => Some(obstacle) != current_upstream_wait(upstream),
     };
-    let waits_for_other_executors = upstream.no_executor_reason.is_some() && theirs.run_on != ours.run_on;
-    !is_due || waits_for_other_executors || upstream.blocking_obstacles(RunKind::Apply).any(is_own)
+    let waits_for_other_executors =
+        upstream.no_executor_reason.is_some() && upstream_settings.run_on != consumer_settings.run_on;
+    !is_due || waits_for_other_executors || upstream.blocking_obstacles(RunKind::Apply).any(is_independent)
 }
 
-/// Returns the obstacle from [`Gate::yield_to_upstream`], which is the only one of its kind with a deadline.
-fn current_yield(task_state: &TaskState) -> Option<&Obstacle> {
+/// Returns the obstacle from [`Gate::upstream_wait_obstacle`], which is the only one of its kind with a deadline.
+fn current_upstream_wait(task_state: &TaskState) -> Option<&Obstacle> {
     task_state.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask && it.until().is_some())
 }
 
 /// Returns the obstacle for instance changes that other tasks in the chain must apply first.
 fn held_back_obstacle(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Obstacle> {
-    let text = changes.iter().map(ToString::to_string).reduce(|all, next| format!("{all}, and {next}"))?;
+    let text = changes.iter().map(ToString::to_string).reduce(|joined, next| format!("{joined}, and {next}"))?;
     Some(ObstacleKind::Order.self_clearing(match remove_within {
-        _ if !changes.iter().any(|it| it.removes) => text,
+        _ if !changes.iter().any(|it| it.is_removal) => text,
         Some(limit) => format!("{text}; `remove_within` limits this wait to {}", duration::show(limit)),
         None => format!("{text}; to limit this wait, set `remove_within` in the task that carries the traffic"),
     }))
 }
 
 /// Returns the obstacle for a task whose windows are closed.
-fn window_obstacle(task: &TaskName, ClosedWindow { why, until, opens }: ClosedWindow) -> Obstacle {
+fn window_obstacle(task: &TaskName, ClosedWindow { reason, until, is_exact }: ClosedWindow) -> Obstacle {
     match until {
-        Some(until) if opens => ObstacleKind::Window.until(until.into(), why),
+        Some(until) if is_exact => ObstacleKind::Window.until(until.into(), reason),
         _ => ObstacleKind::Window
-            .cleared_by(format!("quorate task run -force {task}"), why + ", and no upcoming opening was found"),
+            .cleared_by(format!("quorate task run -force {task}"), reason + ", and no upcoming opening was found"),
     }
 }
 

@@ -3,20 +3,22 @@
 
 use std::collections::BTreeSet;
 
-use super::slot::TaskState;
 use super::sources::Sources;
-use super::{Accepted, Obstacle, ObstacleKind};
+use super::task_state::TaskState;
+use super::{AcceptedLoss, Obstacle, ObstacleKind};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Guards;
 
 /// Returns the guard obstacle that blocks a task, unless an operator accepted the loss.
 pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
     match task_state.accepted_loss() {
-        Accepted::Nothing => violation(task_state, sources),
-        Accepted::Instances(left) if has_lost_more(&task_state.definition.spec, left, sources) => {
+        AcceptedLoss::Nothing => violation(task_state, sources),
+        AcceptedLoss::Instances(accepted_instances)
+            if exceeds_accepted_loss(&task_state.definition.spec, accepted_instances, sources) =>
+        {
             violation(task_state, sources)
         }
-        Accepted::Instances(_) | Accepted::Everything => None,
+        AcceptedLoss::Instances(_) | AcceptedLoss::Everything => None,
     }
 }
 
@@ -28,10 +30,10 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         return None;
     }
     let success = &task_state.history.saved().last_success;
-    let chosen = sources.instances(spec);
+    let instances = sources.instances(spec);
     let held_back = sources.order.held_back(task_state.name());
     // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.
-    let mut expected = chosen.clone();
+    let mut expected = instances.clone();
     if !held_back.is_empty() {
         let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
         expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
@@ -41,30 +43,35 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     let was_accepted =
         |it: &BTreeSet<u64>| !spec.run.rollout.after.is_empty() && success.instances.as_ref() == Some(it);
     let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !was_accepted(it);
-    let text = if is_too_few(&chosen) {
-        let subject = if chosen.len() == 1 { "instance is" } else { "instances are" };
-        let text = format!("only {} {subject} available and min_instances is {min}", chosen.len());
+    let text = if is_too_few(&instances) {
+        let subject = if instances.len() == 1 { "instance is" } else { "instances are" };
+        let text = format!("only {} {subject} available and min_instances is {min}", instances.len());
         if !is_too_few(&expected) {
-            let first: Vec<String> = held_back.iter().map(ToString::to_string).collect();
-            return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", first.join(", and "))));
+            let pending_changes: Vec<String> = held_back.iter().map(ToString::to_string).collect();
+            return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
         }
         text
     } else {
         let percent = spec.guards.max_change_percent?;
         let baseline = success.baseline()?;
-        let gone = too_many_removed(baseline, &expected, percent)?;
-        let all = baseline.len();
-        format!("{gone} of {all} previously applied instances are missing and max_change_percent is {percent}")
+        let removed_count = too_many_removed(baseline, &expected, percent)?;
+        let total = baseline.len();
+        format!(
+            "{removed_count} of {total} previously applied instances are missing and max_change_percent is {percent}"
+        )
     };
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
 }
 
 /// Whether the guards reject the additional loss since an operator accepted `accepted_instances` as the remaining
 /// instances.
-fn has_lost_more(spec: &TaskSpec, left: &BTreeSet<u64>, sources: &Sources) -> bool {
-    let now = sources.instances(spec);
-    now.len() < left.len().min(min_instances(spec))
-        || spec.guards.max_change_percent.is_some_and(|percent| too_many_removed(left, &now, percent).is_some())
+fn exceeds_accepted_loss(spec: &TaskSpec, accepted_instances: &BTreeSet<u64>, sources: &Sources) -> bool {
+    let current = sources.instances(spec);
+    current.len() < accepted_instances.len().min(min_instances(spec))
+        || spec
+            .guards
+            .max_change_percent
+            .is_some_and(|percent| too_many_removed(accepted_instances, &current, percent).is_some())
 }
 
 fn min_instances(spec: &TaskSpec) -> usize {
@@ -72,7 +79,7 @@ fn min_instances(spec: &TaskSpec) -> usize {
 }
 
 /// Returns the number of removed instances if their share exceeds `percent`.
-fn too_many_removed(before: &BTreeSet<u64>, now: &BTreeSet<u64>, percent: u8) -> Option<usize> {
-    let gone = before.difference(now).count();
-    (gone * 100 > before.len() * usize::from(percent)).then_some(gone)
+fn too_many_removed(baseline: &BTreeSet<u64>, current: &BTreeSet<u64>, percent: u8) -> Option<usize> {
+    let removed_count = baseline.difference(current).count();
+    (removed_count * 100 > baseline.len() * usize::from(percent)).then_some(removed_count)
 }

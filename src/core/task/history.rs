@@ -40,12 +40,12 @@ pub struct SavedHistory {
 
 impl SavedHistory {
     /// Whether the latest run succeeded and did not stop after planning.
-    pub fn has_just_applied(&self) -> bool {
+    pub fn latest_run_applied(&self) -> bool {
         self.events.front().is_some_and(is_applied)
     }
 
     /// Whether the latest event records that this run succeeded.
-    pub(crate) fn ends_with_success_of(&self, run: RunId) -> bool {
+    pub(crate) fn is_latest_success(&self, run: RunId) -> bool {
         self.events.front().is_some_and(|event| event.id == run && event.is_success())
     }
 }
@@ -56,9 +56,9 @@ pub struct CancelledRun {
     /// The run's event, created by the first cancel request.
     pub event: RunEvent,
     /// A hash of the watched data at the time of cancellation. Any later change is a new trigger.
-    pub watched: Fingerprint,
+    pub watched_data_hash: Fingerprint,
     /// Whether a trigger was queued behind the canceled run. That trigger still causes a run.
-    pub queued: bool,
+    pub has_queued_trigger: bool,
 }
 
 /// The parts of a history that also change between runs.
@@ -68,7 +68,7 @@ struct ReportedSyncState {
     success: Option<RunId>,
     applied: Option<DesiredState>,
     includes_manual_edit: bool,
-    stale: StaleRuns,
+    stale_runs: StaleRuns,
 }
 
 impl ReportedSyncState {
@@ -78,7 +78,7 @@ impl ReportedSyncState {
             success: history.last_success.run,
             applied: history.last_success.desired,
             includes_manual_edit: history.attempts.includes_manual_edit,
-            stale: history.attempts.stale.clone(),
+            stale_runs: history.attempts.stale_runs.clone(),
         }
     }
 }
@@ -89,7 +89,7 @@ pub(super) struct History {
     saved: SavedHistory,
     reported: ReportedSyncState,
     /// Whether the events or the last success have changes that were not yet reported to the coordinator.
-    is_unsaved: bool,
+    is_dirty: bool,
 }
 
 impl History {
@@ -97,7 +97,7 @@ impl History {
     pub(super) fn restore(&mut self, mut saved: SavedHistory) {
         saved.events.truncate(EVENTS_MAX);
         saved.attempts.restore(saved.events.iter().rev());
-        self.is_unsaved = false;
+        self.is_dirty = false;
         self.reported = ReportedSyncState::from_history(&saved);
         self.saved = saved;
         // The leader that canceled a run may not have stored its result.
@@ -116,12 +116,12 @@ impl History {
     }
 
     /// Returns whether the history must be persisted, and assumes that the caller does so.
-    pub(super) fn take_change(&mut self) -> bool {
-        std::mem::take(&mut self.is_unsaved)
+    pub(super) fn take_dirty(&mut self) -> bool {
+        std::mem::take(&mut self.is_dirty)
     }
 
     /// Returns whether the parts that change between runs must be persisted, and assumes that the caller does so.
-    pub(super) fn take_sync_change(&mut self) -> bool {
+    pub(super) fn take_sync_dirty(&mut self) -> bool {
         let before = std::mem::replace(&mut self.reported, ReportedSyncState::from_history(&self.saved));
         before != self.reported
     }
@@ -153,7 +153,7 @@ impl History {
             self.saved.attempts.latest.hashes.clone_from(&basis.input_hashes);
         }
         if self.saved.sync.differs_since != basis.outdated_since && !event.has_trigger(Trigger::Destroy) {
-            event.behind_since = self.saved.sync.differs_since;
+            event.out_of_sync_since = self.saved.sync.differs_since;
         }
         let success = &mut self.saved.last_success;
         if event.is_success() {
@@ -162,13 +162,13 @@ impl History {
         }
         if is_applied(&event) {
             success.run = Some(event.id);
-            self.saved.attempts.stale.unrepaired.take_if(|_| basis.follows_stale_runs);
+            self.saved.attempts.stale_runs.unrepaired.take_if(|_| basis.follows_stale_runs);
             // If the task no longer uses instances, an empty set replaces the stored one.
             success.instances.iter_mut().for_each(BTreeSet::clear);
             self.set_applied(basis);
             if let Some(drift) = &mut self.saved.drift {
                 // The run corrected all drift.
-                drift.found = None;
+                drift.detected = None;
                 drift.error = None;
             }
         }
@@ -181,7 +181,7 @@ impl History {
         let success = &mut self.saved.last_success;
         success.desired = basis.desired;
         success.results = basis.results;
-        success.taken_at = basis.taken_at;
+        success.inputs_taken_at = basis.inputs_taken_at;
         if basis.instances.is_some() {
             success.instances = basis.instances;
         }
@@ -200,7 +200,7 @@ impl History {
         } else {
             self.saved.count += 1;
         }
-        self.is_unsaved = true;
+        self.is_dirty = true;
         self.saved.events.push_front(event);
         self.saved.events.truncate(EVENTS_MAX);
     }
@@ -208,20 +208,20 @@ impl History {
     /// Stores the result of a drift check.
     pub(super) fn record_drift(&mut self, drift: DriftState) {
         self.saved.drift = Some(drift);
-        self.is_unsaved = true;
+        self.is_dirty = true;
     }
 
     /// Returns the time from which the next drift check is scheduled. Returns `None`, meaning no check, if the latest
     /// run did not apply successfully.
     pub(super) fn last_verified(&self) -> Option<DateTime<Local>> {
-        let applied = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
-        let checked = self.saved.drift.as_ref().map(|drift| drift.checked);
-        self.saved.has_just_applied().then(|| applied.max(checked).unwrap_or_default())
+        let applied_at = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
+        let checked_at = self.saved.drift.as_ref().map(|drift| drift.checked_at);
+        self.saved.latest_run_applied().then(|| applied_at.max(checked_at).unwrap_or_default())
     }
 
     /// Whether the last check detected drift.
     pub(super) fn has_drifted(&self) -> bool {
-        self.saved.drift.as_ref().is_some_and(|drift| drift.found.is_some())
+        self.saved.drift.as_ref().is_some_and(|drift| drift.detected.is_some())
     }
 
     /// Returns the latest event.
@@ -235,7 +235,7 @@ impl History {
     }
 
     /// Clears the fingerprint of the last success, so that no run is skipped. Returns whether there was one.
-    pub(super) fn forget_fingerprint(&mut self) -> bool {
+    pub(super) fn clear_fingerprint(&mut self) -> bool {
         self.saved.last_success.fingerprint.take().is_some()
     }
 
@@ -247,8 +247,8 @@ impl History {
 
     /// Records that the latest run also covers these inputs and this revision, as shown by a skipped run.
     pub(super) fn confirm_applied(&mut self, basis: AttemptBasis) {
-        if self.saved.has_just_applied() {
-            self.is_unsaved |= basis.instances.is_some() && basis.instances != self.saved.last_success.instances;
+        if self.saved.latest_run_applied() {
+            self.is_dirty |= basis.instances.is_some() && basis.instances != self.saved.last_success.instances;
             self.set_applied(basis);
         }
     }
@@ -259,7 +259,7 @@ impl History {
     }
 
     /// Whether the latest run stopped at a plan that needs approval.
-    pub(super) fn has_only_planned(&self) -> bool {
+    pub(super) fn latest_run_only_planned(&self) -> bool {
         self.latest().is_some_and(|event| event.result == RunResult::Planned)
     }
 
@@ -271,14 +271,14 @@ impl History {
     }
 
     /// Clears the stored cancellation because the task was triggered. Returns whether the latest run was canceled.
-    pub(super) fn end_cancellation(&mut self) -> bool {
+    pub(super) fn clear_cancellation(&mut self) -> bool {
         self.saved.cancelled = None;
         self.latest().is_some_and(|event| event.result == RunResult::Cancelled)
     }
 
     /// Adds the event of a run, unless the history has one for it. Returns whether it is new.
     pub(super) fn record_once(&mut self, event: RunEvent, basis: AttemptBasis) -> bool {
-        if self.saved.events.iter().any(|known| known.id == event.id) {
+        if self.saved.events.iter().any(|existing| existing.id == event.id) {
             return false;
         }
         self.record(event, basis);
@@ -288,8 +288,8 @@ impl History {
     /// Counts the failed runs since the last successful one in the stored events, excluding canceled and interrupted
     /// runs.
     pub(super) fn consecutive_failures(&self) -> u32 {
-        let failed = self.saved.events.iter().take_while(|event| !event.is_success());
-        let failures = failed.filter(|event| event.is_failure()).count();
+        let since_success = self.saved.events.iter().take_while(|event| !event.is_success());
+        let failures = since_success.filter(|event| event.is_failure()).count();
         u32::try_from(failures).unwrap_or(u32::MAX)
     }
 
@@ -308,8 +308,8 @@ impl History {
     /// Computes the status by CTS's rule, ignoring interrupted runs because CTS has none. A canceled run is an error,
     /// as is an interrupted destroy, which is never retried. Only failures make a task critical.
     pub(super) fn status(&self) -> Status {
-        let counts = |event: &&RunEvent| !event.is_interrupted() || event.has_trigger(Trigger::Destroy);
-        let mut events = self.saved.events.iter().filter(counts).take(EVENTS_SHOWN);
+        let affects_status = |event: &&RunEvent| !event.is_interrupted() || event.has_trigger(Trigger::Destroy);
+        let mut events = self.saved.events.iter().filter(affects_status).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,
             Some(latest) if latest.is_success() => Status::Successful,
@@ -329,14 +329,14 @@ fn truncate_error(text: String) -> String {
     if text.len() <= ERROR_MAX {
         return text;
     }
-    let from = text.ceil_char_boundary(text.len() - ERROR_MAX);
-    format!("(the first {from} bytes are omitted) {}", &text[from..])
+    let start = text.ceil_char_boundary(text.len() - ERROR_MAX);
+    format!("(the first {start} bytes are omitted) {}", &text[start..])
 }
 
 /// Formats an event's error as CTS does: the retries, latest first, without the first attempt. If there was no retry,
 /// returns the first attempt's error. The log contains all of them.
-pub(super) fn failure_text(causes: &[String]) -> String {
-    let Some((first, retries)) = causes.split_first() else { return String::new() };
+pub(super) fn failure_text(errors: &[String]) -> String {
+    let Some((first, retries)) = errors.split_first() else { return String::new() };
     if retries.is_empty() {
         return first.clone();
     }
@@ -416,10 +416,10 @@ mod tests {
 
     #[test]
     fn a_failure_names_its_retries_newest_first() {
-        let causes = ["a", "b", "c"].map(str::to_owned);
-        assert_eq!(failure_text(&causes[..1]), "a");
-        assert_eq!(failure_text(&causes[..2]), "retry attempt #1 failed 'b'");
-        assert_eq!(failure_text(&causes), "retry attempt #2 failed 'c': retry attempt #1 failed 'b'");
+        let errors = ["a", "b", "c"].map(str::to_owned);
+        assert_eq!(failure_text(&errors[..1]), "a");
+        assert_eq!(failure_text(&errors[..2]), "retry attempt #1 failed 'b'");
+        assert_eq!(failure_text(&errors), "retry attempt #2 failed 'c': retry attempt #1 failed 'b'");
     }
 
     /// Asserts the status after `outcomes`, which are listed oldest first.

@@ -42,24 +42,24 @@ impl Holds {
     }
 
     /// Whether a task is held because its stored state may not match the device.
-    pub(super) fn is_state_in_doubt(&self, task: &str) -> bool {
+    pub(super) fn may_have_stale_state(&self, task: &str) -> bool {
         self.for_task(task).iter().any(|hold| hold.blocks && hold.reason.implies_stale_state())
     }
 
     /// Returns the obstacles that these restrictions impose on a task.
     pub(super) fn obstacles(&self, task: &str) -> Vec<Obstacle> {
-        let mut all: Vec<Obstacle> = self.pause.iter().cloned().collect();
+        let mut obstacles: Vec<Obstacle> = self.pause.iter().cloned().collect();
         if let Some(hold) = self.blocking_hold(task) {
             let text = format!("the task is held ({}): {}", hold.reason.as_str(), hold.text);
-            all.push(ObstacleKind::Held.cleared_by(&hold.command, text));
+            obstacles.push(ObstacleKind::Held.cleared_by(&hold.command, text));
         }
         if self.deferred.contains(task) {
-            all.push(ObstacleKind::HandOver.self_clearing("waiting for the next leader"));
+            obstacles.push(ObstacleKind::HandOver.self_clearing("waiting for the next leader"));
         }
-        if let Some(placed) = self.task_obstacles.get(task) {
-            all.extend(placed.values().cloned());
+        if let Some(by_kind) = self.task_obstacles.get(task) {
+            obstacles.extend(by_kind.values().cloned());
         }
-        all
+        obstacles
     }
 
     /// Replaces a task's stored holds and warnings. Returns whether that releases the task.
@@ -75,14 +75,14 @@ impl Holds {
     }
 
     /// Places an obstacle on a task, replacing any existing one of the same kind.
-    pub(super) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
+    pub(super) fn set_obstacle(&mut self, task: &TaskName, obstacle: Obstacle) {
         self.task_obstacles.entry(task.clone()).or_default().insert(obstacle.kind, obstacle);
         self.changed.add(task);
     }
 
     /// Removes the placed obstacle of this kind from a task.
-    pub(super) fn lift(&mut self, task: &str, kind: ObstacleKind) {
-        if self.task_obstacles.get_mut(task).is_some_and(|placed| placed.remove(&kind).is_some()) {
+    pub(super) fn clear_obstacle(&mut self, task: &str, kind: ObstacleKind) {
+        if self.task_obstacles.get_mut(task).is_some_and(|by_kind| by_kind.remove(&kind).is_some()) {
             self.changed.add(task);
         }
     }
@@ -114,11 +114,11 @@ impl Holds {
 
     /// Sets the tasks that already wait for the next leader before the leadership transfer starts.
     pub(super) fn defer_to_next_leader(&mut self, tasks: BTreeSet<TaskName>) {
-        let AffectedTasks::Tasks(before) = &mut self.deferred else { return };
-        for task in before.symmetric_difference(&tasks) {
+        let AffectedTasks::Tasks(deferred) = &mut self.deferred else { return };
+        for task in deferred.symmetric_difference(&tasks) {
             self.changed.add(task);
         }
-        *before = tasks;
+        *deferred = tasks;
     }
 
     /// Releases all tasks that were waiting for the next leader.
@@ -127,7 +127,7 @@ impl Holds {
     }
 
     /// Drops the stored holds and the placed obstacles of all tasks.
-    pub(super) fn forget_tasks(&mut self) {
+    pub(super) fn clear_all_tasks(&mut self) {
         self.stored.clear();
         self.task_obstacles.clear();
     }

@@ -113,13 +113,15 @@ pub struct InputChanges {
     pub names: Vec<InputChange>,
     /// The number of entries omitted from `names`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub more: u32,
+    #[serde(rename = "more")]
+    pub omitted_names: u32,
     /// The first [`NAMES_MAX`] changed items: removals, then additions, then modifications.
     #[serde(default, skip_serializing_if = "is_default")]
     pub causes: Vec<ChangedItem>,
     /// The number of entries omitted from `causes`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub more_causes: u32,
+    #[serde(rename = "more_causes")]
+    pub omitted_causes: u32,
 }
 
 impl InputChanges {
@@ -138,10 +140,10 @@ impl InputChanges {
     /// Adds a change to the task's module files.
     #[must_use]
     pub(super) fn with_module_change(&self, source: &str) -> Self {
-        let mut all = self.clone();
+        let mut changes = self.clone();
         let name = truncate_name(source);
-        all.names.push(InputChange { kind: ChangedKind::Module, name, added: 0, removed: 0, changed: 1 });
-        all
+        changes.names.push(InputChange { kind: ChangedKind::Module, name, added: 0, removed: 0, changed: 1 });
+        changes
     }
 }
 
@@ -162,14 +164,14 @@ pub(super) struct AttemptInputs {
 impl AttemptInputs {
     /// Returns the hashed form of the inputs, for storage.
     pub(super) fn hashes(&self) -> InputHashes {
-        let members = objects(self.inputs.members.as_ref());
-        let data = self.inputs.data.values().map(|data| data.len());
-        if members.len() + data.sum::<usize>() + variables(&self.spec).len() > STORED_HASHES_MAX {
+        let members = members_by_id(self.inputs.members.as_ref());
+        let data_sizes = self.inputs.data.values().map(|data_sizes| data_sizes.len());
+        if members.len() + data_sizes.sum::<usize>() + variables(&self.spec).len() > STORED_HASHES_MAX {
             return InputHashes { by_name: None };
         }
-        let mut things: BTreeMap<(ChangedKind, String), BTreeMap<u32, u32>> = BTreeMap::new();
-        let mut add = |kind, name: &str, which: u32, what: u32| {
-            things.entry((kind, truncate_name(name))).or_default().insert(which, what);
+        let mut by_name: BTreeMap<(ChangedKind, String), BTreeMap<u32, u32>> = BTreeMap::new();
+        let mut add = |kind, name: &str, key_hash: u32, value_hash: u32| {
+            by_name.entry((kind, truncate_name(name))).or_default().insert(key_hash, value_hash);
         };
         for (id, member) in members {
             add(ChangedKind::Member, id, 0, hash(member));
@@ -181,77 +183,80 @@ impl AttemptInputs {
             for (name, tags) in catalog(data) {
                 add(ChangedKind::CatalogService, name, 0, hash(tags));
             }
-            for (key, value) in pairs(data) {
+            for (key, value) in kv_pairs(data) {
                 add(ChangedKind::Key, key, 0, hash(value));
             }
         }
         for (name, value) in variables(&self.spec) {
             add(ChangedKind::Variable, name, 0, hash(value));
         }
-        for (part, what) in definition_hashes(&self.spec) {
-            add(ChangedKind::Definition, part, 0, what);
+        for (part, value_hash) in definition_hashes(&self.spec) {
+            add(ChangedKind::Definition, part, 0, value_hash);
         }
-        InputHashes { by_name: Some(things) }
+        InputHashes { by_name: Some(by_name) }
     }
 
     /// Returns the changes since a run under another leader, or `None` if unknown.
     pub(super) fn changes_since_hashes(&self, before: &InputHashes) -> Option<InputChanges> {
         let before = before.by_name.as_ref()?;
-        let now = self.hashes().by_name?;
-        let mut found = ChangeCounts::default();
-        let none = BTreeMap::new();
-        let all = before.keys().chain(now.keys()).collect_set();
-        let present = self.inputs.data.values().flat_map(|data| data.instances());
-        let present: BTreeMap<u32, &Instance> = present.map(|instance| (hash(&instance.key()), instance)).collect_map();
-        for key @ (kind, name) in all {
-            for (thing, change, ..) in differences(before.get(key).unwrap_or(&none), now.get(key).unwrap_or(&none)) {
-                found.record(*kind, name, change);
-                match present.get(thing) {
+        let after = self.hashes().by_name?;
+        let mut counts = ChangeCounts::default();
+        let empty = BTreeMap::new();
+        let keys = before.keys().chain(after.keys()).collect_set();
+        let current_instances = self.inputs.data.values().flat_map(|data| data.instances());
+        let instances_by_hash: BTreeMap<u32, &Instance> =
+            current_instances.map(|instance| (hash(&instance.key()), instance)).collect_map();
+        for key @ (kind, name) in keys {
+            for (key_hash, change, ..) in
+                differences(before.get(key).unwrap_or(&empty), after.get(key).unwrap_or(&empty))
+            {
+                counts.record(*kind, name, change);
+                match instances_by_hash.get(key_hash) {
                     _ if *kind != ChangedKind::Service => {}
-                    Some(instance) => found.add_instance_cause(change, instance),
+                    Some(instance) => counts.add_instance_cause(change, instance),
                     // Only the hash of a removed instance is stored.
-                    None => found.more_causes += 1,
+                    None => counts.omitted_causes += 1,
                 }
             }
         }
-        Some(found.into_changes())
+        Some(counts.into_changes())
     }
 
     /// Returns the changes since the previous run.
     pub(super) fn changes_since(&self, before: &Self) -> InputChanges {
-        let mut found = ChangeCounts::default();
-        found.compare_definitions(&before.spec, &self.spec);
-        found.compare_members(before.inputs.members.as_ref(), self.inputs.members.as_ref());
-        for (query, now) in &self.inputs.data {
+        let mut counts = ChangeCounts::default();
+        counts.compare_definitions(&before.spec, &self.spec);
+        counts.compare_members(before.inputs.members.as_ref(), self.inputs.members.as_ref());
+        for (query, after) in &self.inputs.data {
             match before.inputs.data.get(query) {
-                Some(before) if Arc::ptr_eq(before, now) => {}
-                Some(before) => found.compare_data(Some(before), Some(now)),
-                None => found.compare_data(None, Some(now)),
+                Some(before) if Arc::ptr_eq(before, after) => {}
+                Some(before) => counts.compare_data(Some(before), Some(after)),
+                None => counts.compare_data(None, Some(after)),
             }
         }
         for (query, before) in &before.inputs.data {
             if !self.inputs.data.contains_key(query) {
-                found.compare_data(Some(before), None);
+                counts.compare_data(Some(before), None);
             }
         }
-        found.into_changes()
+        counts.into_changes()
     }
 }
 
 /// Returns the keys whose values differ, each with its latest and previous value.
 fn differences<'a, K: Ord, V: PartialEq>(
     before: &'a BTreeMap<K, V>,
-    now: &'a BTreeMap<K, V>,
+    after: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, ChangeAction, &'a V, Option<&'a V>)> {
-    let present = now.iter().filter_map(|(key, value)| match before.get(key) {
+    let added_or_changed = after.iter().filter_map(|(key, value)| match before.get(key) {
         None => Some((key, ChangeAction::Added, value, None)),
-        Some(was) => (was != value).then_some((key, ChangeAction::Changed, value, Some(was))),
+        Some(old) => (old != value).then_some((key, ChangeAction::Changed, value, Some(old))),
     });
-    present.chain(
+    added_or_changed.chain(
         before
             .iter()
-            .filter(|(key, _)| !now.contains_key(*key))
-            .map(|(key, was)| (key, ChangeAction::Removed, was, None)),
+            .filter(|(key, _)| !after.contains_key(*key))
+            .map(|(key, old)| (key, ChangeAction::Removed, old, None)),
     )
 }
 
@@ -261,7 +266,7 @@ struct ChangeCounts {
     /// The counts per kind and name, indexed by [`ChangeAction`].
     counts: BTreeMap<(ChangedKind, String), [u32; 3]>,
     causes: Vec<ChangedItem>,
-    more_causes: u32,
+    omitted_causes: u32,
 }
 
 impl ChangeCounts {
@@ -290,49 +295,54 @@ impl ChangeCounts {
     /// Inserts a changed item into the sorted list. Items beyond the limit are only counted.
     fn add_cause(&mut self, cause: ChangedItem) {
         self.causes.insert(self.causes.partition_point(|other| *other <= cause), cause);
-        self.more_causes += u32::from(self.causes.len() > NAMES_MAX);
+        self.omitted_causes += u32::from(self.causes.len() > NAMES_MAX);
         self.causes.truncate(NAMES_MAX);
     }
 
-    fn compare<V: PartialEq>(&mut self, kind: ChangedKind, before: &BTreeMap<&String, V>, now: &BTreeMap<&String, V>) {
-        differences(before, now).for_each(|(name, change, ..)| self.record(kind, name, change));
+    fn compare<V: PartialEq>(
+        &mut self,
+        kind: ChangedKind,
+        before: &BTreeMap<&String, V>,
+        after: &BTreeMap<&String, V>,
+    ) {
+        differences(before, after).for_each(|(name, change, ..)| self.record(kind, name, change));
     }
 
-    fn compare_members(&mut self, before: Option<&Value>, now: Option<&Value>) {
-        if before != now {
-            self.compare(ChangedKind::Member, &objects(before), &objects(now));
+    fn compare_members(&mut self, before: Option<&Value>, after: Option<&Value>) {
+        if before != after {
+            self.compare(ChangedKind::Member, &members_by_id(before), &members_by_id(after));
         }
     }
 
     /// Adds the differences between two responses to a query.
-    fn compare_data(&mut self, before: Option<&Data>, now: Option<&Data>) {
-        match before.or(now) {
+    fn compare_data(&mut self, before: Option<&Data>, after: Option<&Data>) {
+        match before.or(after) {
             Some(Data::Services(_)) => {
-                for ((service, _), change, instance, was) in differences(&instances(before), &instances(now)) {
+                for ((service, _), change, instance, old) in differences(&instances(before), &instances(after)) {
                     self.record(ChangedKind::Service, service, change);
                     // Changes in health check output would drown out the relevant ones.
-                    if was.is_none_or(|was| was.digest() != instance.digest()) {
+                    if old.is_none_or(|old| old.digest() != instance.digest()) {
                         self.add_instance_cause(change, instance);
                     }
                 }
             }
             Some(Data::Catalog(_)) => {
-                self.compare(ChangedKind::CatalogService, &catalog(before), &catalog(now));
+                self.compare(ChangedKind::CatalogService, &catalog(before), &catalog(after));
             }
-            Some(Data::Kv(_)) => self.compare(ChangedKind::Key, &pairs(before), &pairs(now)),
+            Some(Data::Kv(_)) => self.compare(ChangedKind::Key, &kv_pairs(before), &kv_pairs(after)),
             None => {}
         }
     }
 
     /// Compares definitions: variables by name, everything else by the part of the definition.
-    fn compare_definitions(&mut self, before: &Arc<TaskSpec>, now: &Arc<TaskSpec>) {
-        if Arc::ptr_eq(before, now) || before == now {
+    fn compare_definitions(&mut self, before: &Arc<TaskSpec>, after: &Arc<TaskSpec>) {
+        if Arc::ptr_eq(before, after) || before == after {
             return;
         }
-        self.compare(ChangedKind::Variable, &variables(before), &variables(now));
-        let before = definition_hashes(before).map(|(_, what)| what);
-        for ((part, now), before) in definition_hashes(now).into_iter().zip(before) {
-            if now != before {
+        self.compare(ChangedKind::Variable, &variables(before), &variables(after));
+        let before = definition_hashes(before).map(|(_, value_hash)| value_hash);
+        for ((part, after), before) in definition_hashes(after).into_iter().zip(before) {
+            if after != before {
                 self.record(ChangedKind::Definition, part, ChangeAction::Changed);
             }
         }
@@ -340,11 +350,11 @@ impl ChangeCounts {
 
     /// The changes, with at most [`NAMES_MAX`] names. The rest is only counted.
     fn into_changes(self) -> InputChanges {
-        let more = u32::try_from(self.counts.len().saturating_sub(NAMES_MAX)).unwrap_or(u32::MAX);
+        let omitted_names = u32::try_from(self.counts.len().saturating_sub(NAMES_MAX)).unwrap_or(u32::MAX);
         let names = self.counts.into_iter().take(NAMES_MAX);
         let names =
             names.map(|((kind, name), [removed, added, changed])| InputChange { kind, name, added, removed, changed });
-        InputChanges { names: names.collect(), more, causes: self.causes, more_causes: self.more_causes }
+        InputChanges { names: names.collect(), omitted_names, causes: self.causes, omitted_causes: self.omitted_causes }
     }
 }
 
@@ -352,14 +362,14 @@ fn truncate_name(name: &str) -> String {
     name[..name.floor_char_boundary(NAME_MAX)].to_owned()
 }
 
-fn hash(of: &(impl Serialize + ?Sized)) -> u32 {
-    let hash = blake3::hash(&serde_json::to_vec(of).unwrap_or_default());
+fn hash(value: &(impl Serialize + ?Sized)) -> u32 {
+    let hash = blake3::hash(&serde_json::to_vec(value).unwrap_or_default());
     u32::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1], hash.as_bytes()[2], hash.as_bytes()[3]])
 }
 
 /// The hashed parts of a definition, without its variables.
-fn definition_hashes(of: &TaskSpec) -> [(&'static str, u32); 4] {
-    let work = match &of.work {
+fn definition_hashes(spec: &TaskSpec) -> [(&'static str, u32); 4] {
+    let work = match &spec.work {
         Work::Terraform(work) => {
             let mut work = work.clone();
             work.variables.clear();
@@ -367,29 +377,29 @@ fn definition_hashes(of: &TaskSpec) -> [(&'static str, u32); 4] {
         }
         Work::Command { argv } => ("command", hash(argv)),
     };
-    let run = ("options of its runs", hash(&of.run));
-    [work, ("condition", hash(&of.condition)), ("module_input", hash(&of.inputs)), run]
+    let run = ("options of its runs", hash(&spec.run));
+    [work, ("condition", hash(&spec.condition)), ("module_input", hash(&spec.inputs)), run]
 }
 
-fn objects(of: Option<&Value>) -> BTreeMap<&String, &Value> {
-    of.and_then(Value::as_object).into_iter().flatten().collect_map()
+fn members_by_id(value: Option<&Value>) -> BTreeMap<&String, &Value> {
+    value.and_then(Value::as_object).into_iter().flatten().collect_map()
 }
 
-fn catalog(of: Option<&Data>) -> BTreeMap<&String, &Vec<String>> {
-    if let Some(Data::Catalog(names)) = of { names.iter().collect_map() } else { BTreeMap::new() }
+fn catalog(data: Option<&Data>) -> BTreeMap<&String, &Vec<String>> {
+    if let Some(Data::Catalog(names)) = data { names.iter().collect_map() } else { BTreeMap::new() }
 }
 
-fn pairs(of: Option<&Data>) -> BTreeMap<&String, &String> {
-    if let Some(Data::Kv(pairs)) = of { pairs.iter().collect_map() } else { BTreeMap::new() }
+fn kv_pairs(data: Option<&Data>) -> BTreeMap<&String, &String> {
+    if let Some(Data::Kv(pairs)) = data { pairs.iter().collect_map() } else { BTreeMap::new() }
 }
 
-fn variables(of: &TaskSpec) -> BTreeMap<&String, &String> {
-    if let Work::Terraform(work) = &of.work { work.variables.iter().collect_map() } else { BTreeMap::new() }
+fn variables(spec: &TaskSpec) -> BTreeMap<&String, &String> {
+    if let Work::Terraform(work) = &spec.work { work.variables.iter().collect_map() } else { BTreeMap::new() }
 }
 
-fn instances(of: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
-    let Some(Data::Services(all)) = of else { return BTreeMap::new() };
-    all.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect_map()
+fn instances(data: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
+    let Some(Data::Services(service_instances)) = data else { return BTreeMap::new() };
+    service_instances.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect_map()
 }
 
 #[cfg(test)]
@@ -430,7 +440,7 @@ mod tests {
                 (kv(), Data::Kv([pair("cfg/old", "x"), pair("cfg/pass", "hunter2")].into())),
             ],
         );
-        let now = run_inputs(
+        let after = run_inputs(
             &["a1", "a3"],
             vec![
                 (web(), Data::Services(vec![instance("web", "1", 81), instance("web", "3", 80)].into())),
@@ -438,7 +448,7 @@ mod tests {
                 (catalog(), Data::Catalog([("api".to_owned(), Vec::new())].into())),
             ],
         );
-        let changes = now.changes_since(&before);
+        let changes = after.changes_since(&before);
         assert_eq!(
             told(&changes),
             [
@@ -462,34 +472,34 @@ mod tests {
         let names: Vec<_> = changes.causes.iter().map(|cause| cause.name.as_str()).collect();
         assert_eq!(names, ["2", "cfg/old", "a2", "3", "api", "a3", "1", "cfg/pass"]);
         assert_eq!(changes.causes.remove(0), removed, "the hashes do not name this one");
-        assert_eq!(now.changes_since_hashes(&before.hashes()), Some(InputChanges { more_causes: 1, ..changes }));
+        assert_eq!(after.changes_since_hashes(&before.hashes()), Some(InputChanges { omitted_causes: 1, ..changes }));
         assert!(!format!("{:?}", before.hashes()).contains("hunter"));
-        assert_eq!(now.changes_since(&now.clone()), InputChanges::default());
+        assert_eq!(after.changes_since(&after.clone()), InputChanges::default());
     }
 
     #[test]
     fn a_changed_definition_is_reported_by_its_part() {
         let before = run_inputs(&[], Vec::new());
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
-        let now = AttemptInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
-        assert_eq!(told(&now.changes_since(&before)), [("definition", "command", [0, 0, 1])]);
-        assert_eq!(now.changes_since_hashes(&before.hashes()), Some(now.changes_since(&before)));
-        let module = now.changes_since(&before).with_module_change("./edge");
+        let after = AttemptInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
+        assert_eq!(told(&after.changes_since(&before)), [("definition", "command", [0, 0, 1])]);
+        assert_eq!(after.changes_since_hashes(&before.hashes()), Some(after.changes_since(&before)));
+        let module = after.changes_since(&before).with_module_change("./edge");
         assert_eq!(told(&module)[1], ("module", "./edge", [0, 0, 1]));
     }
 
     #[test]
     fn many_names_are_counted() {
-        let none = run_inputs(&[], Vec::new());
+        let empty = run_inputs(&[], Vec::new());
         let ids: Vec<String> = (0..40).map(|n| format!("m{n:02}")).collect();
         let all = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
-        let changes = all.changes_since(&none);
-        assert_eq!((changes.names.len(), changes.more), (NAMES_MAX, 28));
-        assert_eq!((changes.causes.len(), changes.more_causes), (NAMES_MAX, 28));
+        let changes = all.changes_since(&empty);
+        assert_eq!((changes.names.len(), changes.omitted_names), (NAMES_MAX, 28));
+        assert_eq!((changes.causes.len(), changes.omitted_causes), (NAMES_MAX, 28));
         let ids: Vec<String> = (0..=STORED_HASHES_MAX).map(|n| format!("m{n}")).collect();
         let many = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
         assert_eq!(
-            (many.changes_since_hashes(&none.hashes()), none.changes_since_hashes(&many.hashes())),
+            (many.changes_since_hashes(&empty.hashes()), empty.changes_since_hashes(&many.hashes())),
             (None, None)
         );
     }

@@ -52,7 +52,7 @@ const FILE_FLAGS: [&str; 16] = [
     "test-directory",
 ];
 /// The commands whose positional argument is a file or directory.
-const WITH_PATH: [&str; 5] = ["show", "plan", "refresh", "validate", "graph"];
+const COMMANDS_WITH_PATH: [&str; 5] = ["show", "plan", "refresh", "validate", "graph"];
 /// The flags of the `COMMANDS_WITH_PATH` commands whose value may be a separate argument.
 const VALUE_FLAGS: [&str; 10] = [
     "var",
@@ -152,21 +152,21 @@ impl std::fmt::Debug for TerraformCommand {
 pub enum CommandError {
     /// Quorate has a command for this.
     #[error("`terraform {0}` cannot be run on a task: use `quorate {1}`")]
-    Replaced(&'static str, &'static str),
+    HasEquivalent(&'static str, &'static str),
     /// The command is missing or not allowed.
     #[error("the arguments must start with one of these Terraform commands: {}", COMMANDS.join(", "))]
     Unknown,
     /// A flag specifies a file.
     #[error("-{0} cannot be used: the command runs in the task's directory on the leader, with the task's own files")]
-    File(&'static str),
+    FileFlag(&'static str),
     /// A positional argument specifies a file.
     #[error(
         "`terraform {0}` cannot be given a file or directory: it runs on the leader, with the task's own files and state"
     )]
-    Path(&'static str),
+    PathArgument(&'static str),
     /// The command disables state locking.
     #[error("-lock cannot be used: every run acquires the state lock")]
-    Lock,
+    LockDisabled,
     /// The arguments cannot be passed to a process.
     #[error("the arguments contain a NUL character or exceed {ARGUMENTS_MAX} bytes")]
     Malformed,
@@ -174,15 +174,14 @@ pub enum CommandError {
 
 impl TerraformCommand {
     /// Parses and validates the arguments that follow `terraform`.
-    pub fn parse(words: &[String]) -> Result<Self, CommandError> {
-        if words.iter().any(|word| word.contains('\0')) || words.iter().map(String::len).sum::<usize>() > ARGUMENTS_MAX
-        {
+    pub fn parse(args: &[String]) -> Result<Self, CommandError> {
+        if args.iter().any(|arg| arg.contains('\0')) || args.iter().map(String::len).sum::<usize>() > ARGUMENTS_MAX {
             return Err(CommandError::Malformed);
         }
-        let begins = |name: &str| {
-            name.split(' ').enumerate().all(|(index, word)| words.get(index).is_some_and(|given| given == word))
+        let starts_with_command = |name: &str| {
+            name.split(' ').enumerate().all(|(index, word)| args.get(index).is_some_and(|arg| arg == word))
         };
-        let replaced = [
+        let equivalents = [
             ("apply", "task run"),
             ("destroy", "task destroy"),
             ("state push", "state push"),
@@ -190,26 +189,26 @@ impl TerraformCommand {
             ("get", "task upgrade"),
             ("providers lock", "task upgrade"),
         ];
-        if let Some((name, instead)) = replaced.into_iter().find(|(name, _)| begins(name)) {
-            return Err(CommandError::Replaced(name, instead));
+        if let Some((name, equivalent)) = equivalents.into_iter().find(|(name, _)| starts_with_command(name)) {
+            return Err(CommandError::HasEquivalent(name, equivalent));
         }
-        let name = COMMANDS.into_iter().find(|name| begins(name)).ok_or(CommandError::Unknown)?;
-        let arguments = words[name.split(' ').count()..].to_vec();
+        let name = COMMANDS.into_iter().find(|name| starts_with_command(name)).ok_or(CommandError::Unknown)?;
+        let arguments = args[name.split(' ').count()..].to_vec();
         // `providers lock` and `providers mirror` write files.
-        if name == "providers" && arguments.iter().any(|word| !word.starts_with('-')) {
+        if name == "providers" && arguments.iter().any(|arg| !arg.starts_with('-')) {
             return Err(CommandError::Unknown);
         }
-        for flag in arguments.iter().filter(|word| word.starts_with('-')).map(|word| word.trim_start_matches('-')) {
+        for flag in arguments.iter().filter(|arg| arg.starts_with('-')).map(|arg| arg.trim_start_matches('-')) {
             let (flag, value) = flag.split_once('=').unwrap_or((flag, "true"));
-            if let Some(flag) = FILE_FLAGS.into_iter().find(|known| *known == flag) {
-                return Err(CommandError::File(flag));
+            if let Some(flag) = FILE_FLAGS.into_iter().find(|file_flag| *file_flag == flag) {
+                return Err(CommandError::FileFlag(flag));
             }
             if flag == "lock" && value != "true" {
-                return Err(CommandError::Lock);
+                return Err(CommandError::LockDisabled);
             }
         }
-        if WITH_PATH.contains(&name) && has_positional_argument(&arguments) {
-            return Err(CommandError::Path(name));
+        if COMMANDS_WITH_PATH.contains(&name) && has_positional_argument(&arguments) {
+            return Err(CommandError::PathArgument(name));
         }
         Ok(Self { name, arguments })
     }
@@ -226,34 +225,34 @@ impl TerraformCommand {
 
     /// Formats the command and its resource addresses for logs. Values and IDs are omitted because they may be secrets.
     pub fn redacted_command_line(&self) -> String {
-        let ends = self.arguments.len().saturating_sub(usize::from(self.name == "import"));
-        let addresses = self.arguments[..ends].iter().map(String::as_str).filter(|word| word.starts_with("module."));
+        let end = self.arguments.len().saturating_sub(usize::from(self.name == "import"));
+        let addresses = self.arguments[..end].iter().map(String::as_str).filter(|arg| arg.starts_with("module."));
         [self.name].into_iter().chain(addresses).collect::<Vec<_>>().join(" ")
     }
 
     /// Whether the command prints JSON to standard output, either as one document or as one per line.
     pub fn prints_json(&self) -> bool {
         let is_json =
-            |word: &String| word.starts_with('-') && word.trim_start_matches('-').split('=').next() == Some("json");
+            |arg: &String| arg.starts_with('-') && arg.trim_start_matches('-').split('=').next() == Some("json");
         self.name == "state pull" || self.arguments.iter().any(is_json)
     }
 
     /// Whether this exit code is a success.
-    pub fn succeeds_with(&self, code: i32) -> bool {
-        code == 0 || code == 2 && self.arguments.iter().any(|word| word.trim_start_matches('-') == "detailed-exitcode")
+    pub fn is_success_code(&self, code: i32) -> bool {
+        code == 0 || code == 2 && self.arguments.iter().any(|arg| arg.trim_start_matches('-') == "detailed-exitcode")
     }
 }
 
 /// Whether any argument is positional: neither a flag nor a flag's value. Everything after `--` is positional.
 fn has_positional_argument(arguments: &[String]) -> bool {
-    let mut words = arguments.iter();
-    while let Some(word) = words.next() {
-        let flag = word.trim_start_matches('-');
-        if flag == word || flag.is_empty() {
+    let mut args = arguments.iter();
+    while let Some(arg) = args.next() {
+        let flag = arg.trim_start_matches('-');
+        if flag == arg || flag.is_empty() {
             return true;
         }
         if VALUE_FLAGS.contains(&flag) {
-            words.next();
+            args.next();
         }
     }
     false
@@ -285,13 +284,13 @@ pub struct DestroyPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ManualResult {
     /// The command ran to completion.
-    Printed(TerraformCommandOutput),
+    Output(TerraformCommandOutput),
     /// The plan, which [`ManualRun::Destroy`] has also applied.
     Plan(DestroyPlan),
     /// The Terraform state was moved.
     Moved,
     /// The plan failed or the policy rejected it, so nothing changed. The message may include process output.
-    Refused(String),
+    Rejected(String),
     /// The request conflicts with the Terraform state, so nothing changed.
     Conflict(String),
 }
@@ -306,32 +305,32 @@ mod tests {
 
     #[test]
     fn a_command_keeps_its_arguments() {
-        let words = |line| parse(line).unwrap().args().collect::<Vec<_>>().join(" ");
-        assert_eq!(words("state mv -dry-run a.b a.c"), "state mv -no-color -dry-run a.b a.c");
-        assert_eq!(words("providers schema -json"), "providers schema -no-color -json");
-        assert_eq!(words("taint -lock=true a.b"), "taint -no-color -lock=true a.b");
+        let args = |line| parse(line).unwrap().args().collect::<Vec<_>>().join(" ");
+        assert_eq!(args("state mv -dry-run a.b a.c"), "state mv -no-color -dry-run a.b a.c");
+        assert_eq!(args("providers schema -json"), "providers schema -no-color -json");
+        assert_eq!(args("taint -lock=true a.b"), "taint -no-color -lock=true a.b");
     }
 
     #[test]
     fn nothing_passes_the_policy_the_lock_or_the_backend() {
-        assert_eq!(parse("apply -auto-approve"), Err(CommandError::Replaced("apply", "task run")));
-        assert_eq!(parse("state push x"), Err(CommandError::Replaced("state push", "state push")));
+        assert_eq!(parse("apply -auto-approve"), Err(CommandError::HasEquivalent("apply", "task run")));
+        assert_eq!(parse("state push x"), Err(CommandError::HasEquivalent("state push", "state push")));
         for line in ["", "state", "login", "workspace new x", "-chdir=/ output", "providers -no-color mirror x"] {
             assert_eq!(parse(line), Err(CommandError::Unknown), "{line}");
         }
-        assert_eq!(parse("state mv --state-out=x a b"), Err(CommandError::File("state-out")));
-        assert_eq!(parse("plan -out x"), Err(CommandError::File("out")));
-        assert_eq!(parse("taint -lock=0 a.b"), Err(CommandError::Lock));
+        assert_eq!(parse("state mv --state-out=x a b"), Err(CommandError::FileFlag("state-out")));
+        assert_eq!(parse("plan -out x"), Err(CommandError::FileFlag("out")));
+        assert_eq!(parse("taint -lock=0 a.b"), Err(CommandError::LockDisabled));
         assert_eq!(parse("output \0"), Err(CommandError::Malformed));
     }
 
     #[test]
     fn no_argument_names_the_files_of_another_task() {
         for line in ["show ../db/terraform.tfstate", "show -json x", "show -- -x", "show -var a=b x"] {
-            assert_eq!(parse(line), Err(CommandError::Path("show")), "{line}");
+            assert_eq!(parse(line), Err(CommandError::PathArgument("show")), "{line}");
         }
-        assert_eq!(parse("validate ../db"), Err(CommandError::Path("validate")));
-        assert_eq!(parse("show -json -module=../db"), Err(CommandError::File("module")));
+        assert_eq!(parse("validate ../db"), Err(CommandError::PathArgument("validate")));
+        assert_eq!(parse("show -json -module=../db"), Err(CommandError::FileFlag("module")));
         for line in ["show -json", "plan -target a.b -var c=d", "output name", "import a.b ../id"] {
             assert!(parse(line).is_ok(), "{line}");
         }

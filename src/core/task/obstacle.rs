@@ -10,12 +10,12 @@ use chrono::{DateTime, Local};
 use super::RunKind;
 
 const ALL: &[RunKind] = RunKind::ALL;
-const CHANGES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Destroy];
-const OWN: &[RunKind] = &[RunKind::Apply, RunKind::DriftCheck];
+const APPLY_DRIFT_DESTROY: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Destroy];
+const REGULAR_RUNS: &[RunKind] = &[RunKind::Apply, RunKind::DriftCheck];
 const APPLIES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply];
 const WRITES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::Destroy];
 /// The run kinds that may contact a device.
-const PLANS: &[RunKind] =
+const DEVICE_RUNS: &[RunKind] =
     &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Inspect, RunKind::Terraform, RunKind::Destroy];
 const NONE: &[RunKind] = &[];
 
@@ -43,19 +43,19 @@ macro_rules! obstacles {
 
 obstacles! {
     /// An operator disabled the task.
-    Disabled = "disabled", stops OWN, Waiver::None, WaitKind::Intentional;
+    Disabled = "disabled", stops REGULAR_RUNS, Waiver::None, WaitKind::Intentional;
     /// The leader cannot decode a stored record of the task.
-    Unreadable = "unreadable", stops ALL, Waiver::None, WaitKind::Behind;
+    Unreadable = "unreadable", stops ALL, Waiver::None, WaitKind::OutOfSync;
     /// The leader is missing a secret or provider block that the revision references, or the revision is too large.
-    RevisionUnusable = "revision-unusable", stops CHANGES, Waiver::None, WaitKind::Behind;
+    RevisionUnusable = "revision-unusable", stops APPLY_DRIFT_DESTROY, Waiver::None, WaitKind::OutOfSync;
     /// The task has a [`Hold`](crate::hold::Hold).
-    Held = "held", stops CHANGES, Waiver::None, WaitKind::Behind;
+    Held = "held", stops APPLY_DRIFT_DESTROY, Waiver::None, WaitKind::OutOfSync;
     /// The task uses a feature that an agent in the cluster does not support.
-    ClusterVersion = "cluster-version", stops OWN, Waiver::None, WaitKind::Delay;
+    ClusterVersion = "cluster-version", stops REGULAR_RUNS, Waiver::None, WaitKind::Delay;
     /// An operator paused the cluster.
-    Paused = "paused", stops CHANGES, Waiver::Force, WaitKind::Intentional;
+    Paused = "paused", stops APPLY_DRIFT_DESTROY, Waiver::Force, WaitKind::Intentional;
     /// The task references a target, window or task that is not defined on the leader.
-    Undefined = "undefined", stops PLANS, Waiver::None, WaitKind::Delay;
+    Undefined = "undefined", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
     /// The task's windows do not allow it to apply now.
     Window = "window", stops WRITES, Waiver::Force, WaitKind::Intentional;
     /// The leader is reading Terraform states to determine whether the task was renamed.
@@ -65,23 +65,23 @@ obstacles! {
     /// A source has not sent its first response.
     NoInputs = "no-inputs", stops ALL, Waiver::None, WaitKind::Delay;
     /// The task needs the outputs of a task that has not stored any.
-    NoOutputs = "no-outputs", stops PLANS, Waiver::None, WaitKind::Delay;
+    NoOutputs = "no-outputs", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
     /// The task's first apply is waiting for an earlier task's first successful run.
     EarlierTask = "earlier-task", stops APPLIES, Waiver::None, WaitKind::Delay;
     /// `min_instances` or `max_change_percent` rejects the current inputs.
-    Guard = "guard", stops OWN, Waiver::Loss, WaitKind::Delay;
+    Guard = "guard", stops REGULAR_RUNS, Waiver::AcceptLoss, WaitKind::Delay;
     /// The task failed too many times in a row.
-    Parked = "parked", stops OWN, Waiver::Request, WaitKind::Delay;
+    Parked = "parked", stops REGULAR_RUNS, Waiver::Request, WaitKind::Delay;
     /// The task is deferred to the next leader because of a leadership transfer.
     HandOver = "hand-over", stops ALL, Waiver::None, WaitKind::Delay;
     /// One of the task's targets is in use, or was used too recently.
-    Target = "target", stops PLANS, Waiver::None, WaitKind::Delay;
+    Target = "target", stops DEVICE_RUNS, Waiver::None, WaitKind::Delay;
     /// The latest revision failed validation. Runs use the previous revision.
-    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, WaitKind::Behind;
+    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, WaitKind::OutOfSync;
     /// An agent has a pending configuration change that has not taken effect.
-    FilesWait = "files-wait", stops NONE, Waiver::None, WaitKind::Behind;
+    FilesWait = "files-wait", stops NONE, Waiver::None, WaitKind::OutOfSync;
     /// A query is failing, so changes go undetected. Runs use its last response.
-    SourceFailing = "source-failing", stops NONE, Waiver::None, WaitKind::Behind;
+    SourceFailing = "source-failing", stops NONE, Waiver::None, WaitKind::OutOfSync;
 
     // The remaining kinds block no run. They describe the progress of the next run, or why none is due.
 
@@ -108,7 +108,7 @@ obstacles! {
     /// A run on a paused machine outlived a later run, and may have undone it.
     StaleRun = "stale-run", stops NONE, Waiver::None, WaitKind::Delay;
     /// Another task in the chain must add or remove an instance first. Runs still apply all other changes.
-    Order = "order", stops NONE, Waiver::None, WaitKind::Behind;
+    Order = "order", stops NONE, Waiver::None, WaitKind::OutOfSync;
     /// The task was created or enabled without a run.
     NotRun = "not-run", stops NONE, Waiver::None, WaitKind::Intentional;
 }
@@ -128,7 +128,7 @@ pub enum Waiver {
     /// Any run request bypasses the obstacle.
     Request,
     /// A request accepts the instances that were lost up to that time: see [`Accepted`](super::Accepted).
-    Loss,
+    AcceptLoss,
     /// `-force` bypasses the obstacle, if it existed at the time of the request.
     Force,
 }
@@ -141,7 +141,7 @@ pub enum WaitKind {
     /// Like `Delay`, but intended by an operator, so it raises no alert.
     Intentional,
     /// The task is out of sync for as long as the obstacle lasts.
-    Behind,
+    OutOfSync,
 }
 
 impl ObstacleKind {

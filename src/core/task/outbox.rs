@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::task::slot::TaskState;
+use crate::task::task_state::TaskState;
 use crate::task::{KeyConflict, Level, Log, ObstacleKind, Outcome, RunId, TaskName, TaskOutput};
 
 /// The outputs, oldest first.
@@ -24,8 +24,8 @@ impl Outbox {
 
     /// Signals that the reports may have changed, unless that is already the last output.
     pub(super) fn signal_changed(&mut self) {
-        if !matches!(self.0.back(), Some(TaskOutput::Changed)) {
-            self.push(TaskOutput::Changed);
+        if !matches!(self.0.back(), Some(TaskOutput::ReportsChanged)) {
+            self.push(TaskOutput::ReportsChanged);
         }
     }
 
@@ -37,12 +37,14 @@ impl Outbox {
 
     /// Logs that a due task became blocked or unblocked. Returns whether anything was logged.
     pub(super) fn log_obstacle(&mut self, task_state: &mut TaskState) -> bool {
-        let stuck = task_state.long_lived_obstacle().filter(|it| !it.is_intentional()).cloned();
-        let stuck = stuck.or_else(|| task_state.progress().filter(|it| it.kind == ObstacleKind::NoExecutor));
+        let blocker = task_state.long_lived_obstacle().filter(|it| !it.is_intentional()).cloned();
+        let blocker = blocker.or_else(|| task_state.progress().filter(|it| it.kind == ObstacleKind::NoExecutor));
         let (level, text) =
-            match (std::mem::replace(&mut task_state.logged_obstacle, stuck), &task_state.logged_obstacle) {
-                (before, Some(now)) if before.as_ref() != Some(now) => (Level::Warn, format!("task cannot run: {now}")),
-                (Some(before), None) => (Level::Info, format!("obstacle cleared: {}", before.kind.name())),
+            match (std::mem::replace(&mut task_state.logged_obstacle, blocker), &task_state.logged_obstacle) {
+                (previous, Some(current)) if previous.as_ref() != Some(current) => {
+                    (Level::Warn, format!("task cannot run: {current}"))
+                }
+                (Some(previous), None) => (Level::Info, format!("obstacle cleared: {}", previous.kind.name())),
                 _ => return false,
             };
         self.log(level, task_state.name(), None, text);
@@ -51,8 +53,8 @@ impl Outbox {
 
     /// Stores the key conflicts of a run that starts, and logs those that the previous run did not have.
     pub(super) fn log_conflicts(&mut self, task_state: &mut TaskState, conflicts: Vec<KeyConflict>) {
-        for new in conflicts.iter().filter(|it| !task_state.last_run.conflicts.contains(it)) {
-            self.log(Level::Warn, task_state.name(), None, format!("{new} (first key: {:?})", new.example));
+        for conflict in conflicts.iter().filter(|it| !task_state.last_run.conflicts.contains(it)) {
+            self.log(Level::Warn, task_state.name(), None, format!("{conflict} (first key: {:?})", conflict.example));
         }
         task_state.last_run.conflicts = conflicts;
     }
@@ -68,12 +70,12 @@ impl Outbox {
     /// Reports the requests whose run finished. `HistoryChanged` follows, so that responses can wait until the history
     /// is persisted.
     pub(super) fn report_completed_requests(&mut self, task_state: &mut TaskState) {
-        let has_served = !task_state.requests.completed.is_empty();
+        let has_completed = !task_state.requests.completed.is_empty();
         for (ticket, error) in task_state.requests.completed.drain(..) {
-            self.push(TaskOutput::Served { ticket, task: task_state.definition.spec.name.clone(), error });
+            self.push(TaskOutput::RequestCompleted { ticket, task: task_state.definition.spec.name.clone(), error });
         }
-        if task_state.history.take_change() || has_served {
-            self.push(TaskOutput::Recorded(task_state.name().clone()));
+        if task_state.history.take_dirty() || has_completed {
+            self.push(TaskOutput::HistoryChanged(task_state.name().clone()));
         }
     }
 }

@@ -9,12 +9,12 @@ use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
-use super::document::{Document, Field};
+use super::document::{Field, InputsDocument};
 use super::manual::ManualRun;
 use super::report::{RunEvent, RunResult};
-use super::sync::Behind;
+use super::sync::OutOfSync;
 use crate::definition::fingerprint::Fingerprint;
-use crate::definition::run_data::{InputData, parts, variables};
+use crate::definition::run_data::{InputData, input_blocks, variables};
 use crate::definition::spec::TaskSpec;
 use crate::definition::{Data, Query};
 use crate::rollout::{Outputs, OutputsByTask};
@@ -26,19 +26,19 @@ use crate::workspace::Workspace;
 #[derive(Debug, Clone, PartialEq)]
 pub enum TaskOutput {
     /// Start this attempt now, under the lease of its epoch, and report its result once to `handle_run_finished`.
-    Start(Start),
+    Start(StartAttempt),
     /// The result of `reports` has changed.
-    Changed,
+    ReportsChanged,
     /// The stored history of this task has changed.
-    Recorded(TaskName),
+    HistoryChanged(TaskName),
     /// The task's [`SyncState`](super::sync::SyncState) or last success changed.
     SyncChanged(TaskName),
     /// Notify operators that this task is out of sync.
-    Behind(TaskName, Behind),
+    OutOfSync(TaskName, OutOfSync),
     /// A task that was reported as out of sync is in sync again.
     InSync(TaskName),
     /// The run for the request with this ticket finished, including all retries. `HistoryChanged` follows immediately.
-    Served {
+    RequestCompleted {
         /// The request's ticket.
         ticket: u64,
         /// The task that ran.
@@ -54,19 +54,19 @@ pub enum TaskOutput {
         outcome: Outcome,
     },
     /// A manual Terraform command finished on this task. The event is not part of the task's history.
-    TerraformEnded(TaskName, RunEvent),
+    TerraformFinished(TaskName, RunEvent),
     /// Write a log entry.
     Log(Log),
 }
 
 /// One attempt of a run.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Start {
+pub struct StartAttempt {
     /// Name of the task.
     pub task: TaskName,
     /// The name under which the attempt runs: the task name, or a placeholder name for a
     /// [speculative](super::speculative) plan.
-    pub slot: TaskName,
+    pub run_name: TaskName,
     /// The run ID, shared by all attempts of the run. Attempts never overlap.
     pub run: RunId,
     /// The epoch in which the attempt was scheduled. It must be rejected if the current lease has a different epoch.
@@ -105,25 +105,27 @@ pub struct Start {
 #[serde(default)]
 pub struct ExecutorOptions {
     /// Whether the executor may reject the run for a missing prerequisite, because another member could execute it.
-    pub may_refuse: bool,
+    #[serde(rename = "may_refuse")]
+    pub may_reject: bool,
     /// The per-agent overrides: hashes of the arguments and variable names that the executor takes from its own
     /// configuration files, if defined there.
-    pub variants: Vec<[u8; 16]>,
+    #[serde(rename = "variants")]
+    pub overrides: Vec<[u8; 16]>,
 }
 
 /// When a run was triggered, on the `Now::mono` clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TriggerTimes {
     /// The time of the first trigger.
-    pub first: Duration,
+    pub first_fired_at: Duration,
     /// When the buffer period expired, or `first_fired_at` if there was none.
-    pub buffered: Duration,
+    pub buffer_expired_at: Duration,
 }
 
-impl Start {
+impl StartAttempt {
     /// Returns the input for a command: a JSON object with `task`, `epoch`, `run_id`, `trigger`, `scheduled_time` for a
     /// scheduled run, and the fields of [`Inputs::document`].
-    pub fn document(&self) -> Document<'_> {
+    pub fn document(&self) -> InputsDocument<'_> {
         let mut fields = vec![
             ("task", Field::Text(self.task.to_string())),
             ("epoch", Field::Number(self.epoch.0)),
@@ -132,13 +134,13 @@ impl Start {
         ];
         fields.extend(self.scheduled_time().map(|time| ("scheduled_time", Field::Text(time))));
         fields.extend(self.inputs.document(&self.spec).0);
-        Document(fields)
+        InputsDocument(fields)
     }
 
     /// Whether the run executes alongside its task, and so must not modify the task's directory, Terraform state or
     /// records.
     pub fn is_speculative(&self) -> bool {
-        self.slot != self.task
+        self.run_name != self.task
     }
 
     /// Whether the run may write the task's Terraform state.
@@ -154,7 +156,7 @@ impl Start {
     /// Whether a command that was signaled to stop, and exited with this status within its grace period, is considered
     /// successful. Only a scheduled command's status is trusted. Others run again, because repeating them with the
     /// latest inputs is harmless.
-    pub fn succeeds_although_stopped(&self, status: i32, rules: Rules) -> bool {
+    pub fn is_success_after_stop(&self, status: i32, rules: Rules) -> bool {
         status == 0 && self.spec.runs_only_on_schedule() && rules.is_enabled(Rule::SuccessWithinGrace)
     }
 
@@ -179,7 +181,7 @@ pub struct Inputs {
     /// The outputs consumed from other tasks. Some may be sensitive, so use [`Self::redacted`] for display.
     pub outputs: OutputsByTask,
     /// Whether the run exports its module's outputs.
-    pub exports: bool,
+    pub exports_outputs: bool,
     /// The task's own outputs, so that sensitive ones can be redacted from what a manual Terraform command prints.
     pub own_outputs: Option<Arc<Outputs>>,
 }
@@ -194,21 +196,24 @@ impl Inputs {
 
     /// Returns the inputs for a command, with the same names and shapes as a module's variables: `services`,
     /// `catalog_services`, `consul_kv` and `members`.
-    pub fn document<'a>(&'a self, task: &'a TaskSpec) -> Document<'a> {
-        Document(
-            variables(task).iter().filter_map(|it| Some((it.first.variable(), Field::merged(self, it)?))).collect(),
+    pub fn document<'a>(&'a self, task: &'a TaskSpec) -> InputsDocument<'a> {
+        InputsDocument(
+            variables(task)
+                .iter()
+                .filter_map(|it| Some((it.first_block.variable(), Field::merged(self, it)?)))
+                .collect(),
         )
     }
 
     /// Returns the data that only triggers the task, from conditions with `use_as_module_input = false`.
     pub fn trigger_only_data(&self, task: &TaskSpec) -> Option<Value> {
-        let value = |subject| match (subject, Field::from_subject(self, subject)?.to_value()) {
+        let value = |input_data| match (input_data, Field::from_input_data(self, input_data)?.to_value()) {
             // Only service names trigger the task, not their tags.
             (InputData::Catalog(_), Value::Object(names)) => Some(names.into_iter().map(|(name, _)| name).collect()),
             (_, value) => Some(value),
         };
-        let watched = parts(task).into_iter().filter(|part| !part.rendered);
-        let mut values: Vec<Value> = watched.filter_map(|part| value(part.subject)).collect();
+        let trigger_only_parts = input_blocks(task).into_iter().filter(|part| !part.rendered);
+        let mut values: Vec<Value> = trigger_only_parts.filter_map(|part| value(part.data)).collect();
         if values.len() > 1 { Some(values.into()) } else { values.pop() }
     }
 
@@ -222,9 +227,9 @@ impl Inputs {
     /// agent and reads no files.
     pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
         let mut portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
-        portable.run.rollout.outputs = self.exports;
-        let text = serde_json::to_vec(&(portable, self.document(task), self.trigger_only_data(task)));
-        *blake3::hash(&text.unwrap_or_default()).as_bytes()
+        portable.run.rollout.outputs = self.exports_outputs;
+        let json = serde_json::to_vec(&(portable, self.document(task), self.trigger_only_data(task)));
+        *blake3::hash(&json.unwrap_or_default()).as_bytes()
     }
 }
 
@@ -232,7 +237,7 @@ impl Inputs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trigger {
     /// This agent became the leader.
-    TakeOver,
+    Failover,
     /// A scheduled run is due.
     Schedule,
     /// The members changed.
@@ -270,7 +275,7 @@ impl Trigger {
     /// Returns the name used in events, inputs and logs.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::TakeOver => "take-over",
+            Self::Failover => "take-over",
             Self::Schedule => "schedule",
             Self::Members => "members",
             Self::Services => "services",
@@ -288,9 +293,9 @@ impl Trigger {
     }
 
     /// Parses a name returned by [`Trigger::as_str`].
-    pub fn parse(word: &str) -> Option<Self> {
+    pub fn parse(name: &str) -> Option<Self> {
         let all = [
-            Self::TakeOver,
+            Self::Failover,
             Self::Schedule,
             Self::Members,
             Self::Services,
@@ -305,7 +310,7 @@ impl Trigger {
             Self::Retry,
             Self::After,
         ];
-        all.into_iter().find(|trigger| trigger.as_str() == word)
+        all.into_iter().find(|trigger| trigger.as_str() == name)
     }
 }
 
@@ -337,10 +342,10 @@ impl Outcome {
         match self.clone() {
             Self::Success | Self::Unchanged | Self::Drifted(_) => (RunResult::Success, None),
             Self::Planned(_) => (RunResult::Planned, None),
-            Self::Failure(why) => (RunResult::Failure, Some(why)),
-            Self::Interrupted(why) => (RunResult::Interrupted, Some(why)),
-            Self::Cancelled(by) => (RunResult::Cancelled, Some(by)),
-            Self::TimedOut(why) => (RunResult::TimedOut, Some(why)),
+            Self::Failure(reason) => (RunResult::Failure, Some(reason)),
+            Self::Interrupted(reason) => (RunResult::Interrupted, Some(reason)),
+            Self::Cancelled(message) => (RunResult::Cancelled, Some(message)),
+            Self::TimedOut(reason) => (RunResult::TimedOut, Some(reason)),
         }
     }
 }
@@ -377,12 +382,12 @@ mod tests {
 
     #[test]
     fn the_document_names_members_only_when_they_are_an_input() {
-        let mut start = Start {
+        let mut start = StartAttempt {
             task: "render".into(),
-            slot: "render".into(),
+            run_name: "render".into(),
             run: RunId::from_u128(0),
             epoch: Epoch(7),
-            trigger: Trigger::TakeOver,
+            trigger: Trigger::Failover,
             kind: RunKind::Apply,
             manual: None,
             tick: None,

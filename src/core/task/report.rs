@@ -11,7 +11,7 @@ use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
 use super::resource_changes::ResourceChanges;
-use super::sync::{Behind, Timestamp};
+use super::sync::{OutOfSync, Timestamp};
 use crate::definition::Site;
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
@@ -43,16 +43,19 @@ pub struct RunEvent {
     pub is_skipped: bool,
     /// The time of the first change or scheduled run that this run was meant to apply.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub behind_since: Option<Timestamp>,
+    #[serde(rename = "behind_since")]
+    pub out_of_sync_since: Option<Timestamp>,
     /// The tickets of the latest requests that the run served.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tickets: Vec<u64>,
     /// The caller that requested the run.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub asked_by: Option<String>,
+    #[serde(rename = "asked_by")]
+    pub requested_by: Option<String>,
     /// The input changes since the previous run, or `None` if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub changed: Option<Arc<InputChanges>>,
+    #[serde(rename = "changed")]
+    pub input_changes: Option<Arc<InputChanges>>,
     /// The resources that the run changed, or `None` if they are unknown or it ran no module.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resources: Option<Arc<ResourceChanges>>,
@@ -85,10 +88,10 @@ impl RunEvent {
             epoch,
             trigger: trigger.to_owned(),
             is_skipped: false,
-            behind_since: None,
+            out_of_sync_since: None,
             tickets: Vec::new(),
-            asked_by: None,
-            changed: None,
+            requested_by: None,
+            input_changes: None,
             resources: None,
             agent: None,
             exit_code: None,
@@ -126,7 +129,7 @@ impl RunEvent {
         if self.result != RunResult::Success {
             return None;
         }
-        (self.end_time - self.behind_since?.time()).to_std().ok()
+        (self.end_time - self.out_of_sync_since?.time()).to_std().ok()
     }
 
     /// Whether the run was interrupted by an agent problem rather than its own error. If so, the task runs again.
@@ -172,7 +175,7 @@ pub struct ActiveRun {
     /// The tickets of the requests that the run serves.
     pub tickets: Vec<u64>,
     /// The input changes since the previous run, or `None` if unknown.
-    pub changed: Option<Arc<InputChanges>>,
+    pub input_changes: Option<Arc<InputChanges>>,
     /// The run's executor, if delegation is enabled.
     pub agent: Option<MemberId>,
     /// The number of the revision that the latest attempt uses, if that revision is stored.
@@ -229,7 +232,7 @@ pub enum Activity {
     /// Blocked by an obstacle.
     Waiting {
         /// A human-readable reason.
-        why: String,
+        reason: String,
         /// The deadline of the wait, or `None` if it depends on an event.
         until: Option<DateTime<Local>>,
     },
@@ -251,7 +254,7 @@ pub struct TaskReport {
     /// The task's obstacles, most important first.
     pub obstacles: Vec<Obstacle>,
     /// When and why the task went out of sync, or `None` if it is in sync.
-    pub behind: Option<Behind>,
+    pub out_of_sync: Option<OutOfSync>,
     /// The `module` source or the command, for display and for CTS's event config.
     pub source: String,
     /// Provider instance IDs.

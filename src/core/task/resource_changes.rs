@@ -142,8 +142,8 @@ impl fmt::Display for ChangeSummary {
     /// `+3 ~1 -0`, `+1 ~0 -0, 2 moved`, or `2 moved, 1 imported` if only the state changes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { add, change, destroy, outputs, moved, imported, forgotten } = *self;
-        let of_state = [(moved, "moved"), (imported, "imported"), (forgotten, "forgotten")].into_iter();
-        let mut parts: Vec<_> = of_state.filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
+        let state_counts = [(moved, "moved"), (imported, "imported"), (forgotten, "forgotten")].into_iter();
+        let mut parts: Vec<_> = state_counts.filter(|(n, _)| *n > 0).map(|(n, label)| format!("{n} {label}")).collect();
         let changes_resources = (add, change, destroy) != (0, 0, 0);
         if changes_resources || parts.is_empty() {
             parts.insert(0, format!("+{add} ~{change} -{destroy}"));
@@ -163,35 +163,37 @@ pub struct ResourceChanges {
     pub summary: ChangeSummary,
     /// The first changes in sorted order.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub named: Vec<ResourceChange>,
+    #[serde(rename = "named")]
+    pub changes: Vec<ResourceChange>,
     /// The number of changes omitted from `changes`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub more: u64,
+    #[serde(rename = "more")]
+    pub omitted: u64,
 }
 
 impl ResourceChanges {
     /// Counts all changes, and lists the first [`LISTED_MAX`].
-    pub fn from_changes(mut named: Vec<ResourceChange>) -> Self {
-        named.order();
-        Self { summary: ChangeSummary::from_changes(&named), named, more: 0 }.truncated(LISTED_MAX)
+    pub fn from_changes(mut changes: Vec<ResourceChange>) -> Self {
+        changes.order();
+        Self { summary: ChangeSummary::from_changes(&changes), changes, omitted: 0 }.truncated(LISTED_MAX)
     }
 
     /// Truncates the list to at most `max` changes.
     #[must_use]
     pub fn truncated(mut self, max: usize) -> Self {
-        self.more = self.more.saturating_add(self.named.len().saturating_sub(max) as u64);
-        self.named.truncate(max);
+        self.omitted = self.omitted.saturating_add(self.changes.len().saturating_sub(max) as u64);
+        self.changes.truncate(max);
         self
     }
 
     /// Merges the changes of this attempt with those of the run's next attempt.
     #[must_use]
     pub fn merge(mut self, next: Self) -> Self {
-        self.named.extend(next.named);
-        self.named.order();
+        self.changes.extend(next.changes);
+        self.changes.order();
         let summary = self.summary.plus(next.summary);
-        let more = self.more.saturating_add(next.more);
-        Self { summary, named: self.named, more }.truncated(LISTED_MAX)
+        let omitted = self.omitted.saturating_add(next.omitted);
+        Self { summary, changes: self.changes, omitted }.truncated(LISTED_MAX)
     }
 }
 
@@ -204,7 +206,10 @@ mod tests {
         let created = (0..60).map(|n| ResourceChange::new(Action::Create, &format!("a.b[{n}]")));
         let second = ResourceChanges::from_changes(vec![ResourceChange::new(Action::Delete, "z.z")]);
         let both = ResourceChanges::from_changes(created.collect()).merge(second);
-        assert_eq!((both.summary.to_string().as_str(), both.named.len(), both.more), ("+60 ~0 -1", LISTED_MAX, 11));
-        assert_eq!(both.named[0].address, "z.z");
+        assert_eq!(
+            (both.summary.to_string().as_str(), both.changes.len(), both.omitted),
+            ("+60 ~0 -1", LISTED_MAX, 11)
+        );
+        assert_eq!(both.changes[0].address, "z.z");
     }
 }

@@ -12,11 +12,11 @@ use rand::{Rng, RngExt, SeedableRng};
 
 use super::applied::AttemptBasis;
 use super::input_changes::AttemptInputs;
-use super::slot::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
-use super::slots::{TaskStateId, TaskStates};
 use super::sources::Sources;
-use super::{Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, Start, TaskName, Trigger, skip};
-use crate::cluster::version::TooOld;
+use super::task_state::{Moment, PendingOneOff, PendingTrigger, Run, TaskState};
+use super::task_states::{TaskStateId, TaskStates};
+use super::{Assigner, ExecutorOptions, ObstacleKind, Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger, skip};
+use crate::cluster::version::VersionTooOld;
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Retry};
@@ -76,18 +76,21 @@ impl Scheduler {
     }
 
     /// Checks that the cluster version allows the runs of this task.
-    pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
-        let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_locally(&spec.run.run_on));
-        let needs = [
+    pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), VersionTooOld> {
+        let needs_delegation = self.assigner.as_ref().is_some_and(|it| !it.may_run_locally(&spec.run.run_on));
+        let required_features = [
             (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
             (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
             (spec.run.review.is_on(), Feature::Approval),
-            (spec.condition.is_repeated(), Feature::RepeatedConditions),
+            (spec.condition.has_multiple_blocks(), Feature::RepeatedConditions),
             (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
             (spec.inventory_queries().next().is_some(), Feature::Inventory),
-            (needs_member, Feature::Delegation),
+            (needs_delegation, Feature::Delegation),
         ];
-        needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))
+        required_features
+            .into_iter()
+            .filter(|(is_needed, _)| *is_needed)
+            .try_for_each(|(_, feature)| self.version.require(feature))
     }
 
     /// Returns the assigner, if delegation is enabled.
@@ -104,7 +107,7 @@ impl Scheduler {
 
     /// Returns CTS's backoff before retry `n` (zero-based): an exponential step plus up to 50% jitter, limited by the
     /// cap.
-    pub(super) fn back_off(&mut self, retry: Retry, n: u32) -> Duration {
+    pub(super) fn backoff(&mut self, retry: Retry, n: u32) -> Duration {
         let step = retry.base.saturating_mul(2_u32.saturating_pow(n));
         if step >= retry.cap {
             return retry.cap;
@@ -132,13 +135,13 @@ impl Scheduler {
             task_state.missing_executor().is_none() && (task_state.one_off.is_some() || !self.only_one_offs);
         if may_start
             && !targets.is_empty()
-            && let Some((kind, due)) = task_state.due_run()
+            && let Some((kind, due_at)) = task_state.due_run()
             && ObstacleKind::Target.blocks(kind)
             && task_state.blocking_obstacles(kind).all(|it| it.kind == ObstacleKind::Target)
         {
-            let behind =
+            let out_of_sync_since =
                 task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
-            self.targets.join_queue(task_state.name(), targets, WaitingSince { due, out_of_sync_since: behind })
+            self.targets.join_queue(task_state.name(), targets, WaitingSince { due_at, out_of_sync_since })
         } else {
             self.targets.leave_queue(task_state.name())
         }
@@ -177,7 +180,7 @@ impl Scheduler {
     /// `max_parallel`.
     fn next_local_one_off(&self, task_states: &TaskStates) -> Option<TaskStateId> {
         let is_local = |one_off: &PendingOneOff| !self.needs_executor(one_off);
-        task_states.with_one_off().find(|id| {
+        task_states.one_off_ids().find(|id| {
             task_states[*id].one_off.as_ref().is_some_and(is_local) && task_states[*id].ready_since().is_some()
         })
     }
@@ -189,9 +192,10 @@ impl Scheduler {
         if self.only_one_offs {
             return false;
         }
-        let plans = one_off.kind == RunKind::Inspect && one_off.manual.is_none() && one_off.spec.module().is_some();
+        let is_module_plan =
+            one_off.kind == RunKind::Inspect && one_off.manual.is_none() && one_off.spec.module().is_some();
         one_off.kind.applies()
-            || plans
+            || is_module_plan
                 && self.version.allows(Feature::DelegatedInspection)
                 && !assigner.may_run_locally(&one_off.spec.run.run_on)
     }
@@ -205,17 +209,17 @@ impl Scheduler {
         executor: Option<MemberId>,
         sources: &Sources,
         at: Moment,
-    ) -> Option<Start> {
+    ) -> Option<StartAttempt> {
         let epoch = self.lease?;
         let mut one_off = task_state.one_off.take();
         let manual = one_off.as_mut().and_then(|one_off| one_off.manual.take());
         let spec = one_off.as_ref().map_or(&task_state.definition.spec, |one_off| &one_off.spec).clone();
         // Each attempt has the latest inputs, so it covers all pending triggers, unless it is a one-off run that does
         // not apply.
-        let serves_triggers = one_off.as_ref().is_none_or(|one_off| one_off.kind.applies());
-        let pending = if serves_triggers { task_state.pending.take() } else { None };
+        let covers_triggers = one_off.as_ref().is_none_or(|one_off| one_off.kind.applies());
+        let pending = if covers_triggers { task_state.pending.take() } else { None };
         let run = match (task_state.run.take(), one_off) {
-            (Some(retried), _) => retried,
+            (Some(retried_run), _) => retried_run,
             (None, Some(one_off)) => one_off.into_run(epoch, at),
             (None, None) => {
                 let trigger = pending.as_ref().map_or(Trigger::Request, |pending| pending.trigger);
@@ -231,9 +235,9 @@ impl Scheduler {
         let run_inputs = AttemptInputs { spec: spec.clone(), inputs: inputs.clone() };
         task_state.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
         let run = task_state.run.as_ref()?;
-        Some(Start {
+        Some(StartAttempt {
             task: spec.name.clone(),
-            slot: task_state.name().clone(),
+            run_name: task_state.name().clone(),
             run: run.id,
             epoch,
             trigger: run.trigger,
@@ -260,7 +264,7 @@ impl Scheduler {
             assigner.assign(task_state.name(), run, member.clone());
         }
         task_state.last_run.executor = Some(member.clone());
-        (member != *assigner.me()).then_some(member)
+        (member != *assigner.local_id()).then_some(member)
     }
 }
 
@@ -272,30 +276,30 @@ fn next_with_executor(
     at: Moment,
 ) -> Option<(TaskStateId, Option<MemberId>)> {
     let is_full = assigner.is_full();
-    let mut last = None;
-    while let Some(ready_key) = task_states.next_ready(last, is_full) {
-        last = Some(ready_key);
+    let mut cursor = None;
+    while let Some(ready_key) = task_states.next_ready(cursor, is_full) {
+        cursor = Some(ready_key);
         let task_state = &task_states[ready_key.id];
         let run_on = &task_state.next_spec().run.run_on;
-        let found = if task_state.one_off.as_ref().is_some_and(|one_off| !one_off.kind.applies()) {
+        let placement = if task_state.one_off.as_ref().is_some_and(|one_off| !one_off.kind.applies()) {
             match assigner.find_for_plan(task_state.name(), run_on, at.mono) {
                 // If no member can run a plan, the leader tries it locally.
-                Err(why) if why.is_permanent() => return Some((ready_key.id, None)),
-                found => found,
+                Err(reason) if reason.is_permanent() => return Some((ready_key.id, None)),
+                placement => placement,
             }
         } else {
             assigner.find(task_state.name(), run_on, at.mono)
         };
-        let unplaced = found.clone().err();
-        if unplaced != task_state.no_executor_reason {
+        let no_executor_reason = placement.clone().err();
+        if no_executor_reason != task_state.no_executor_reason {
             // The task's targets may now be free for other tasks.
             if !task_state.next_spec().run.rollout.targets.is_empty() {
                 task_states.request_pass();
             }
-            task_states[ready_key.id].no_executor_reason = unplaced;
+            task_states[ready_key.id].no_executor_reason = no_executor_reason;
             task_states.reindex(ready_key.id);
         }
-        if let Ok(member) = found {
+        if let Ok(member) = placement {
             return Some((ready_key.id, Some(member)));
         }
     }

@@ -11,12 +11,12 @@ use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::report::RunResult;
-use super::slots::TaskStates;
+use super::task_states::TaskStates;
 use crate::definition::fingerprint::digest;
-use crate::definition::{Data, Fault, Fingerprint, Instance, Query, QueryResult, Site, TaskSpec};
+use crate::definition::{Data, Fingerprint, Instance, Query, QueryFault, QueryResult, Site, TaskSpec};
 use crate::rollout::wait::Waits;
-use crate::rollout::{ChangedInputs, Order};
-use crate::task::slot::TaskState;
+use crate::rollout::{ChangedInputs, RolloutOrder};
+use crate::task::task_state::TaskState;
 use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
 /// The latest inputs of all tasks.
@@ -26,20 +26,20 @@ pub(super) struct Sources {
     /// A hash of the members.
     members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
-    pub(super) order: Order,
+    pub(super) order: RolloutOrder,
     /// The callers that are waiting for source data to be applied.
     pub(super) waits: Waits,
     /// The latest response to each query.
     data: BTreeMap<Query, QueryResult>,
     /// The queries that are currently failing, and why.
-    faults: BTreeMap<Query, Fault>,
+    faults: BTreeMap<Query, QueryFault>,
     /// The number of times that each task's inputs have changed.
     versions: BTreeMap<TaskName, u64>,
 }
 
 /// The effect of storing a new input value.
 pub(super) enum Update<T> {
-    Same,
+    Unchanged,
     /// The first value arrived. This is not a trigger, and only unblocks the tasks that were waiting for it.
     First,
     /// The value changed. Contains the previous value.
@@ -51,47 +51,47 @@ impl Sources {
 
     /// Stores the current members.
     pub(super) fn set_members(&mut self, members: &[MemberInput]) -> Update<Value> {
-        let before = self.members.replace(super::members::render(members));
-        if before == self.members {
-            return Update::Same;
+        let previous = self.members.replace(super::members::render(members));
+        if previous == self.members {
+            return Update::Unchanged;
         }
         self.members_digest = digest(&self.members);
-        before.map_or(Update::First, Update::Changed)
+        previous.map_or(Update::First, Update::Changed)
     }
 
     /// Stores a complete response to a query.
     pub(super) fn set_result(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<Arc<Data>> {
-        let known = self.data.get(query);
-        if known.is_some_and(|known| known.data == *data) {
-            return Update::Same;
+        let cached = self.data.get(query);
+        if cached.is_some_and(|cached| cached.data == *data) {
+            return Update::Unchanged;
         }
-        let result = QueryResult::new(Arc::clone(data), known);
-        let before = self.data.insert(query.clone(), result).map(|it| it.data);
-        self.waits.record_result(query, before.as_deref(), data, now);
-        before.map_or(Update::First, Update::Changed)
+        let result = QueryResult::new(Arc::clone(data), cached);
+        let previous = self.data.insert(query.clone(), result).map(|it| it.data);
+        self.waits.record_result(query, previous.as_deref(), data, now);
+        previous.map_or(Update::First, Update::Changed)
     }
 
     /// Stores the failing queries. Returns both the previously and the currently failing ones.
-    pub(super) fn set_faults(&mut self, faults: BTreeMap<Query, Fault>) -> Vec<Query> {
+    pub(super) fn set_faults(&mut self, faults: BTreeMap<Query, QueryFault>) -> Vec<Query> {
         if !self.faults.keys().eq(faults.keys()) {
             self.order.record_faults();
         }
-        let before = std::mem::replace(&mut self.faults, faults);
-        before.into_keys().chain(self.faults.keys().cloned()).collect()
+        let previous = std::mem::replace(&mut self.faults, faults);
+        previous.into_keys().chain(self.faults.keys().cloned()).collect()
     }
 
     /// Recomputes the inputs of chained tasks. The task states provide what each task had applied before it joined its
     /// chain.
-    pub(super) fn choose(&mut self, task_states: &TaskStates, now: Duration) -> Vec<ChangedInputs> {
+    pub(super) fn update_chain_inputs(&mut self, task_states: &TaskStates, now: Duration) -> Vec<ChangedInputs> {
         let may_have = |task: &TaskName| {
             let history = task_states.get(task)?.history.saved();
             let has_succeeded = history.events.iter().any(|event| event.result == RunResult::Success);
             has_succeeded.then_some(|instance: &Instance| history.last_success.may_have(instance))
         };
         let changes = self.order.choose(&self.data, &|query| self.faults.contains_key(query), may_have, now);
-        for changed in &changes {
-            if !changed.queries.is_empty() || changed.outputs_changed {
-                self.increment_version(&changed.task);
+        for change in &changes {
+            if !change.queries.is_empty() || change.outputs_changed {
+                self.increment_version(&change.task);
             }
         }
         changes
@@ -103,7 +103,7 @@ impl Sources {
     }
 
     /// Drops a removed task, and invalidates the cached task dependency order so that it is rebuilt without the task.
-    pub(super) fn forget_task(&mut self, task: &str) {
+    pub(super) fn remove_task(&mut self, task: &str) {
         self.versions.remove(task);
         self.order.invalidate();
     }
@@ -125,12 +125,12 @@ impl Sources {
 
     /// Whether the response to this query is withheld because its source may be filtering results.
     pub(super) fn is_result_withheld(&self, query: &Query) -> bool {
-        self.faults.get(query).is_some_and(|fault| fault.is_hidden)
+        self.faults.get(query).is_some_and(|fault| fault.may_be_filtered)
     }
 
     /// Returns the query result used by runs, guards and the sync check.
     fn result(&self, spec: &TaskSpec, query: &Query) -> Option<&QueryResult> {
-        self.latest_result(spec, query).map(|answer| self.order.result(&spec.name, query).unwrap_or(answer))
+        self.latest_result(spec, query).map(|latest| self.order.result(&spec.name, query).unwrap_or(latest))
     }
 
     /// Returns the source's latest response, before chain ordering. For an unresponsive pool source, returns what the
@@ -155,8 +155,8 @@ impl Sources {
         if !spec.is_pool() {
             return Vec::new();
         }
-        let stale = task_state.definition.queries.iter().filter(|query| self.is_stale(spec, query));
-        stale.map(Query::site).collect_set().into_iter().collect()
+        let stale_queries = task_state.definition.queries.iter().filter(|query| self.is_stale(spec, query));
+        stale_queries.map(Query::site).collect_set().into_iter().collect()
     }
 
     /// Returns a counter that increases with each change to a task's inputs, even one that reverts the previous change.
@@ -170,7 +170,7 @@ impl Sources {
         let members = if spec.condition.watches_members() { self.members_digest } else { 0 };
         let queries = spec.condition.queries();
         let results = queries.iter().filter_map(|query| self.result(spec, query)).map(|it| it.digest);
-        if spec.condition.is_repeated() {
+        if spec.condition.has_multiple_blocks() {
             // A sum would not change when data moves from one block to another.
             digest(&results.chain([members]).collect::<Vec<_>>())
         } else {
@@ -186,12 +186,12 @@ impl Sources {
         });
         let outputs =
             spec.output_dependencies().filter_map(|task| Some((task.clone(), self.order.outputs(task)?.clone())));
-        let exports = spec.run.rollout.outputs || self.order.exports(&spec.name);
+        let exports_outputs = spec.run.rollout.outputs || self.order.exports_outputs(&spec.name);
         Inputs {
             members: if spec.uses_members() { self.members.clone() } else { None },
             data: data.collect_map(),
             outputs: outputs.collect_map(),
-            exports,
+            exports_outputs,
             own_outputs: None,
         }
     }
@@ -203,25 +203,26 @@ impl Sources {
         }
         let queries = task_state.next_queries();
         let query = queries.iter().find(|query| self.result(task_state.next_spec(), query).is_none())?;
-        let why = self.faults.get(query).map(|why| format!(": {why}")).unwrap_or_default();
+        let reason = self.faults.get(query).map(|reason| format!(": {reason}")).unwrap_or_default();
         Some(
             ObstacleKind::NoInputs
-                .self_clearing(format!("waiting for the first response from {} for {query}{why}", query.source())),
+                .self_clearing(format!("waiting for the first response from {} for {query}{reason}", query.source())),
         )
     }
 
     /// Returns an obstacle that lists a task's stale sites and its first failing query.
     pub(super) fn failing_query(&self, task_state: &TaskState) -> Option<Obstacle> {
         let sites: Vec<String> = self.stale_sites(task_state).iter().map(ToString::to_string).collect();
-        let stale = (!sites.is_empty()).then(|| format!("the data from {} is stale", sites.join(" and ")));
+        let stale_message = (!sites.is_empty()).then(|| format!("the data from {} is stale", sites.join(" and ")));
         let fault = task_state.definition.queries.iter().find_map(|query| self.faults.get_key_value(query));
-        let cause = fault.map(|(query, why)| format!("no current data from {} for {query}: {why}", query.source()));
-        let text = stale.into_iter().chain(cause).reduce(|stale, cause| format!("{stale}: {cause}"))?;
+        let cause =
+            fault.map(|(query, reason)| format!("no current data from {} for {query}: {reason}", query.source()));
+        let text = stale_message.into_iter().chain(cause).reduce(|stale, cause| format!("{stale}: {cause}"))?;
         Some(ObstacleKind::SourceFailing.self_clearing(text))
     }
 
     /// Returns why a task's missing response may never arrive.
-    pub(super) fn why_input_may_never_come(&self, task_state: &TaskState) -> Option<String> {
+    pub(super) fn missing_input_error(&self, task_state: &TaskState) -> Option<String> {
         let queries = task_state.next_queries();
         let mut missing = queries.iter().filter(|query| self.result(task_state.next_spec(), query).is_none());
         missing.find_map(|query| {

@@ -10,11 +10,11 @@ use super::TaskName;
 /// Separates the task name from the plan number. No task name contains it.
 const SEPARATOR: &str = "@plan-";
 /// The maximum number of concurrent speculative plans per task.
-const SLOTS_MAX: u8 = 4;
+const CONCURRENT_PLANS_MAX: u8 = 4;
 
 /// Returns the placeholder task names for a task's speculative plans, such as `web@plan-1`.
 pub fn speculative_names(task: &str) -> impl Iterator<Item = TaskName> {
-    (1..=SLOTS_MAX).map(move |number| format!("{task}{SEPARATOR}{number}").into())
+    (1..=CONCURRENT_PLANS_MAX).map(move |number| format!("{task}{SEPARATOR}{number}").into())
 }
 
 /// Whether this is a speculative plan's placeholder task name.
@@ -23,6 +23,6 @@ pub fn is_speculative_name(name: &str) -> bool {
 }
 
 /// Returns the task name without any speculative plan suffix such as `@plan-1`.
-pub fn task_of(name: &str) -> &str {
+pub fn base_task_name(name: &str) -> &str {
     name.split_once(SEPARATOR).map_or(name, |(task, _)| task)
 }

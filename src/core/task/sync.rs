@@ -13,7 +13,7 @@ use super::{Obstacle, SyncDifference};
 use crate::extensible::UnknownFields;
 
 /// The default of `warn_behind`.
-pub const WARN_BEHIND: Duration = Duration::from_mins(10);
+pub const DEFAULT_WARN_BEHIND: Duration = Duration::from_mins(10);
 
 /// A persisted wall-clock time, in Unix microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl SyncState {
         self.difference.is_some_and(SyncDifference::needs_run)
     }
 
-    pub(super) fn behind_since(&self) -> Option<Timestamp> {
+    pub(super) fn out_of_sync_since(&self) -> Option<Timestamp> {
         self.differs_since.into_iter().chain(self.blocked_since).min()
     }
 }
@@ -75,7 +75,7 @@ pub struct Warning {
 
 /// A task that is not in sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Behind {
+pub struct OutOfSync {
     /// The time of the first change or scheduled run that has not been applied.
     pub since: DateTime<Local>,
     /// The task's most important obstacle.
@@ -86,7 +86,7 @@ pub struct Behind {
     pub warning: Option<Warning>,
 }
 
-impl Behind {
+impl OutOfSync {
     /// Whether the task needs attention: only an operator can clear the obstacle, and it is not intentional.
     pub fn needs_attention(&self) -> bool {
         self.reason.command().is_some() && !self.reason.is_intentional()

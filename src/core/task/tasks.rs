@@ -12,16 +12,16 @@
 //!   is created or enabled. It starts like any other run and has no retries. A task that has a one-off run before it is
 //!   created is *provisional*: it is hidden, but is triggered like any task, so no change during its first run is lost.
 
+mod completion;
 mod definitions;
-mod ending;
 mod executors;
+mod failover;
 mod histories;
 mod inputs;
 mod obstacles;
 mod requests;
 mod runs;
 mod scheduling_pass;
-mod take_over;
 mod view;
 mod wait;
 
@@ -30,18 +30,18 @@ use std::time::Duration;
 
 use quorate_proto::Epoch;
 
+use self::completion::AttemptCompletion;
 use self::definitions::DefinitionHandler;
-use self::ending::AttemptCompletion;
 use self::executors::ExecutorHandler;
+use self::failover::FailoverHandler;
+pub use self::failover::{AdoptedRun, PreviousRunWait};
 use self::histories::HistoryHandler;
 use self::inputs::InputHandler;
 use self::obstacles::ObstacleHandler;
-pub use self::requests::Cancelling;
+pub use self::requests::PendingCancellation;
 use self::requests::RequestHandler;
 use self::runs::RunHandler;
 use self::scheduling_pass::SchedulingPass;
-use self::take_over::FailoverHandler;
-pub use self::take_over::{AdoptedRun, PreviousRunWait};
 use self::view::TasksView;
 use self::wait::WaitHandler;
 use super::holds::{AffectedTasks, Holds};
@@ -49,9 +49,9 @@ use super::manual::ManualRun;
 use super::outbox::Outbox;
 use super::report::TaskReport;
 use super::scheduler::Scheduler;
-use super::slot::{Moment, TaskState};
-use super::slots::TaskStates;
 use super::sources::Sources;
+use super::task_state::{Moment, TaskState};
+use super::task_states::TaskStates;
 use super::timers::Timers;
 use super::{
     Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput,
@@ -213,7 +213,7 @@ impl Tasks {
     // Inputs that affect several components.
 
     /// Lets this assigner choose a member for each run from now on.
-    pub fn delegate_with(&mut self, assigner: Assigner) {
+    pub fn enable_delegation(&mut self, assigner: Assigner) {
         self.scheduler.assigner = Some(assigner);
         self.task_states.mark_all_dirty();
     }
@@ -223,30 +223,30 @@ impl Tasks {
     pub(crate) fn handle_version(&mut self, version: &ClusterVersion) {
         if self.scheduler.version != *version {
             self.scheduler.version = version.clone();
-            self.task_states.request_pass_over_all();
+            self.task_states.request_pass_for_all();
         }
     }
 
     /// Sets the targets and windows from this agent's configuration files.
-    pub(crate) fn set_blocks(&mut self, blocks: RolloutBlocks) {
+    pub(crate) fn set_rollout_blocks(&mut self, blocks: RolloutBlocks) {
         if self.scheduler.blocks != blocks {
             self.scheduler.blocks = blocks;
-            self.task_states.request_pass_over_all();
+            self.task_states.request_pass_for_all();
         }
     }
 
     /// Starts a leadership term. Every enabled task runs once, unless nothing it depends on has changed.
-    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<PreviousRunWait>, at: Moment) {
+    pub fn handle_lease(&mut self, epoch: Epoch, unfinished_runs: Vec<PreviousRunWait>, at: Moment) {
         self.clear_lease_state();
         self.scheduler.lease = Some(epoch);
         // Tickets must be unique across leaders.
         self.last_ticket = self.last_ticket.max(epoch.0.wrapping_shl(32));
-        self.failover().begin(unfinished, at);
+        self.failover().begin(unfinished_runs, at);
     }
 
     /// Drops all triggers, timers and obstacles of this leadership term. No run starts until the next `handle_lease`.
     pub(crate) fn handle_lease_lost(&mut self) {
-        self.holds.forget_tasks();
+        self.holds.clear_all_tasks();
         self.clear_lease_state();
     }
 
@@ -265,25 +265,25 @@ impl Tasks {
         &mut self,
         spec: TaskSpec,
         kind: RunKind,
-        by: Option<String>,
+        requested_by: Option<String>,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        self.begin_one_off_in(spec.name.clone(), spec, kind, by, at)
+        self.begin_one_off_as(spec.name.clone(), spec, kind, requested_by, at)
     }
 
     /// Requests a one-off run under this name: the task's own, or a [speculative](super::speculative) plan's
     /// placeholder name.
-    pub(crate) fn begin_one_off_in(
+    pub(crate) fn begin_one_off_as(
         &mut self,
-        slot: TaskName,
+        run_name: TaskName,
         spec: TaskSpec,
         kind: RunKind,
-        by: Option<String>,
+        requested_by: Option<String>,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        self.requests().check_free_for_one_off(&slot)?;
-        let id = self.definitions().task_for_one_off(&TaskSpec { name: slot, ..spec.clone() });
-        Ok(self.requests().queue_one_off(id, spec, kind, None, by, at))
+        self.requests().check_can_queue_one_off(&run_name)?;
+        let id = self.definitions().task_for_one_off(&TaskSpec { name: run_name, ..spec.clone() });
+        Ok(self.requests().queue_one_off(id, spec, kind, None, requested_by, at))
     }
 
     /// Requests a manual run, which is a kind of one-off run.
@@ -291,38 +291,38 @@ impl Tasks {
         &mut self,
         spec: TaskSpec,
         run: ManualRun,
-        by: String,
+        requested_by: String,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        self.requests().check_free_for_one_off(&spec.name)?;
+        self.requests().check_can_queue_one_off(&spec.name)?;
         let id = self.definitions().task_for_one_off(&spec);
-        Ok(self.requests().queue_one_off(id, spec, run.kind(), Some(run), Some(by), at))
+        Ok(self.requests().queue_one_off(id, spec, run.kind(), Some(run), Some(requested_by), at))
     }
 
     /// Finishes an attempt whose process exited or failed to start. Call it once for each [`TaskOutput::Start`].
     pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, at: Moment) {
-        self.scheduler.release_executor(run, self.task_states.with_run(run).map(TaskState::name), &outcome);
+        self.scheduler.release_executor(run, self.task_states.get_by_run(run).map(TaskState::name), &outcome);
         let Some(id) = self.task_states.id_by_started_run(run) else {
             let text = "received a result for a run that is not active".to_owned();
             return self.outbox.log(Level::Warn, &TaskName::default(), Some(run), text);
         };
-        let slot = &mut self.task_states[id];
-        let is_held = self.holds.blocking_hold(slot.name()).is_some();
-        let mut ending = AttemptCompletion {
-            task_state: slot,
+        let task_state = &mut self.task_states[id];
+        let is_held = self.holds.blocking_hold(task_state.name()).is_some();
+        let mut completion = AttemptCompletion {
+            task_state,
             is_held,
             run,
             at,
             scheduler: &mut self.scheduler,
             outbox: &mut self.outbox,
         };
-        ending.end_rollout(&outcome, &mut self.sources.order);
-        ending.handle(outcome);
+        completion.end_rollout(&outcome, &mut self.sources.order);
+        completion.handle(outcome);
         if self.task_states[id].definition.is_removed() {
             // A removed task retains no events, but a request may be waiting for its run to finish.
-            let mut slot = self.task_states.remove(id);
-            self.outbox.report_completed_requests(&mut slot);
-            self.task_states.retain_history(slot.name().clone(), slot.history);
+            let mut task_state = self.task_states.remove(id);
+            self.outbox.report_completed_requests(&mut task_state);
+            self.task_states.retain_history(task_state.name().clone(), task_state.history);
         }
         self.task_states.request_pass();
     }
@@ -333,7 +333,11 @@ impl Tasks {
     pub fn process_changes(&mut self, at: Moment) {
         self.collect_changes();
         if self.task_states.needs_pass() {
-            let at = if self.rules.is_enabled(Rule::ScheduleFromNow) { at } else { self.timers.last().unwrap_or(at) };
+            let at = if self.rules.is_enabled(Rule::ScheduleFromNow) {
+                at
+            } else {
+                self.timers.last_checked_at().unwrap_or(at)
+            };
             self.scheduling_pass().run(at);
         }
     }
@@ -347,8 +351,8 @@ impl Tasks {
     /// Requests a scheduling pass over the tasks whose holds changed.
     fn collect_changes(&mut self) {
         match self.holds.take_affected() {
-            AffectedTasks::Tasks(tasks) => tasks.iter().for_each(|task| self.task_states.request_pass_over(task)),
-            AffectedTasks::All => self.task_states.request_pass_over_all(),
+            AffectedTasks::Tasks(tasks) => tasks.iter().for_each(|task| self.task_states.request_pass_for(task)),
+            AffectedTasks::All => self.task_states.request_pass_for_all(),
         }
     }
 
@@ -369,7 +373,7 @@ impl Tasks {
         if !self.scheduler.is_leader() {
             return None;
         }
-        let capacity = self.scheduler.poll_timeout(self.timers.last()?.mono);
+        let capacity = self.scheduler.poll_timeout(self.timers.last_checked_at()?.mono);
         let order = self.sources.order.poll_timeout().map(|at| (at, "chain ordering timer"));
         [self.timers.poll_timeout(&self.task_states), capacity, order].into_iter().flatten().min()
     }
@@ -397,7 +401,7 @@ impl Tasks {
 
     /// Returns [`Self::reports`] and the matching definitions, with their effective `enabled` flags.
     pub(crate) fn reports_and_specs(&mut self) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
-        self.task_states.reports_and_specs(|slot| slot.report(self.holds.for_task(slot.name())))
+        self.task_states.reports_and_specs(|task_state| task_state.report(self.holds.for_task(task_state.name())))
     }
 
     /// Builds reports from stored histories and holds, for an agent with no known leader.
@@ -419,11 +423,11 @@ impl Tasks {
 /// For the tests that compare the indexes and cached reports with the tasks themselves.
 #[cfg(test)]
 impl Tasks {
-    pub(super) fn slots(&self) -> &TaskStates {
+    pub(super) fn task_states(&self) -> &TaskStates {
         &self.task_states
     }
 
-    pub(super) fn touch_all(&mut self) {
+    pub(super) fn mark_all_dirty(&mut self) {
         self.task_states.mark_all_dirty();
     }
 }

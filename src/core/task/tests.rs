@@ -83,7 +83,7 @@ fn member(id: &str) -> MemberInput {
 struct World {
     tasks: Tasks,
     now: Moment,
-    starts: Vec<Start>,
+    starts: Vec<StartAttempt>,
     logs: Vec<Log>,
     served: Vec<(u64, Option<String>)>,
     changes: usize,
@@ -140,8 +140,8 @@ impl World {
     }
 
     /// Records that this attempt's process started and has now exited.
-    fn record_end(&mut self, start: &Start, fingerprint: Option<Fingerprint>) {
-        self.tasks.run(start.run).record_process_end(
+    fn record_end(&mut self, start: &StartAttempt, fingerprint: Option<Fingerprint>) {
+        self.tasks.run(start.run).record_process_exit(
             quorate_proto::MemberId::new("a").unwrap(),
             None,
             fingerprint,
@@ -160,12 +160,12 @@ impl World {
         self.drain();
     }
 
-    fn finish(&mut self, start: &Start, outcome: Outcome) {
+    fn finish(&mut self, start: &StartAttempt, outcome: Outcome) {
         self.tasks.handle_run_finished(start.run, outcome, self.now);
         self.drain();
     }
 
-    fn fail(&mut self, start: &Start, cause: &str) {
+    fn fail(&mut self, start: &StartAttempt, cause: &str) {
         self.finish(start, Outcome::Failure(cause.to_owned()));
     }
 
@@ -205,14 +205,14 @@ impl World {
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 TaskOutput::Start(start) => self.starts.push(start),
-                TaskOutput::Changed
-                | TaskOutput::Recorded(_)
+                TaskOutput::ReportsChanged
+                | TaskOutput::HistoryChanged(_)
                 | TaskOutput::OneOffFinished { .. }
-                | TaskOutput::TerraformEnded(..) => {
+                | TaskOutput::TerraformFinished(..) => {
                     self.changes += 1;
                 }
-                TaskOutput::Served { ticket, error, .. } => self.served.push((ticket, error)),
-                TaskOutput::Behind(_, behind) => self.notifications.push(behind.reason.kind.name()),
+                TaskOutput::RequestCompleted { ticket, error, .. } => self.served.push((ticket, error)),
+                TaskOutput::OutOfSync(_, behind) => self.notifications.push(behind.reason.kind.name()),
                 TaskOutput::InSync(_) => self.notifications.push("in-sync"),
                 TaskOutput::SyncChanged(_) => {}
                 TaskOutput::Log(log) => self.logs.push(log),
@@ -221,23 +221,23 @@ impl World {
     }
 
     /// Takes the only start since the last check.
-    fn started(&mut self) -> Start {
+    fn started(&mut self) -> StartAttempt {
         assert_eq!(self.starts.len(), 1, "{:?}", self.starts);
         self.starts.remove(0)
     }
 
     /// Takes the starts since the last check, formatted as `task trigger attempt`.
     fn take_starts(&mut self) -> Vec<String> {
-        let text = |start: Start| format!("{} {} {}", start.task, start.trigger.as_str(), start.attempt);
+        let text = |start: StartAttempt| format!("{} {} {}", start.task, start.trigger.as_str(), start.attempt);
         self.starts.drain(..).map(text).collect()
     }
 
     /// Rebuilds the reports for all tasks, bypassing the cache.
     fn uncached_reports(&self) -> Vec<TaskReport> {
         self.tasks
-            .slots()
+            .task_states()
             .iter()
-            .map(|task_state| task_state.report(self.tasks.view().holds_of(task_state.name())))
+            .map(|task_state| task_state.report(self.tasks.view().task_holds(task_state.name())))
             .collect()
     }
 
@@ -251,7 +251,7 @@ impl World {
 
     /// Returns why the task is out of sync.
     fn reason(&self, task: &str) -> Option<&'static str> {
-        self.report(task).behind.map(|behind| behind.reason.kind.name())
+        self.report(task).out_of_sync.map(|behind| behind.reason.kind.name())
     }
 
     fn activity(&self, task: &str) -> Activity {

@@ -16,9 +16,9 @@ use super::comparison::SyncCheck;
 use super::outbox::Outbox;
 use super::report::{RunEvent, RunResult};
 use super::scheduler::Scheduler;
-use super::slot::{CLOCK_STEP_MAX, Moment, TaskState};
-use super::slots::TaskStates;
 use super::sources::Sources;
+use super::task_state::{CLOCK_STEP_MAX, Moment, TaskState};
+use super::task_states::TaskStates;
 use super::{Level, Trigger, skip};
 
 /// How often the wall clock is checked while a scheduled run is pending. Monotonic timers do not detect clock changes.
@@ -27,22 +27,22 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Tracks the time up to which timers have been handled.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    last: Option<Moment>,
+    last_checked_at: Option<Moment>,
 }
 
 impl Timers {
     /// The last reading of the clocks.
-    pub(super) fn last(&self) -> Option<Moment> {
-        self.last
+    pub(super) fn last_checked_at(&self) -> Option<Moment> {
+        self.last_checked_at
     }
 
     /// Returns when the next timer or scheduled run is due, on the `Now::mono` clock, and why.
     pub(super) fn poll_timeout(&self, task_states: &TaskStates) -> Option<(Duration, &'static str)> {
-        let last = self.last?;
+        let last = self.last_checked_at?;
         let tick = task_states.next_tick().map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
-            let why = if wait > CLOCK_CHECK_INTERVAL { "check the wall clock" } else { "schedule" };
-            (last.mono.saturating_add(wait.min(CLOCK_CHECK_INTERVAL)), why)
+            let reason = if wait > CLOCK_CHECK_INTERVAL { "check the wall clock" } else { "schedule" };
+            (last.mono.saturating_add(wait.min(CLOCK_CHECK_INTERVAL)), reason)
         });
         task_states.next_timer().into_iter().chain(tick).min()
     }
@@ -51,12 +51,12 @@ impl Timers {
     pub(super) fn advance(
         &mut self,
         task_states: &mut TaskStates,
-        comparison: SyncCheck<'_>,
+        sync_check: SyncCheck<'_>,
         scheduler: &mut Scheduler,
         outbox: &mut Outbox,
         at: Moment,
     ) -> bool {
-        if self.last.replace(at).is_some_and(|last| is_set_back(last, at)) {
+        if self.last_checked_at.replace(at).is_some_and(|last| clock_stepped_back(last, at)) {
             task_states.iter_mut().for_each(|task_state| task_state.schedule.restart());
         }
         if !scheduler.is_leader() {
@@ -77,10 +77,10 @@ impl Timers {
             }
             changed |= task_state.expire_timers(at);
             if let Some(tick) = task_state.schedule.next.take_if(|next| *next <= at.wall) {
-                handle_tick(task_state, tick, comparison.sources, scheduler, outbox, at);
+                handle_tick(task_state, tick, sync_check.sources, scheduler, outbox, at);
                 changed = true;
             }
-            changed |= comparison.compare_inherited_run(task_state, at);
+            changed |= sync_check.compare_inherited_run(task_state, at);
         }
         changed
     }
@@ -96,8 +96,8 @@ fn handle_tick(
     at: Moment,
 ) {
     task_state.schedule.last_tick = Some(tick);
-    let has_jumped = (at.wall - tick).to_std().is_ok_and(|late| late > CLOCK_CHECK_INTERVAL);
-    if has_jumped && task_state.schedule.has_served_last_tick(&task_state.history, at.wall) {
+    let has_jumped = (at.wall - tick).to_std().is_ok_and(|delay| delay > CLOCK_CHECK_INTERVAL);
+    if has_jumped && task_state.schedule.has_run_last_tick(&task_state.history, at.wall) {
         return;
     }
     if let Some(run) = task_state.regular_run().filter(|run| run.trigger != Trigger::DriftCheck) {
@@ -116,6 +116,6 @@ fn handle_tick(
 }
 
 /// Whether the wall clock went back by more than a repeated hour could explain.
-fn is_set_back(last: Moment, at: Moment) -> bool {
+fn clock_stepped_back(last: Moment, at: Moment) -> bool {
     last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
 }

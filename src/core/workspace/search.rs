@@ -13,15 +13,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{Access, Location, Workspace};
-use crate::state::file::Outline;
+use super::{BackendAccess, Location, Workspace};
+use crate::state::file::StateOutline;
 use crate::state::{StateSummary, StateVersion};
 
 /// A location that may hold the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SearchLocation {
     /// The current run's backend.
-    Own,
+    RunBackend,
     /// The cluster's storage.
     Cluster,
     /// The location in the cluster's record.
@@ -31,16 +31,16 @@ pub enum SearchLocation {
     /// Consul, at the path that CTS uses.
     Consul,
     /// Consul, at the path that the first release derived from a `kv_path` with no trailing slash.
-    FormerPath,
+    LegacyConsulPath,
 }
 
 /// The result of reading a location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LocationContents {
     /// The location has no state for the task.
-    Nothing,
+    Empty,
     /// The location holds this state.
-    State(Outline),
+    State(StateOutline),
     /// The backend did not respond, or rejected the request.
     Unreadable,
 }
@@ -53,55 +53,57 @@ pub struct SearchInputs<'a> {
     /// The cluster's record. It is empty if the cluster stores none.
     pub record: &'a Workspace,
     /// The current run's backend.
-    pub run_backend: Access,
+    pub run_backend: BackendAccess,
     /// The status of the state in the cluster's storage.
-    pub cluster: InCluster,
+    pub cluster: ClusterStorage,
     /// The last `init` in the task directory.
-    pub directory: Option<LastInit>,
+    pub last_init: Option<LastInit>,
     /// The recorded location with this agent's address, or `None` if the agent cannot reach that kind of backend.
-    pub recorded: Option<Access>,
-    /// Which of [`SearchLocation::Consul`] and [`SearchLocation::FormerPath`] apply to this agent.
+    pub recorded: Option<BackendAccess>,
+    /// Which of [`SearchLocation::Consul`] and [`SearchLocation::LegacyConsulPath`] apply to this agent.
     pub legacy_locations: Vec<SearchLocation>,
     /// Whether the task directory is unchanged since its last `init`.
     pub is_initialized: bool,
     /// Whether the cluster has other agents.
     pub is_clustered: bool,
     /// Whether the run generates a plan. Runs that do not may use a shared state, so that an operator can repair it.
-    pub plans: bool,
+    pub creates_plan: bool,
 }
 
 /// Whether the cluster stores a task's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum InCluster {
+pub enum ClusterStorage {
     /// The cluster never stored a state for the task.
-    Never,
+    NeverStored,
     /// The cluster stores the current version.
     Current,
     /// A run migrated this version to a backend. Some encrypted states have an empty lineage.
-    MovedOut(StateVersion),
+    MigratedOut(StateVersion),
 }
 
-impl InCluster {
+impl ClusterStorage {
     /// Derives the status from the state index summary.
-    pub fn from_summary(stored: &StateSummary) -> Self {
-        match stored.versions.first() {
-            _ if stored.current.is_some() => Self::Current,
-            Some(newest) => Self::MovedOut(StateVersion { lineage: newest.lineage.clone(), serial: newest.serial }),
-            None => Self::Never,
+    pub fn from_summary(summary: &StateSummary) -> Self {
+        match summary.versions.first() {
+            _ if summary.current.is_some() => Self::Current,
+            Some(latest) => Self::MigratedOut(StateVersion { lineage: latest.lineage.clone(), serial: latest.serial }),
+            None => Self::NeverStored,
         }
     }
 
-    fn is_continued_by(&self, state: &Outline) -> bool {
+    fn is_continued_by(&self, state: &StateOutline) -> bool {
         match self {
-            Self::MovedOut(last) if last.lineage.is_empty() => state.has_resources,
-            Self::MovedOut(last) => state.version.as_ref().is_some_and(|version| version.is_same_or_newer(last)),
-            Self::Never | Self::Current => true,
+            Self::MigratedOut(migrated) if migrated.lineage.is_empty() => state.has_resources,
+            Self::MigratedOut(migrated) => {
+                state.version.as_ref().is_some_and(|version| version.is_same_or_newer(migrated))
+            }
+            Self::NeverStored | Self::Current => true,
         }
     }
 
-    fn was_newer_than(&self, state: &Outline) -> bool {
-        let Self::MovedOut(last) = self else { return false };
-        state.version.as_ref().is_some_and(|version| last.is_same_or_newer(version) && last != version)
+    fn was_newer_than(&self, state: &StateOutline) -> bool {
+        let Self::MigratedOut(migrated) = self else { return false };
+        state.version.as_ref().is_some_and(|version| migrated.is_same_or_newer(version) && migrated != version)
     }
 }
 
@@ -109,7 +111,7 @@ impl InCluster {
 #[derive(Debug, Clone)]
 pub struct LastInit {
     /// The backend's location and address.
-    pub access: Access,
+    pub access: BackendAccess,
     /// How the backend differs from the current run's.
     pub difference: BackendDifference,
 }
@@ -140,7 +142,7 @@ pub enum SearchDecision {
     /// Hold the task.
     Hold(SearchHoldReason),
     /// Fail. The next attempt searches again.
-    Fail(Failure),
+    Fail(SearchFailure),
 }
 
 /// Why an operator must decide how the task proceeds.
@@ -153,30 +155,30 @@ pub enum SearchHoldReason {
     /// The run's backend has a different state than recorded, or an older version.
     Outdated,
     /// The agent cannot reach the recorded location.
-    OutOfReach,
+    Unreachable,
     /// Neither the recorded location nor the run's backend has the state.
-    InNeither,
+    NotInEitherBackend,
     /// The recorded location and the run's backend hold unrelated states, both with resources.
-    TwoStates,
+    ConflictingStates,
 }
 
 /// Why a run cannot currently proceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
+pub enum SearchFailure {
     /// This location may hold the state, but cannot be read.
     Unreadable(SearchLocation),
     /// The task directory last used a cluster that is not visible to this agent.
     InOtherCluster,
     /// The state was migrated from the cluster to a location unknown to this agent.
-    MovedAway,
+    MigratedToUnknownLocation,
 }
 
 /// Returns the next step and the updated workspace record. The run persists the record once its backend has the state.
 pub fn decide(
-    places: &SearchInputs<'_>,
-    found: &BTreeMap<SearchLocation, LocationContents>,
+    inputs: &SearchInputs<'_>,
+    contents: &BTreeMap<SearchLocation, LocationContents>,
 ) -> (SearchDecision, Workspace) {
-    let mut search = Search { inputs: places, found, record: places.record.clone() };
+    let mut search = Search { inputs, contents, record: inputs.record.clone() };
     let (Ok(decision) | Err(decision)) = search.run();
     (decision, search.record)
 }
@@ -187,46 +189,48 @@ type SearchResult<T = SearchDecision> = Result<T, SearchDecision>;
 /// One pass over the rules.
 struct Search<'a> {
     inputs: &'a SearchInputs<'a>,
-    found: &'a BTreeMap<SearchLocation, LocationContents>,
+    contents: &'a BTreeMap<SearchLocation, LocationContents>,
     record: Workspace,
 }
 
 impl<'a> Search<'a> {
     fn run(&mut self) -> SearchResult {
-        let SearchInputs { task, record, run_backend: own, cluster, directory, plans, .. } = self.inputs;
-        if *plans && own.url.is_some() {
+        let SearchInputs { task, record, run_backend, cluster, last_init, creates_plan, .. } = self.inputs;
+        if *creates_plan && run_backend.url.is_some() {
             // An operator may have pushed a shared state to the cluster to migrate it to a new URL.
-            let pushed = (*cluster == InCluster::Current).then_some(SearchLocation::Cluster);
-            for place in [SearchLocation::Own].into_iter().chain(pushed) {
-                if let Some(other) = self.read(place)?.and_then(|state| state.other_task(task)) {
+            let cluster_location = (*cluster == ClusterStorage::Current).then_some(SearchLocation::Cluster);
+            for location in [SearchLocation::RunBackend].into_iter().chain(cluster_location) {
+                if let Some(other) = self.read(location)?.and_then(|state| state.other_task(task)) {
                     return Ok(SearchDecision::Hold(SearchHoldReason::SharedWith(other.to_owned())));
                 }
             }
         }
-        if *cluster == InCluster::Current {
-            return Ok(if own.is_cluster() {
+        if *cluster == ClusterStorage::Current {
+            return Ok(if run_backend.is_cluster() {
                 self.use_run_backend()
             } else {
                 SearchDecision::Copy(SearchLocation::Cluster)
             });
         }
         match &record.location {
-            None if record.is_unlocated && directory.is_none() => self.verify(),
+            None if record.is_location_unknown && last_init.is_none() => self.verify(),
             // The URL came from the environment, so it is not recorded in the directory.
-            Some(Location::Cluster) if record.has_other_url(own) => self.verify(),
-            None | Some(Location::Cluster) => self.follow_directory(),
+            Some(Location::Cluster) if record.has_other_url(run_backend) => self.verify(),
+            None | Some(Location::Cluster) => self.search_last_init_backend(),
             // The task directory also has the address and credentials needed to copy the state.
-            _ if directory.as_ref().is_some_and(|last| record.is_at(&last.access)) => self.follow_directory(),
-            _ if record.is_at(own) => Ok(self.use_run_backend()),
-            Some(location) if *location == own.location => self.verify(),
-            Some(_) => self.follow_record(),
+            _ if last_init.as_ref().is_some_and(|init| record.is_located_at(&init.access)) => {
+                self.search_last_init_backend()
+            }
+            _ if record.is_located_at(run_backend) => Ok(self.use_run_backend()),
+            Some(location) if *location == run_backend.location => self.verify(),
+            Some(_) => self.search_recorded_location(),
         }
     }
 
     /// Verifies that the run's backend has the recorded state, because its address is new.
     fn verify(&mut self) -> SearchResult {
-        let own = self.read(SearchLocation::Own)?;
-        if self.accepts(own) {
+        let backend_state = self.read(SearchLocation::RunBackend)?;
+        if self.accepts(backend_state) {
             self.record.record_verified(&self.inputs.run_backend);
             return Ok(self.use_run_backend());
         }
@@ -236,34 +240,41 @@ impl<'a> Search<'a> {
             {
                 return Ok(SearchDecision::Copy(location));
             }
-            if self.is_at_previous_path()? {
-                return Ok(SearchDecision::Copy(SearchLocation::FormerPath));
+            if self.is_at_legacy_path()? {
+                return Ok(SearchDecision::Copy(SearchLocation::LegacyConsulPath));
             }
         }
-        Ok(SearchDecision::Hold(if own.is_some() { SearchHoldReason::Outdated } else { SearchHoldReason::Missing }))
+        Ok(SearchDecision::Hold(if backend_state.is_some() {
+            SearchHoldReason::Outdated
+        } else {
+            SearchHoldReason::Missing
+        }))
     }
 
     /// Searches the recorded location, which differs from the run's.
-    fn follow_record(&mut self) -> SearchResult {
-        let own = self.read(SearchLocation::Own)?;
-        let is_used = own.is_some_and(|own| own.has_resources);
+    fn search_recorded_location(&mut self) -> SearchResult {
+        let backend_state = self.read(SearchLocation::RunBackend)?;
+        let has_resources = backend_state.is_some_and(|it| it.has_resources);
         // The operator of a single agent chooses the configured state by removing `.terraform`.
-        if is_used && self.inputs.directory.is_none() && !self.inputs.is_clustered {
+        if has_resources && self.inputs.last_init.is_none() && !self.inputs.is_clustered {
             return Ok(self.use_run_backend());
         }
-        let Some(access) = &self.inputs.recorded else { return Ok(SearchDecision::Hold(SearchHoldReason::OutOfReach)) };
+        let Some(access) = &self.inputs.recorded else {
+            return Ok(SearchDecision::Hold(SearchHoldReason::Unreachable));
+        };
         let recorded = self.read(SearchLocation::Recorded)?;
-        let Some(state) = recorded.filter(|state| self.record.is_at(access) || self.accepts(Some(state))) else {
+        let Some(state) = recorded.filter(|state| self.record.is_located_at(access) || self.accepts(Some(state)))
+        else {
             // An operator may have moved the state.
-            return Ok(if self.accepts(own) {
+            return Ok(if self.accepts(backend_state) {
                 self.use_run_backend()
             } else {
-                SearchDecision::Hold(SearchHoldReason::InNeither)
+                SearchDecision::Hold(SearchHoldReason::NotInEitherBackend)
             });
         };
-        if is_used && !own.is_some_and(|own| state.is_same_or_newer(own) || own.is_same_or_newer(state)) {
+        if has_resources && !backend_state.is_some_and(|it| state.is_same_or_newer(it) || it.is_same_or_newer(state)) {
             return Ok(if state.has_resources {
-                SearchDecision::Hold(SearchHoldReason::TwoStates)
+                SearchDecision::Hold(SearchHoldReason::ConflictingStates)
             } else {
                 self.use_run_backend()
             });
@@ -276,106 +287,116 @@ impl<'a> Search<'a> {
     }
 
     /// Searches the backend of the last `init`, and then looks for states left by CTS or an earlier release.
-    fn follow_directory(&mut self) -> SearchResult {
-        let is_for_cluster = self.inputs.run_backend.is_cluster();
-        if self.inputs.is_initialized && !(is_for_cluster && self.has_moved_out()) {
+    fn search_last_init_backend(&mut self) -> SearchResult {
+        let is_cluster_backend = self.inputs.run_backend.is_cluster();
+        if self.inputs.is_initialized && !(is_cluster_backend && self.was_migrated_out()) {
             return Ok(SearchDecision::Use);
         }
-        let found = if is_for_cluster { self.find_for_cluster()? } else { self.find_for_backend()? };
-        Ok(match found {
+        let source = if is_cluster_backend { self.find_for_cluster()? } else { self.find_for_backend()? };
+        Ok(match source {
             Some(location) => SearchDecision::Copy(location),
-            None if !self.has_moved_out() && self.is_at_previous_path()? => {
-                SearchDecision::Copy(SearchLocation::FormerPath)
+            None if !self.was_migrated_out() && self.is_at_legacy_path()? => {
+                SearchDecision::Copy(SearchLocation::LegacyConsulPath)
             }
-            None if is_for_cluster => SearchDecision::UseAfterReset,
+            None if is_cluster_backend => SearchDecision::UseAfterReset,
             None => self.use_run_backend(),
         })
     }
 
     /// Finds a state to import when the cluster is the backend but has no state for the task.
     fn find_for_cluster(&mut self) -> SearchResult<Option<SearchLocation>> {
-        let earlier = self.earlier_backend();
-        let mut places = Vec::from_iter(earlier.map(|_| SearchLocation::Directory));
+        let previous_backend = self.previous_backend();
+        let mut locations = Vec::from_iter(previous_backend.map(|_| SearchLocation::Directory));
         // Local state files may predate a migration to Consul.
-        let is_in_files =
-            |last: &LastInit| matches!(&last.access.location, Location::Backend { kind, .. } if kind == "local");
-        if self.inputs.legacy_locations.contains(&SearchLocation::Consul) && earlier.is_none_or(is_in_files) {
-            places.push(SearchLocation::Consul);
+        let is_local_backend =
+            |init: &LastInit| matches!(&init.access.location, Location::Backend { kind, .. } if kind == "local");
+        if self.inputs.legacy_locations.contains(&SearchLocation::Consul)
+            && previous_backend.is_none_or(is_local_backend)
+        {
+            locations.push(SearchLocation::Consul);
         }
-        for location in places {
+        for location in locations {
             let Some(state) = self.read(location)? else { continue };
-            let is_the_state = if self.has_moved_out() {
+            let should_import = if self.was_migrated_out() {
                 self.inputs.cluster.is_continued_by(state)
             } else {
                 state.has_resources && self.import_once(state)
             };
-            if is_the_state {
+            if should_import {
                 return Ok(Some(location));
             }
         }
-        if self.has_moved_out() { Err(SearchDecision::Fail(Failure::MovedAway)) } else { Ok(None) }
+        if self.was_migrated_out() {
+            Err(SearchDecision::Fail(SearchFailure::MigratedToUnknownLocation))
+        } else {
+            Ok(None)
+        }
     }
 
     /// Finds the state for a configured backend. Returns `None` if the backend already has it, or there is no state.
     fn find_for_backend(&self) -> SearchResult<Option<SearchLocation>> {
         let cluster = &self.inputs.cluster;
-        match self.earlier_backend() {
-            Some(last) if last.access.location != Location::Cluster => match self.read(SearchLocation::Directory) {
+        match self.previous_backend() {
+            Some(init) if init.access.location != Location::Cluster => match self.read(SearchLocation::Directory) {
                 // Another agent has moved a newer version out of the cluster.
                 Ok(Some(state)) if cluster.was_newer_than(state) => {}
                 Ok(Some(state)) if state.has_resources => return Ok(Some(SearchLocation::Directory)),
                 Ok(Some(state)) if cluster.is_continued_by(state) => return Ok(None),
                 Ok(_) => {}
-                Err(SearchDecision::Fail(_)) if self.can_skip_previous_backend(last)? => return Ok(None),
+                Err(SearchDecision::Fail(_)) if self.can_skip_previous_backend(init)? => return Ok(None),
                 Err(decision) => return Err(decision),
             },
-            Some(_) if !self.has_moved_out() && self.record.url.is_none() => {
-                return Err(SearchDecision::Fail(Failure::InOtherCluster));
+            Some(_) if !self.was_migrated_out() && self.record.url.is_none() => {
+                return Err(SearchDecision::Fail(SearchFailure::InOtherCluster));
             }
             Some(_) | None => {}
         }
-        if !self.has_moved_out() {
+        if !self.was_migrated_out() {
             return Ok(None);
         }
         // Operators may replace the state in a backend that this agent has used.
-        let was_used_here = self.inputs.directory.is_some() && self.earlier_backend().is_none();
-        match self.read(SearchLocation::Own)? {
-            Some(own) if cluster.is_continued_by(own) => Ok(None),
-            Some(own) if was_used_here && own.has_resources && !cluster.was_newer_than(own) => Ok(None),
-            _ => Err(SearchDecision::Fail(Failure::MovedAway)),
+        let was_used_here = self.inputs.last_init.is_some() && self.previous_backend().is_none();
+        match self.read(SearchLocation::RunBackend)? {
+            Some(backend_state) if cluster.is_continued_by(backend_state) => Ok(None),
+            Some(backend_state)
+                if was_used_here && backend_state.has_resources && !cluster.was_newer_than(backend_state) =>
+            {
+                Ok(None)
+            }
+            _ => Err(SearchDecision::Fail(SearchFailure::MigratedToUnknownLocation)),
         }
     }
 
     /// Whether the run's backend already has the state of a previous backend that no longer responds, such as after a
     /// change of the Consul address or a database password.
-    fn can_skip_previous_backend(&self, last: &LastInit) -> SearchResult<bool> {
-        if last.difference == BackendDifference::ConsulConnection {
-            let own = self.read(SearchLocation::Own)?;
-            return Ok(own.is_some_and(|own| own.has_resources && !self.inputs.cluster.was_newer_than(own)));
+    fn can_skip_previous_backend(&self, last_init: &LastInit) -> SearchResult<bool> {
+        if last_init.difference == BackendDifference::ConsulConnection {
+            let backend_state = self.read(SearchLocation::RunBackend)?;
+            return Ok(backend_state.is_some_and(|it| it.has_resources && !self.inputs.cluster.was_newer_than(it)));
         }
         let is_comparable =
             self.record.version.is_some() && self.record.location() == Some(&self.inputs.run_backend.location);
-        Ok(is_comparable && self.read(SearchLocation::Own)?.is_some_and(|own| self.accepts(Some(own))))
+        Ok(is_comparable && self.read(SearchLocation::RunBackend)?.is_some_and(|it| self.accepts(Some(it))))
     }
 
     /// Whether the state is at the first release's path, and the run's backend has no state that was ever used.
-    fn is_at_previous_path(&mut self) -> SearchResult<bool> {
-        if !self.inputs.legacy_locations.contains(&SearchLocation::FormerPath) {
+    fn is_at_legacy_path(&mut self) -> SearchResult<bool> {
+        if !self.inputs.legacy_locations.contains(&SearchLocation::LegacyConsulPath) {
             return Ok(false);
         }
         let Some(state) =
-            self.read(SearchLocation::FormerPath)?.filter(|state| state.belongs_only_to(self.inputs.task))
+            self.read(SearchLocation::LegacyConsulPath)?.filter(|state| state.belongs_only_to(self.inputs.task))
         else {
             return Ok(false);
         };
         let is_replaced =
-            self.read(SearchLocation::Own)?.is_some_and(|own| own.has_resources || own.is_same_or_newer(state));
+            self.read(SearchLocation::RunBackend)?.is_some_and(|it| it.has_resources || it.is_same_or_newer(state));
         Ok(!is_replaced && self.import_once(state))
     }
 
     /// Records the import of a state left by CTS or an earlier release. Returns `false` if it was imported before,
     /// which means that an operator deleted or moved the imported state.
-    fn import_once(&mut self, state: &Outline) -> bool {
+    fn import_once(&mut self, state: &StateOutline) -> bool {
         let Some(version) = &state.version else { return true };
         let is_new = !self.record.has_imported(version);
         if is_new {
@@ -384,32 +405,32 @@ impl<'a> Search<'a> {
         is_new
     }
 
-    fn read(&self, location: SearchLocation) -> SearchResult<Option<&'a Outline>> {
-        match self.found.get(&location) {
+    fn read(&self, location: SearchLocation) -> SearchResult<Option<&'a StateOutline>> {
+        match self.contents.get(&location) {
             // If the cluster had a current version, the search would already have finished.
-            None if location == SearchLocation::Own && self.inputs.run_backend.is_cluster() => Ok(None),
+            None if location == SearchLocation::RunBackend && self.inputs.run_backend.is_cluster() => Ok(None),
             None => Err(SearchDecision::Read(location)),
-            Some(LocationContents::Unreadable) => Err(SearchDecision::Fail(Failure::Unreadable(location))),
-            Some(LocationContents::Nothing) => Ok(None),
+            Some(LocationContents::Unreadable) => Err(SearchDecision::Fail(SearchFailure::Unreadable(location))),
+            Some(LocationContents::Empty) => Ok(None),
             Some(LocationContents::State(state)) => Ok(Some(state)),
         }
     }
 
-    fn accepts(&self, state: Option<&Outline>) -> bool {
+    fn accepts(&self, state: Option<&StateOutline>) -> bool {
         self.record.accepts(state.and_then(|state| state.version.as_ref()))
     }
 
     fn use_run_backend(&self) -> SearchDecision {
-        if self.earlier_backend().is_some() { SearchDecision::UseAfterReset } else { SearchDecision::Use }
+        if self.previous_backend().is_some() { SearchDecision::UseAfterReset } else { SearchDecision::Use }
     }
 
     /// Returns the last `init`, if its backend differs from the run's.
-    fn earlier_backend(&self) -> Option<&'a LastInit> {
-        self.inputs.directory.as_ref().filter(|last| last.difference != BackendDifference::None)
+    fn previous_backend(&self) -> Option<&'a LastInit> {
+        self.inputs.last_init.as_ref().filter(|init| init.difference != BackendDifference::None)
     }
 
-    fn has_moved_out(&self) -> bool {
-        matches!(self.inputs.cluster, InCluster::MovedOut(_))
+    fn was_migrated_out(&self) -> bool {
+        matches!(self.inputs.cluster, ClusterStorage::MigratedOut(_))
     }
 }
 

@@ -13,14 +13,14 @@ use crate::ids::RunId;
 
 /// The maximum time from process start to lock creation. Terraform locks before planning and does not wait for a lock,
 /// so a later lock belongs to another process, even if no exit was observed.
-const LOCKS_WITHIN_MS: i64 = 120_000;
+const LOCK_DELAY_MAX_MS: i64 = 120_000;
 
 /// The part of a workspace record that tracks who uses the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
+pub struct StateUsage {
     /// Processes that may hold the lock, latest first.
     #[serde(default, skip_serializing_if = "is_default")]
-    lockers: Vec<Locker>,
+    lockers: Vec<LockingProcess>,
     /// The lock that blocked the last apply.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blocked_by: Option<LockAdvice>,
@@ -53,40 +53,41 @@ pub struct LockAdvice {
 
 /// A Terraform process that may hold the lock. Times are in Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Locker {
+struct LockingProcess {
     run: RunId,
     /// `user@host`
-    who: String,
+    #[serde(rename = "who")]
+    holder: String,
     /// The start time, by the same clock that timestamps the lock.
     started_ms: i64,
     /// When the process was guaranteed to have exited, or `None` if it may still be alive.
     ended_ms: Option<i64>,
 }
 
-impl Usage {
+impl StateUsage {
     /// Records that a run is about to start a process that locks the state.
-    pub fn record_start(&mut self, run: RunId, who: String, now_ms: i64) {
-        push_recent(&mut self.lockers, Locker { run, who, started_ms: now_ms, ended_ms: None });
+    pub fn record_start(&mut self, run: RunId, holder: String, now_ms: i64) {
+        push_recent(&mut self.lockers, LockingProcess { run, holder, started_ms: now_ms, ended_ms: None });
     }
 
     /// Records that the current process exited without leaving a lock.
     pub fn record_clean_exit(&mut self) {
-        self.lockers.retain(|locker| locker.ended_ms.is_some());
+        self.lockers.retain(|process| process.ended_ms.is_some());
     }
 
     /// Records that all processes are guaranteed to have exited, and may have left a lock.
     pub fn record_unclean_exit(&mut self, now_ms: i64) {
-        for locker in &mut self.lockers {
-            locker.ended_ms.get_or_insert(now_ms);
+        for process in &mut self.lockers {
+            process.ended_ms.get_or_insert(now_ms);
         }
     }
 
     /// Returns the interrupted run that left the lock with this holder and creation time. If `None`, the lock must not
     /// be released.
-    pub fn lost_run_with_lock(&self, who: &str, created_ms: i64) -> Option<RunId> {
-        self.lockers.iter().find_map(|locker| {
-            let latest = locker.ended_ms?.min(locker.started_ms.saturating_add(LOCKS_WITHIN_MS));
-            (locker.who == who && (locker.started_ms..=latest).contains(&created_ms)).then_some(locker.run)
+    pub fn lost_run_with_lock(&self, holder: &str, created_ms: i64) -> Option<RunId> {
+        self.lockers.iter().find_map(|process| {
+            let latest = process.ended_ms?.min(process.started_ms.saturating_add(LOCK_DELAY_MAX_MS));
+            (process.holder == holder && (process.started_ms..=latest).contains(&created_ms)).then_some(process.run)
         })
     }
 }
@@ -95,8 +96,8 @@ impl Usage {
 mod tests {
     use super::*;
 
-    fn started() -> Usage {
-        let mut usage = Usage::default();
+    fn started() -> StateUsage {
+        let mut usage = StateUsage::default();
         usage.record_start(RunId::from_bytes([1; 16]), "cts@a1".to_owned(), 1_000);
         usage
     }
@@ -110,8 +111,8 @@ mod tests {
         usage.record_clean_exit();
         usage.record_unclean_exit(9_000);
         assert_eq!(usage.lost_run_with_lock("cts@a1", 2_000), Some(RunId::from_bytes([1; 16])));
-        for (who, created) in [("root@a1", 2_000), ("cts@a2", 2_000), ("cts@a1", 999), ("cts@a1", 7_000)] {
-            assert_eq!(usage.lost_run_with_lock(who, created), None, "{who} at {created}");
+        for (holder, created) in [("root@a1", 2_000), ("cts@a2", 2_000), ("cts@a1", 999), ("cts@a1", 7_000)] {
+            assert_eq!(usage.lost_run_with_lock(holder, created), None, "{holder} at {created}");
         }
     }
 

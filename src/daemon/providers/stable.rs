@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_terraform::template::{DynamicError, FetchError, Lookup, Templated, is_template, render};
+use quorate_terraform::template::{FetchError, Lookup, RenderError, Templated, is_template, render};
 use serde_json::Value;
 
 /// Renders templates from `responses`, in which a [`placeholder`] replaces each dynamic secret. A template that fails
@@ -12,22 +12,23 @@ pub(super) async fn render_with_placeholders<T: Templated>(
     texts: &T,
     env: &BTreeMap<String, String>,
     responses: &BTreeMap<Lookup, Value>,
-) -> Result<T, DynamicError> {
+) -> Result<T, RenderError> {
     let mut texts = texts.clone();
     let mut templates = Vec::new();
-    texts.each(&mut |place, text| {
-        templates.extend(is_template(text).then(|| (place.clone(), text.clone())));
+    texts.visit_strings(&mut |location, text| {
+        templates.extend(is_template(text).then(|| (location.clone(), text.clone())));
         Ok(())
     })?;
-    let mut filled = BTreeMap::new();
+    let mut rendered_by_template = BTreeMap::new();
     for template in templates {
-        let known = |lookup| std::future::ready(responses.get(&lookup).cloned().ok_or(FetchError(String::new())));
-        if let Ok(one) = render(&template, env, true, known).await {
-            filled.insert(template.1, one.texts.1);
+        let cached_lookup =
+            |lookup| std::future::ready(responses.get(&lookup).cloned().ok_or(FetchError(String::new())));
+        if let Ok(rendered) = render(&template, env, true, cached_lookup).await {
+            rendered_by_template.insert(template.1, rendered.texts.1);
         }
     }
-    texts.each(&mut |_, text| {
-        if let Some(value) = filled.get(text.as_str()) {
+    texts.visit_strings(&mut |_, text| {
+        if let Some(value) = rendered_by_template.get(text.as_str()) {
             text.clone_from(value);
         }
         Ok(())
@@ -37,18 +38,18 @@ pub(super) async fn render_with_placeholders<T: Templated>(
 
 /// Returns a response of the same shape, whose values depend only on the request and on their path in the response.
 pub(super) fn placeholder(lookup: &Lookup, response: &Value) -> Value {
-    let written = if let Lookup::SecretWrite(_, data) = lookup { Some(&data.0) } else { None };
-    replace_values(response, &format!("{lookup} {written:?}"))
+    let request_data = if let Lookup::SecretWrite(_, data) = lookup { Some(&data.0) } else { None };
+    replace_values(response, &format!("{lookup} {request_data:?}"))
 }
 
-fn replace_values(value: &Value, place: &str) -> Value {
+fn replace_values(value: &Value, path: &str) -> Value {
     match value {
         Value::Null | Value::Bool(_) => value.clone(),
         Value::Number(_) => 0.into(),
-        Value::String(_) => blake3::hash(place.as_bytes()).to_hex().as_str().into(),
-        Value::Array(items) => items.iter().map(|item| replace_values(item, place)).collect(),
+        Value::String(_) => blake3::hash(path.as_bytes()).to_hex().as_str().into(),
+        Value::Array(items) => items.iter().map(|item| replace_values(item, path)).collect(),
         Value::Object(items) => {
-            items.iter().map(|(name, item)| (name.clone(), replace_values(item, &format!("{place}.{name}")))).collect()
+            items.iter().map(|(name, item)| (name.clone(), replace_values(item, &format!("{path}.{name}")))).collect()
         }
     }
 }

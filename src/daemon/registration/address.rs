@@ -9,32 +9,32 @@ use super::CHECK_ADVICE;
 
 /// Sets the default check's address and the service address if `localhost` would not reach the API.
 pub(super) fn set_default_addresses(registration: &mut Registration, settings: &Settings, port: u16, is_tls: bool) {
-    let Some(host) = Route::for_default_check(settings).and_then(|route| route.host()) else { return };
+    let Some(host) = CheckRoute::for_default_check(settings).and_then(|route| route.host()) else { return };
     let scheme = if is_tls { "https" } else { "http" };
-    let bracketed = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host.clone() };
-    registration.check_address = format!("{scheme}://{bracketed}:{port}");
+    let url_host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host.clone() };
+    registration.check_address = format!("{scheme}://{url_host}:{port}");
     if registration.address.is_empty() && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
         registration.address = host;
     }
 }
 
 /// A warning if the configuration alone shows that the default check will not reach this agent.
-pub(crate) fn unreachable_check(settings: &Settings) -> Option<String> {
-    let why = Route::for_default_check(settings)?.problem()?;
+pub(crate) fn unreachable_check_warning(settings: &Settings) -> Option<String> {
+    let reason = CheckRoute::for_default_check(settings)?.problem()?;
     Some(format!(
-        "this agent registers a health check on localhost in Consul, which stays critical {why}. {CHECK_ADVICE}"
+        "this agent registers a health check on localhost in Consul, which stays critical {reason}. {CHECK_ADVICE}"
     ))
 }
 
 /// The addresses that determine whether Consul's health check can reach this agent's API.
-struct Route<'a> {
+struct CheckRoute<'a> {
     consul: &'a str,
     api: IpAddr,
     /// `instance { address }`, or empty.
     instance: &'a str,
 }
 
-impl<'a> Route<'a> {
+impl<'a> CheckRoute<'a> {
     /// Returns the route of the default check, or `None` if it is disabled or has an explicit address.
     fn for_default_check(settings: &'a Settings) -> Option<Self> {
         let consul = settings.sources.consul.as_ref()?;
@@ -47,18 +47,19 @@ impl<'a> Route<'a> {
     /// The host to check. `None` stands for `localhost`, as in CTS.
     fn host(&self) -> Option<String> {
         if self.api.is_unspecified() {
-            return (!self.instance.is_empty() && self.remote_consul().is_some()).then(|| self.instance.to_owned());
+            return (!self.instance.is_empty() && self.remote_consul_reason().is_some())
+                .then(|| self.instance.to_owned());
         }
         (self.api != Ipv4Addr::LOCALHOST).then(|| self.api.to_string())
     }
 
     /// Why the check cannot pass.
     fn problem(&self) -> Option<String> {
-        self.remote_consul().filter(|_| self.api.is_loopback() || self.host().is_none())
+        self.remote_consul_reason().filter(|_| self.api.is_loopback() || self.host().is_none())
     }
 
     /// Returns a reason to append to the health check warning, if Consul is or may be on another machine.
-    fn remote_consul(&self) -> Option<String> {
+    fn remote_consul_reason(&self) -> Option<String> {
         let consul = self.consul;
         let url = if consul.contains("://") { consul.to_owned() } else { format!("http://{consul}") };
         let url = reqwest::Url::parse(&url).ok().filter(|url| url.scheme() != "unix")?;
@@ -92,7 +93,7 @@ mod tests {
             (remote, "127.0.0.1", "a.test", None, true),
         ] {
             for consul in consuls {
-                let route = Route { consul, api: api.parse().unwrap(), instance };
+                let route = CheckRoute { consul, api: api.parse().unwrap(), instance };
                 assert_eq!((route.host().as_deref(), route.problem().is_some()), (host, warns), "{consul} {api}");
             }
         }

@@ -12,7 +12,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use rustix::stdio;
 
-use crate::frames::{Frames, frame};
+use crate::frames::{FrameDecoder, frame};
 
 /// Maximum backlog in bytes for queuing output. A slow agent loses output instead of increasing memory use.
 const OUTPUT_BACKLOG_MAX: usize = 64 * 1024;
@@ -23,18 +23,18 @@ const READ_SIZE: usize = 4 * 1024;
 
 /// The connection to the agent.
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(super) struct AgentConnection {
     open: bool,
-    incoming: Frames,
+    incoming: FrameDecoder,
     outgoing: Vec<u8>,
     state_socket: Option<OwnedFd>,
 }
 
-impl Agent {
+impl AgentConnection {
     /// Uses descriptor 0, which must be a socket.
     pub(super) fn on_stdin() -> io::Result<Self> {
         ioctl_fionbio(stdio::stdin(), true)?;
-        Ok(Self { open: true, incoming: Frames::default(), outgoing: Vec::new(), state_socket: None })
+        Ok(Self { open: true, incoming: FrameDecoder::default(), outgoing: Vec::new(), state_socket: None })
     }
 
     /// Whether the connection is open.
@@ -116,7 +116,7 @@ impl Agent {
     pub(super) fn poll_message<T: Wire>(&mut self) -> Option<T> {
         self.incoming.poll_message().unwrap_or_else(|_| {
             self.close();
-            self.incoming = Frames::default();
+            self.incoming = FrameDecoder::default();
             None
         })
     }
@@ -132,7 +132,7 @@ impl Agent {
 pub(super) struct AgentProcess {
     pid: Option<Pid>,
     /// A pidfd that becomes readable when the process exits, where supported.
-    exit: Option<OwnedFd>,
+    pidfd: Option<OwnedFd>,
     is_dead: bool,
 }
 
@@ -140,7 +140,7 @@ impl AgentProcess {
     /// Watches the process that started the guardian.
     pub(super) fn parent() -> Self {
         let pid = getppid();
-        Self { pid, exit: pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok()), is_dead: false }
+        Self { pid, pidfd: pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok()), is_dead: false }
     }
 
     /// Whether the agent has died, as of the last [`Self::check`].
@@ -150,13 +150,13 @@ impl AgentProcess {
 
     /// Returns the descriptor to poll for reading while the agent is alive.
     pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.exit.as_ref().filter(|_| !self.is_dead).map(AsFd::as_fd)
+        self.pidfd.as_ref().filter(|_| !self.is_dead).map(AsFd::as_fd)
     }
 
     /// Checks whether the agent has died. `exited` is whether its pidfd was readable.
     pub(super) fn check(&mut self, exited: bool) {
         // Without a pidfd, reparenting shows that the agent died. Moving to another agent thread does not change the
         // parent PID.
-        self.is_dead |= exited || (self.exit.is_none() && getppid() != self.pid);
+        self.is_dead |= exited || (self.pidfd.is_none() && getppid() != self.pid);
     }
 }

@@ -7,44 +7,44 @@ use crate::message::Expiry;
 
 /// The authority granted by the agent's lease, as last reported.
 #[derive(Debug, Default)]
-pub(super) struct Authority {
-    newest: Option<(Epoch, Expiry)>,
+pub(super) struct LeaseState {
+    latest: Option<(Epoch, Expiry)>,
     /// The highest stopped epoch. No run starts under it or an earlier epoch, even if a delayed message requests one.
-    closed: Option<Epoch>,
+    closed_epoch: Option<Epoch>,
     /// Whether the agent has exited or is shutting down.
-    ended: bool,
+    is_shut_down: bool,
 }
 
-impl Authority {
+impl LeaseState {
     /// Extends the lease of `epoch` until `expiry`. Never shortens a lease, and ignores older epochs.
-    pub(super) fn extend(&mut self, epoch: Epoch, ends: Expiry) {
-        self.newest = Some(match self.newest {
-            Some((newest, until)) if epoch == newest => (newest, until.max(ends)),
-            Some((newest, until)) if epoch < newest => (newest, until),
-            Some(_) | None => (epoch, ends),
+    pub(super) fn extend(&mut self, epoch: Epoch, expiry: Expiry) {
+        self.latest = Some(match self.latest {
+            Some((latest_epoch, current_expiry)) if epoch == latest_epoch => (latest_epoch, current_expiry.max(expiry)),
+            Some((latest_epoch, current_expiry)) if epoch < latest_epoch => (latest_epoch, current_expiry),
+            Some(_) | None => (epoch, expiry),
         });
     }
 
     /// Rejects new runs under this epoch or an earlier one.
     pub(super) fn close(&mut self, epoch: Epoch) {
-        self.closed = self.closed.max(Some(epoch));
+        self.closed_epoch = self.closed_epoch.max(Some(epoch));
     }
 
     /// Rejects all new runs.
-    pub(super) fn end(&mut self) {
-        self.ended = true;
+    pub(super) fn shut_down(&mut self) {
+        self.is_shut_down = true;
     }
 
     /// Whether a run may start now under `epoch`.
     pub(super) fn allows(&self, epoch: Epoch, now: Now) -> bool {
-        !self.ended
-            && self.closed < Some(epoch)
-            && self.expiry(epoch).is_some_and(|ends| !ends.remaining(now).is_zero())
+        !self.is_shut_down
+            && self.closed_epoch < Some(epoch)
+            && self.expiry(epoch).is_some_and(|expiry| !expiry.remaining(now).is_zero())
     }
 
     /// Returns the lease expiry of `epoch`, if it is the latest epoch.
     pub(super) fn expiry(&self, epoch: Epoch) -> Option<Expiry> {
-        self.newest.filter(|(newest, _)| *newest == epoch).map(|(_, ends)| ends)
+        self.latest.filter(|(latest_epoch, _)| *latest_epoch == epoch).map(|(_, expiry)| expiry)
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn nothing_is_allowed_before_the_first_lease_or_after_its_end() {
-        let mut authority = Authority::default();
+        let mut authority = LeaseState::default();
         assert!(!authority.allows(Epoch(1), at(0)));
         authority.extend(Epoch(1), until(5));
         assert!(authority.allows(Epoch(1), at(4)));
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn either_clock_ends_the_authority() {
-        let mut authority = Authority::default();
+        let mut authority = LeaseState::default();
         authority.extend(Epoch(1), until(5));
         assert!(!authority.allows(Epoch(1), Now { boot: Duration::from_secs(6), ..at(1) }), "suspended meanwhile");
         assert!(!authority.allows(Epoch(1), Now { mono: Duration::from_secs(6), ..at(1) }));
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn an_older_epoch_neither_extends_nor_starts_and_a_shorter_end_does_not_shrink() {
-        let mut authority = Authority::default();
+        let mut authority = LeaseState::default();
         authority.extend(Epoch(2), until(5));
         authority.extend(Epoch(1), until(50));
         authority.extend(Epoch(2), until(3));
@@ -93,14 +93,14 @@ mod tests {
 
     #[test]
     fn a_closed_epoch_stays_closed_and_the_next_one_is_open() {
-        let mut authority = Authority::default();
+        let mut authority = LeaseState::default();
         authority.extend(Epoch(2), until(5));
         authority.close(Epoch(2));
         authority.extend(Epoch(2), until(50));
         assert!(!authority.allows(Epoch(2), at(0)));
         authority.extend(Epoch(3), until(50));
         assert!(authority.allows(Epoch(3), at(0)));
-        authority.end();
+        authority.shut_down();
         assert!(!authority.allows(Epoch(3), at(0)));
     }
 }

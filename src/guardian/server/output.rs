@@ -9,7 +9,7 @@ use rustix::io::{Errno, ioctl_fionbio, read};
 use crate::message::Stream;
 
 /// Maximum bytes per message.
-const CHUNK: usize = 8 * 1024;
+const CHUNK_SIZE: usize = 8 * 1024;
 /// Maximum bytes read per loop iteration, so that a run with endless output cannot starve other work.
 const READ_PER_TURN_MAX: usize = 64 * 1024;
 
@@ -20,20 +20,20 @@ pub(super) struct Output {
     pipe: Option<OwnedFd>,
     buffer: VecDeque<u8>,
     capacity: usize,
-    lost: u64,
+    dropped_bytes: u64,
     lossless: bool,
 }
 
 impl Output {
     /// Creates a reader for `pipe` that buffers at most `capacity` bytes.
-    pub(super) fn new(stream: Stream, pipe: OwnedFd, keep: u32) -> io::Result<Self> {
+    pub(super) fn new(stream: Stream, pipe: OwnedFd, capacity: u32) -> io::Result<Self> {
         ioctl_fionbio(&pipe, true)?;
         Ok(Self {
             stream,
             pipe: Some(pipe),
             buffer: VecDeque::new(),
-            capacity: keep as usize,
-            lost: 0,
+            capacity: capacity as usize,
+            dropped_bytes: 0,
             lossless: false,
         })
     }
@@ -50,7 +50,7 @@ impl Output {
 
     /// Reads the available output, up to the per-iteration limit.
     pub(super) fn fill(&mut self) {
-        let mut buffer = [0; CHUNK];
+        let mut buffer = [0; CHUNK_SIZE];
         let mut bytes_read = 0;
         while let Some(pipe) = self.fd().filter(|_| bytes_read < READ_PER_TURN_MAX) {
             match read(pipe, &mut buffer) {
@@ -76,7 +76,7 @@ impl Output {
 
     /// Whether everything was sent to the agent.
     pub(super) fn is_empty(&self) -> bool {
-        self.buffer.is_empty() && self.lost == 0
+        self.buffer.is_empty() && self.dropped_bytes == 0
     }
 
     /// Returns the next chunk to send, and the number of bytes dropped before it.
@@ -84,19 +84,19 @@ impl Output {
         if self.is_empty() {
             return None;
         }
-        let count = self.buffer.len().min(CHUNK);
+        let count = self.buffer.len().min(CHUNK_SIZE);
         let bytes = self.buffer.drain(..count).collect();
         if self.buffer.is_empty() {
             self.buffer = VecDeque::new();
         }
-        Some((bytes, std::mem::take(&mut self.lost)))
+        Some((bytes, std::mem::take(&mut self.dropped_bytes)))
     }
 
     fn append(&mut self, bytes: &[u8]) {
         self.buffer.extend(bytes);
         let excess = if self.lossless { 0 } else { self.buffer.len().saturating_sub(self.capacity) };
         self.buffer.drain(..excess);
-        self.lost += excess as u64;
+        self.dropped_bytes += excess as u64;
     }
 }
 

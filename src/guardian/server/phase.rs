@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::Now;
 
-use crate::message::Cause;
+use crate::message::ExitCause;
 
 /// The time between SIGTERM and SIGKILL for processes that outlive the main process. Long enough for a plugin to exit
 /// cleanly, and short enough not to delay the next run.
@@ -17,22 +17,22 @@ pub(super) enum Phase {
     /// The run is in progress.
     Running,
     /// The run was sent SIGINT.
-    Interrupted { cause: Cause, since: Now, grace: Duration },
+    Interrupted { cause: ExitCause, since: Now, grace: Duration },
     /// The main process has exited (and its group, after an interrupt). The remaining processes were sent SIGTERM.
-    Leftovers { cause: Cause, since: Now, grace: Duration },
+    Leftovers { cause: ExitCause, since: Now, grace: Duration },
     /// The remaining processes are sent SIGKILL repeatedly.
-    Killing { cause: Cause, since: Now },
+    Killing { cause: ExitCause, since: Now },
 }
 
 /// A run's processes, as found by one scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ScanSummary {
     /// Whether the main process has yet to be reaped.
-    pub(super) main: bool,
+    pub(super) has_main: bool,
     /// Number of live processes in the main process's group.
-    pub(super) group: usize,
+    pub(super) group_count: usize,
     /// Total number of live processes.
-    pub(super) all: usize,
+    pub(super) total_count: usize,
 }
 
 /// The next action.
@@ -50,15 +50,16 @@ pub(super) enum Action {
 
 impl Phase {
     /// Starts stopping the run. Returns whether to send SIGINT, which is true at most once per run.
-    pub(super) fn stop(&mut self, cause: Cause, grace: Duration, now: Now) -> bool {
+    pub(super) fn stop(&mut self, cause: ExitCause, grace: Duration, now: Now) -> bool {
         match self {
             Self::Running => {
                 *self = Self::Interrupted { cause, since: now, grace };
                 true
             }
             // Keep the first cause, but let a shorter grace period take precedence.
-            Self::Interrupted { since, grace: given, .. } | Self::Leftovers { since, grace: given, .. } => {
-                *given = (*given).min(now.since(*since) + grace);
+            Self::Interrupted { since, grace: current_grace, .. }
+            | Self::Leftovers { since, grace: current_grace, .. } => {
+                *current_grace = (*current_grace).min(now.since(*since) + grace);
                 false
             }
             Self::Killing { .. } => false,
@@ -68,7 +69,7 @@ impl Phase {
     /// Skips straight to SIGKILL because the lease expired too long ago. Returns whether the phase changed.
     pub(super) fn kill(&mut self, now: Now) -> bool {
         let cause = match self {
-            Self::Running => Cause::Deadline,
+            Self::Running => ExitCause::Deadline,
             Self::Interrupted { .. } | Self::Leftovers { .. } => self.cause(),
             Self::Killing { .. } => return false,
         };
@@ -83,22 +84,22 @@ impl Phase {
     }
 
     /// Whether a full process scan is needed, rather than only checking the main process and the time.
-    pub(super) fn needs_scan(&self, main: bool, now: Now) -> bool {
+    pub(super) fn needs_scan(&self, has_main: bool, now: Now) -> bool {
         match self {
-            Self::Running => !main,
-            Self::Interrupted { since, grace, .. } => !main || now.since(*since) >= *grace,
+            Self::Running => !has_main,
+            Self::Interrupted { since, grace, .. } => !has_main || now.since(*since) >= *grace,
             Self::Leftovers { .. } | Self::Killing { .. } => true,
         }
     }
 
     /// Moves to the next phase, if it is time.
-    pub(super) fn advance(&mut self, seen: ScanSummary, now: Now) -> Action {
-        if !seen.main && seen.all == 0 {
+    pub(super) fn advance(&mut self, scan: ScanSummary, now: Now) -> Action {
+        if !scan.has_main && scan.total_count == 0 {
             return Action::Finish;
         }
         match self {
-            Self::Running if !seen.main => {
-                *self = Self::Leftovers { cause: Cause::Itself, since: now, grace: LEFTOVER_GRACE };
+            Self::Running if !scan.has_main => {
+                *self = Self::Leftovers { cause: ExitCause::Natural, since: now, grace: LEFTOVER_GRACE };
                 Action::Terminate
             }
             Self::Interrupted { cause, since, grace } | Self::Leftovers { cause, since, grace }
@@ -107,9 +108,9 @@ impl Phase {
                 *self = Self::Killing { cause: cause.clone(), since: now };
                 Action::Kill
             }
-            Self::Interrupted { cause, since, grace } if !seen.main && seen.group == 0 => {
-                let left = grace.saturating_sub(now.since(*since)).min(LEFTOVER_GRACE);
-                *self = Self::Leftovers { cause: cause.clone(), since: now, grace: left };
+            Self::Interrupted { cause, since, grace } if !scan.has_main && scan.group_count == 0 => {
+                let remaining = grace.saturating_sub(now.since(*since)).min(LEFTOVER_GRACE);
+                *self = Self::Leftovers { cause: cause.clone(), since: now, grace: remaining };
                 Action::Terminate
             }
             Self::Running | Self::Interrupted { .. } | Self::Leftovers { .. } => Action::Wait,
@@ -118,7 +119,7 @@ impl Phase {
     }
 
     /// Returns the time until the next scan or decision, or `None` if only an event can change the phase.
-    pub(super) fn poll_timeout(&self, main: bool, now: Now) -> Option<(Duration, &'static str)> {
+    pub(super) fn poll_timeout(&self, has_main: bool, now: Now) -> Option<(Duration, &'static str)> {
         /// Interval of scans for remaining processes. A scan reads all of /proc: about a millisecond.
         const SCAN_INTERVAL: Duration = Duration::from_millis(50);
         /// The initial SIGKILL interval. The slow interval applies later, to processes that are stuck in the kernel or
@@ -127,8 +128,8 @@ impl Phase {
         const SLOW_KILL_INTERVAL: Duration = Duration::from_millis(250);
         match self {
             // Only happens if the scan after the main process exited failed.
-            Self::Running => (!main).then_some((KILL_INTERVAL, "main process exited")),
-            Self::Interrupted { since, grace, .. } if main => {
+            Self::Running => (!has_main).then_some((KILL_INTERVAL, "main process exited")),
+            Self::Interrupted { since, grace, .. } if has_main => {
                 Some((grace.saturating_sub(now.since(*since)), "grace period expired"))
             }
             Self::Interrupted { since, grace, .. } | Self::Leftovers { since, grace, .. } => {
@@ -145,9 +146,9 @@ impl Phase {
     }
 
     /// Returns why the run exited.
-    pub(super) fn cause(&self) -> Cause {
+    pub(super) fn cause(&self) -> ExitCause {
         match self {
-            Self::Running => Cause::Itself,
+            Self::Running => ExitCause::Natural,
             Self::Interrupted { cause, .. } | Self::Leftovers { cause, .. } | Self::Killing { cause, .. } => {
                 cause.clone()
             }
@@ -165,8 +166,8 @@ mod tests {
         Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) }
     }
 
-    fn seen(main: bool, group: usize, all: usize) -> ScanSummary {
-        ScanSummary { main, group, all }
+    fn seen(has_main: bool, group_count: usize, total_count: usize) -> ScanSummary {
+        ScanSummary { has_main, group_count, total_count }
     }
 
     #[test]
@@ -174,7 +175,7 @@ mod tests {
         let mut phase = Phase::Running;
         assert_eq!(phase.advance(seen(true, 1, 1), at(0)), Action::Wait);
         assert_eq!(phase.advance(seen(false, 0, 0), at(1)), Action::Finish);
-        assert_eq!(phase.cause(), Cause::Itself);
+        assert_eq!(phase.cause(), ExitCause::Natural);
     }
 
     #[test]
@@ -185,22 +186,22 @@ mod tests {
         assert_eq!(phase.advance(seen(false, 1, 1), at(500)), Action::Kill);
         assert_eq!(phase.advance(seen(false, 0, 1), at(505)), Action::Kill);
         assert_eq!(phase.advance(seen(false, 0, 0), at(510)), Action::Finish);
-        assert_eq!(phase.cause(), Cause::Itself);
+        assert_eq!(phase.cause(), ExitCause::Natural);
     }
 
     #[test]
     fn an_interrupted_run_has_its_whole_grace_and_then_no_more() {
         let mut phase = Phase::Running;
-        assert!(phase.stop(Cause::Deadline, GRACE, at(0)));
+        assert!(phase.stop(ExitCause::Deadline, GRACE, at(0)));
         assert_eq!(phase.advance(seen(true, 1, 1), at(9_999)), Action::Wait);
         assert_eq!(phase.advance(seen(true, 1, 1), at(10_000)), Action::Kill);
-        assert_eq!(phase.cause(), Cause::Deadline);
+        assert_eq!(phase.cause(), ExitCause::Deadline);
     }
 
     #[test]
     fn a_wrapper_that_dies_first_leaves_its_group_the_grace() {
         let mut phase = Phase::Running;
-        phase.stop(Cause::AgentGone, GRACE, at(0));
+        phase.stop(ExitCause::AgentGone, GRACE, at(0));
         assert_eq!(phase.advance(seen(false, 1, 2), at(100)), Action::Wait);
         assert_eq!(phase.advance(seen(false, 0, 1), at(200)), Action::Terminate, "the group is gone, a daemon is left");
         assert_eq!(phase.advance(seen(false, 0, 1), at(700)), Action::Kill);
@@ -209,18 +210,18 @@ mod tests {
     #[test]
     fn a_second_stop_sends_no_second_interrupt_and_can_only_shorten() {
         let mut phase = Phase::Running;
-        phase.stop(Cause::Deadline, GRACE, at(0));
-        assert!(!phase.stop(Cause::AgentGone, Duration::from_mins(1), at(1_000)));
+        phase.stop(ExitCause::Deadline, GRACE, at(0));
+        assert!(!phase.stop(ExitCause::AgentGone, Duration::from_mins(1), at(1_000)));
         assert_eq!(phase.advance(seen(true, 1, 1), at(10_000 - 1)), Action::Wait);
-        assert!(!phase.stop(Cause::Stop("now".into()), Duration::ZERO, at(2_000)));
+        assert!(!phase.stop(ExitCause::Stop("now".into()), Duration::ZERO, at(2_000)));
         assert_eq!(phase.advance(seen(true, 1, 1), at(2_000)), Action::Kill);
-        assert_eq!(phase.cause(), Cause::Deadline, "the first cause stays");
+        assert_eq!(phase.cause(), ExitCause::Deadline, "the first cause stays");
     }
 
     #[test]
     fn an_unkillable_process_is_retried_slowly_for_ever() {
         let mut phase = Phase::Running;
-        phase.stop(Cause::Deadline, Duration::ZERO, at(0));
+        phase.stop(ExitCause::Deadline, Duration::ZERO, at(0));
         assert_eq!(phase.advance(seen(true, 1, 1), at(0)), Action::Kill);
         assert!(phase.is_urgent(at(999)) && !phase.is_urgent(at(1_000)));
         assert_eq!(phase.advance(seen(true, 1, 1), at(1_000_000)), Action::Kill);
@@ -230,7 +231,7 @@ mod tests {
     #[test]
     fn suspension_counts_as_grace() {
         let mut phase = Phase::Running;
-        phase.stop(Cause::Deadline, GRACE, at(0));
+        phase.stop(ExitCause::Deadline, GRACE, at(0));
         let resumed = Now { boot: Duration::from_hours(1), ..at(1) };
         assert_eq!(phase.advance(seen(true, 1, 1), resumed), Action::Kill);
     }

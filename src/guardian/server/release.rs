@@ -12,7 +12,7 @@ use quorate_cluster::Now;
 use crate::message::{Datagram, Expiry, OnDeath, OnSuccess};
 
 /// Send times, relative to the first. With 10% packet loss, a message still arrives in 999 of 1000 cases.
-const REPEATS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60)];
+const SEND_OFFSETS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60)];
 
 /// The messages that the guardian sends to the other agents when its agent is dead.
 #[derive(Debug, Default)]
@@ -38,20 +38,20 @@ impl DeathNotifications {
     }
 
     /// Records that a run exited with status 0 and has no processes left.
-    pub(super) fn record_success(&mut self, run: [u8; 16], ends: Expiry) {
+    pub(super) fn record_success(&mut self, run: [u8; 16], expiry: Expiry) {
         if self.on_success.iter().any(|it| it.run == run) {
-            self.succeeded.insert(run, (ends, None));
+            self.succeeded.insert(run, (expiry, None));
         }
     }
 
     /// Reports the successes that the agent can no longer store. Returns the time until the next send.
-    pub(super) fn send_successes(&mut self, agent_ends: bool, now: Now) -> Option<Duration> {
+    pub(super) fn send_successes(&mut self, is_agent_exiting: bool, now: Now) -> Option<Duration> {
         let next = self.on_success.iter().filter_map(|OnSuccess { run, datagrams, .. }| {
-            let (ends, sending) = self.succeeded.get_mut(run)?;
-            if !agent_ends && !ends.remaining(now).is_zero() {
-                return Some(ends.remaining(now));
+            let (expiry, schedule) = self.succeeded.get_mut(run)?;
+            if !is_agent_exiting && !expiry.remaining(now).is_zero() {
+                return Some(expiry.remaining(now));
             }
-            sending.get_or_insert_with(|| ResendSchedule::begin(now)).advance(self.prepared.from, datagrams, now)
+            schedule.get_or_insert_with(|| ResendSchedule::begin(now)).advance(self.prepared.from, datagrams, now)
         });
         next.min()
     }
@@ -75,14 +75,14 @@ impl DeathNotifications {
     /// Notifies the other agents not to wait for the lease, while runs are still stopping. Returns the time until the
     /// next resend.
     pub(super) fn send_lease_ended(&mut self, now: Now) -> Option<Duration> {
-        let sending = self.lease_ended.get_or_insert_with(|| ResendSchedule::begin(now));
-        sending.advance(self.prepared.from, &self.prepared.lease_ended, now)
+        let schedule = self.lease_ended.get_or_insert_with(|| ResendSchedule::begin(now));
+        schedule.advance(self.prepared.from, &self.prepared.lease_ended, now)
     }
 
     /// Notifies the other agents that all runs have exited. Returns the time until the next resend.
     pub(super) fn send_release(&mut self, now: Now) -> Option<Duration> {
-        let sending = self.release.get_or_insert_with(|| ResendSchedule::begin(now));
-        sending.advance(self.prepared.from, &self.prepared.release, now)
+        let schedule = self.release.get_or_insert_with(|| ResendSchedule::begin(now));
+        schedule.advance(self.prepared.from, &self.prepared.release, now)
     }
 }
 
@@ -101,11 +101,11 @@ impl ResendSchedule {
     /// Sends the datagrams if they are due. Returns the time until the next resend, or `None` after the last.
     fn advance(&mut self, from: Option<IpAddr>, datagrams: &[Datagram], now: Now) -> Option<Duration> {
         let elapsed = now.since(self.since);
-        while REPEATS.get(self.sent).is_some_and(|due| *due <= elapsed) {
+        while SEND_OFFSETS.get(self.sent).is_some_and(|due| *due <= elapsed) {
             self.sent += 1;
             send(from, datagrams);
         }
-        REPEATS.get(self.sent).map(|due| due.saturating_sub(elapsed))
+        SEND_OFFSETS.get(self.sent).map(|due| due.saturating_sub(elapsed))
     }
 }
 
@@ -119,9 +119,9 @@ fn send(from: Option<IpAddr>, datagrams: &[Datagram]) {
 }
 
 fn socket(from: Option<IpAddr>, to: SocketAddr) -> Option<UdpSocket> {
-    let any = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let given = from.filter(|from| from.is_ipv4() == to.is_ipv4());
-    let socket = given.into_iter().chain([any]).find_map(|ip| UdpSocket::bind((ip, 0)).ok())?;
+    let unspecified = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let source_ip = from.filter(|from| from.is_ipv4() == to.is_ipv4());
+    let socket = source_ip.into_iter().chain([unspecified]).find_map(|ip| UdpSocket::bind((ip, 0)).ok())?;
     socket.set_nonblocking(true).ok()?;
     Some(socket)
 }
@@ -147,8 +147,8 @@ mod tests {
             event_sender.record_success([run; 16], Expiry { boot: at(ms).boot, mono: at(ms).mono });
         }
         event_sender.prepare_successes([2, 3, 4].map(of).to_vec());
-        let mut told = |agent_ends, ms| {
-            event_sender.send_successes(agent_ends, at(ms));
+        let mut told = |is_agent_exiting, ms| {
+            event_sender.send_successes(is_agent_exiting, at(ms));
             let mut bytes = [0];
             std::iter::from_fn(|| peer.recv(&mut bytes).ok().map(|_| bytes[0])).collect::<Vec<_>>()
         };
@@ -164,12 +164,12 @@ mod tests {
         let what = [Datagram { to, bytes: b"sealed".to_vec() }];
         let at = |ms| Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) };
         let received = || std::iter::from_fn(|| peer.recv_from(&mut [0; 16]).ok()).count();
-        let mut sending = ResendSchedule::begin(at(100));
-        assert_eq!(sending.advance(None, &what, at(100)), Some(Duration::from_millis(20)));
+        let mut schedule = ResendSchedule::begin(at(100));
+        assert_eq!(schedule.advance(None, &what, at(100)), Some(Duration::from_millis(20)));
         assert_eq!(received(), 1);
-        assert_eq!(sending.advance(None, &what, at(119)), Some(Duration::from_millis(1)));
+        assert_eq!(schedule.advance(None, &what, at(119)), Some(Duration::from_millis(1)));
         assert_eq!(received(), 0);
-        assert_eq!(sending.advance(None, &what, at(170)), None);
+        assert_eq!(schedule.advance(None, &what, at(170)), None);
         assert_eq!(received(), 2);
     }
 }

@@ -17,7 +17,7 @@ use super::phase::{Phase, ScanSummary};
 use super::startup::Startup;
 use crate::cgroup::Cgroup;
 use crate::limits::LimitCgroups;
-use crate::message::{Cause, EncodedSpawn, Exit, Expiry, Stream};
+use crate::message::{EncodedSpawn, Exit, ExitCause, Expiry, Stream};
 use crate::signals;
 use crate::tree::{self, Proc};
 
@@ -30,7 +30,7 @@ pub(super) struct Run {
     pub(super) exit: Option<Exit>,
     pub(super) phase: Phase,
     pub(super) epoch: Epoch,
-    pub(super) ends: Expiry,
+    pub(super) expiry: Expiry,
     pub(super) cgroups: RunCgroups,
     /// Tracks whether the program has started.
     pub(super) startup: Startup,
@@ -39,7 +39,7 @@ pub(super) struct Run {
     /// Whether a second SIGINT is still to follow the first.
     second_interrupt: bool,
     streams: Streams,
-    swept: BTreeSet<(i32, u64)>,
+    terminated: BTreeSet<(i32, u64)>,
 }
 
 /// The cgroups of a run.
@@ -61,15 +61,15 @@ struct Streams {
 
 /// An exited run whose output or result the agent has not fully read yet.
 #[derive(Debug)]
-pub(super) struct Finished {
+pub(super) struct FinishedRun {
     pub(super) outputs: Vec<Output>,
     pub(super) exit: Exit,
-    pub(super) by: Cause,
-    pub(super) swept: u32,
+    pub(super) cause: ExitCause,
+    pub(super) terminated_count: u32,
     /// Whether the kernel killed a process because the run exceeded its memory limit.
     pub(super) out_of_memory: bool,
     /// When the guardian found that no process was left.
-    pub(super) at: Expiry,
+    pub(super) exited_at: Expiry,
 }
 
 impl Run {
@@ -79,10 +79,10 @@ impl Run {
         child: &mut Child,
         startup: Startup,
         cgroup: Option<Cgroup>,
-        bounded: Option<LimitCgroups>,
+        limits: Option<LimitCgroups>,
     ) -> io::Result<(Self, Proc)> {
         let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
-        let main = tree::proc(pid).ok_or_else(|| io::Error::other("cannot read /proc"))?;
+        let main = tree::read_process(pid).ok_or_else(|| io::Error::other("cannot read /proc"))?;
         let missing = || io::Error::other("the process is missing a standard stream");
         let stdout = child.stdout.take().ok_or_else(missing)?;
         let stderr = child.stderr.take().ok_or_else(missing)?;
@@ -93,8 +93,8 @@ impl Run {
             exit: None,
             phase: Phase::Running,
             epoch: request.epoch,
-            ends: request.ends,
-            cgroups: RunCgroups { tracking: cgroup, limits: bounded },
+            expiry: request.expiry,
+            cgroups: RunCgroups { tracking: cgroup, limits },
             startup,
             grace: request.grace,
             has_successor: request.has_successor,
@@ -102,11 +102,11 @@ impl Run {
             streams: Streams {
                 stdin: Some((stdin, request.stdin, 0)),
                 outputs: vec![
-                    Output::new(Stream::Stdout, stdout.into(), request.keep)?.lossless(request.lossless),
-                    Output::new(Stream::Stderr, stderr.into(), request.keep)?,
+                    Output::new(Stream::Stdout, stdout.into(), request.output_buffer_size)?.lossless(request.lossless),
+                    Output::new(Stream::Stderr, stderr.into(), request.output_buffer_size)?,
                 ],
             },
-            swept: BTreeSet::new(),
+            terminated: BTreeSet::new(),
         };
         Ok((run, main))
     }
@@ -117,15 +117,15 @@ impl Run {
     }
 
     /// Extends the run under `epoch` until `expiry`. Ignores older epochs.
-    pub(super) fn extend_delegated(&mut self, epoch: Epoch, ends: Expiry) {
+    pub(super) fn extend_delegated(&mut self, epoch: Epoch, expiry: Expiry) {
         if epoch >= self.epoch {
-            self.ends = if epoch == self.epoch { self.ends.max(ends) } else { ends };
+            self.expiry = if epoch == self.epoch { self.expiry.max(expiry) } else { expiry };
             self.epoch = epoch;
         }
     }
 
     /// Starts stopping the run. The first call sends SIGINT to its process group.
-    pub(super) fn stop(&mut self, cause: Cause, grace: Option<Duration>, now: Now) {
+    pub(super) fn stop(&mut self, cause: ExitCause, grace: Option<Duration>, now: Now) {
         self.kill_if_overdue(now);
         let grace = grace.unwrap_or(self.grace).min(self.grace_left(now).unwrap_or(Duration::MAX));
         if self.phase.stop(cause, grace, now) && self.has_main() {
@@ -138,7 +138,7 @@ impl Run {
     /// Returns the remaining grace period as the next leader measures it, or `None` if no other agent can take over or
     /// the lease has not expired.
     fn grace_left(&self, now: Now) -> Option<Duration> {
-        self.ends.overdue(now).filter(|_| self.has_successor).map(|overdue| self.grace.saturating_sub(overdue))
+        self.expiry.overdue(now).filter(|_| self.has_successor).map(|overdue| self.grace.saturating_sub(overdue))
     }
 
     /// Kills a run whose grace period has expired, for example while the machine was paused. No SIGINT is sent, because
@@ -164,15 +164,15 @@ impl Run {
 
     /// Counts the run's live processes for the shutdown state machine.
     pub(super) fn summarize_scan(&self, members: &[Proc]) -> ScanSummary {
-        let group = members.iter().filter(|process| process.group == self.pid).count();
-        ScanSummary { main: self.has_main(), group, all: members.len() }
+        let group_count = members.iter().filter(|process| process.group == self.pid).count();
+        ScanSummary { has_main: self.has_main(), group_count, total_count: members.len() }
     }
 
     /// Sends `signal` to the run's remaining processes, which are listed in `members`.
     pub(super) fn signal_all(&mut self, members: &[Proc], signal: Signal) {
         let main = self.has_main().then_some(self.pid);
         let leftovers = members.iter().filter(|process| Some(process.pid) != main);
-        self.swept.extend(leftovers.map(|process| (process.pid, process.start)));
+        self.terminated.extend(leftovers.map(|process| (process.pid, process.start_time)));
         if signal == Signal::KILL {
             if let Some(cgroup) = &self.cgroups.tracking {
                 cgroup.kill();
@@ -193,7 +193,7 @@ impl Run {
     pub(super) fn pump(&mut self) {
         self.streams.outputs.iter_mut().for_each(Output::fill);
         // Output is read first, so a program that has printed anything is also seen as started.
-        self.startup.fill();
+        self.startup.read_available();
         self.streams.write_stdin();
     }
 
@@ -218,19 +218,19 @@ impl Run {
     }
 
     /// Removes the run's cgroups and returns its result. Call this once no processes remain.
-    pub(super) fn finish(mut self, now: Now) -> Finished {
+    pub(super) fn finish(mut self, now: Now) -> FinishedRun {
         self.streams.outputs.iter_mut().for_each(Output::finish);
         // This must be read before the cgroup is removed.
         let out_of_memory = self.cgroups.limits.as_ref().is_some_and(LimitCgroups::ran_out_of_memory);
         self.cgroups.remove();
-        Finished {
+        FinishedRun {
             out_of_memory,
-            at: Expiry { boot: now.boot, mono: now.mono },
+            exited_at: Expiry { boot: now.boot, mono: now.mono },
             outputs: self.streams.outputs,
             // A run only finishes after its main process was reaped.
             exit: self.exit.unwrap_or(Exit::Signal(0)),
-            by: self.phase.cause(),
-            swept: u32::try_from(self.swept.len()).unwrap_or(u32::MAX),
+            cause: self.phase.cause(),
+            terminated_count: u32::try_from(self.terminated.len()).unwrap_or(u32::MAX),
         }
     }
 }
@@ -249,13 +249,13 @@ impl RunCgroups {
 impl Streams {
     /// Writes as much input as the pipe accepts, and closes the pipe after the last byte.
     fn write_stdin(&mut self) {
-        while let Some((pipe, bytes, done)) = &mut self.stdin {
-            if *done >= bytes.len() {
+        while let Some((pipe, bytes, offset)) = &mut self.stdin {
+            if *offset >= bytes.len() {
                 self.stdin = None;
                 break;
             }
-            match write(&*pipe, &bytes[*done..]) {
-                Ok(count) => *done += count,
+            match write(&*pipe, &bytes[*offset..]) {
+                Ok(count) => *offset += count,
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
                 // The program has closed its input, which is allowed.

@@ -16,40 +16,40 @@ const ERROR_TEXT_MAX: usize = 16 * 1024;
 #[derive(Debug)]
 pub(super) struct Startup {
     /// The error pipe, which closes when the program starts or the launcher exits.
-    report: Option<OwnedFd>,
+    error_pipe: Option<OwnedFd>,
     /// The error message, if the start failed.
-    why: Vec<u8>,
+    error_text: Vec<u8>,
     is_reported: bool,
 }
 
 /// Spawns the launcher for a run. The launcher starts immediately, but the program may start later or never.
 pub(super) fn start(request: &EncodedSpawn, cgroups: &[PathBuf]) -> io::Result<(Child, Startup)> {
-    let (report, writer) = io::pipe()?;
-    ioctl_fionbio(&report, true)?;
+    let (error_pipe, writer) = io::pipe()?;
+    ioctl_fionbio(&error_pipe, true)?;
     // The process has only one thread, so nothing else starts while the descriptor can be inherited.
     fcntl_setfd(&writer, FdFlags::empty())?;
     let mut command = request.command(cgroups, writer.as_raw_fd());
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    Ok((child, Startup { report: Some(report.into()), why: Vec::new(), is_reported: false }))
+    Ok((child, Startup { error_pipe: Some(error_pipe.into()), error_text: Vec::new(), is_reported: false }))
 }
 
 impl Startup {
     /// The descriptor to poll, until the result is known.
     pub(super) fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.report.as_ref().map(AsFd::as_fd)
+        self.error_pipe.as_ref().map(AsFd::as_fd)
     }
 
     /// Reads the available bytes.
-    pub(super) fn fill(&mut self) {
+    pub(super) fn read_available(&mut self) {
         let mut buffer = [0; 1024];
-        while let Some(report) = &self.report {
-            match read(report, &mut buffer) {
-                Ok(count) if count > 0 && self.why.len() < ERROR_TEXT_MAX => {
-                    self.why.extend_from_slice(&buffer[..count]);
+        while let Some(error_pipe) = &self.error_pipe {
+            match read(error_pipe, &mut buffer) {
+                Ok(count) if count > 0 && self.error_text.len() < ERROR_TEXT_MAX => {
+                    self.error_text.extend_from_slice(&buffer[..count]);
                 }
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
-                Ok(_) | Err(_) => self.report = None,
+                Ok(_) | Err(_) => self.error_pipe = None,
             }
         }
     }
@@ -57,12 +57,12 @@ impl Startup {
     /// Returns `true` once, after the program has started. A launcher that was killed before the program started is
     /// also treated as started.
     pub(super) fn take_started(&mut self) -> bool {
-        let has_begun = self.report.is_none() && self.why.is_empty();
-        has_begun && !std::mem::replace(&mut self.is_reported, true)
+        let has_started = self.error_pipe.is_none() && self.error_text.is_empty();
+        has_started && !std::mem::replace(&mut self.is_reported, true)
     }
 
     /// The reason if the program could not start.
     pub(super) fn failure(&self) -> Option<String> {
-        (!self.why.is_empty()).then(|| String::from_utf8_lossy(&self.why).into_owned())
+        (!self.error_text.is_empty()).then(|| String::from_utf8_lossy(&self.error_text).into_owned())
     }
 }

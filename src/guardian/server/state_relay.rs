@@ -17,7 +17,7 @@ const SUBCOMMAND: &str = "state-relay";
 /// The relay's settings and, once started, its process.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
-    prepared: Option<StateRelay>,
+    settings: Option<StateRelay>,
     /// Prevents another start until the next [`Self::stop`].
     is_started: bool,
     /// The relay process. Dropping this closes its standard input, which makes it exit.
@@ -28,7 +28,7 @@ impl Relay {
     /// Replaces the relay settings. Stops a running relay, which would not know about the agent's next run.
     pub(super) fn prepare(&mut self, relay: StateRelay) {
         self.stop();
-        self.prepared = Some(relay);
+        self.settings = Some(relay);
     }
 
     /// Stops the relay if it is running.
@@ -38,7 +38,7 @@ impl Relay {
 
     /// Starts the relay unless it was already started. `socket` is the agent's listening socket for runs.
     pub(super) fn start(&mut self, socket: Option<&OwnedFd>) {
-        let Some(relay) = self.prepared.as_ref().filter(|_| !self.is_started) else { return };
+        let Some(relay) = self.settings.as_ref().filter(|_| !self.is_started) else { return };
         self.is_started = true;
         match start(relay, socket) {
             Ok(process) => self.process = Some(process),

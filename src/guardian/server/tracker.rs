@@ -33,19 +33,19 @@ impl Tracker {
     }
 
     /// Finds each run's live processes. The `relay` process belongs to no run.
-    pub(super) fn scan(&mut self, runs: &BTreeMap<RunKey, Run>, relay: Option<i32>) -> io::Result<Members> {
-        let mut table = tree::table()?;
-        if let Some(pid) = relay {
+    pub(super) fn scan(&mut self, runs: &BTreeMap<RunKey, Run>, relay_pid: Option<i32>) -> io::Result<Members> {
+        let mut table = tree::read_table()?;
+        if let Some(pid) = relay_pid {
             table.remove(&pid);
         }
-        let mut claimed = BTreeMap::new();
+        let mut cgroup_owners = BTreeMap::new();
         for (key, run) in runs {
-            if let Some(cgroup) = run.cgroups.tracking.as_ref().filter(|cgroup| !cgroup.holds_guardian()) {
-                claimed.extend(cgroup.pids().into_iter().map(|pid| (pid, key.clone())));
+            if let Some(cgroup) = run.cgroups.tracking.as_ref().filter(|cgroup| !cgroup.contains_guardian()) {
+                cgroup_owners.extend(cgroup.pids().into_iter().map(|pid| (pid, key.clone())));
             }
         }
         self.last_scan = clock::now();
         let identify = |pid| tree::run_id(pid).and_then(|id| runs.keys().find(|key| key.id() == id).cloned());
-        Ok(self.tree.observe(&table, &claimed, identify))
+        Ok(self.tree.observe(&table, &cgroup_owners, identify))
     }
 }

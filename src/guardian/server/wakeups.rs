@@ -14,42 +14,42 @@ use signal_hook::consts::SIGCHLD;
 #[derive(Debug)]
 pub(super) struct Wakeups {
     timer: OwnedFd,
-    child_ended: UnixStream,
+    child_exits: UnixStream,
 }
 
 impl Wakeups {
     pub(super) fn new() -> io::Result<Self> {
-        let (child_ended, writer) = UnixStream::pair()?;
+        let (child_exits, writer) = UnixStream::pair()?;
         signal_hook::low_level::pipe::register(SIGCHLD, writer)?;
-        child_ended.set_nonblocking(true)?;
+        child_exits.set_nonblocking(true)?;
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         ioctl_fionbio(&timer, true)?;
-        Ok(Self { timer, child_ended })
+        Ok(Self { timer, child_exits })
     }
 
     /// Sets the timer, replacing any previous timeout.
-    pub(super) fn set(&self, after: Duration) -> io::Result<()> {
+    pub(super) fn set_timer(&self, timeout: Duration) -> io::Result<()> {
         // Zero would disarm the timer.
-        let after = after.max(Duration::from_nanos(1));
+        let timeout = timeout.max(Duration::from_nanos(1));
         let value = Timespec {
-            tv_sec: i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
-            tv_nsec: after.subsec_nanos().into(),
+            tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: timeout.subsec_nanos().into(),
         };
-        let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
+        let one_shot = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
+        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &one_shot)?;
         Ok(())
     }
 
     /// Returns the descriptors to poll for reading.
     pub(super) fn fds(&self) -> [BorrowedFd<'_>; 2] {
-        [self.timer.as_fd(), self.child_ended.as_fd()]
+        [self.timer.as_fd(), self.child_exits.as_fd()]
     }
 
     /// Drains the descriptors so that only new events wake the guardian.
     pub(super) fn clear(&self) {
         for fd in self.fds() {
-            let mut drain = [0; 64];
-            while read(fd, &mut drain).is_ok_and(|count| count > 0) {}
+            let mut buffer = [0; 64];
+            while read(fd, &mut buffer).is_ok_and(|count| count > 0) {}
         }
     }
 }

@@ -21,14 +21,14 @@ const SLOTS_PER_UNKNOWN: usize = 16;
 const UNKNOWN_SLOTS: usize = 64;
 /// Maximum connections per second from an unknown address, and the maximum number of tracked addresses.
 const UNKNOWN_RATE: u32 = 32;
-const COUNTED_MAX: usize = 4_096;
-const SECOND: Duration = Duration::from_secs(1);
+const TRACKED_ADDRESSES_MAX: usize = 4_096;
+const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Tracks unauthenticated connections.
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
-    waiting: BTreeMap<u64, WaitingConnection>,
-    next: u64,
+    connections: BTreeMap<u64, WaitingConnection>,
+    next_ticket: u64,
     /// For each address: the start of the current second, and the number of connections since.
     rate_windows: BTreeMap<IpAddr, (Duration, u32)>,
 }
@@ -43,10 +43,10 @@ struct WaitingConnection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission {
     /// Close the new connection. The reason is a metric label.
-    Refused(&'static str),
+    Rejected(&'static str),
     /// The new connection may authenticate.
     Admitted {
-        /// The argument for [`Admissions::leave`].
+        /// The argument for [`Admissions::release`].
         ticket: u64,
         /// Close this older connection to make room.
         evicted: Option<u64>,
@@ -59,12 +59,13 @@ impl Admissions {
         let addr = if is_known { addr } else { network(addr) };
         let per_address = if is_known { SLOTS_PER_KNOWN } else { SLOTS_PER_UNKNOWN };
         if !is_known && !self.check_rate(addr, now) {
-            return Admission::Refused("rate");
+            return Admission::Rejected("rate");
         }
         // Ticket numbers increase, so the first ticket belongs to the oldest connection.
-        let oldest_if_full = |fits: &dyn Fn(&WaitingConnection) -> bool, capacity: usize| {
-            let fit = || self.waiting.iter().filter(|(_, connection)| fits(connection)).map(|(ticket, _)| *ticket);
-            if fit().count() >= capacity { fit().next() } else { None }
+        let oldest_if_full = |predicate: &dyn Fn(&WaitingConnection) -> bool, capacity: usize| {
+            let matching_tickets =
+                || self.connections.iter().filter(|(_, connection)| predicate(connection)).map(|(ticket, _)| *ticket);
+            if matching_tickets().count() >= capacity { matching_tickets().next() } else { None }
         };
         let same_address =
             oldest_if_full(&|connection| connection.addr == addr && connection.is_known == is_known, per_address);
@@ -73,31 +74,31 @@ impl Admissions {
             same_address => same_address,
         };
         if let Some(evicted) = evicted {
-            self.waiting.remove(&evicted);
+            self.connections.remove(&evicted);
         }
-        let ticket = self.next;
-        self.next += 1;
-        self.waiting.insert(ticket, WaitingConnection { addr, is_known });
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+        self.connections.insert(ticket, WaitingConnection { addr, is_known });
         Admission::Admitted { ticket, evicted }
     }
 
     /// Frees the slot of a connection that authenticated or closed.
-    pub(super) fn leave(&mut self, ticket: u64) {
-        self.waiting.remove(&ticket);
+    pub(super) fn release(&mut self, ticket: u64) {
+        self.connections.remove(&ticket);
     }
 
     /// Counts a connection from an address. Returns false if there are too many connections or too many addresses.
     fn check_rate(&mut self, addr: IpAddr, now: Duration) -> bool {
-        let is_over = |since: Duration| now.saturating_sub(since) >= SECOND;
-        if self.rate_windows.len() >= COUNTED_MAX && !self.rate_windows.contains_key(&addr) {
-            self.rate_windows.retain(|_, (since, _)| !is_over(*since));
-            if self.rate_windows.len() >= COUNTED_MAX {
+        let is_expired = |window_start: Duration| now.saturating_sub(window_start) >= RATE_WINDOW;
+        if self.rate_windows.len() >= TRACKED_ADDRESSES_MAX && !self.rate_windows.contains_key(&addr) {
+            self.rate_windows.retain(|_, (window_start, _)| !is_expired(*window_start));
+            if self.rate_windows.len() >= TRACKED_ADDRESSES_MAX {
                 return false;
             }
         }
-        let (since, count) = self.rate_windows.entry(addr).or_insert((now, 0));
-        if is_over(*since) {
-            (*since, *count) = (now, 0);
+        let (window_start, count) = self.rate_windows.entry(addr).or_insert((now, 0));
+        if is_expired(*window_start) {
+            (*window_start, *count) = (now, 0);
         }
         *count += 1;
         *count <= UNKNOWN_RATE
@@ -118,7 +119,7 @@ mod tests {
     fn admit(admissions: &mut Admissions, addr: IpAddr, is_known: bool) -> (Option<u64>, Option<u64>) {
         match admissions.admit(addr, is_known, NOW) {
             Admission::Admitted { ticket, evicted } => (Some(ticket), evicted),
-            Admission::Refused(_) => (None, None),
+            Admission::Rejected(_) => (None, None),
         }
     }
 
@@ -128,7 +129,7 @@ mod tests {
         for n in 0..10_000 {
             let _ = admissions.admit(unknown_address(n), false, NOW);
         }
-        assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
+        assert_eq!(admissions.connections.len(), UNKNOWN_SLOTS);
         let member: IpAddr = [10, 0, 0, 1].into();
         let mut tickets = Vec::new();
         for _ in 0..SLOTS_PER_KNOWN {
@@ -157,7 +158,7 @@ mod tests {
             "another client at this address has a chance"
         );
         assert_eq!(admit(&mut admissions, unknown_address(2), false).1, None);
-        admissions.leave(tickets[3]);
+        admissions.release(tickets[3]);
         assert_eq!(admit(&mut admissions, unknown_address(1), false).1, None);
     }
 
@@ -169,7 +170,7 @@ mod tests {
         }
         assert_eq!(admit(&mut admissions, unknown_address(7_000), false).1, Some(0));
         assert_eq!(admit(&mut admissions, unknown_address(7_001), false).1, Some(1));
-        assert_eq!(admissions.waiting.len(), UNKNOWN_SLOTS);
+        assert_eq!(admissions.connections.len(), UNKNOWN_SLOTS);
     }
 
     #[test]
@@ -178,11 +179,11 @@ mod tests {
         let mut attempts = |now| {
             let all = (0..100).filter(|_| match admissions.admit(unknown_address(1), false, now) {
                 Admission::Admitted { ticket, .. } => {
-                    admissions.leave(ticket);
+                    admissions.release(ticket);
                     true
                 }
-                Admission::Refused(why) => {
-                    assert_eq!(why, "rate");
+                Admission::Rejected(reason) => {
+                    assert_eq!(reason, "rate");
                     false
                 }
             });
@@ -190,6 +191,6 @@ mod tests {
         };
         assert_eq!(attempts(NOW), 32);
         assert_eq!(attempts(NOW + Duration::from_millis(900)), 0);
-        assert_eq!(attempts(NOW + SECOND), 32);
+        assert_eq!(attempts(NOW + RATE_WINDOW), 32);
     }
 }

@@ -10,7 +10,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::frames::{AnonymousRequest, Frame, next, write};
+use super::frames::{AnonymousRequest, Frame, next_frame, write_frame};
 use super::inbound::perform_handshake;
 use super::{CONNECT_TIMEOUT, Control};
 use crate::api_request::{ApiRequest, ApiResponse};
@@ -18,54 +18,63 @@ use crate::api_request::{ApiRequest, ApiResponse};
 /// The connection details that a non-agent process needs, including the gossip encryption keys.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Contact {
-    cluster: String,
+pub struct ConnectionInfo {
+    cluster_name: String,
     /// Empty if encryption is disabled.
     keys: Vec<[u8; 32]>,
     /// The gossip address of the agent that created this contact.
     pub agent_addr: SocketAddr,
 }
 
-impl std::fmt::Debug for Contact {
+impl std::fmt::Debug for ConnectionInfo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Contact({}, {})", self.cluster, self.agent_addr)
+        write!(f, "Contact({}, {})", self.cluster_name, self.agent_addr)
     }
 }
 
 impl Control {
     /// Returns the details that another process needs to send requests to this cluster's agents.
-    pub fn contact(&self) -> Contact {
+    pub fn connection_info(&self) -> ConnectionInfo {
         let ring = self.shared.keys.ring();
         let keys = ring.iter().flat_map(Ring::keys).map(|key| *key.bytes()).collect();
-        Contact { cluster: self.shared.name.clone(), keys, agent_addr: *self.shared.advertise_addr.borrow() }
+        ConnectionInfo {
+            cluster_name: self.shared.cluster_name.clone(),
+            keys,
+            agent_addr: *self.shared.advertise_addr.borrow(),
+        }
     }
 }
 
-impl Contact {
+impl ConnectionInfo {
     /// Sends a request to the agent at this gossip address, and waits up to `limit` for the response.
-    pub async fn request(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> std::io::Result<ApiResponse> {
+    pub async fn request(
+        &self,
+        to: SocketAddr,
+        request: ApiRequest,
+        response_timeout: Duration,
+    ) -> std::io::Result<ApiResponse> {
         let keys: Vec<Option<Key>> = match self.keys.as_slice() {
             [] => vec![None],
             keys => keys.iter().map(|key| Key::from_bytes(key)).collect(),
         };
-        let mut refused = std::io::ErrorKind::NotFound.into();
+        let mut last_error = std::io::ErrorKind::NotFound.into();
         for key in keys {
             let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
-            let handshake = Handshake::initiator(&self.cluster, key.as_ref()).map_err(std::io::Error::other)?;
+            let handshake = Handshake::initiator(&self.cluster_name, key.as_ref()).map_err(std::io::Error::other)?;
             // An agent that does not have this key closes the connection.
             let mut channel = match timeout(CONNECT_TIMEOUT, perform_handshake(&mut stream, handshake)).await? {
                 Ok((channel, _)) => channel,
                 Err(error) => {
-                    refused = error;
+                    last_error = error;
                     continue;
                 }
             };
-            let answer = async {
-                write(&mut stream, &mut channel, &Frame::Hello(self.agent_addr)).await?;
-                write(&mut stream, &mut channel, &Frame::Request(1, AnonymousRequest::new(request))).await?;
+            let exchange = async {
+                write_frame(&mut stream, &mut channel, &Frame::Hello(self.agent_addr)).await?;
+                write_frame(&mut stream, &mut channel, &Frame::Request(1, AnonymousRequest::new(request))).await?;
                 let mut buffer = vec![0; 16 * 1024];
                 loop {
-                    if let Some(Frame::Answer(_, response)) = next(&mut channel)? {
+                    if let Some(Frame::Response(_, response)) = next_frame(&mut channel)? {
                         return Ok(response);
                     }
                     let size = stream.read(&mut buffer).await?;
@@ -75,8 +84,8 @@ impl Contact {
                     channel.feed(&buffer[..size]);
                 }
             };
-            return timeout(limit, answer).await?;
+            return timeout(response_timeout, exchange).await?;
         }
-        Err(refused)
+        Err(last_error)
     }
 }

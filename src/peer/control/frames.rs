@@ -26,15 +26,15 @@ pub(super) enum Frame {
     /// control.
     Request(u64, AnonymousRequest),
     /// The response to a request.
-    Answer(u64, ApiResponse),
+    Response(u64, ApiResponse),
     /// Requests that the leader remove a permanently departing member from the voters.
-    Remove(MemberId),
+    RemoveVoter(MemberId),
     /// Requests a blob by hash and length. This is the first and only request on its connection.
     Fetch(BlobHash, u32),
-    /// The next bytes of a blob, at most [`super::contents::CHUNK`].
+    /// The next bytes of a blob, at most [`super::contents::CHUNK_SIZE`].
     Chunk(Vec<u8>),
     /// The sender does not have the requested blob.
-    Gone,
+    BlobNotFound,
     /// A forwarded request with its caller. Sent only to agents that support this frame: see [`CALLERS_PATH`].
     Forward(u64, ApiRequest),
     /// The caller is no longer waiting for the response to this request. Requires cluster version 8.
@@ -70,14 +70,14 @@ impl AnonymousRequest {
 }
 
 /// Encrypts a frame and sends it.
-pub(super) async fn write(stream: &mut TcpStream, channel: &mut Channel, frame: &Frame) -> std::io::Result<()> {
+pub(super) async fn write_frame(stream: &mut TcpStream, channel: &mut Channel, frame: &Frame) -> std::io::Result<()> {
     let bytes = codec::encode(frame).map_err(std::io::Error::other)?;
     let encrypted = channel.seal_frame(&bytes).map_err(std::io::Error::other)?;
     timeout(IDLE_TIMEOUT, stream.write_all(&encrypted)).await?
 }
 
 /// Returns the next received frame, or `None` if it is still incomplete.
-pub(super) fn next(channel: &mut Channel) -> std::io::Result<Option<Frame>> {
+pub(super) fn next_frame(channel: &mut Channel) -> std::io::Result<Option<Frame>> {
     match channel.next_frame().map_err(std::io::Error::other)? {
         Some(bytes) => codec::decode_frame(&bytes).map(Some).map_err(std::io::Error::other),
         None => Ok(None),

@@ -20,13 +20,13 @@ use super::admission::{Admission, Admissions};
 use super::{CONNECT_TIMEOUT, Control, Frame, Shared};
 
 /// Maximum size of the first frame of a connection, which is a hello or a blob request.
-const FIRST_MAX: usize = 256;
+const FIRST_FRAME_MAX: usize = 256;
 
 /// Unauthenticated connections and their cancellation tokens.
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
-    gate: Admissions,
-    waiting: BTreeMap<u64, CancellationToken>,
+    admissions: Admissions,
+    eviction_tokens: BTreeMap<u64, CancellationToken>,
 }
 
 /// The slot of an unauthenticated connection, freed on drop.
@@ -40,8 +40,8 @@ pub(super) struct InboundSlot {
 impl Drop for InboundSlot {
     fn drop(&mut self) {
         let mut inbound = lock(&self.shared.inbound.unauthenticated);
-        inbound.gate.leave(self.ticket);
-        inbound.waiting.remove(&self.ticket);
+        inbound.admissions.release(self.ticket);
+        inbound.eviction_tokens.remove(&self.ticket);
     }
 }
 
@@ -75,18 +75,18 @@ impl Control {
         let addr = peer.ip().to_canonical();
         let is_known = self.shared.inbound.member_ips.borrow().contains(&addr);
         let mut inbound = lock(&self.shared.inbound.unauthenticated);
-        match inbound.gate.admit(addr, is_known, clock::now().mono) {
-            Admission::Refused(why) => {
-                self.shared.metrics.connection_refused(why);
+        match inbound.admissions.admit(addr, is_known, clock::now().mono) {
+            Admission::Rejected(reason) => {
+                self.shared.metrics.record_rejected_connection(reason);
                 None
             }
             Admission::Admitted { ticket, evicted } => {
-                if let Some(evicted) = evicted.and_then(|evicted| inbound.waiting.remove(&evicted)) {
+                if let Some(evicted) = evicted.and_then(|evicted| inbound.eviction_tokens.remove(&evicted)) {
                     evicted.cancel();
-                    self.shared.metrics.connection_refused("full");
+                    self.shared.metrics.record_rejected_connection("full");
                 }
                 let evicted = CancellationToken::new();
-                inbound.waiting.insert(ticket, evicted.clone());
+                inbound.eviction_tokens.insert(ticket, evicted.clone());
                 Some(InboundSlot { shared: self.shared.clone(), ticket, evicted })
             }
         }
@@ -99,12 +99,12 @@ impl Control {
         stream: &mut TcpStream,
     ) -> std::io::Result<(Channel, Option<Fingerprint>, Option<Frame>)> {
         let ring = self.shared.keys.ring();
-        let handshake = Handshake::responder_with_keyring(&self.shared.name, ring.as_ref());
+        let handshake = Handshake::responder_with_keyring(&self.shared.cluster_name, ring.as_ref());
         let (mut channel, fingerprint) = timeout(CONNECT_TIMEOUT, perform_handshake(stream, handshake)).await??;
-        let frame = async {
+        let read_frame = async {
             let mut buffer = [0; 1024];
             loop {
-                if let Some(bytes) = channel.next_frame_within(FIRST_MAX).map_err(std::io::Error::other)? {
+                if let Some(bytes) = channel.next_frame_within(FIRST_FRAME_MAX).map_err(std::io::Error::other)? {
                     return codec::decode_frame::<Frame>(&bytes).map_err(std::io::Error::other);
                 }
                 let size = stream.read(&mut buffer).await?;
@@ -114,8 +114,8 @@ impl Control {
                 channel.feed(&buffer[..size]);
             }
         };
-        let first = timeout(CONNECT_TIMEOUT, frame).await??;
-        Ok((channel, fingerprint, Some(first)))
+        let first_frame = timeout(CONNECT_TIMEOUT, read_frame).await??;
+        Ok((channel, fingerprint, Some(first_frame)))
     }
 }
 

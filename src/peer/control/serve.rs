@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::frames::{CALLERS_PATH, Frame, next, write};
+use super::frames::{CALLERS_PATH, Frame, next_frame, write_frame};
 use super::inbound::InboundSlot;
-use super::{Control, IDLE_TIMEOUT, QUEUE, RUNS_PATH};
-use crate::api_request::{ApiRequest, ApiResponse, Forwarded};
+use super::{Control, IDLE_TIMEOUT, QUEUE_CAPACITY, RUNS_PATH};
+use crate::api_request::{ApiRequest, ApiResponse, ForwardedRequest};
 use crate::gossip::command::Command;
 use crate::keepalive::set_keepalive;
 
@@ -24,43 +24,45 @@ type OpenRequests = BTreeMap<u64, oneshot::Sender<()>>;
 impl Control {
     /// Serves a connection until the peer closes it, its key is removed, or it is evicted.
     pub(super) async fn serve(&self, mut stream: TcpStream, slot: InboundSlot) -> std::io::Result<()> {
-        let mut rings = self.shared.keys.watch();
+        let mut keyring_updates = self.shared.keys.watch();
         set_keepalive(&stream);
-        let authenticated = tokio::select! {
-            authenticated = self.authenticate(&mut stream) => authenticated,
+        let auth_result = tokio::select! {
+            auth_result = self.authenticate(&mut stream) => auth_result,
             () = slot.evicted.cancelled() => {
                 return Err(std::io::Error::other("evicted to make room for another unauthenticated connection"));
             }
         };
-        let (mut channel, fingerprint, mut first) =
-            authenticated.inspect_err(|_| self.shared.metrics.connection_refused("unproven"))?;
+        let (mut channel, fingerprint, mut first_frame) =
+            auth_result.inspect_err(|_| self.shared.metrics.record_rejected_connection("unproven"))?;
         drop(slot);
-        let Ok(_room) = self.shared.inbound.authenticated.try_acquire() else {
-            self.shared.metrics.connection_refused("members");
+        let Ok(_permit) = self.shared.inbound.authenticated.try_acquire() else {
+            self.shared.metrics.record_rejected_connection("members");
             return Err(std::io::Error::other("members have too many connections"));
         };
         // The ring may have changed during the handshake.
-        Self::require_key_in_ring(fingerprint, &mut rings)?;
-        let (responses, mut ready) = mpsc::channel::<Frame>(QUEUE);
+        Self::require_key_in_ring(fingerprint, &mut keyring_updates)?;
+        let (responses, mut response_queue) = mpsc::channel::<Frame>(QUEUE_CAPACITY);
         let mut buffer = vec![0; 16 * 1024];
         let mut peer: Option<SocketAddr> = None;
-        let mut open = OpenRequests::new();
+        let mut open_requests = OpenRequests::new();
         loop {
-            while let Some(frame) = first.take().map_or_else(|| next(&mut channel), |frame| Ok(Some(frame)))? {
+            while let Some(frame) =
+                first_frame.take().map_or_else(|| next_frame(&mut channel), |frame| Ok(Some(frame)))?
+            {
                 if let Frame::Fetch(hash, len) = frame {
                     return self.send_blob(hash, len, &mut stream, &mut channel).await;
                 }
-                self.handle(frame, &mut peer, &responses, &mut open).await;
+                self.handle(frame, &mut peer, &responses, &mut open_requests).await;
             }
             tokio::select! {
-                Some(frame) = ready.recv() => write(&mut stream, &mut channel, &frame).await?,
-                Ok(()) = rings.changed() => Self::require_key_in_ring(fingerprint, &mut rings)?,
-                read = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
+                Some(frame) = response_queue.recv() => write_frame(&mut stream, &mut channel, &frame).await?,
+                Ok(()) = keyring_updates.changed() => Self::require_key_in_ring(fingerprint, &mut keyring_updates)?,
+                read_result = timeout(IDLE_TIMEOUT, stream.read(&mut buffer)) => {
                     // Each pending request holds a clone of the response sender.
-                    if read.is_err() && responses.strong_count() > 1 {
+                    if read_result.is_err() && responses.strong_count() > 1 {
                         continue;
                     }
-                    let size = read??;
+                    let size = read_result??;
                     if size == 0 {
                         return Ok(());
                     }
@@ -75,7 +77,7 @@ impl Control {
         frame: Frame,
         peer: &mut Option<SocketAddr>,
         responses: &mpsc::Sender<Frame>,
-        open: &mut OpenRequests,
+        open_requests: &mut OpenRequests,
     ) {
         match frame {
             Frame::Hello(addr) => *peer = Some(addr),
@@ -84,22 +86,24 @@ impl Control {
                     drop(self.shared.handlers.commands.send(Command::Frame { from, bytes }).await);
                 }
             }
-            Frame::Request(number, request) if request.target == CALLERS_PATH => {
+            Frame::Request(request_id, request) if request.target == CALLERS_PATH => {
                 let response = ApiResponse { status: 200, content_type: String::new(), body: Vec::new() };
                 // The probe is sent only once per connection, so the queue has room unless the connection has closed.
-                drop(responses.try_send(Frame::Answer(number, response)));
+                drop(responses.try_send(Frame::Response(request_id, response)));
             }
-            Frame::Request(number, request) => self.dispatch(number, request.into_request(), responses, open).await,
-            Frame::Forward(number, request) => self.dispatch(number, request, responses, open).await,
-            Frame::Abandon(number) => drop(open.remove(&number)),
-            Frame::Remove(id) => {
-                let (reply, answer) = oneshot::channel();
+            Frame::Request(request_id, request) => {
+                self.dispatch(request_id, request.into_request(), responses, open_requests).await
+            }
+            Frame::Forward(request_id, request) => self.dispatch(request_id, request, responses, open_requests).await,
+            Frame::Abandon(request_id) => drop(open_requests.remove(&request_id)),
+            Frame::RemoveVoter(id) => {
+                let (reply, reply_rx) = oneshot::channel();
                 drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
-                if let Ok(Err(why)) = answer.await {
-                    debug!(member = %id, %id, reason = why, why, "failed to remove voter");
+                if let Ok(Err(reason)) = reply_rx.await {
+                    debug!(member = %id, %id, reason = reason, why = reason, "failed to remove voter");
                 }
             }
-            Frame::Answer(..) | Frame::Fetch(..) | Frame::Chunk(_) | Frame::Gone => {
+            Frame::Response(..) | Frame::Fetch(..) | Frame::Chunk(_) | Frame::BlobNotFound => {
                 debug!("unexpected frame");
             }
         }
@@ -108,24 +112,25 @@ impl Control {
     /// Dispatches a request to its handler, and sends the response.
     async fn dispatch(
         &self,
-        number: u64,
+        request_id: u64,
         request: ApiRequest,
         responses: &mpsc::Sender<Frame>,
-        open: &mut OpenRequests,
+        open_requests: &mut OpenRequests,
     ) {
-        let (reply, answer) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let is_run_request = request.target == RUNS_PATH;
-        let to = if is_run_request { &self.shared.handlers.runs } else { &self.shared.handlers.forwarded };
-        if to.send(Forwarded { request, reply }).await.is_err() {
+        let handler =
+            if is_run_request { &self.shared.handlers.run_requests } else { &self.shared.handlers.api_requests };
+        if handler.send(ForwardedRequest { request, reply }).await.is_err() {
             return;
         }
         let responses = responses.clone();
-        let (awaited, abandoned) = oneshot::channel();
-        open.retain(|_, awaited| !awaited.is_closed());
-        open.insert(number, awaited);
+        let (abandon_tx, abandoned) = oneshot::channel();
+        open_requests.retain(|_, abandon_tx| !abandon_tx.is_closed());
+        open_requests.insert(request_id, abandon_tx);
         runtime::spawn(async move {
-            if let Either::Left((Ok(response), _)) = select(answer, abandoned).await {
-                drop(responses.send(Frame::Answer(number, response)).await);
+            if let Either::Left((Ok(response), _)) = select(reply_rx, abandoned).await {
+                drop(responses.send(Frame::Response(request_id, response)).await);
             }
         });
     }

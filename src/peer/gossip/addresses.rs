@@ -24,27 +24,22 @@ pub struct Addresses {
 
 impl Addresses {
     /// Creates the initial state, with no resolved seeds.
-    pub fn new(known: watch::Sender<Arc<BTreeSet<IpAddr>>>, own: watch::Sender<SocketAddr>) -> Self {
-        Self {
-            seeds: BTreeSet::new(),
-            member_ips: known,
-            advertise_addr: own,
-            unknown_senders: UnknownSenders::default(),
-        }
+    pub fn new(member_ips: watch::Sender<Arc<BTreeSet<IpAddr>>>, advertise_addr: watch::Sender<SocketAddr>) -> Self {
+        Self { seeds: BTreeSet::new(), member_ips, advertise_addr, unknown_senders: UnknownSenders::default() }
     }
 
     /// Publishes the local, member and seed addresses to the control connections.
-    pub(super) fn publish_known(&self, view: &View) {
-        let (before, own) =
+    pub(super) fn publish(&self, view: &View) {
+        let (previous_addr, local_member) =
             (*self.advertise_addr.borrow(), view.members.iter().find(|member| member.id == view.observer));
-        if let Some(gossip) = own.map(|own| own.gossip_addr).filter(|addr| *addr != before) {
-            info!(%gossip, %before, "advertise address changed");
-            self.advertise_addr.send_replace(gossip);
+        if let Some(gossip_addr) = local_member.map(|it| it.gossip_addr).filter(|addr| *addr != previous_addr) {
+            info!(gossip = %gossip_addr, before = %previous_addr, "advertise address changed");
+            self.advertise_addr.send_replace(gossip_addr);
         }
         let members = view.members.iter().map(|member| member.gossip_addr).filter(|addr| addr.port() != 0);
-        let known = members.chain(self.seeds.iter().copied()).map(|addr| addr.ip().to_canonical()).collect_set();
-        if **self.member_ips.borrow() != known {
-            self.member_ips.send_replace(Arc::new(known));
+        let member_ips = members.chain(self.seeds.iter().copied()).map(|addr| addr.ip().to_canonical()).collect_set();
+        if **self.member_ips.borrow() != member_ips {
+            self.member_ips.send_replace(Arc::new(member_ips));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_cluster::membership::Routes;
 use quorate_cluster::tiebreaker::WitnessResponse;
-use quorate_cluster::{Success, Ticket};
+use quorate_cluster::{RunSuccess, Ticket};
 pub use quorate_core::commit::ProposeError;
 use quorate_core::commit::{Freshness, QueuePosition};
 use quorate_core::coordinator::ClusterCommand;
@@ -31,7 +31,7 @@ pub enum Command {
     /// These changes are on disk.
     Persisted(Ticket),
     /// This agent's new gossip generation number is on disk.
-    Generation(Generation),
+    GenerationPersisted(Generation),
     /// Writes registers to a majority, only within the leadership term of this epoch.
     Propose(Epoch, Vec<Entry>, oneshot::Sender<Result<(), ProposeError>>),
     /// Like `Propose`, but writes only the registers that still have the specified version. The others are skipped
@@ -46,14 +46,14 @@ pub enum Command {
         /// The stored blobs.
         blobs: Vec<BlobHash>,
         /// The sequence number of this notification. See `peer::blobs`.
-        install: u64,
+        sequence: u64,
     },
     /// A blob was fetched from another member and persisted.
-    Blob {
+    BlobStored {
         /// The hash of the contents.
         hash: BlobHash,
         /// The sequence number of this notification. See `peer::blobs`.
-        install: u64,
+        sequence: u64,
     },
     /// Fetching a blob from a member failed.
     BlobFailed {
@@ -62,21 +62,21 @@ pub enum Command {
         /// The gossip address of the member.
         from: SocketAddr,
         /// Whether the peer does not have the blob.
-        gone: bool,
+        is_missing: bool,
     },
     /// The Consul witness's response to a request.
-    Tiebreaker {
+    WitnessResponse {
         /// The request ID.
         id: u64,
         /// The response.
-        answer: WitnessResponse,
+        response: WitnessResponse,
     },
     /// The disk is full. Contains a human-readable message.
     DiskFull(String),
     /// The disk has free space again.
     DiskOk,
     /// Stored data is unreadable, so the process must exit (R6).
-    Damaged(String),
+    DataCorrupted(String),
     /// Reads this agent's replica of the entries with this key prefix, excluding deleted ones. The leader omits
     /// uncommitted writes.
     Read {
@@ -92,11 +92,11 @@ pub enum Command {
     /// A decision of the coordinator.
     Cluster(ClusterCommand),
     /// The local scheduled command runs whose results are not persisted yet.
-    Unstored(Vec<Success>),
+    UnpersistedRuns(Vec<RunSuccess>),
     /// No run is in progress locally, and none will start.
-    NothingRuns,
+    AllRunsEnded,
     /// Encrypt and decrypt with these keys from now on.
-    Ring(Ring),
+    SetKeyring(Ring),
     /// Removes a voter that is leaving permanently.
     RemoveVoter(MemberId, oneshot::Sender<Result<(), String>>),
     /// Stops the thread immediately, without a leave message, because the process must no longer vote or be the leader

@@ -51,9 +51,9 @@ impl Encryption {
         self.ring.as_ref().map(|ring| self.sender_keys.choose(to, ring))
     }
 
-    pub(super) fn encrypt(&mut self, to: SocketAddr, plain: &[u8]) -> Result<Vec<u8>, SealError> {
+    pub(super) fn encrypt(&mut self, to: SocketAddr, plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
         let fingerprint = self.key_for(to);
-        self.encryptors.encrypt_tagged(plain, fingerprint)
+        self.encryptors.encrypt_tagged(plaintext, fingerprint)
     }
 
     pub(super) fn decrypt(&mut self, datagram: &[u8]) -> Result<DecryptedDatagram, DropReason> {

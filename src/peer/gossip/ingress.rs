@@ -24,17 +24,17 @@ struct ReceiveCounters {
 
 impl Core {
     pub(super) fn receive(&mut self, buffer: &mut [u8]) {
-        let mut received = ReceiveCounters::default();
-        self.receive_into(buffer, &mut received);
-        if received.packets > 0 {
-            self.metrics.record_packets(Direction::In, received.packets, received.bytes);
+        let mut counters = ReceiveCounters::default();
+        self.receive_into(buffer, &mut counters);
+        if counters.packets > 0 {
+            self.metrics.record_packets(Direction::In, counters.packets, counters.bytes);
         }
-        for (reason, packets) in received.dropped {
+        for (reason, packets) in counters.dropped {
             self.metrics.record_dropped_packets(reason, packets);
         }
     }
 
-    fn receive_into(&mut self, buffer: &mut [u8], received: &mut ReceiveCounters) {
+    fn receive_into(&mut self, buffer: &mut [u8], counters: &mut ReceiveCounters) {
         let now = clock::now().mono;
         self.network.encryption.refill_attempts(now);
         for _ in 0..DATAGRAMS_PER_WAKE {
@@ -48,12 +48,12 @@ impl Core {
                     return;
                 }
             };
-            received.packets += 1;
-            received.bytes += size;
+            counters.packets += 1;
+            counters.bytes += size;
             match self.network.encryption.decrypt(&buffer[..size]) {
                 Ok(decrypted) => self.handle_datagram(from, &decrypted),
                 Err(reason) => {
-                    *received.dropped.entry(reason.as_str()).or_default() += 1;
+                    *counters.dropped.entry(reason.as_str()).or_default() += 1;
                     self.reject(from, reason);
                 }
             }
@@ -67,7 +67,7 @@ impl Core {
         let now = clock::now();
         let result = match decrypted.kind {
             Kind::Gossip => {
-                let sender = self.cluster.handle_gossip(from, &decrypted.plain, now);
+                let sender = self.cluster.handle_gossip(from, &decrypted.plaintext, now);
                 // With NAT, the source address differs from the sender's advertised address.
                 if let (Some(fingerprint), Some(sender)) =
                     (decrypted.key_fingerprint, sender.filter(|sender| *sender != from))
@@ -76,8 +76,8 @@ impl Core {
                 }
                 Ok(())
             }
-            Kind::Control => self.cluster.handle_control(from, &decrypted.plain, now),
-            Kind::Renewal => self.cluster.handle_renewal(from, &decrypted.plain, now),
+            Kind::Control => self.cluster.handle_control(from, &decrypted.plaintext, now),
+            Kind::Renewal => self.cluster.handle_renewal(from, &decrypted.plaintext, now),
         };
         if let Err(error) = result {
             self.metrics.record_dropped_packets(error.as_str(), 1);
@@ -88,44 +88,45 @@ impl Core {
     fn reject(&mut self, from: SocketAddr, reason: DropReason) {
         debug!(%from, reason = reason.as_str(), "datagram dropped");
         if matches!(reason, DropReason::UnknownKey | DropReason::Plain) {
-            self.cluster.handle_undecrypted();
+            self.cluster.handle_decrypt_failure();
         }
         if reason != DropReason::UnknownKey {
             return;
         }
-        let Some(more) = self.network.addresses.unknown_senders.record(from.ip().to_canonical(), clock::now().mono)
+        let Some(suppressed_count) =
+            self.network.addresses.unknown_senders.record(from.ip().to_canonical(), clock::now().mono)
         else {
             return;
         };
-        let is_known = self.network.addresses.seeds.contains(&from)
+        let is_known_sender = self.network.addresses.seeds.contains(&from)
             || self
                 .cluster
                 .view()
                 .members
                 .iter()
-                .any(|member| member.gossip_addr == from && !self.is_observer(&member.id));
+                .any(|member| member.gossip_addr == from && !self.is_local_member(&member.id));
         if !self.network.encryption.has_key() {
-            warn!(%from, more, "rejecting datagrams: they are encrypted, and this agent has no key (encrypt, encrypt_file)");
-        } else if is_known && self.cluster.view().leader.is_none() {
+            warn!(%from, more = suppressed_count, "rejecting datagrams: they are encrypted, and this agent has no key (encrypt, encrypt_file)");
+        } else if is_known_sender && self.cluster.view().leader.is_none() {
             error!(
-                %from, more,
+                %from, more = suppressed_count,
                 "a cluster member encrypts with a key that this agent does not have, and there is no known \
                  leader: this agent's key may no longer be accepted. If the key was rotated while this agent \
                  was offline, put the current key in its encrypt_file and restart it"
             );
-        } else if is_known {
+        } else if is_known_sender {
             warn!(
-                %from, more,
+                %from, more = suppressed_count,
                 "rejecting datagrams from a cluster member: they are encrypted with a key that is not in the \
                  keyring. If the key was rotated while that agent was offline, put the current key in its \
                  encrypt_file and restart it"
             );
         } else {
-            warn!(%from, more, "dropping datagrams from an unknown sender: wrong key, different cluster, or not an agent");
+            warn!(%from, more = suppressed_count, "dropping datagrams from an unknown sender: wrong key, different cluster, or not an agent");
         }
     }
 
-    fn is_observer(&self, id: &quorate_proto::MemberId) -> bool {
+    fn is_local_member(&self, id: &quorate_proto::MemberId) -> bool {
         self.cluster.view().observer == *id
     }
 }

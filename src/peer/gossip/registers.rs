@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::commit::{CommitQueue, Committed, Finished};
+use quorate_core::commit::{CommitQueue, CommittedValues, FinishedOperation};
 use quorate_proto::message::{Entry, Put, Value};
 use quorate_proto::{Epoch, WriteVersion};
 use tokio::sync::oneshot;
@@ -26,37 +26,37 @@ impl Core {
         entries: Vec<Entry>,
         expected_versions: BTreeMap<String, WriteVersion>,
         reply: WriteReply,
-        waiting: &mut PendingOperations,
+        pending: &mut PendingOperations,
     ) {
         let position =
-            waiting.write(epoch, entries.iter().map(|entry| entry.key.clone()).collect_set(), expected_versions, reply);
+            pending.write(epoch, entries.iter().map(|entry| entry.key.clone()).collect_set(), expected_versions, reply);
         match blobs::needs_disk(&entries) {
-            Ok(false) => waiting.handle_prepared(position, Ok(entries.iter().map(Put::from).collect())),
+            Ok(false) => pending.handle_prepared(position, Ok(entries.iter().map(Put::from).collect())),
             Ok(true) => self.storage.large_values.blobs.put(position, entries),
-            Err(why) => waiting.handle_prepared(position, Err(ProposeError::Refused(why))),
+            Err(reason) => pending.handle_prepared(position, Err(ProposeError::Rejected(reason))),
         }
     }
 
     /// Processes the cluster's outputs, and all writes and reads that are ready.
-    pub(super) fn process_pending(&mut self, waiting: &mut PendingOperations) {
-        waiting.drop_reads(|(_, reply)| reply.is_closed());
+    pub(super) fn process_pending(&mut self, pending: &mut PendingOperations) {
+        pending.drop_reads(|(_, reply)| reply.is_closed());
         // Publish the view before any reply, so that a reader can see that leadership was lost.
-        self.process_outputs(waiting);
-        while waiting.advance(&mut self.cluster, clock::now()) {
-            self.process_outputs(waiting);
+        self.process_outputs(pending);
+        while pending.advance(&mut self.cluster, clock::now()) {
+            self.process_outputs(pending);
         }
-        while let Some(finished) = waiting.poll_finished() {
+        while let Some(finished) = pending.poll_finished() {
             match finished {
-                Finished::Write(reply, outcome) => drop(reply.send(outcome)),
-                Finished::Read((max_bytes, reply), registers) => {
+                FinishedOperation::Write(reply, outcome) => drop(reply.send(outcome)),
+                FinishedOperation::Read((max_bytes, reply), registers) => {
                     drop(reply.send(self.register_snapshot(registers, max_bytes)));
                 }
             }
         }
     }
 
-    fn register_snapshot(&self, registers: Committed, max_bytes: usize) -> RegisterSnapshot {
-        let register = |(key, version, mut value): (String, WriteVersion, Value)| {
+    fn register_snapshot(&self, registers: CommittedValues, max_bytes: usize) -> RegisterSnapshot {
+        let to_entry = |(key, version, mut value): (String, WriteVersion, Value)| {
             let is_local = match &mut value {
                 Value::Inline(bytes) => {
                     bytes.truncate(max_bytes);
@@ -67,6 +67,6 @@ impl Core {
             (key, version, value, is_local)
         };
         let files = self.storage.large_values.blobs.files.clone();
-        RegisterSnapshot { registers: registers.into_iter().map(register).collect(), files }
+        RegisterSnapshot { registers: registers.into_iter().map(to_entry).collect(), files }
     }
 }

@@ -26,12 +26,12 @@ impl FreezeDetector {
         Self { wall: clock::utc(), boot: clock::now().boot }
     }
 
-    pub(super) fn jumped(&mut self) -> bool {
+    pub(super) fn has_clock_jumped(&mut self) -> bool {
         let (wall, boot) = (clock::utc(), clock::now().boot);
-        let wall_passed = (wall - self.wall).to_std().unwrap_or_default();
-        let boot_passed = boot.saturating_sub(self.boot);
+        let wall_elapsed = (wall - self.wall).to_std().unwrap_or_default();
+        let boot_elapsed = boot.saturating_sub(self.boot);
         (self.wall, self.boot) = (wall, boot);
-        wall_passed > boot_passed + FREEZE_THRESHOLD
+        wall_elapsed > boot_elapsed + FREEZE_THRESHOLD
     }
 }
 
@@ -53,8 +53,8 @@ pub fn bind(addr: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
 /// Starts the thread.
 pub fn start(core: Core) -> std::io::Result<()> {
     let poller = Poller::new(&core.network.socket)?;
-    let work = move || core.run(&poller);
-    std::thread::Builder::new().name("gossip".to_owned()).stack_size(1 << 20).spawn(work)?;
+    let thread_main = move || core.run(&poller);
+    std::thread::Builder::new().name("gossip".to_owned()).stack_size(1 << 20).spawn(thread_main)?;
     Ok(())
 }
 

@@ -17,13 +17,13 @@ use crate::at_rest::HEADER_SIZE;
 use crate::gossip::command::{Command, ProposeError};
 
 /// Maximum number of inline values per write.
-const BATCH: usize = 64;
+const BATCH_MAX: usize = 64;
 /// Delay before retrying rejected writes, for example after a full disk.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The result of a re-encryption pass.
 #[derive(Debug, Default)]
-pub struct ResealReport {
+pub struct ReencryptionReport {
     /// The number of re-encrypted values.
     pub written: usize,
     /// Decryption errors.
@@ -43,77 +43,79 @@ pub async fn reencrypt_until_done(replica: Replica, epoch: Epoch) {
         if report.written > 0 {
             info!(values = report.written, "re-encrypted stored values to match at_rest");
         }
-        for why in &report.decrypt_errors {
-            error!("{why}");
+        for reason in &report.decrypt_errors {
+            error!("{reason}");
         }
         if report.lost_leadership || report.write_errors.is_empty() {
             return;
         }
-        for why in &report.write_errors {
-            warn!(reason = why, "failed to re-encrypt a value to match at_rest; retrying");
+        for reason in &report.write_errors {
+            warn!(reason = reason, "failed to re-encrypt a value to match at_rest; retrying");
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 impl Replica {
     /// Re-encrypts stored values that do not match the current keys, only within the leadership term of `epoch`.
-    pub async fn reencrypt(&self, epoch: Epoch) -> ResealReport {
-        let mut report = ResealReport::default();
+    pub async fn reencrypt(&self, epoch: Epoch) -> ReencryptionReport {
+        let mut report = ReencryptionReport::default();
         if self.at_rest.is_off() {
             return report;
         }
-        let _guard = self.at_rest.reseal_lock().await;
-        let mut skipped = BTreeSet::new();
+        let _guard = self.at_rest.lock_reencryption().await;
+        let mut skipped_keys = BTreeSet::new();
         loop {
-            let mut stale = self.entries_to_reencrypt().await;
-            stale.retain(|key| !skipped.contains(key));
-            if stale.is_empty() || report.lost_leadership {
+            let mut stale_keys = self.entries_to_reencrypt().await;
+            stale_keys.retain(|key| !skipped_keys.contains(key));
+            if stale_keys.is_empty() || report.lost_leadership {
                 return report;
             }
             let mut batch = Vec::new();
-            for key in stale {
-                let (version, stored) = match self.read_stored(&key).await {
-                    Some((version, stored)) if self.at_rest.is_stale(&key, &stored) => (version, stored),
+            for key in stale_keys {
+                let (version, stored_value) = match self.read_stored(&key).await {
+                    Some((version, stored_value)) if self.at_rest.is_stale(&key, &stored_value) => {
+                        (version, stored_value)
+                    }
                     _ => continue,
                 };
-                match self.at_rest.decrypt(&key, stored) {
+                match self.at_rest.decrypt(&key, stored_value) {
                     Ok(value) => {
                         let is_blob = value.len() > INLINE_MAX;
                         batch.push((version, Entry { key, value: Some(value) }));
-                        if is_blob || batch.len() >= BATCH {
-                            self.replace(epoch, std::mem::take(&mut batch), &mut skipped, &mut report).await;
+                        if is_blob || batch.len() >= BATCH_MAX {
+                            self.replace(epoch, std::mem::take(&mut batch), &mut skipped_keys, &mut report).await;
                         }
                     }
-                    Err(unreadable) => {
-                        report.decrypt_errors.push(unreadable.to_string());
-                        skipped.insert(key);
+                    Err(error) => {
+                        report.decrypt_errors.push(error.to_string());
+                        skipped_keys.insert(key);
                     }
                 }
                 if report.lost_leadership {
                     return report;
                 }
             }
-            self.replace(epoch, batch, &mut skipped, &mut report).await;
+            self.replace(epoch, batch, &mut skipped_keys, &mut report).await;
         }
     }
 
     /// Returns the names of the replicated entries that are encrypted with the key `id`.
     pub async fn entries_encrypted_with(&self, id: KeyId) -> Vec<String> {
-        let all = self.load("", HEADER_SIZE, |_| true, read_header).await.into_iter();
-        all.filter(|(_, _, start)| KeyId::from_envelope(start) == Some(id)).map(|(key, ..)| key).collect()
+        let headers = self.load("", HEADER_SIZE, |_| true, read_header).await.into_iter();
+        headers.filter(|(_, _, header)| KeyId::from_envelope(header) == Some(id)).map(|(key, ..)| key).collect()
     }
 
     async fn entries_to_reencrypt(&self) -> Vec<String> {
-        let all = self.load("", HEADER_SIZE, |_| true, read_header).await.into_iter();
-        all.filter(|(key, _, start)| self.at_rest.is_stale(key, start)).map(|(key, ..)| key).collect()
+        let headers = self.load("", HEADER_SIZE, |_| true, read_header).await.into_iter();
+        headers.filter(|(key, _, header)| self.at_rest.is_stale(key, header)).map(|(key, ..)| key).collect()
     }
 
     /// Returns the version and value stored under `key`, without decrypting the value.
     async fn read_stored(&self, key: &str) -> Option<(WriteVersion, Vec<u8>)> {
-        let wanted = key.to_owned();
-        let found = self.load(key, usize::MAX, move |found| found == wanted, read_value).await.pop();
-        found.map(|(_, version, stored)| (version, stored))
+        let target_key = key.to_owned();
+        let found = self.load(key, usize::MAX, move |found| found == target_key, read_value).await.pop();
+        found.map(|(_, version, stored_value)| (version, stored_value))
     }
 
     /// Encrypts and writes a batch, skipping entries that changed since they were read.
@@ -121,8 +123,8 @@ impl Replica {
         &self,
         epoch: Epoch,
         batch: Vec<(WriteVersion, Entry)>,
-        skipped: &mut BTreeSet<String>,
-        report: &mut ResealReport,
+        skipped_keys: &mut BTreeSet<String>,
+        report: &mut ReencryptionReport,
     ) {
         if batch.is_empty() {
             return;
@@ -133,17 +135,17 @@ impl Replica {
         let (reply, response) = oneshot::channel();
         let command = Command::Replace(epoch, versions.into_iter().zip(encrypted.entries).collect(), reply);
         let outcome = match self.commands.send(command).await {
-            Ok(()) => response.await.unwrap_or(Err(ProposeError::Unknown)),
+            Ok(()) => response.await.unwrap_or(Err(ProposeError::OutcomeUnknown)),
             Err(_) => Err(ProposeError::NotLeader),
         };
         drop(encrypted.in_flight);
         match outcome {
             Ok(()) => report.written += keys.len(),
-            Err(ProposeError::Refused(why)) => {
-                report.write_errors.push(why);
-                skipped.extend(keys);
+            Err(ProposeError::Rejected(reason)) => {
+                report.write_errors.push(reason);
+                skipped_keys.extend(keys);
             }
-            Err(ProposeError::NotLeader | ProposeError::Unknown) => report.lost_leadership = true,
+            Err(ProposeError::NotLeader | ProposeError::OutcomeUnknown) => report.lost_leadership = true,
         }
     }
 }
@@ -154,13 +156,13 @@ mod tests {
 
     use super::*;
     use crate::at_rest::{AtRest, Source};
+    use crate::gossip_keys::GossipKeys;
     use crate::replica::testing::fake_leader;
-    use crate::traffic_keys::TrafficKeys;
 
     const EPOCH: Epoch = Epoch(1);
 
     fn with(keys: &[[u8; 32]], seals: bool) -> AtRest {
-        AtRest::new(Source::File(Keys::new(keys, seals)), TrafficKeys::new(None, None), None)
+        AtRest::new(Source::File(Keys::new(keys, seals)), GossipKeys::new(None, None), None)
     }
 
     fn text(key: &str) -> Vec<u8> {
@@ -175,8 +177,8 @@ mod tests {
             let mut fake = fake.lock().unwrap();
             for number in 0..200 {
                 let key = format!("task/{number}");
-                let stored = if number % 2 == 0 { text(&key) } else { old.encrypt(&key, text(&key)) };
-                fake.put(&key, stored);
+                let stored_value = if number % 2 == 0 { text(&key) } else { old.encrypt(&key, text(&key)) };
+                fake.put(&key, stored_value);
             }
             let key = "state-content/large/0";
             fake.put(key, old.encrypt(key, vec![b'x'; INLINE_MAX + 1]));
@@ -204,11 +206,11 @@ mod tests {
             let fake = fake.lock().unwrap();
             assert_eq!(fake.entries["run/a"].1, text("run/a"), "it is kept as it is");
             assert_eq!(fake.entries["history/lost"].1, lost.encrypt("history/lost", text("history/lost")));
-            fake.replaced
+            fake.replace_count
         };
         assert!(replaced <= 6, "{replaced} writes: small values go together");
         assert_eq!(replica.reencrypt(EPOCH).await.written, 0, "nothing is written twice");
-        assert_eq!(fake.lock().unwrap().replaced, replaced);
+        assert_eq!(fake.lock().unwrap().replace_count, replaced);
     }
 
     #[tokio::test]

@@ -22,7 +22,7 @@ pub struct FakeRegisters {
     /// A concurrent write that happens just before the next re-encryption.
     pub(crate) concurrent_write: Option<(&'static str, Vec<u8>)>,
     /// The number of re-encryption writes.
-    pub(crate) replaced: usize,
+    pub(crate) replace_count: usize,
     writes: u64,
 }
 
@@ -34,15 +34,15 @@ impl FakeRegisters {
     }
 
     fn replace(&mut self, entries: Vec<(WriteVersion, quorate_proto::message::Entry)>) -> Result<(), ProposeError> {
-        self.replaced += 1;
+        self.replace_count += 1;
         if let Some((key, value)) = self.concurrent_write.take() {
             self.put(key, value);
         }
         if entries.iter().any(|(_, entry)| self.rejected_key == Some(entry.key.as_str())) {
-            return Err(ProposeError::Refused("the disk is full".to_owned()));
+            return Err(ProposeError::Rejected("the disk is full".to_owned()));
         }
         for (version, entry) in entries {
-            if self.entries.get(&entry.key).is_some_and(|(at, _)| version.seq == Seq(*at)) {
+            if self.entries.get(&entry.key).is_some_and(|(seq, _)| version.seq == Seq(*seq)) {
                 self.put(&entry.key, entry.value.unwrap_or_default());
             }
         }
@@ -52,20 +52,20 @@ impl FakeRegisters {
 
 /// Creates a leader's replica that is backed by in-memory registers, and returns both.
 pub fn fake_leader(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
-    let (commands, mut core) = mpsc::channel(8);
+    let (commands, mut command_rx) = mpsc::channel(8);
     let fake = Arc::new(Mutex::new(FakeRegisters::default()));
     let shared = fake.clone();
     tokio::spawn(async move {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = Store::open(dir.path(), &MemberId::new("a1").unwrap(), Instance([1; 16]), 0).unwrap();
-        while let Some(command) = core.recv().await {
+        while let Some(command) = command_rx.recv().await {
             let mut fake = shared.lock().unwrap();
             match command {
-                Command::Read { prefix, max_bytes: most, reply, .. } => {
+                Command::Read { prefix, max_bytes, reply, .. } => {
                     let registers = fake.entries.iter().filter(|(key, _)| key.starts_with(&prefix));
-                    let registers = registers.map(|(key, (at, value))| {
-                        let value = value.iter().copied().take(most).collect();
-                        (key.clone(), WriteVersion { epoch: Epoch(1), seq: Seq(*at) }, Value::Inline(value), true)
+                    let registers = registers.map(|(key, (seq, value))| {
+                        let value = value.iter().copied().take(max_bytes).collect();
+                        (key.clone(), WriteVersion { epoch: Epoch(1), seq: Seq(*seq) }, Value::Inline(value), true)
                     });
                     let files = store.blobs().clone();
                     drop(reply.send(RegisterSnapshot { registers: registers.collect(), files }));

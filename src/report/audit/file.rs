@@ -20,14 +20,14 @@ pub struct LogFile {
     /// Size of the file, or `None` if it is not a regular file, for example a terminal.
     size: Option<u64>,
     /// The last line is incomplete and could not be removed.
-    torn: bool,
+    has_partial_line: bool,
 }
 
 impl LogFile {
     /// Opens the file, creating it if needed.
     pub fn open(settings: FileSettings) -> io::Result<Self> {
         let (file, size) = open(&settings.path)?;
-        Ok(Self { settings, file, size, torn: false })
+        Ok(Self { settings, file, size, has_partial_line: false })
     }
 
     /// Checks that the file could be opened, without creating it.
@@ -37,15 +37,15 @@ impl LogFile {
         }
         let parent = settings.path.parent().unwrap_or(Path::new("/"));
         if !parent.is_dir() {
-            let why = format!("there is no directory {}", parent.display());
-            return Err(io::Error::new(io::ErrorKind::NotFound, why));
+            let message = format!("there is no directory {}", parent.display());
+            return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
         rustix::fs::access(parent, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK).map_err(io::Error::from)
     }
 
-    fn rotate_for(&mut self, more: u64) {
+    fn rotate_if_needed(&mut self, additional_bytes: u64) {
         let (Some(size), Some(max)) = (self.size, self.settings.rotate_bytes) else { return };
-        if size == 0 || size + more <= max {
+        if size == 0 || size + additional_bytes <= max {
             return;
         }
         if let Err(error) = self.rotate() {
@@ -61,21 +61,21 @@ impl LogFile {
         }
         match self.settings.rotate_max_files {
             0 => std::fs::remove_file(&path)?,
-            keep => {
-                for number in (1..keep).rev() {
-                    match std::fs::rename(numbered(&path, number), numbered(&path, number + 1)) {
+            max_files => {
+                for number in (1..max_files).rev() {
+                    match std::fs::rename(rotated_path(&path, number), rotated_path(&path, number + 1)) {
                         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                         Ok(()) | Err(_) => {}
                     }
                 }
-                std::fs::rename(&path, numbered(&path, 1))?;
+                std::fs::rename(&path, rotated_path(&path, 1))?;
             }
         }
         self.reopen()
     }
 }
 
-fn numbered(path: &Path, number: u32) -> PathBuf {
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number}"));
     name.into()
@@ -105,22 +105,22 @@ impl Sink for LogFile {
 
     fn write(&mut self, line: &str) -> io::Result<()> {
         let mut text = String::with_capacity(line.len() + 2);
-        if self.torn {
+        if self.has_partial_line {
             text.push('\n');
         }
         text.push_str(line);
         text.push('\n');
-        self.rotate_for(text.len() as u64);
+        self.rotate_if_needed(text.len() as u64);
         match self.file.write_all(text.as_bytes()) {
             Ok(()) => {
-                self.torn = false;
+                self.has_partial_line = false;
                 self.size = self.size.map(|size| size + text.len() as u64);
                 Ok(())
             }
             Err(error) => {
                 // A partial line would corrupt the next one.
                 if let Some(size) = self.size {
-                    self.torn = self.file.set_len(size).is_err();
+                    self.has_partial_line = self.file.set_len(size).is_err();
                 }
                 Err(error)
             }
@@ -129,7 +129,7 @@ impl Sink for LogFile {
 
     fn reopen(&mut self) -> io::Result<()> {
         let (file, size) = open(&self.settings.path)?;
-        (self.file, self.size, self.torn) = (file, size, false);
+        (self.file, self.size, self.has_partial_line) = (file, size, false);
         Ok(())
     }
 }
@@ -140,8 +140,8 @@ mod tests {
 
     use super::*;
 
-    fn settings(path: &Path, rotate_bytes: Option<u64>, keep: u32) -> FileSettings {
-        FileSettings { path: path.to_owned(), rotate_bytes, rotate_max_files: keep }
+    fn settings(path: &Path, rotate_bytes: Option<u64>, max_files: u32) -> FileSettings {
+        FileSettings { path: path.to_owned(), rotate_bytes, rotate_max_files: max_files }
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Outcome {
 
 /// One audit trail line. Fields without a value are omitted.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Line {
+pub struct AuditLine {
     /// When the line was written.
     #[serde(serialize_with = "micros")]
     pub time: DateTime<Utc>,
@@ -107,23 +107,23 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-impl Line {
+impl AuditLine {
     /// Serializes the entry as a single line with no trailing newline.
-    pub fn text(&self) -> String {
-        let cut = |text: &str, max| text.chars().take(max).collect::<String>();
+    pub fn to_json(&self) -> String {
+        let truncate = |text: &str, max| text.chars().take(max).collect::<String>();
         let line = Self {
-            task: self.task.as_deref().map(|task| cut(task, TEXT_MAX)),
-            token: self.token.as_deref().map(|token| cut(token, TEXT_MAX)),
-            error: self.error.as_deref().map(|error| cut(error, ERROR_MAX)),
-            method: cut(&self.method, TEXT_MAX),
+            task: self.task.as_deref().map(|task| truncate(task, TEXT_MAX)),
+            token: self.token.as_deref().map(|token| truncate(token, TEXT_MAX)),
+            error: self.error.as_deref().map(|error| truncate(error, ERROR_MAX)),
+            method: truncate(&self.method, TEXT_MAX),
             ..self.clone()
         };
         // Plain data: this cannot fail; if it did, the line would say so.
         let json = serde_json::to_string(&line)
             .unwrap_or_else(|error| format!("{{\"error\":\"cannot write this line: {error}\"}}"));
         // JSON escapes only the first 32 code points, and operators read this file in a terminal.
-        let escaped = |c: char| if is_control(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
-        if json.contains(is_control) { json.chars().map(escaped).collect() } else { json }
+        let escape = |c: char| if is_control(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+        if json.contains(is_control) { json.chars().map(escape).collect() } else { json }
     }
 
     /// Returns a sample line for tests.
@@ -154,8 +154,8 @@ impl Line {
     }
 }
 
-fn micros<S: serde::Serializer>(time: &DateTime<Utc>, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&time.to_rfc3339_opts(SecondsFormat::Micros, true))
+fn micros<S: serde::Serializer>(time: &DateTime<Utc>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&time.to_rfc3339_opts(SecondsFormat::Micros, true))
 }
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_line_is_what_the_documentation_shows() {
         assert_eq!(
-            Line::sample().text(),
+            AuditLine::sample().to_json(),
             concat!(
                 r#"{"time":"2027-01-15T08:00:00.123456Z","stage":"done","request_id":"r","agent":"a1","#,
                 r#""who":{"kind":"anonymous"},"from":"127.0.0.1:7","method":"PATCH","path":"/v1/tasks/{name}","#,
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn client_input_cannot_break_out_of_its_line() {
         let task = Some(format!("a\n{{\"stage\":\"done\"}}\u{7}\u{9b}\u{202e}{}", "x".repeat(9000)));
-        let line = Line { task, error: Some("e\r\n".repeat(9000)), ..Line::sample() }.text();
+        let line = AuditLine { task, error: Some("e\r\n".repeat(9000)), ..AuditLine::sample() }.to_json();
         assert!(!line.contains(['\n', '\r', '\u{7}', '\u{9b}', '\u{202e}']) && line.len() < 4096, "{line}");
         let read: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(read["stage"], "done");

@@ -19,9 +19,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    since: Duration,
+    window_start: Duration,
     lines: u32,
-    unwritten: u64,
+    suppressed_count: u64,
 }
 
 /// Per-address counters of rejected requests. `None` is the key for clients without an address.
@@ -35,34 +35,34 @@ pub(super) struct RejectionLimiter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogDecision {
     /// Log a line, with the number of rejections suppressed since the last one.
-    Line(u64),
+    Log(u64),
     /// Only count the rejection. `first` marks the first one in a minute.
-    Counted { first: bool },
+    Suppress { is_first: bool },
 }
 
 impl RejectionLimiter {
     pub(super) fn record(&mut self, client: Option<IpAddr>, now: Duration) -> LogDecision {
         let mut client = client.map(network);
-        let is_over = |entry: &Entry| now.saturating_sub(entry.since) >= WINDOW;
+        let is_expired = |entry: &Entry| now.saturating_sub(entry.window_start) >= WINDOW;
         if !self.entries.contains_key(&client) && self.entries.len() >= ADDRESSES_MAX {
             if now >= self.next_sweep {
                 self.next_sweep = now + SWEEP_INTERVAL;
-                self.entries.retain(|_, entry| !is_over(entry) || entry.unwritten > 0);
+                self.entries.retain(|_, entry| !is_expired(entry) || entry.suppressed_count > 0);
             }
             if self.entries.len() >= ADDRESSES_MAX {
                 client = None;
             }
         }
-        let entry = self.entries.entry(client).or_insert(Entry { since: now, lines: 0, unwritten: 0 });
-        if is_over(entry) {
-            (entry.since, entry.lines) = (now, 0);
+        let entry = self.entries.entry(client).or_insert(Entry { window_start: now, lines: 0, suppressed_count: 0 });
+        if is_expired(entry) {
+            (entry.window_start, entry.lines) = (now, 0);
         }
         if entry.lines < LINES_PER_ADDRESS {
             entry.lines += 1;
-            return LogDecision::Line(std::mem::take(&mut entry.unwritten));
+            return LogDecision::Log(std::mem::take(&mut entry.suppressed_count));
         }
-        entry.unwritten += 1;
-        LogDecision::Counted { first: entry.unwritten == 1 }
+        entry.suppressed_count += 1;
+        LogDecision::Suppress { is_first: entry.suppressed_count == 1 }
     }
 }
 
@@ -79,19 +79,19 @@ mod tests {
         let mut refusals = RejectionLimiter::default();
         let client = Some(IpAddr::from([10, 0, 0, 1]));
         for _ in 0..LINES_PER_ADDRESS {
-            assert_eq!(refusals.record(client, at(5)), LogDecision::Line(0));
+            assert_eq!(refusals.record(client, at(5)), LogDecision::Log(0));
         }
-        assert_eq!(refusals.record(client, at(6)), LogDecision::Counted { first: true });
+        assert_eq!(refusals.record(client, at(6)), LogDecision::Suppress { is_first: true });
         for _ in 0..9_999 {
-            assert_eq!(refusals.record(client, at(7)), LogDecision::Counted { first: false });
+            assert_eq!(refusals.record(client, at(7)), LogDecision::Suppress { is_first: false });
         }
         assert_eq!(
             refusals.record(Some(IpAddr::from([10, 0, 0, 2])), at(8)),
-            LogDecision::Line(0),
+            LogDecision::Log(0),
             "others have theirs"
         );
-        assert_eq!(refusals.record(client, at(65)), LogDecision::Line(10_000));
-        assert_eq!(refusals.record(client, at(66)), LogDecision::Line(0));
+        assert_eq!(refusals.record(client, at(65)), LogDecision::Log(10_000));
+        assert_eq!(refusals.record(client, at(66)), LogDecision::Log(0));
     }
 
     #[test]
@@ -99,13 +99,13 @@ mod tests {
         let mut refusals = RejectionLimiter::default();
         let lines = (0..100_000_u32).filter(|n| {
             let client = Some(IpAddr::from(n.to_be_bytes()));
-            matches!(refusals.record(client, at(1)), LogDecision::Line(_))
+            matches!(refusals.record(client, at(1)), LogDecision::Log(_))
         });
         assert_eq!(lines.count(), ADDRESSES_MAX + LINES_PER_ADDRESS as usize);
         assert!(refusals.entries.len() <= ADDRESSES_MAX + 1);
         assert_eq!(
             refusals.record(Some(IpAddr::from([10, 0, 0, 1])), at(61)),
-            LogDecision::Line(0),
+            LogDecision::Log(0),
             "there is room again"
         );
     }

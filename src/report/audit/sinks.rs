@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use quorate_base::clock;
 
-use super::{LogFile, Settings, Sink, Trail, WriteOutcome};
+use super::{AuditTrail, LogFile, Settings, Sink, WriteOutcome};
 use crate::metrics::text::MetricsText;
 use crate::syslog::{Socket, Syslog};
 
 /// Facility without a `syslog` block: `AUTHPRIV`, for messages that not all users may read.
-const FACILITY: u8 = 10;
+const DEFAULT_FACILITY: u8 = 10;
 /// The program name in messages when there is no `syslog` block.
-const NAME: &str = "quorate-audit";
+const DEFAULT_NAME: &str = "quorate-audit";
 /// Severity `notice` (RFC 3164, section 4.1.1).
 const NOTICE: u32 = 5;
 
 /// Opens the sinks and starts the writer thread.
-pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn MetricsText>) -> io::Result<Trail> {
+pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn MetricsText>) -> io::Result<AuditTrail> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if let Some(file) = &settings.file {
         sinks.push(Box::new(LogFile::open(file.clone())?));
@@ -25,15 +25,15 @@ pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn Metr
     if settings.syslog {
         sinks.push(Box::new(SyslogSink {
             socket: Socket::new(syslog.and_then(|syslog| syslog.path.clone())),
-            facility: syslog.map_or(FACILITY, |syslog| syslog.facility),
-            name: syslog.map_or_else(|| NAME.to_owned(), |syslog| syslog.name.clone()),
+            facility: syslog.map_or(DEFAULT_FACILITY, |syslog| syslog.facility),
+            name: syslog.map_or_else(|| DEFAULT_NAME.to_owned(), |syslog| syslog.name.clone()),
         }));
     }
-    Trail::start(sinks, settings.required, move |written| match written {
-        WriteOutcome::Yes => metrics.audit_written(),
+    AuditTrail::start(sinks, settings.required, move |outcome| match outcome {
+        WriteOutcome::Written => metrics.audit_written(),
         WriteOutcome::SinkFailed(sink) => metrics.audit_failed(sink),
         WriteOutcome::Lost => metrics.audit_lost(),
-        WriteOutcome::Counted => metrics.audit_counted(),
+        WriteOutcome::Suppressed => metrics.audit_suppressed(),
     })
 }
 

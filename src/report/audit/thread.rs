@@ -14,21 +14,21 @@ pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, on_writte
     while let Ok(job) = jobs.recv() {
         match job {
             Job::Write(line, reply) => {
-                let mut failed = Vec::new();
+                let mut errors = Vec::new();
                 for sink in &mut sinks {
                     if let Err(error) = sink.write(&line) {
                         on_written(WriteOutcome::SinkFailed(sink.name()));
-                        failed.push(format!("{}: {error}", sink.name()));
+                        errors.push(format!("{}: {error}", sink.name()));
                     }
                 }
-                let why = failed.join(", ");
-                let is_lost = failed.len() == sinks.len();
-                if !failed.is_empty() {
-                    losses.log_failure(&why, is_lost);
+                let reason = errors.join(", ");
+                let is_lost = errors.len() == sinks.len();
+                if !errors.is_empty() {
+                    losses.log_failure(&reason, is_lost);
                 }
-                on_written(if is_lost { WriteOutcome::Lost } else { WriteOutcome::Yes });
+                on_written(if is_lost { WriteOutcome::Lost } else { WriteOutcome::Written });
                 // This fails if the sender does not wait for the result.
-                drop(reply.send(if is_lost { Err(WriteError(why)) } else { Ok(()) }));
+                drop(reply.send(if is_lost { Err(WriteError(reason)) } else { Ok(()) }));
             }
             Job::Reopen => {
                 for sink in &mut sinks {
@@ -47,20 +47,20 @@ pub(super) fn run(mut sinks: Vec<Box<dyn Sink>>, jobs: &Receiver<Job>, on_writte
 /// Counts that are not logged yet.
 #[derive(Default)]
 struct UnreportedLosses {
-    last: Option<Instant>,
+    last_logged_at: Option<Instant>,
     lost: u64,
     incomplete: u64,
 }
 
 impl UnreportedLosses {
     #[expect(clippy::disallowed_methods, reason = "the time only limits how often this thread logs an error")]
-    fn log_failure(&mut self, why: &str, is_lost: bool) {
+    fn log_failure(&mut self, reason: &str, is_lost: bool) {
         *(if is_lost { &mut self.lost } else { &mut self.incomplete }) += 1;
         let now = Instant::now();
-        if self.last.is_some_and(|last| now.duration_since(last) < LOG_INTERVAL) {
+        if self.last_logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < LOG_INTERVAL) {
             return;
         }
-        tracing::error!(lost = self.lost, incomplete = self.incomplete, "failed to write the audit trail: {why}");
-        *self = Self { last: Some(now), lost: 0, incomplete: 0 };
+        tracing::error!(lost = self.lost, incomplete = self.incomplete, "failed to write the audit trail: {reason}");
+        *self = Self { last_logged_at: Some(now), lost: 0, incomplete: 0 };
     }
 }

@@ -8,8 +8,24 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
+/// Modules whose released target has a different module name.
+const RENAMED_MODULES: &[(&str, &str)] = &[
+    ("quorate_agent::notifications", "quorate::agent::notices"),
+    ("quorate_cluster::leadership::voters::bootstrap", "quorate_cluster::leadership::voters::founding"),
+    ("quorate_core::coordinator::definitions::failover", "quorate_core::coordinator::definitions::take_over"),
+    ("quorate_core::coordinator::eligibility", "quorate_core::coordinator::ability"),
+    ("quorate_core::coordinator::leadership_term", "quorate_core::coordinator::tenure"),
+    ("quorate_core::registry::reconciler", "quorate_core::roster::counting"),
+    ("quorate_peer::gossip_keys", "quorate::peer::traffic_keys"),
+    ("quorate_source::consul::permissions", "quorate::source::consul::rights"),
+    ("quorate_source::consul::watches::permission_check", "quorate::source::consul::watches::clearance"),
+];
+
 /// Returns the public target of a module, if it differs from the module path.
 fn public_target(module_path: &str) -> Option<String> {
+    if let Some((_, released)) = RENAMED_MODULES.iter().find(|(module, _)| *module == module_path) {
+        return Some((*released).to_owned());
+    }
     let path = module_path.strip_prefix("quorate_")?;
     match path.split("::").next()? {
         "proto" | "cluster" | "core" => None,
@@ -55,11 +71,20 @@ mod tests {
             ("quorate_agent::driver::probes", Some("quorate::agent::driver::probes")),
             ("quorate_base::tls::verify", Some("quorate::tls::verify")),
             ("quorate_core::coordinator", None),
+            ("quorate_core::coordinator::leadership_term", Some("quorate_core::coordinator::tenure")),
             ("quorate_cluster", None),
             ("quorate::cli", None),
             ("actix_http::h1", None),
         ] {
             assert_eq!(public_target(module_path).as_deref(), expected, "{module_path}");
+        }
+    }
+
+    #[test]
+    fn the_renamed_modules_exist() {
+        for (module, _) in RENAMED_MODULES {
+            let path = module.trim_start_matches("quorate_").replace("::", "/");
+            assert!(std::fs::exists(format!("{}/../{path}.rs", env!("CARGO_MANIFEST_DIR"))).unwrap(), "{module}");
         }
     }
 

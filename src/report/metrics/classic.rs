@@ -6,7 +6,7 @@
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Converts the text. A counter's `HELP` and `TYPE` lines have the `_total` suffix only in the older format.
-pub(super) fn text(openmetrics: &str) -> String {
+pub(super) fn from_openmetrics(openmetrics: &str) -> String {
     let mut out = String::with_capacity(openmetrics.len());
     let mut help = None;
     for line in openmetrics.lines() {
@@ -15,18 +15,18 @@ pub(super) fn text(openmetrics: &str) -> String {
             help = rest.split_once(' ');
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             let suffix = if kind == "counter" { "_total" } else { "" };
-            if let Some((described, text)) = help.take().filter(|(described, _)| *described == name) {
-                push(&mut out, &["# HELP ", described, suffix, " ", text]);
+            if let Some((help_name, text)) = help.take().filter(|(help_name, _)| *help_name == name) {
+                push_line(&mut out, &["# HELP ", help_name, suffix, " ", text]);
             }
-            push(&mut out, &["# TYPE ", name, suffix, " ", kind]);
+            push_line(&mut out, &["# TYPE ", name, suffix, " ", kind]);
         } else if !line.starts_with("# ") {
-            push(&mut out, &[line]);
+            push_line(&mut out, &[line]);
         }
     }
     out
 }
 
-fn push(out: &mut String, parts: &[&str]) {
+fn push_line(out: &mut String, parts: &[&str]) {
     for part in parts {
         out.push_str(part);
     }
@@ -43,6 +43,6 @@ mod tests {
             # TYPE c gauge\n# UNIT c seconds\nc 0.5\n# EOF\n";
         let classic = "# HELP a_b_total Help of it.\n# TYPE a_b_total counter\na_b_total{x=\"# EOF\"} 1\n# HELP c Other.\n\
             # TYPE c gauge\nc 0.5\n";
-        assert_eq!(text(openmetrics), classic);
+        assert_eq!(from_openmetrics(openmetrics), classic);
     }
 }

@@ -21,7 +21,7 @@ use crate::udp_queue;
 
 /// Reasons for rejecting a control connection: per-address rate limit, no free slot, authentication timeout, and too
 /// many member connections.
-pub const CONNECTIONS_REFUSED: [&str; 4] = ["rate", "full", "unproven", "members"];
+pub const CONNECTION_REJECTION_REASONS: [&str; 4] = ["rate", "full", "unproven", "members"];
 
 /// The members and the failure detector.
 #[derive(Debug, Default)]
@@ -70,9 +70,9 @@ pub(super) struct LeadershipMetrics {
     pub(super) cluster_version: Gauge,
     pub(super) older_agents: Gauge,
     pub(super) epoch: Gauge<u64, AtomicU64>,
-    pub(super) lease_left: Gauge<f64, AtomicU64>,
+    pub(super) lease_remaining: Gauge<f64, AtomicU64>,
     /// When the lease ends, on `CLOCK_BOOTTIME`.
-    pub(super) lease_end: Mutex<Option<Duration>>,
+    pub(super) lease_expiry: Mutex<Option<Duration>>,
     pub(super) elections: Counter,
 }
 
@@ -105,12 +105,12 @@ impl LeadershipMetrics {
         registry.register(
             "lease_remaining_seconds",
             "Time remaining on this agent's lease, or 0 without a lease",
-            metrics.lease_left.clone(),
+            metrics.lease_remaining.clone(),
         );
         registry.register(
             "lease_seconds_left",
             "Deprecated: use quorate_lease_remaining_seconds",
-            metrics.lease_left.clone(),
+            metrics.lease_remaining.clone(),
         );
         registry.register("elections", "Elections started by this agent", metrics.elections.clone());
         metrics
@@ -124,7 +124,7 @@ pub(super) struct TrafficMetrics {
     pub(super) bytes: Family<ByDirection, Counter>,
     pub(super) dropped: Family<ByReason, Counter>,
     /// The address of the gossip socket.
-    pub(super) gossip: Mutex<Option<SocketAddr>>,
+    pub(super) gossip_addr: Mutex<Option<SocketAddr>>,
     queue_drops: Counter,
     pub(super) connections_refused: Family<ByReason, Counter>,
     pub(super) implausible_messages: Family<ByReason, Counter>,
@@ -154,16 +154,16 @@ impl TrafficMetrics {
         for reason in DropReason::ALL {
             drop(metrics.dropped.get_or_create(&ByReason { reason: LabelValue(reason.as_str()) }));
         }
-        for reason in CONNECTIONS_REFUSED {
+        for reason in CONNECTION_REJECTION_REASONS {
             drop(metrics.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }));
         }
         metrics
     }
 
     /// Reads how many datagrams the kernel has dropped.
-    pub(super) fn refresh_queue(&self) {
-        let bound = self.gossip.lock().ok().and_then(|slot| *slot);
-        if let Some(dropped) = bound.and_then(udp_queue::dropped) {
+    pub(super) fn refresh_queue_drops(&self) {
+        let bind_addr = self.gossip_addr.lock().ok().and_then(|guard| *guard);
+        if let Some(dropped) = bind_addr.and_then(udp_queue::drop_count) {
             self.queue_drops.inner().store(dropped, std::sync::atomic::Ordering::Relaxed);
         }
     }
@@ -229,16 +229,16 @@ impl RunMetrics {
 
     /// Records that this task has its own series.
     pub(super) fn add_task(&self, task: &str) {
-        let mut known = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        if !known.contains(task) {
-            known.insert(task.to_owned());
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        if !tasks.contains(task) {
+            tasks.insert(task.to_owned());
         }
     }
 
     /// Removes the series of the tasks that no longer exist.
     pub(super) fn retain(&self, exists: impl Fn(&String) -> bool) {
-        let mut known = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        for task in known.extract_if(.., |task| !exists(task)) {
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        for task in tasks.extract_if(.., |task| !exists(task)) {
             for outcome in Outcome::ALL {
                 self.finished.remove(&ByTaskAndOutcome { task: task.clone(), outcome: outcome.label() });
             }
@@ -274,8 +274,8 @@ impl DeliveryMetrics {
 pub(super) struct HttpMetrics {
     pub(super) requests: Family<ByEndpointAndStatus, Counter>,
     pub(super) connections: Gauge,
-    pub(super) refused: Family<ByReason, Counter>,
-    pub(super) ended: Family<ByReason, Counter>,
+    pub(super) connections_refused: Family<ByReason, Counter>,
+    pub(super) connections_ended: Family<ByReason, Counter>,
 }
 
 impl HttpMetrics {
@@ -283,11 +283,15 @@ impl HttpMetrics {
         let metrics = Self::default();
         registry.register("http_requests", "API requests served, by endpoint and status", metrics.requests.clone());
         registry.register("http_connections", "Open API connections", metrics.connections.clone());
-        registry.register("http_connections_refused", "API connections rejected, by reason", metrics.refused.clone());
+        registry.register(
+            "http_connections_refused",
+            "API connections rejected, by reason",
+            metrics.connections_refused.clone(),
+        );
         registry.register(
             "http_connections_ended",
             "Connections that the agent closed, by reason",
-            metrics.ended.clone(),
+            metrics.connections_ended.clone(),
         );
         metrics
     }
@@ -299,7 +303,7 @@ pub(super) struct AuditMetrics {
     pub(super) written: Counter,
     pub(super) failed: Family<BySink, Counter>,
     pub(super) lost: Counter,
-    pub(super) counted: Counter,
+    pub(super) suppressed: Counter,
 }
 
 impl AuditMetrics {
@@ -315,7 +319,7 @@ impl AuditMetrics {
         registry.register(
             "audit_refusals_counted",
             "Rejected requests omitted from the audit trail because their address exceeded the rate limit",
-            metrics.counted.clone(),
+            metrics.suppressed.clone(),
         );
         metrics
     }

@@ -96,14 +96,14 @@ impl Direction {
 
 /// The outcomes of spans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spans {
+pub enum SpanOutcome {
     /// The collector accepted the spans.
     Sent,
     /// The queue was full, or the collector did not accept the spans.
     Dropped,
 }
 
-impl Spans {
+impl SpanOutcome {
     pub(super) fn label(self) -> LabelValue {
         LabelValue(match self {
             Self::Sent => "sent",

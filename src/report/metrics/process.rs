@@ -16,38 +16,38 @@ use super::scrape::gauge;
 #[derive(Debug)]
 pub(super) struct Process {
     /// The start of the process, in Unix seconds.
-    started: f64,
+    start_time: f64,
 }
 
 impl Default for Process {
     fn default() -> Self {
         let milliseconds = u32::try_from(clock::utc().timestamp_millis() % 1000).unwrap_or(0);
-        Self { started: seconds(clock::utc().timestamp()) + f64::from(milliseconds) / 1e3 }
+        Self { start_time: seconds(clock::utc().timestamp()) + f64::from(milliseconds) / 1e3 }
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float; seconds and bytes fit it for ages")]
-fn seconds(whole: i64) -> f64 {
-    whole as f64
+fn seconds(value: i64) -> f64 {
+    value as f64
 }
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let to = &mut encoder;
-        gauge(to, "process_start_time_seconds", "Process start time, in Unix seconds", &self.started)?;
-        let used = clock_gettime(ClockId::ProcessCPUTime);
-        let nanoseconds = u32::try_from(used.tv_nsec).unwrap_or(0);
-        let used = seconds(used.tv_sec) + f64::from(nanoseconds) / 1e9;
-        to.encode_descriptor("process_cpu_seconds", "CPU time used by the process.", None, MetricType::Counter)?
-            .encode_counter::<[(&str, &str); 0], f64, f64>(&used, None)?;
+        let out = &mut encoder;
+        gauge(out, "process_start_time_seconds", "Process start time, in Unix seconds", &self.start_time)?;
+        let cpu_time = clock_gettime(ClockId::ProcessCPUTime);
+        let nanoseconds = u32::try_from(cpu_time.tv_nsec).unwrap_or(0);
+        let cpu_time = seconds(cpu_time.tv_sec) + f64::from(nanoseconds) / 1e9;
+        out.encode_descriptor("process_cpu_seconds", "CPU time used by the process.", None, MetricType::Counter)?
+            .encode_counter::<[(&str, &str); 0], f64, f64>(&cpu_time, None)?;
         if let Some(bytes) = resident_bytes() {
-            gauge(to, "process_resident_memory_bytes", "Resident memory size", &bytes)?;
+            gauge(out, "process_resident_memory_bytes", "Resident memory size", &bytes)?;
         }
-        if let Ok(open) = fs::read_dir("/proc/self/fd") {
-            gauge(to, "process_open_fds", "Open file descriptors", &open.count())?;
+        if let Ok(open_fds) = fs::read_dir("/proc/self/fd") {
+            gauge(out, "process_open_fds", "Open file descriptors", &open_fds.count())?;
         }
-        if let Some(most) = getrlimit(Resource::Nofile).current {
-            gauge(to, "process_max_fds", "Maximum number of open file descriptors", &most)?;
+        if let Some(max_fds) = getrlimit(Resource::Nofile).current {
+            gauge(out, "process_max_fds", "Maximum number of open file descriptors", &max_fds)?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use quorate_core::records::Pause;
 use quorate_core::records::plans::{ChangeSummary, PlanView};
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
-use quorate_core::task::sync::Behind;
+use quorate_core::task::sync::OutOfSync;
 use quorate_core::task::{ObstacleKind, RunId, Trigger};
 use quorate_proto::MemberId;
 use quorate_proto::autopilot::{Cause, Fault, Protocol};
@@ -21,7 +21,7 @@ use test_support::generated;
 use tokio::sync::watch;
 
 use super::*;
-use crate::health::{Check, Dependency, Finding, Findings, Health};
+use crate::health::{Check, CheckResult, Dependency, DependencyChecks, Health};
 use crate::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
 
 const HEAD: &str = "\
@@ -45,10 +45,10 @@ This page is generated from the code. Alert rules are in
 ";
 
 /// Labels with too many values, or with values that do not matter here.
-const OPEN_ENDED: [&str; 8] = ["address", "peer", "task", "endpoint", "status", "version", "notify", "member"];
+const UNLISTED_LABELS: [&str; 8] = ["address", "peer", "task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics whose label values come from users, the cluster core or a library. The example has one value for each.
-const OPEN_WORDS: [&str; 5] = [
+const OPEN_ENDED_METRICS: [&str; 5] = [
     "quorate_task_behind_since_timestamp_seconds",
     "quorate_pause_info",
     "quorate_messages_refused_total",
@@ -57,7 +57,7 @@ const OPEN_WORDS: [&str; 5] = [
 ];
 
 /// Whether only the leader has this metric.
-fn is_leaders(name: &str) -> bool {
+fn is_leader_only(name: &str) -> bool {
     let others =
         ["quorate_differing_agents", "quorate_consul_queries", "quorate_source_queries", "quorate_tasks_unplaced"];
     ["quorate_task_", "quorate_executor_", "quorate_pause"].iter().any(|prefix| name.starts_with(prefix))
@@ -65,8 +65,8 @@ fn is_leaders(name: &str) -> bool {
 }
 
 fn report() -> TaskReport {
-    let moment = DateTime::<Local>::default();
-    let event = RunEvent::new(RunId::from_u128(0), RunResult::Success, "", 1, moment);
+    let time = DateTime::<Local>::default();
+    let event = RunEvent::new(RunId::from_u128(0), RunResult::Success, "", 1, time);
     TaskReport {
         name: "web".into(),
         enabled: true,
@@ -74,15 +74,15 @@ fn report() -> TaskReport {
         events: vec![event],
         activity: Activity::Idle,
         obstacles: Vec::new(),
-        behind: Some(Behind {
-            since: moment,
+        out_of_sync: Some(OutOfSync {
+            since: time,
             reason: ObstacleKind::Queued.self_clearing(""),
             is_overdue: false,
             warning: None,
         }),
         source: String::new(),
         providers: Vec::new(),
-        next_run: Some(moment),
+        next_run: Some(time),
         next_retry: None,
         deleted: false,
         holds: vec![
@@ -91,17 +91,17 @@ fn report() -> TaskReport {
         ],
         run: Some(ActiveRun {
             id: RunId::from_u128(0),
-            start_time: moment,
-            trigger: Trigger::TakeOver,
+            start_time: time,
+            trigger: Trigger::Failover,
             cancelled_by: None,
             tickets: Vec::new(),
-            changed: None,
+            input_changes: None,
             agent: None,
             revision_number: None,
         }),
         grace: Duration::ZERO,
         timeout: None,
-        drift: Some(DriftState { checked: moment, found: None, error: None }),
+        drift: Some(DriftState { checked_at: time, detected: None, error: None }),
         agent: None,
         stale_sites: Vec::new(),
         conflicts: Vec::new(),
@@ -113,7 +113,7 @@ fn report() -> TaskReport {
 fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Health>)) {
     let plan = PlanView {
         id: RunId::from_u128(0),
-        made: DateTime::default(),
+        created_at: DateTime::default(),
         agent: String::new(),
         epoch: 1,
         trigger: String::new(),
@@ -124,7 +124,12 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         is_leader: true,
         tasks: [Arc::new(report())].into_iter().collect(),
         sources: [(quorate_core::definition::SourceId::Consul, SourceReport::default())].into(),
-        pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
+        pause: Some(Arc::new(Pause::new(
+            "a".to_owned(),
+            "b".to_owned(),
+            plan.created_at.to_utc(),
+            Some(plan.created_at.to_utc()),
+        ))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {
             id: MemberId::new("a1").unwrap(),
@@ -136,19 +141,20 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         }],
         ..TasksSnapshot::default()
     };
-    let own = include_str!("../../agent/driver/readiness.rs");
+    let readiness_source = include_str!("../../agent/driver/readiness.rs");
     let check = |name: &'static str| {
-        assert!(own.contains(&format!("check(\"{name}\"")), "{name} is no longer a /readyz check");
+        assert!(readiness_source.contains(&format!("check(\"{name}\"")), "{name} is no longer a /readyz check");
         Check { name, passed: true, text: String::new() }
     };
     let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
-    let all =
+    let by_dependency =
         [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform, Dependency::WorkingDir]
-            .map(|of| (of, Finding::Passed))
+            .map(|dependency| (dependency, CheckResult::Passed))
             .into();
-    let findings = Findings { all, standby: Some(Arc::default()), ..Findings::default() };
+    let dependency_checks =
+        DependencyChecks { by_dependency, standby: Some(Arc::default()), ..DependencyChecks::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
-    let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });
+    let (health_sender, health) = watch::channel(Health { not_ready_reason: None, checks, dependency_checks });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});
     let token: TokenRecord = serde_json::from_value(token).unwrap();
     let tokens = TokenTable::new(BTreeMap::from([("1".to_owned(), token)]));
@@ -161,8 +167,8 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
 fn example() -> String {
     let metrics = Metrics::new();
     let (sources, _senders) = sources();
-    metrics.read_from(sources);
-    metrics.api_certificate(1);
+    metrics.set_sources(sources);
+    metrics.set_api_certificate_expiry(1);
     let mut view = quorate_cluster::samples::view(7, &[("a", MemberState::Alive)]);
     let fault = |cause| Fault { member: view.observer.clone(), peer: MemberId::new("b").unwrap(), cause };
     view.replication_faults =
@@ -174,9 +180,9 @@ fn example() -> String {
     for reason in ["malformed", "control_queue_full", "seal", "send"] {
         metrics.record_dropped_packets(reason, 1);
     }
-    metrics.implausible_message("epoch");
+    metrics.record_implausible_message("epoch");
     metrics.set_keys(1, 1);
-    metrics.foca_error("indirect");
+    metrics.record_gossip_error("indirect");
     metrics.run_started("web");
     for outcome in Outcome::ALL {
         metrics.run_finished("web", outcome, Duration::from_secs(2));
@@ -184,8 +190,8 @@ fn example() -> String {
     for is_delivered in [true, false] {
         metrics.record_notification("ops", is_delivered);
     }
-    for what in [Spans::Sent, Spans::Dropped] {
-        metrics.trace_spans(what, 1);
+    for outcome in [SpanOutcome::Sent, SpanOutcome::Dropped] {
+        metrics.record_spans(outcome, 1);
     }
     metrics.http_request("/livez", 200);
     for sink in ["file", "syslog"] {
@@ -205,12 +211,12 @@ fn registered() -> Vec<String> {
     let sources = [include_str!("groups.rs"), include_str!("scrape.rs"), include_str!("process.rs")].concat();
     let call = r#"(?:registry\.register|labelled|gauge|encode_descriptor)\(\s*(?:\w+,\s*)?"([a-z_]+)""#;
     let call = regex::Regex::new(call).unwrap();
-    call.captures_iter(&sources).map(|found| found[1].to_owned()).collect()
+    call.captures_iter(&sources).map(|captures| captures[1].to_owned()).collect()
 }
 
 /// The description of one metric.
 #[derive(Default)]
-struct Described {
+struct MetricDescription {
     kind: String,
     help: String,
     /// The values of each label.
@@ -218,24 +224,24 @@ struct Described {
 }
 
 /// Returns the described metrics, by name.
-fn described(text: &str) -> BTreeMap<String, Described> {
-    let mut all: BTreeMap<String, Described> = BTreeMap::new();
+fn parse_descriptions(text: &str) -> BTreeMap<String, MetricDescription> {
+    let mut descriptions: BTreeMap<String, MetricDescription> = BTreeMap::new();
     let label = regex::Regex::new(r#"([a-z_]+)="([^"]*)""#).unwrap();
-    let mut last = String::new();
+    let mut current_metric = String::new();
     for line in text.lines() {
         if let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-            all.entry(name.to_owned()).or_default().help = help.trim_end_matches('.').to_owned();
+            descriptions.entry(name.to_owned()).or_default().help = help.trim_end_matches('.').to_owned();
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
-            all.entry(name.to_owned()).or_default().kind = kind.to_owned();
-            name.clone_into(&mut last);
+            descriptions.entry(name.to_owned()).or_default().kind = kind.to_owned();
+            name.clone_into(&mut current_metric);
         } else {
-            for found in label.captures_iter(line).filter(|found| &found[1] != "le") {
-                let labels = &mut all.get_mut(&last).unwrap().labels;
-                labels.entry(found[1].to_owned()).or_default().insert(found[2].to_owned());
+            for captures in label.captures_iter(line).filter(|captures| &captures[1] != "le") {
+                let labels = &mut descriptions.get_mut(&current_metric).unwrap().labels;
+                labels.entry(captures[1].to_owned()).or_default().insert(captures[2].to_owned());
             }
         }
     }
-    all
+    descriptions
 }
 
 #[test]
@@ -243,38 +249,38 @@ fn the_example_has_every_metric() {
     let text = example();
     let registered = registered();
     assert!(registered.len() > 45, "only {registered:?} were found: has their form changed?");
-    let described = described(&text);
-    let has = |name: &String| {
-        described.keys().any(|full| full.trim_start_matches("quorate_").trim_end_matches("_total") == name)
+    let descriptions = parse_descriptions(&text);
+    let is_described = |name: &String| {
+        descriptions.keys().any(|full_name| full_name.trim_start_matches("quorate_").trim_end_matches("_total") == name)
     };
-    let missing: Vec<_> = registered.iter().filter(|name| !has(name)).collect();
+    let missing: Vec<_> = registered.iter().filter(|name| !is_described(name)).collect();
     assert!(missing.is_empty(), "without a series: {missing:?}\n{text}");
-    assert_eq!(described.len(), registered.len());
+    assert_eq!(descriptions.len(), registered.len());
 }
 
 #[test]
-fn the_page_of_the_metrics_is_current() {
+fn metrics_page_is_current() {
     let mut page = HEAD.to_owned();
-    for (name, Described { kind, help, labels }) in described(&example()) {
+    for (name, MetricDescription { kind, help, labels }) in parse_descriptions(&example()) {
         let labels = labels.iter().map(|(label, values)| {
-            if OPEN_ENDED.contains(&label.as_str()) || OPEN_WORDS.contains(&name.as_str()) {
+            if UNLISTED_LABELS.contains(&label.as_str()) || OPEN_ENDED_METRICS.contains(&name.as_str()) {
                 return format!("`{label}`");
             }
             let values: Vec<_> = values.iter().map(|value| format!("`{value}`")).collect();
             format!("`{label}`: {}", values.join(" "))
         });
         let labels: Vec<_> = labels.collect();
-        let leaders = if is_leaders(&name) { " (*leader*)" } else { "" };
-        writeln!(page, "| `{name}` | {kind} | {} | {help}{leaders} |", labels.join(", ")).unwrap();
+        let leader_suffix = if is_leader_only(&name) { " (*leader*)" } else { "" };
+        writeln!(page, "| `{name}` | {kind} | {} | {help}{leader_suffix} |", labels.join(", ")).unwrap();
     }
     generated::check("docs/metrics.md", &page);
 }
 
 #[test]
-fn series_of_a_task_go_with_it_and_a_follower_tells_of_none() {
+fn deleted_tasks_and_followers_have_no_task_series() {
     let metrics = Metrics::new();
     let (sources, (tasks, _health)) = sources();
-    metrics.read_from(sources);
+    metrics.set_sources(sources);
     for task in ["web", "gone"] {
         metrics.run_started(task);
         metrics.run_finished(task, Outcome::Failure, Duration::from_secs(1));

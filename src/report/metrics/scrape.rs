@@ -39,24 +39,24 @@ pub struct Sources {
 
 /// Collects the metrics that are read anew for each scrape.
 #[derive(Debug, Default)]
-pub(super) struct Scrape {
+pub(super) struct ScrapeCollector {
     sources: OnceLock<Sources>,
     /// The API certificate's expiry, in Unix seconds.
-    api_certificate: Mutex<Option<i64>>,
+    certificate_expiry: Mutex<Option<i64>>,
 }
 
-impl Scrape {
-    pub(super) fn read_from(&self, sources: Sources) {
+impl ScrapeCollector {
+    pub(super) fn set_sources(&self, sources: Sources) {
         // There is only one agent in a process, so the sources are set once.
         let _first = self.sources.set(sources);
     }
 
-    pub(super) fn set_api_certificate(&self, ends: i64) {
-        *self.api_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(ends);
+    pub(super) fn set_certificate_expiry(&self, expires_at: i64) {
+        *self.certificate_expiry.lock().unwrap_or_else(PoisonError::into_inner) = Some(expires_at);
     }
 
-    pub(super) fn api_certificate(&self) -> Option<i64> {
-        *self.api_certificate.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn certificate_expiry(&self) -> Option<i64> {
+        *self.certificate_expiry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the existing tasks. Only the leader knows them.
@@ -66,116 +66,130 @@ impl Scrape {
     }
 }
 
-impl Collector for Scrape {
+impl Collector for ScrapeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), Error> {
-        let to = &mut encoder;
+        let out = &mut encoder;
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1_i64)];
-        labeled_gauge(to, "build_info", "The version of this agent; always 1", version)?;
-        if let Some(ends) = self.api_certificate() {
+        labeled_gauge(out, "build_info", "The version of this agent; always 1", version)?;
+        if let Some(expires_at) = self.certificate_expiry() {
             let help = "API certificate expiry time, in Unix seconds";
-            gauge(to, "api_certificate_expiry_timestamp_seconds", help, &ends)?;
+            gauge(out, "api_certificate_expiry_timestamp_seconds", help, &expires_at)?;
         }
         let Some(sources) = self.sources.get() else { return Ok(()) };
         let role = [([("role", sources.role.as_str())], 1_i64)];
-        labeled_gauge(to, "agent_role", "Role of this agent, agent or witness; always 1", role)?;
+        labeled_gauge(out, "agent_role", "Role of this agent, agent or witness; always 1", role)?;
         let health = sources.health.borrow().clone();
         let checks = health.checks.iter().map(|check| ([("check", check.name)], i64::from(check.passed)));
-        labeled_gauge(to, "readiness_check_passed", "1 while the /readyz check passes, by check", checks)?;
-        let usable = health.findings.results().map(|(of, why)| ([("check", of.as_str())], i64::from(why.is_none())));
+        labeled_gauge(out, "readiness_check_passed", "1 while the /readyz check passes, by check", checks)?;
+        let dependency_checks = health
+            .dependency_checks
+            .results()
+            .map(|(dependency, error)| ([("check", dependency.as_str())], i64::from(error.is_none())));
         let help = "1 while this agent can use a task dependency, by check; only in a cluster";
-        labeled_gauge(to, "work_check_passed", help, usable)?;
-        if let Some(standby) = &health.findings.standby {
+        labeled_gauge(out, "work_check_passed", help, dependency_checks)?;
+        if let Some(standby) = &health.dependency_checks.standby {
             let counts = [("ready", standby.ready), ("pending", standby.pending), ("failed", standby.failed.len())];
             let counts = counts.map(|(state, count)| ([("state", state)], i64::try_from(count).unwrap_or(i64::MAX)));
             let help =
                 "Tasks that this agent prepares for standby, by state: ready, pending or failed; only in a cluster";
-            labeled_gauge(to, "standby_tasks", help, counts)?;
+            labeled_gauge(out, "standby_tasks", help, counts)?;
         }
         if let Ok(disk) = rustix::fs::statvfs(&sources.data_dir) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
             let help = "Space available to this agent on the data directory's file system";
-            gauge(to, "data_dir_free_bytes", help, &bytes(disk.f_bavail))?;
-            gauge(to, "data_dir_size_bytes", "Size of the data directory's file system", &bytes(disk.f_blocks))?;
+            gauge(out, "data_dir_free_bytes", help, &bytes(disk.f_bavail))?;
+            gauge(out, "data_dir_size_bytes", "Size of the data directory's file system", &bytes(disk.f_blocks))?;
         }
         let tokens = sources.tokens.borrow().clone();
-        gauge(to, "tokens", "API tokens known to this agent", &tokens.tokens().len())?;
-        if let Some(ends) = tokens.tokens().values().filter_map(|token| token.expires).min() {
+        gauge(out, "tokens", "API tokens known to this agent", &tokens.tokens().len())?;
+        if let Some(expires_at) = tokens.tokens().values().filter_map(|token| token.expires).min() {
             let help = "Earliest API token expiry time, in Unix seconds";
-            gauge(to, "next_token_expiry_timestamp_seconds", help, &ends)?;
+            gauge(out, "next_token_expiry_timestamp_seconds", help, &expires_at)?;
         }
         let snapshot = sources.tasks.borrow().clone();
-        if snapshot.is_leader { encode_leader(to, &snapshot) } else { Ok(()) }
+        if snapshot.is_leader { encode_leader(out, &snapshot) } else { Ok(()) }
     }
 }
 
 /// Encodes the metrics that only the leader exports.
-fn encode_leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+fn encode_leader(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
     let tasks = &snapshot.tasks;
-    let of = |value: fn(&TaskReport) -> Option<i64>| {
+    let per_task = |value: fn(&TaskReport) -> Option<i64>| {
         tasks.iter().filter_map(move |task| Some(([("task", task.name.as_str())], value(task)?)))
     };
-    labeled_gauge(to, "task_enabled", "1 unless the task is disabled", of(|task| Some(i64::from(task.enabled))))?;
     labeled_gauge(
-        to,
+        out,
+        "task_enabled",
+        "1 unless the task is disabled",
+        per_task(|task| Some(i64::from(task.enabled))),
+    )?;
+    labeled_gauge(
+        out,
         "task_last_run_success",
         "1 if the last run succeeded and the latest revision was not rejected, by task",
-        of(|task| {
+        per_task(|task| {
             task.events.first().map(|event| {
                 i64::from(event.is_success() && task.status != quorate_core::task::report::Status::Errored)
             })
         }),
     )?;
     labeled_gauge(
-        to,
+        out,
         "task_last_run_timestamp_seconds",
         "End time of the last run, in Unix seconds, by task",
-        of(|task| task.events.first().map(|event| event.end_time.timestamp())),
+        per_task(|task| task.events.first().map(|event| event.end_time.timestamp())),
     )?;
     labeled_gauge(
-        to,
+        out,
         "task_active_run_start_timestamp_seconds",
         "Start time of the current run, in Unix seconds, by task",
-        of(|task| task.run.as_ref().map(|run| run.start_time.timestamp())),
+        per_task(|task| task.run.as_ref().map(|run| run.start_time.timestamp())),
     )?;
-    let next = |task: &TaskReport| task.next_run.as_ref().map(DateTime::<Local>::timestamp);
+    let next_run = |task: &TaskReport| task.next_run.as_ref().map(DateTime::<Local>::timestamp);
     labeled_gauge(
-        to,
+        out,
         "task_next_run_timestamp_seconds",
         "Time of the next scheduled run, in Unix seconds, by task",
-        of(next),
+        per_task(next_run),
     )?;
-    let drifted = |task: &TaskReport| task.drift.as_ref().map(|drift| i64::from(drift.found.is_some()));
+    let drifted = |task: &TaskReport| task.drift.as_ref().map(|drift| i64::from(drift.detected.is_some()));
     let help = "1 if the last drift check found drift, by task; absent before the first check";
-    labeled_gauge(to, "task_drifted", help, of(drifted))?;
+    labeled_gauge(out, "task_drifted", help, per_task(drifted))?;
     let help = "1 while a hold blocks the task from applying, by task";
-    labeled_gauge(to, "task_held", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| hold.blocks)))))?;
+    labeled_gauge(out, "task_held", help, per_task(|task| Some(i64::from(task.holds.iter().any(|hold| hold.blocks)))))?;
     let help = "1 while the task has a warning for an operator to review, by task";
-    labeled_gauge(to, "task_marked", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))))?;
-    let behind = snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.behind.as_ref()?)));
+    labeled_gauge(
+        out,
+        "task_marked",
+        help,
+        per_task(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))),
+    )?;
+    let behind = snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.out_of_sync.as_ref()?)));
     let behind = behind.map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.timestamp()));
     let help = "Time the task went out of sync, in Unix seconds, by task and obstacle; absent while it is in sync";
-    labeled_gauge(to, "task_behind_since_timestamp_seconds", help, behind)?;
+    labeled_gauge(out, "task_behind_since_timestamp_seconds", help, behind)?;
     let help = "1 if an out-of-sync task needs operator action or has exceeded `warn_behind`, by task";
-    let alarms = |task: &TaskReport| task.behind.as_ref().map(|it| i64::from(it.needs_attention() || it.is_overdue));
-    labeled_gauge(to, "task_needs_attention", help, of(alarms))?;
-    let waiting = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
-    let waiting = waiting.map(|(task, plan)| ([("task", task.as_str())], plan.made.timestamp()));
+    let needs_attention =
+        |task: &TaskReport| task.out_of_sync.as_ref().map(|it| i64::from(it.needs_attention() || it.is_overdue));
+    labeled_gauge(out, "task_needs_attention", help, per_task(needs_attention))?;
+    let pending_plans = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
+    let pending_plans = pending_plans.map(|(task, plan)| ([("task", task.as_str())], plan.created_at.timestamp()));
     let help = "Creation time of the plan awaiting approval, in Unix seconds, by task";
-    labeled_gauge(to, "task_waiting_plan_timestamp_seconds", help, waiting)?;
+    labeled_gauge(out, "task_waiting_plan_timestamp_seconds", help, pending_plans)?;
     let help = "Agents whose task configuration differs from the leader's";
-    gauge(to, "differing_agents", help, &snapshot.differences.len())?;
-    gauge(to, "paused", "1 while the cluster is paused", &i64::from(snapshot.pause.is_some()))?;
+    gauge(out, "differing_agents", help, &snapshot.differences.len())?;
+    gauge(out, "paused", "1 while the cluster is paused", &i64::from(snapshot.pause.is_some()))?;
     if let Some(pause) = &snapshot.pause {
-        encode_pause(to, pause)?;
+        encode_pause(out, pause)?;
     }
     if !snapshot.executors.is_empty() {
-        encode_executors(to, snapshot)?;
+        encode_executors(out, snapshot)?;
     }
-    encode_sources(to, snapshot)
+    encode_sources(out, snapshot)
 }
 
 /// Encodes the task source metrics.
-fn encode_sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+fn encode_sources(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
     let counts = |report: &crate::tasks_snapshot::SourceReport| {
         let failing = report.faults.iter().map(|fault| fault.queries.len()).sum();
         let states = [("failing", failing), ("waiting", report.waiting), ("watched", report.watched)];
@@ -184,54 +198,59 @@ fn encode_sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
     if snapshot.sources.is_empty() {
         return Ok(());
     }
-    let all = snapshot.sources.iter().flat_map(|(id, report)| {
+    let samples = snapshot.sources.iter().flat_map(|(id, report)| {
         counts(report).map(|(state, count)| ([("kind", id.kind()), ("name", id.name()), state], count))
     });
     let help = "Queries per source, by state: watched (all), waiting for a first response, or failing";
-    labeled_gauge(to, "source_queries", help, all)?;
+    labeled_gauge(out, "source_queries", help, samples)?;
     let Some(consul) = snapshot.sources.get(&quorate_core::definition::SourceId::Consul) else { return Ok(()) };
     let help = "Consul queries by state: watched (all), waiting for a first response, or failing";
-    labeled_gauge(to, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
+    labeled_gauge(out, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
 }
 
 /// Encodes the cluster pause metrics.
-fn encode_pause(to: &mut DescriptorEncoder<'_>, pause: &Pause) -> Result<(), Error> {
-    let (by, reason) = (plain_text::line(&pause.by), plain_text::line(&pause.reason));
-    let info = [([("by", &*by), ("reason", &*reason)], 1)];
-    labeled_gauge(to, "pause_info", "Who paused the cluster and why; always 1", info)?;
+fn encode_pause(out: &mut DescriptorEncoder<'_>, pause: &Pause) -> Result<(), Error> {
+    let (paused_by, reason) = (plain_text::escape_line(&pause.by), plain_text::escape_line(&pause.reason));
+    let info = [([("by", &*paused_by), ("reason", &*reason)], 1)];
+    labeled_gauge(out, "pause_info", "Who paused the cluster and why; always 1", info)?;
     let help = "Start time of the pause, in Unix seconds";
-    gauge(to, "pause_start_timestamp_seconds", help, &pause.since().timestamp())?;
-    let Some(until) = pause.until() else { return Ok(()) };
-    gauge(to, "pause_end_timestamp_seconds", "Scheduled end of the pause, if any, in Unix seconds", &until.timestamp())
+    gauge(out, "pause_start_timestamp_seconds", help, &pause.since().timestamp())?;
+    let Some(ends_at) = pause.until() else { return Ok(()) };
+    gauge(
+        out,
+        "pause_end_timestamp_seconds",
+        "Scheduled end of the pause, if any, in Unix seconds",
+        &ends_at.timestamp(),
+    )
 }
 
 /// Encodes the executor metrics, for clusters that delegate runs.
-fn encode_executors(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
-    let unplaced = snapshot.tasks.iter().filter(|task| task.no_executor_reason.is_some()).count();
-    gauge(to, "tasks_unplaced", "Tasks that are ready to run but have no eligible executor", &unplaced)?;
-    let here = || snapshot.executors.iter().filter(|member| member.is_available);
+fn encode_executors(out: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+    let unplaced_count = snapshot.tasks.iter().filter(|task| task.no_executor_reason.is_some()).count();
+    gauge(out, "tasks_unplaced", "Tasks that are ready to run but have no eligible executor", &unplaced_count)?;
+    let available_executors = || snapshot.executors.iter().filter(|member| member.is_available);
     let count = |value: usize| i64::try_from(value).unwrap_or(i64::MAX);
-    let running = here().map(|member| ([("member", member.id.as_str())], count(member.running)));
-    labeled_gauge(to, "executor_runs", "Current runs, by executor", running)?;
-    let capacity = here().map(|member| ([("member", member.id.as_str())], count(member.capacity)));
-    labeled_gauge(to, "executor_capacity", "Maximum number of concurrent runs, by member", capacity)?;
-    let drained = here().map(|member| ([("member", member.id.as_str())], i64::from(member.drained)));
-    labeled_gauge(to, "executor_drained", "1 while a member is drained (`quorate drain`), by member", drained)
+    let running = available_executors().map(|member| ([("member", member.id.as_str())], count(member.running)));
+    labeled_gauge(out, "executor_runs", "Current runs, by executor", running)?;
+    let capacity = available_executors().map(|member| ([("member", member.id.as_str())], count(member.capacity)));
+    labeled_gauge(out, "executor_capacity", "Maximum number of concurrent runs, by member", capacity)?;
+    let drained = available_executors().map(|member| ([("member", member.id.as_str())], i64::from(member.drained)));
+    labeled_gauge(out, "executor_drained", "1 while a member is drained (`quorate drain`), by member", drained)
 }
 
 /// Adds a gauge without labels.
 pub(super) fn gauge(
-    to: &mut DescriptorEncoder<'_>,
+    out: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
     value: &impl EncodeGaugeValue,
 ) -> Result<(), Error> {
-    to.encode_descriptor(name, &format!("{help}."), None, MetricType::Gauge)?.encode_gauge(value)
+    out.encode_descriptor(name, &format!("{help}."), None, MetricType::Gauge)?.encode_gauge(value)
 }
 
 /// Adds a gauge with labels. Without values nothing is added.
 fn labeled_gauge<'a, const LABELS: usize>(
-    to: &mut DescriptorEncoder<'_>,
+    out: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
     values: impl IntoIterator<Item = ([(&'a str, &'a str); LABELS], i64)>,
@@ -240,7 +259,7 @@ fn labeled_gauge<'a, const LABELS: usize>(
     if values.peek().is_none() {
         return Ok(());
     }
-    let mut encoder = to.encode_descriptor(name, &format!("{help}."), None, MetricType::Gauge)?;
+    let mut encoder = out.encode_descriptor(name, &format!("{help}."), None, MetricType::Gauge)?;
     for (labels, value) in values {
         encoder.encode_family(&labels)?.encode_gauge(&value)?;
     }

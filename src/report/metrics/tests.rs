@@ -17,18 +17,18 @@ fn every_setter_shows_in_the_text() {
     metrics.record_packets(Direction::Out, 1, 30);
     metrics.record_packets(Direction::Out, 1, 30);
     metrics.record_dropped_packets("bad_seal", 1);
-    metrics.implausible_message("epoch");
+    metrics.record_implausible_message("epoch");
     metrics.set_keys(7, 2);
-    metrics.foca_error("indirect");
+    metrics.record_gossip_error("indirect");
     metrics.run_started("web");
     metrics.run_finished("web", Outcome::Failure, Duration::from_secs(2));
-    metrics.store_commit(Duration::from_millis(3));
+    metrics.record_store_commit(Duration::from_millis(3));
     metrics.http_request("/livez", 200);
-    metrics.http_connections(2);
+    metrics.add_http_connections(2);
     metrics.audit_written();
     metrics.audit_failed("file");
     metrics.audit_lost();
-    metrics.http_connections(-1);
+    metrics.add_http_connections(-1);
     metrics.http_connection_refused("total");
     metrics.http_connection_ended("evicted");
     let text = metrics.text();
@@ -85,7 +85,7 @@ fn a_view_sets_every_state_also_to_nothing() {
 fn the_greatest_lateness_is_kept() {
     let metrics = Metrics::new();
     for ms in [5, 250, 20] {
-        metrics.timer_lateness(Duration::from_millis(ms));
+        metrics.record_timer_lateness(Duration::from_millis(ms));
     }
     has(&metrics.text(), "quorate_timer_lateness_max_seconds 0.25");
 }
@@ -94,13 +94,13 @@ fn the_greatest_lateness_is_kept() {
 fn the_remaining_lease_is_computed_on_demand() {
     let metrics = Metrics::new();
     has(&metrics.text(), "quorate_lease_remaining_seconds 0.0");
-    metrics.set_lease_end(Some(clock::now().boot + Duration::from_secs(1000)));
+    metrics.set_lease_expiry(Some(clock::now().boot + Duration::from_secs(1000)));
     let text = metrics.text();
     let line = text.lines().find(|l| l.starts_with("quorate_lease_remaining_seconds ")).unwrap();
     let left: f64 = line.rsplit(' ').next().unwrap().parse().unwrap();
     assert!((900.0..=1000.0).contains(&left), "{line}");
     has(&text, &line.replace("lease_remaining_seconds", "lease_seconds_left"));
-    metrics.set_lease_end(None);
+    metrics.set_lease_expiry(None);
     has(&metrics.text(), "quorate_lease_remaining_seconds 0.0");
 }
 

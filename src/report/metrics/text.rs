@@ -13,8 +13,8 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
     }
 
     /// Sets the API certificate's expiry, in Unix seconds.
-    fn api_certificate(&self, ends: i64) {
-        let _ = ends;
+    fn set_api_certificate_expiry(&self, expires_at: i64) {
+        let _ = expires_at;
     }
 
     /// Returns the API certificate's expiry, or `None` without a certificate.
@@ -23,7 +23,7 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
     }
 
     /// Returns the remaining lease of this agent, or `None` if it has none.
-    fn lease_left(&self) -> Option<Duration> {
+    fn lease_remaining(&self) -> Option<Duration> {
         None
     }
 
@@ -50,11 +50,11 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
     fn audit_lost(&self) {}
 
     /// Counts a rejection that has no line of its own in the audit trail.
-    fn audit_counted(&self) {}
+    fn audit_suppressed(&self) {}
 
     /// Adjusts the number of open API connections.
-    fn http_connections(&self, more: i64) {
-        let _ = more;
+    fn add_http_connections(&self, delta: i64) {
+        let _ = delta;
     }
 
     /// Counts a rejected connection; `reason` is a short fixed word.

@@ -20,7 +20,7 @@ pub struct Notification {
     /// The epoch of the agent that sends it.
     pub epoch: u64,
     /// When it happened, RFC 3339 in UTC.
-    pub at: String,
+    pub timestamp: String,
     /// The affected task or member.
     pub subject: Subject,
     /// A one-sentence summary.
@@ -71,7 +71,7 @@ impl Notification {
             Subject::Task { task, run } => (Some(task.as_str()), run.as_deref(), None),
             Subject::Member(member) => (None, None, Some(member.as_str())),
         };
-        let Self { id, kind, cluster, agent, epoch, at, text, detail, .. } = self;
+        let Self { id, kind, cluster, agent, epoch, timestamp, text, detail, .. } = self;
         let error_summary = (*kind == Kind::Failure && !detail.is_empty()).then(|| error_summary::summarize(detail));
         let body = match format {
             Format::Json => {
@@ -82,7 +82,7 @@ impl Notification {
                     cluster,
                     agent,
                     epoch,
-                    at,
+                    at: timestamp,
                     task,
                     run,
                     member,
@@ -106,8 +106,8 @@ impl Notification {
 fn slack(cluster: &str, text: &str, detail: &str) -> serde_json::Value {
     let is_markup = |word: &str| word.contains(['*', '~', '`']) || word.starts_with('_');
     let is_plain = cluster.split_whitespace().chain(text.split_whitespace()).any(is_markup);
-    let (cluster, text) = (escaped(&plain_text::line(cluster)), escaped(&plain_text::line(text)));
-    let detail = escaped(&plain_text::lines(&detail.replace("\r\n", "\n"))).replace('`', "'");
+    let (cluster, text) = (escape(&plain_text::escape_line(cluster)), escape(&plain_text::escape_line(text)));
+    let detail = escape(&plain_text::escape_multiline(&detail.replace("\r\n", "\n"))).replace('`', "'");
     match (is_plain, detail.is_empty()) {
         (true, _) => serde_json::json!({"text": format!("{cluster}: {text}\n{detail}").trim_end(), "mrkdwn": false}),
         (false, true) => serde_json::json!({"text": format!("*{cluster}*: {text}")}),
@@ -116,7 +116,7 @@ fn slack(cluster: &str, text: &str, detail: &str) -> serde_json::Value {
 }
 
 /// Escapes the three characters that have a meaning in Slack.
-fn escaped(text: &str) -> String {
+fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
@@ -128,7 +128,7 @@ pub(super) fn sample() -> Notification {
         cluster: "edge".to_owned(),
         agent: "a1".to_owned(),
         epoch: 7,
-        at: "2026-11-28T12:00:00.000Z".to_owned(),
+        timestamp: "2026-11-28T12:00:00.000Z".to_owned(),
         subject: Subject::Task { task: "web".to_owned(), run: Some("8f0c".to_owned()) },
         text: "task web failed".to_owned(),
         detail: "exit status 1 <&>".to_owned(),

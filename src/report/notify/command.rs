@@ -51,9 +51,9 @@ pub(super) async fn run(
     if output.status.success() {
         return Ok(());
     }
-    let said = output.stderr.trim_ascii();
-    let said = String::from_utf8_lossy(&said[said.len().saturating_sub(OUTPUT_MAX)..]).into_owned();
-    Err(format!("{program} failed with {}{}{said}", output.status, if said.is_empty() { "" } else { ": " }))
+    let stderr = output.stderr.trim_ascii();
+    let stderr = String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(OUTPUT_MAX)..]).into_owned();
+    Err(format!("{program} failed with {}{}{stderr}", output.status, if stderr.is_empty() { "" } else { ": " }))
 }
 
 #[cfg(test)]

@@ -14,17 +14,17 @@ use reqwest::StatusCode;
 use super::{DeliveryError, Format, Notification};
 
 /// The signature header: `sha256=`, followed by the hex-encoded HMAC-SHA256 of `<timestamp header>.<body>`.
-pub const SIGNATURE: &str = "X-Quorate-Signature";
+pub const SIGNATURE_HEADER: &str = "X-Quorate-Signature";
 /// Header with the delivery time in Unix seconds, so that receivers can reject stale requests.
-const TIME: &str = "X-Quorate-Timestamp";
+const TIMESTAMP_HEADER: &str = "X-Quorate-Timestamp";
 /// Header with the notification ID, which is stable across retries.
-const ID: &str = "X-Quorate-Notice";
+const ID_HEADER: &str = "X-Quorate-Notice";
 /// Maximum characters of a response included in an error.
 const RESPONSE_MAX: usize = 200;
 /// Maximum bytes read from a response.
 const READ_MAX: usize = 16 << 10;
 /// Minimum length of a URL segment that is treated as secret.
-const PART_MIN: usize = 6;
+const SECRET_SEGMENT_MIN: usize = 6;
 
 /// Why the settings of a webhook are invalid.
 #[derive(Debug, thiserror::Error)]
@@ -33,14 +33,14 @@ pub enum WebhookSetupError {
     #[error("{0}")]
     Tls(tls::FileError),
     /// The HTTP client cannot be created.
-    #[error("{}", tls::causes(.0))]
+    #[error("{}", tls::format_causes(.0))]
     Client(reqwest::Error),
 }
 
 /// Builds a client that trusts `ca_cert`. Redirects are disabled, so that the secret URL does not leak to another
 /// server.
 pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqwest::Client, WebhookSetupError> {
-    let tls = tls::Client { verify: true, authorities: ca_cert.map(CaSource::File), identity: None };
+    let tls = tls::Client { verify: true, ca_source: ca_cert.map(CaSource::File), identity: None };
     let config = tls.config().map_err(WebhookSetupError::Tls)?;
     let builder = http_client::builder(config).timeout(timeout).redirect(reqwest::redirect::Policy::none());
     builder.build().map_err(WebhookSetupError::Client)
@@ -56,48 +56,50 @@ pub(super) async fn post(
 ) -> Result<(), DeliveryError> {
     let body = notification.body(format);
     let time = now.to_string();
-    let mut request = client.post(url.expose()).header("Content-Type", "application/json").header(ID, &notification.id);
+    let mut request =
+        client.post(url.expose()).header("Content-Type", "application/json").header(ID_HEADER, &notification.id);
     if let Some(secret) = secret {
-        request = request.header(SIGNATURE, signature(secret.expose(), &time, &body));
+        request = request.header(SIGNATURE_HEADER, signature(secret.expose(), &time, &body));
     }
-    let response = http_client::send(request.header(TIME, time).body(body)).await;
-    let mut response = response.map_err(|error| http_client::reason(&error))?;
+    let response = http_client::send(request.header(TIMESTAMP_HEADER, time).body(body)).await;
+    let mut response = response.map_err(|error| http_client::describe_error(&error))?;
     let status = response.status();
     if status.is_success() {
         return Ok(());
     }
-    let via = http_client::via(response.url());
+    let proxy_note = http_client::proxy_hint(response.url());
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.ok().flatten().filter(|_| bytes.len() < READ_MAX) {
         bytes.extend_from_slice(&chunk);
     }
     let text = redact_url(&String::from_utf8_lossy(&bytes), url.expose());
-    let said: String = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(RESPONSE_MAX).collect();
-    let why = format!("the webhook returned {status}{}{said}{via}", if said.is_empty() { "" } else { ": " });
-    Err(DeliveryError { why, is_final: is_final(status) })
+    let excerpt: String = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(RESPONSE_MAX).collect();
+    let reason =
+        format!("the webhook returned {status}{}{excerpt}{proxy_note}", if excerpt.is_empty() { "" } else { ": " });
+    Err(DeliveryError { reason, is_permanent: is_permanent(status) })
 }
 
 /// Redacts the URL from a response, which often echoes it: `Cannot POST /services/..`. Segments are matched
 /// individually, because the response may encode the separators.
 fn redact_url(response: &str, url: &str) -> String {
     let mut parts: Vec<&str> = url.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_')).collect();
-    parts.retain(|part| part.len() >= PART_MIN);
+    parts.retain(|part| part.len() >= SECRET_SEGMENT_MIN);
     parts.order_by_key(|part| std::cmp::Reverse(part.len()));
     parts.into_iter().fold(response.to_owned(), |text, part| text.replace(part, REDACTED))
 }
 
 /// Whether the status is a permanent client error, as opposed to a timeout or rate limit.
-fn is_final(status: StatusCode) -> bool {
+fn is_permanent(status: StatusCode) -> bool {
     status.is_client_error() && ![StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
 }
 
 fn signature(secret: &str, time: &str, body: &[u8]) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    let mut signed = hmac::Context::with_key(&key);
-    signed.update(time.as_bytes());
-    signed.update(b".");
-    signed.update(body);
-    format!("sha256={}", quorate_proto::hex(signed.sign().as_ref()))
+    let mut mac = hmac::Context::with_key(&key);
+    mac.update(time.as_bytes());
+    mac.update(b".");
+    mac.update(body);
+    format!("sha256={}", quorate_proto::hex(mac.sign().as_ref()))
 }
 
 #[cfg(test)]
@@ -107,14 +109,14 @@ mod tests {
     #[test]
     fn a_permanently_refused_notice_is_not_sent_again() {
         let final_ones =
-            [400, 401, 404, 408, 413, 429, 500, 503].map(|status| is_final(StatusCode::from_u16(status).unwrap()));
+            [400, 401, 404, 408, 413, 429, 500, 503].map(|status| is_permanent(StatusCode::from_u16(status).unwrap()));
         assert_eq!(final_ones, [true, true, true, false, true, false, false, false]);
     }
 
     #[test]
     fn an_answer_that_repeats_the_address_is_shown_without_it() {
-        let said = redact_url("Cannot POST &#47;in&#47;hunter2x?k=s3cret-9", "https://h/in/hunter2x?k=s3cret-9");
-        assert_eq!(said, format!("Cannot POST &#47;in&#47;{REDACTED}?k={REDACTED}"));
+        let excerpt = redact_url("Cannot POST &#47;in&#47;hunter2x?k=s3cret-9", "https://h/in/hunter2x?k=s3cret-9");
+        assert_eq!(excerpt, format!("Cannot POST &#47;in&#47;{REDACTED}?k={REDACTED}"));
     }
 
     /// RFC 4231, test case 2, with its data cut at the dot that stands between time and body here.

@@ -51,7 +51,7 @@ pub enum ExporterSetupError {
     #[error("{0}")]
     Tls(tls::FileError),
     /// The HTTP client cannot be created.
-    #[error("{}", tls::causes(.0))]
+    #[error("{}", tls::format_causes(.0))]
     Client(reqwest::Error),
 }
 
@@ -68,8 +68,7 @@ impl Exporter {
             headers.insert(key, value);
         }
         headers.insert(reqwest::header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
-        let tls =
-            tls::Client { verify: true, authorities: settings.ca_cert.clone().map(CaSource::File), identity: None };
+        let tls = tls::Client { verify: true, ca_source: settings.ca_cert.clone().map(CaSource::File), identity: None };
         let config = tls.config().map_err(ExporterSetupError::Tls)?;
         let timeout = if settings.timeout.is_zero() { TIMEOUT } else { settings.timeout };
         let client = http_client::builder(config)
@@ -79,43 +78,49 @@ impl Exporter {
             .default_headers(headers)
             .build()
             .map_err(ExporterSetupError::Client)?;
-        let mut all = settings.resource.clone();
-        all.push(("service.name".to_owned(), settings.service_name.clone()));
+        let mut attributes = settings.resource.clone();
+        attributes.push(("service.name".to_owned(), settings.service_name.clone()));
         for (key, value) in resource {
-            if !all.iter().any(|(known, _)| *known == key) {
-                all.push((key, value));
+            if !attributes.iter().any(|(existing_key, _)| *existing_key == key) {
+                attributes.push((key, value));
             }
         }
-        Ok(Self { client, endpoint: settings.endpoint.clone(), resource: all })
+        Ok(Self { client, endpoint: settings.endpoint.clone(), resource: attributes })
     }
 
     /// Sends a batch once, and returns the number of spans that the collector rejected.
     pub async fn send(&self, spans: Vec<SpanRecord>) -> Result<u64, SendError> {
         let body = message::body(&self.resource, spans);
         let response = http_client::send(self.client.post(self.endpoint.expose()).body(body)).await;
-        let mut response = response.map_err(|error| SendError::Retryable(http_client::reason(&error), None))?;
+        let mut response = response.map_err(|error| SendError::Retryable(http_client::describe_error(&error), None))?;
         let status = response.status();
-        let wait = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
-        let wait = wait.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
-        let mut said = Vec::new();
-        while said.len() < RESPONSE_MAX {
+        let retry_after =
+            response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
+        let retry_after = retry_after.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX));
+        let mut response_body = Vec::new();
+        while response_body.len() < RESPONSE_MAX {
             match response.chunk().await {
-                Ok(Some(chunk)) => said.extend_from_slice(&chunk),
+                Ok(Some(chunk)) => response_body.extend_from_slice(&chunk),
                 Ok(None) | Err(_) => break,
             }
         }
         if status.is_success() {
-            let partial = ExportTraceServiceResponse::decode(said.as_slice()).ok().and_then(|it| it.partial_success);
+            let partial =
+                ExportTraceServiceResponse::decode(response_body.as_slice()).ok().and_then(|it| it.partial_success);
             return Ok(partial.map_or(0, |partial| u64::try_from(partial.rejected_spans).unwrap_or(0)));
         }
-        let text = format!("the collector returned {status}{}", http_client::via(response.url()));
+        let text = format!("the collector returned {status}{}", http_client::proxy_hint(response.url()));
         // OTLP's specification allows a second attempt for these four. With any other status it would fail again.
-        let again = [
+        let retryable_statuses = [
             StatusCode::TOO_MANY_REQUESTS,
             StatusCode::BAD_GATEWAY,
             StatusCode::SERVICE_UNAVAILABLE,
             StatusCode::GATEWAY_TIMEOUT,
         ];
-        Err(if again.contains(&status) { SendError::Retryable(text, wait) } else { SendError::Permanent(text) })
+        Err(if retryable_statuses.contains(&status) {
+            SendError::Retryable(text, retry_after)
+        } else {
+            SendError::Permanent(text)
+        })
     }
 }

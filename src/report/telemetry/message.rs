@@ -13,7 +13,7 @@ const FLAGS: u32 = 0x101;
 
 /// Returns the body of a request with these spans.
 pub(super) fn body(resource: &[(String, String)], spans: Vec<SpanRecord>) -> Vec<u8> {
-    let attributes = resource.iter().map(|(key, value)| text(key, value.clone())).collect();
+    let attributes = resource.iter().map(|(key, value)| string_attribute(key, value.clone())).collect();
     let scope = InstrumentationScope { name: "quorate".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
     let request = ExportTraceServiceRequest {
         resource_spans: vec![ResourceSpans {
@@ -25,9 +25,12 @@ pub(super) fn body(resource: &[(String, String)], spans: Vec<SpanRecord>) -> Vec
 }
 
 fn span(record: SpanRecord) -> Span {
-    let SpanRecord { id, parent, name, begin, end, fields, links, error } = record;
-    let links =
-        links.into_iter().map(|to| Link { trace_id: to.trace.0.to_vec(), span_id: to.span.0.to_vec(), flags: FLAGS });
+    let SpanRecord { id, parent, name, start, end, fields, links, error } = record;
+    let links = links.into_iter().map(|target| Link {
+        trace_id: target.trace.0.to_vec(),
+        span_id: target.span.0.to_vec(),
+        flags: FLAGS,
+    });
     let status = match error {
         Some(message) => Status { code: STATUS_CODE_ERROR, message },
         None => Status::default(),
@@ -39,8 +42,8 @@ fn span(record: SpanRecord) -> Span {
         flags: FLAGS,
         name,
         kind: SPAN_KIND_INTERNAL,
-        start_time_unix_nano: begin,
-        end_time_unix_nano: end.max(begin),
+        start_time_unix_nano: start,
+        end_time_unix_nano: end.max(start),
         attributes: fields.into_iter().map(attribute).collect(),
         links: links.collect(),
         status: Some(status),
@@ -49,16 +52,16 @@ fn span(record: SpanRecord) -> Span {
 
 fn attribute((key, field): (&'static str, Field)) -> KeyValue {
     match field {
-        Field::Text(value) => text(key, value),
-        Field::Number(value) => pair(key, Value::Int(i64::try_from(value).unwrap_or(i64::MAX))),
+        Field::Text(value) => string_attribute(key, value),
+        Field::Number(value) => key_value(key, Value::Int(i64::try_from(value).unwrap_or(i64::MAX))),
     }
 }
 
-fn text(key: &str, value: String) -> KeyValue {
-    pair(key, Value::String(value))
+fn string_attribute(key: &str, value: String) -> KeyValue {
+    key_value(key, Value::String(value))
 }
 
-fn pair(key: &str, value: Value) -> KeyValue {
+fn key_value(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
@@ -80,7 +83,7 @@ mod tests {
             id: SpanContext { trace, span: SpanId::derive(trace, "plan", 3) },
             parent: Some(root),
             name: "plan".to_owned(),
-            begin: 100,
+            start: 100,
             end: 90,
             fields: vec![("quorate.task", Field::Text("edge".to_owned())), ("quorate.epoch", Field::Number(u64::MAX))],
             links: vec![SpanContext { trace: TraceId([8; 16]), span: other }],

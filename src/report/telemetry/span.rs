@@ -68,7 +68,7 @@ pub struct SpanRecord {
     /// The operation name.
     pub name: String,
     /// The start time, in nanoseconds since the Unix epoch.
-    pub begin: u64,
+    pub start: u64,
     /// The end time, in nanoseconds since the Unix epoch. Never less than `begin`.
     pub end: u64,
     /// The span attributes.

@@ -1,5 +1,5 @@
 //! Reports detached runs, which no leader tracks anymore, to the current leader, and kills the runs listed in its
-//! response. [`Exits`] decides what to report.
+//! response. [`ExitTracker`] decides what to report.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_cluster::Feature;
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::delegation::exits::{DetachedRun, Exits, REPORT_INTERVAL};
+use quorate_core::delegation::exits::{DetachedRun, ExitTracker, REPORT_INTERVAL};
 use quorate_core::task::RunId;
 use quorate_guardian::{Guardian, RunKey};
 use quorate_proto::MemberId;
@@ -20,14 +20,14 @@ use super::leases::lock;
 /// The timeout of one report. The next one is sent without waiting for it if the leader changes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The [`Exits`] of this agent, shared by its runs.
+/// The [`ExitTracker`] of this agent, shared by its runs.
 #[derive(Debug, Default)]
 pub struct ExitReports {
-    exits: Mutex<Exits>,
+    exits: Mutex<ExitTracker>,
     changed: Notify,
 }
 
-/// A guard that delays a run's exit report until the guard is dropped. See [`Exits::begin_delivery`].
+/// A guard that delays a run's exit report until the guard is dropped. See [`ExitTracker::begin_delivery`].
 pub(crate) struct PendingDelivery(Arc<ExitReports>, RunId);
 
 impl Drop for PendingDelivery {
@@ -37,7 +37,7 @@ impl Drop for PendingDelivery {
 }
 
 impl ExitReports {
-    pub fn update(&self, change: impl FnOnce(&mut Exits)) {
+    pub fn update(&self, change: impl FnOnce(&mut ExitTracker)) {
         change(&mut lock(&self.exits));
         self.changed.notify_one();
     }
@@ -83,9 +83,9 @@ impl ExitReports {
             return lock(&self.exits).acknowledge(runs);
         }
         let call = Call::Detached { agent: transport.me.clone(), runs: runs.to_vec() };
-        let Some(Reply::Kill(stale)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else { return };
+        let Some(Reply::Kill(stale_runs)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else { return };
         lock(&self.exits).acknowledge(runs);
-        for DetachedRun { task, run, .. } in runs.iter().filter(|it| stale.contains(&it.run)) {
+        for DetachedRun { task, run, .. } in runs.iter().filter(|it| stale_runs.contains(&it.run)) {
             let key = RunKey::new(task.as_str(), run.uuid());
             if guardian.running().contains(&key) {
                 warn!(task = task.as_str(), %run, %leader, "killing a stale run: a later run may have started");

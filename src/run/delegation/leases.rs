@@ -35,7 +35,7 @@ pub(super) struct ExecutorRun {
     /// The task name, or the separate name under which a speculative plan runs.
     pub(super) task: TaskName,
     pub(super) trigger: &'static str,
-    pub(super) began: i64,
+    pub(super) scheduled_at: i64,
     pub(super) attempt: u32,
     pub(super) grace: Duration,
     pub(super) tickets: Vec<u64>,
@@ -47,10 +47,10 @@ pub(super) struct ExecutorRun {
 
 /// This agent's lease for each delegated run. Shared by the runs and the renewal loop.
 pub struct DelegatedLeases {
-    boot: BootNonce,
+    boot_nonce: BootNonce,
     pub(super) timing: DelegationTiming,
     pub(super) transport: Transport,
-    pub(super) delegated: Mutex<DelegatedRuns>,
+    pub(super) delegated_runs: Mutex<DelegatedRuns>,
     pub(super) runs: Mutex<BTreeMap<RunId, ExecutorRun>>,
     /// Notified when a lease changes.
     pub(super) changed: Notify,
@@ -71,10 +71,10 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl DelegatedLeases {
     /// Creates an empty set of leases.
-    pub fn new(boot: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
-        let delegated = Mutex::new(DelegatedRuns::new(DelegationRules::default(), timing.adoption_window));
-        let (runs, changed, ask) = (Mutex::default(), Notify::new(), Notify::new());
-        Self { boot, timing, transport, delegated, runs, changed, renew_now: ask }
+    pub fn new(boot_nonce: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
+        let delegated_runs = Mutex::new(DelegatedRuns::new(DelegationRules::default(), timing.adoption_window));
+        let (runs, changed, renew_now) = (Mutex::default(), Notify::new(), Notify::new());
+        Self { boot_nonce, timing, transport, delegated_runs, runs, changed, renew_now }
     }
 
     /// Whether this run was delegated to this agent.
@@ -101,11 +101,11 @@ impl DelegatedLeases {
 
     /// Returns this agent's delegated run of `task`, even if it has not started.
     pub fn run_for_task(&self, task: &str) -> Option<RunId> {
-        lock(&self.delegated).run_for_task(task)
+        lock(&self.delegated_runs).run_for_task(task)
     }
 
     pub(super) fn has_started(&self, run: RunId) -> bool {
-        lock(&self.delegated).lease(run).is_some()
+        lock(&self.delegated_runs).lease(run).is_some()
     }
 
     /// Returns a lease with more than `margin` remaining, which a run needs to start a process. Waits for as long as
@@ -113,20 +113,20 @@ impl DelegatedLeases {
     pub(crate) async fn wait_for_lease(&self, run: RunId, margin: Duration) -> Result<Lease, String> {
         loop {
             let changed = self.changed.notified();
-            let (lease, stopped) = {
-                let delegated = lock(&self.delegated);
-                (delegated.lease(run), delegated.is_stopped(run))
+            let (lease, is_stopped) = {
+                let delegated_runs = lock(&self.delegated_runs);
+                (delegated_runs.lease(run), delegated_runs.is_stopped(run))
             };
             let now = clock::now();
             // The granting leader may have released its lease early, so check with a new leader first. A newer epoch
             // alone does not prove a leader change, because the claim may have failed.
-            let is_newest = lease.is_some_and(|lease| {
+            let is_current = lease.is_some_and(|lease| {
                 let delegator = self.granting_leader(run);
                 let view = self.transport.views.borrow();
                 view.epoch <= lease.epoch() || delegator.is_some() && view.leader == delegator
             });
-            match lease.filter(|_| !stopped) {
-                Some(lease) if is_newest && lease.is_live(margin, now) => return Ok(lease),
+            match lease.filter(|_| !is_stopped) {
+                Some(lease) if is_current && lease.is_live(margin, now) => return Ok(lease),
                 Some(lease) if lease.run_deadline().mono > now.mono && lease.run_deadline().boot > now.boot => {}
                 Some(_) => return Err("no leader confirmed the run in time".to_owned()),
                 None => return Err("the leader no longer confirms this run".to_owned()),
@@ -147,15 +147,14 @@ impl DelegatedLeases {
             () = self.wait_until_stopped(run) => return Err("the leader changed, and the new leader now schedules the task".to_owned()),
         };
         match response {
-            Some(Reply::Authority { epoch, left, keep, runs, .. }) => {
-                let response =
-                    LeaderResponse { epoch, lease_remaining: left, adoption_window: keep, runs, undecided: Vec::new() };
-                lock(&self.delegated).handle_response(&response, &[(run, attempt)], requested_at, clock::now());
+            Some(Reply::Grant { epoch, lease_remaining, adoption_window, runs, .. }) => {
+                let response = LeaderResponse { epoch, lease_remaining, adoption_window, runs, undecided: Vec::new() };
+                lock(&self.delegated_runs).handle_response(&response, &[(run, attempt)], requested_at, clock::now());
                 self.changed.notify_waiters();
                 self.renew_now.notify_one();
                 Ok(())
             }
-            Some(Reply::Refused(why)) => Err(why),
+            Some(Reply::Rejected(reason)) => Err(reason),
             Some(_) => Err("the agent that delegated the run is no longer the leader".to_owned()),
             None => Err("the leader did not respond when the run was about to start".to_owned()),
         }
@@ -165,7 +164,7 @@ impl DelegatedLeases {
     async fn wait_until_stopped(&self, run: RunId) {
         loop {
             let changed = self.changed.notified();
-            if lock(&self.delegated).is_stopped(run) {
+            if lock(&self.delegated_runs).is_stopped(run) {
                 return;
             }
             changed.await;
@@ -175,7 +174,7 @@ impl DelegatedLeases {
     /// Stores a plan that awaits approval. The error is human-readable, and means that the plan may not be stored.
     pub(crate) async fn store_plan(&self, run: RunId, record: &PlanRecord) -> Result<(), String> {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
-        let call = Call::KeepPlan { from: self.executor_process(), run, plan };
+        let call = Call::StorePlan { from: self.executor_process(), run, plan };
         reply_to_result(self.call_with_retries(run, &call).await)
     }
 
@@ -183,7 +182,7 @@ impl DelegatedLeases {
     /// that task. The error is human-readable, and means that the location may not be stored.
     pub(crate) async fn store_workspace(&self, run: RunId, record: &Workspace) -> Result<Option<String>, String> {
         let workspace = serde_json::to_vec(record).map_err(|error| error.to_string())?;
-        match self.call_with_retries(run, &Call::KeepWorkspace { from: self.executor_process(), run, workspace }).await
+        match self.call_with_retries(run, &Call::StoreWorkspace { from: self.executor_process(), run, workspace }).await
         {
             Some(Reply::UrlOwnedBy(owner)) => Ok(Some(owner)),
             reply => reply_to_result(reply).map(|()| None),
@@ -193,10 +192,10 @@ impl DelegatedLeases {
     /// Reports an attempt's resource changes to the leader. Not retried, because they could be counted twice.
     pub(crate) async fn report_changes(&self, run: RunId, changes: ResourceChanges) {
         let call = Call::Changes { from: self.executor_process(), run, changes };
-        let is_understood = self.transport.views.borrow().version.allows(Feature::ResourceChanges);
+        let is_supported = self.transport.views.borrow().version.allows(Feature::ResourceChanges);
         if !self.contains(run) {
             self.transport.call_local(call).await;
-        } else if is_understood {
+        } else if is_supported {
             self.send_call(run, &call, CHANGES_TIMEOUT).await;
         }
     }
@@ -224,7 +223,7 @@ impl DelegatedLeases {
 
     /// Deletes the pending plan after it was applied or superseded.
     pub(crate) async fn delete_plan(&self, run: RunId) -> Result<(), String> {
-        let call = Call::ForgetPlan { from: self.executor_process(), run };
+        let call = Call::DeletePlan { from: self.executor_process(), run };
         reply_to_result(self.call_with_retries(run, &call).await)
     }
 
@@ -233,25 +232,25 @@ impl DelegatedLeases {
         let call = Call::ApprovedPlan { from: self.executor_process(), run };
         match self.call_with_retries(run, &call).await {
             Some(Reply::Plan(None)) => Ok(None),
-            Some(Reply::Plan(Some((record, by)))) => {
-                codec::decode_frame(&record).map(|record| Some((record, by))).map_err(|error| error.to_string())
-            }
+            Some(Reply::Plan(Some((record, approved_by)))) => codec::decode_frame(&record)
+                .map(|record| Some((record, approved_by)))
+                .map_err(|error| error.to_string()),
             other => reply_to_result(other).map(|()| None),
         }
     }
 
     /// Queries which revision a run should use. Leaders on older releases do not support this request.
-    pub(crate) async fn request_revision(&self, run: RunId, takes_edits: bool) -> Option<Reply> {
+    pub(crate) async fn request_revision(&self, run: RunId, picks_up_edits: bool) -> Option<Reply> {
         let view = self.transport.views.borrow().clone();
         let leader = self.granting_leader(run).and_then(|id| view.members.iter().find(|member| member.id == id));
         if leader.and_then(|it| it.version).is_some_and(|version| version < Feature::Revisions.since()) {
             return Some(Reply::Done);
         }
-        self.call_with_retries(run, &Call::Revision { from: self.executor_process(), run, takes_edits }).await
+        self.call_with_retries(run, &Call::Revision { from: self.executor_process(), run, picks_up_edits }).await
     }
 
     pub(crate) fn executor_process(&self) -> ExecutorProcess {
-        ExecutorProcess { id: self.transport.me.clone(), boot: self.boot }
+        ExecutorProcess { id: self.transport.me.clone(), boot: self.boot_nonce }
     }
 
     fn granting_leader(&self, run: RunId) -> Option<MemberId> {
@@ -267,33 +266,35 @@ impl DelegatedLeases {
         loop {
             let response = self.send_call(run, call, WRITE_TIMEOUT).await;
             let may_continue = {
-                let (delegated, now) = (lock(&self.delegated), clock::now());
-                let until =
-                    delegated.lease(run).filter(|_| !delegated.is_stopped(run)).map(|lease| lease.run_deadline());
-                until.is_some_and(|until| until.mono > now.mono && until.boot > now.boot)
+                let (delegated_runs, now) = (lock(&self.delegated_runs), clock::now());
+                let deadline = delegated_runs
+                    .lease(run)
+                    .filter(|_| !delegated_runs.is_stopped(run))
+                    .map(|lease| lease.run_deadline());
+                deadline.is_some_and(|deadline| deadline.mono > now.mono && deadline.boot > now.boot)
             };
-            if !matches!(response, None | Some(Reply::NotLeading)) || !may_continue {
+            if !matches!(response, None | Some(Reply::NotLeader)) || !may_continue {
                 return response;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn call_delegator(&self, run: RunId, call: &Call, limit: Duration) -> Option<Reply> {
+    async fn call_delegator(&self, run: RunId, call: &Call, timeout: Duration) -> Option<Reply> {
         let delegator = self.granting_leader(run)?;
-        self.transport.call_leader(&delegator, call, limit).await
+        self.transport.call_leader(&delegator, call, timeout).await
     }
 
     /// Sends a request to the current leader, or to the leader that delegated the run if no leader is known.
-    pub(super) async fn send_call(&self, run: RunId, call: &Call, limit: Duration) -> Option<Reply> {
+    pub(super) async fn send_call(&self, run: RunId, call: &Call, timeout: Duration) -> Option<Reply> {
         let leader = self.transport.views.borrow().leader.clone();
-        let to = leader.or_else(|| self.granting_leader(run))?;
+        let target = leader.or_else(|| self.granting_leader(run))?;
         let mut views = self.transport.views.clone();
         tokio::select! {
             biased;
-            reply = self.transport.call_leader(&to, call, limit) => reply,
+            reply = self.transport.call_leader(&target, call, timeout) => reply,
             // A partitioned leader never responds, and its successor is waiting for this call.
-            Ok(_) = views.wait_for(|view| view.leader.as_ref().is_some_and(|leader| *leader != to)) => None,
+            Ok(_) = views.wait_for(|view| view.leader.as_ref().is_some_and(|leader| *leader != target)) => None,
         }
     }
 }
@@ -301,7 +302,7 @@ impl DelegatedLeases {
 fn reply_to_result(reply: Option<Reply>) -> Result<(), String> {
     match reply {
         Some(Reply::Done) => Ok(()),
-        Some(Reply::Refused(why)) => Err(why),
+        Some(Reply::Rejected(reason)) => Err(reason),
         Some(_) => Err("leadership was lost, and no leader knows the run".to_owned()),
         None => Err("the leader did not respond".to_owned()),
     }

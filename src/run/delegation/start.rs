@@ -9,7 +9,7 @@ use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::definition::{Data, Fingerprint, Query};
 use quorate_core::extensible::is_default;
 use quorate_core::rollout::OutputsByTask;
-use quorate_core::task::{ExecutorOptions, Inputs, RunId, RunKind, Start, TaskName, Trigger};
+use quorate_core::task::{ExecutorOptions, Inputs, RunId, RunKind, StartAttempt, TaskName, Trigger};
 use quorate_core::workspace::Workspace;
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ pub(super) struct StartRecord {
     slot: Option<TaskName>,
     epoch: u64,
     trigger: String,
-    /// [`Start::tick`], as Unix time in seconds.
+    /// [`StartAttempt::tick`], as Unix time in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tick: Option<i64>,
     attempt: u32,
@@ -44,38 +44,41 @@ pub(super) struct StartRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workspace: Option<Arc<Workspace>>,
     #[serde(default, skip_serializing_if = "is_default")]
-    leeway: ExecutorOptions,
+    #[serde(rename = "leeway")]
+    executor_options: ExecutorOptions,
     /// The IDs of the run requests that this run fulfills.
     pub(super) tickets: Vec<u64>,
     /// Whether the task directory is named after the task, in which case the executor uses its own parent directory.
-    by_name: bool,
+    #[serde(rename = "by_name")]
+    uses_default_dir: bool,
     /// When the run was scheduled, as Unix time in microseconds.
-    pub(super) began: i64,
+    #[serde(rename = "began")]
+    pub(super) scheduled_at: i64,
 }
 
 impl StartRecord {
     /// Creates the record to send to the executor.
-    pub(super) fn new(start: &Start, began: i64) -> Self {
+    pub(super) fn new(start: &StartAttempt, scheduled_at: i64) -> Self {
         let data = start.inputs.data.iter().map(|(query, data)| (query.clone(), Data::clone(data))).collect();
         let spec = TaskSpec::clone(&start.spec);
         Self {
             run: start.run,
-            slot: start.is_speculative().then(|| start.slot.clone()),
+            slot: start.is_speculative().then(|| start.run_name.clone()),
             epoch: start.epoch.0,
             trigger: if start.kind == RunKind::Inspect { INSPECTION } else { start.trigger.as_str() }.to_owned(),
             tick: start.tick.map(|tick| tick.timestamp()),
             attempt: start.attempt,
-            by_name: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
+            uses_default_dir: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
             spec,
             members: start.inputs.members.clone(),
             data,
             outputs: start.inputs.outputs.clone(),
-            exports: start.inputs.exports,
+            exports: start.inputs.exports_outputs,
             skip_if_fingerprint: start.skip_if_fingerprint,
             workspace: start.workspace.clone(),
-            leeway: start.executor_options.clone(),
+            executor_options: start.executor_options.clone(),
             tickets: start.tickets.clone(),
-            began,
+            scheduled_at,
         }
     }
 
@@ -85,15 +88,15 @@ impl StartRecord {
         self,
         working_dir: &Path,
         terraform: &quorate_terraform::Settings,
-    ) -> Result<Start, String> {
+    ) -> Result<StartAttempt, String> {
         let mut spec = self.spec;
-        if self.by_name {
+        if self.uses_default_dir {
             spec.working_dir = working_dir.join(spec.name.as_str());
         }
         if let Work::Terraform(work) = &spec.work {
-            let has = |id: &String| terraform.providers.iter().any(|provider| provider.id() == *id);
-            if let Some(missing) = work.providers.iter().find(|id| !has(id)) {
-                return Err(format!("its configuration has no terraform_provider {missing:?}"));
+            let has_provider = |id: &String| terraform.providers.iter().any(|provider| provider.id() == *id);
+            if let Some(missing_provider) = work.providers.iter().find(|id| !has_provider(id)) {
+                return Err(format!("its configuration has no terraform_provider {missing_provider:?}"));
             }
         }
         let (trigger, kind) = match Trigger::parse(&self.trigger) {
@@ -103,9 +106,9 @@ impl StartRecord {
         };
         let data: BTreeMap<Query, Arc<Data>> =
             self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect_map();
-        Ok(Start {
+        Ok(StartAttempt {
             task: spec.name.clone(),
-            slot: self.slot.unwrap_or_else(|| spec.name.clone()),
+            run_name: self.slot.unwrap_or_else(|| spec.name.clone()),
             run: self.run,
             epoch: Epoch(self.epoch),
             trigger,
@@ -118,13 +121,13 @@ impl StartRecord {
                 members: self.members,
                 data,
                 outputs: self.outputs,
-                exports: self.exports,
+                exports_outputs: self.exports,
                 own_outputs: None,
             },
             skip_if_fingerprint: self.skip_if_fingerprint,
             workspace: self.workspace,
             executor: None,
-            executor_options: self.leeway,
+            executor_options: self.executor_options,
             trigger_times: None,
             tickets: self.tickets,
         })

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::task::{RunId, Start};
+use quorate_core::task::{RunId, StartAttempt};
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::{Control, RUNS_PATH};
 use quorate_proto::{MemberId, codec};
@@ -40,7 +40,7 @@ pub struct Transport {
 pub enum AssignError {
     /// The member rejected the run for this reason.
     #[error("{0} rejected the run: {1}")]
-    Refused(MemberId, String),
+    Rejected(MemberId, String),
     /// The reply does not match the request.
     #[error("{0} sent an unexpected response; is it running a different version?")]
     UnexpectedReply(MemberId),
@@ -54,47 +54,47 @@ impl Transport {
     pub(super) async fn call_local(&self, call: Call) -> Reply {
         let (reply, response) = oneshot::channel();
         drop(self.coordinator.send((call, reply)));
-        response.await.unwrap_or(Reply::NotLeading)
+        response.await.unwrap_or(Reply::NotLeader)
     }
 
     /// Calls the leader, which may be this agent. Returns `None` on timeout.
-    pub(super) async fn call_leader(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
-        if *to == self.me {
-            return tokio::time::timeout(limit, self.call_local(call.clone())).await.ok();
+    pub(super) async fn call_leader(&self, target: &MemberId, call: &Call, timeout: Duration) -> Option<Reply> {
+        if *target == self.me {
+            return tokio::time::timeout(timeout, self.call_local(call.clone())).await.ok();
         }
-        self.send(to, call, limit).await
+        self.send(target, call, timeout).await
     }
 
     /// Delegates an attempt to a member.
-    pub async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), AssignError> {
+    pub async fn assign(&self, start: &StartAttempt, member: &MemberId) -> Result<(), AssignError> {
         let record = serde_json::to_vec(&StartRecord::new(start, start.start_time(clock::wall()).timestamp_micros()))
             .unwrap_or_default();
         let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
         match self.send(member, &call, ASSIGN_TIMEOUT).await {
             Some(Reply::Done) => Ok(()),
-            Some(Reply::Refused(why)) => Err(AssignError::Refused(member.clone(), why)),
+            Some(Reply::Rejected(reason)) => Err(AssignError::Rejected(member.clone(), reason)),
             Some(_) => Err(AssignError::UnexpectedReply(member.clone())),
             None => Err(AssignError::NoReply(member.clone())),
         }
     }
 
     /// Requests that a member cancel a run. Returns whether it responded.
-    pub async fn cancel(&self, member: &MemberId, run: RunId, by: String, grace: Option<Duration>) -> bool {
-        self.send(member, &Call::Cancel { run, by, grace }, CANCEL_TIMEOUT).await.is_some()
+    pub async fn cancel(&self, member: &MemberId, run: RunId, cancelled_by: String, grace: Option<Duration>) -> bool {
+        self.send(member, &Call::Cancel { run, cancelled_by, grace }, CANCEL_TIMEOUT).await.is_some()
     }
 
     /// Calls another member. Returns `None` on timeout.
-    pub async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
-        let address = self.views.borrow().members.iter().find(|member| member.id == *to)?.gossip_addr;
+    pub async fn send(&self, target: &MemberId, call: &Call, timeout: Duration) -> Option<Reply> {
+        let address = self.views.borrow().members.iter().find(|member| member.id == *target)?.gossip_addr;
         let request = ApiRequest::from_member(&self.me, "POST", RUNS_PATH, codec::encode(call).unwrap_or_default());
-        let response = self.control.request(address, request, limit).await?;
+        let response = self.control.request(address, request, timeout).await?;
         // A different version may respond differently, or not at all.
         if response.status == 200 { codec::decode_frame(&response.body).ok() } else { None }
     }
 }
 
 /// Encodes a reply.
-pub(super) fn response(reply: &Reply) -> ApiResponse {
+pub(super) fn encode_reply(reply: &Reply) -> ApiResponse {
     let body = codec::encode(reply).unwrap_or_default();
     ApiResponse { status: 200, content_type: "application/octet-stream".to_owned(), body }
 }

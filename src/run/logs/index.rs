@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::task::LogBounds as Bounds;
+use quorate_core::task::LogLimits as Bounds;
 use quorate_core::task::RunId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
@@ -15,21 +15,21 @@ use quorate_proto::codec;
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(super) struct StoredLog {
     /// A prefix of the run ID.
-    run: [u8; 8],
+    run_prefix: [u8; 8],
     pub(super) slot: u32,
     /// The run's finish time in Unix seconds, or [`NOT_ENDED`] if it was still in progress.
-    at: i64,
+    finished_at: i64,
     /// The length of the text in bytes.
     pub(super) len: u64,
     /// Number of bytes omitted by truncation.
-    pub(super) left_out: u64,
+    pub(super) omitted_bytes: u64,
 }
 
 /// The logs of one task, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(super) struct Index {
-    kept: Vec<StoredLog>,
+    logs: Vec<StoredLog>,
 }
 
 /// The finish time of a run that is in progress or was never seen to finish. Such a log never expires.
@@ -38,14 +38,14 @@ const NOT_ENDED: i64 = i64::MAX;
 impl StoredLog {
     /// Whether the log is incomplete, in which case the leader will complete it.
     pub(super) fn is_open(&self) -> bool {
-        self.at == NOT_ENDED
+        self.finished_at == NOT_ENDED
     }
 }
 
 fn id_prefix(run: RunId) -> [u8; 8] {
-    let mut short = [0; 8];
-    short.copy_from_slice(&run.into_bytes()[..8]);
-    short
+    let mut prefix = [0; 8];
+    prefix.copy_from_slice(&run.into_bytes()[..8]);
+    prefix
 }
 
 impl Index {
@@ -59,11 +59,11 @@ impl Index {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.logs.is_empty()
     }
 
     pub(super) fn find(&self, run: RunId) -> Option<&StoredLog> {
-        self.kept.iter().find(|log| log.run == id_prefix(run))
+        self.logs.iter().find(|log| log.run_prefix == id_prefix(run))
     }
 
     /// Adds the log of a run that finished at `at`. Returns its slot, or `None` if log retention is disabled, and the
@@ -71,50 +71,50 @@ impl Index {
     pub(super) fn allocate_slot(
         &mut self,
         run: RunId,
-        (len, left_out): (u64, u64),
-        bounds: Bounds,
-        at: i64,
+        (len, omitted_bytes): (u64, u64),
+        limits: Bounds,
+        finished_at: i64,
     ) -> (Option<u32>, BTreeSet<u32>) {
-        let mut free: BTreeSet<u32> =
-            self.kept.iter().filter(|log| log.run == id_prefix(run)).map(|it| it.slot).collect_set();
-        self.kept.retain(|log| log.run != id_prefix(run));
-        free.extend(self.prune(Bounds { keep: bounds.keep.saturating_sub(1), ..bounds }, at));
-        if bounds.keep == 0 {
-            return (None, free);
+        let mut freed_slots: BTreeSet<u32> =
+            self.logs.iter().filter(|log| log.run_prefix == id_prefix(run)).map(|it| it.slot).collect_set();
+        self.logs.retain(|log| log.run_prefix != id_prefix(run));
+        freed_slots.extend(self.prune(Bounds { keep: limits.keep.saturating_sub(1), ..limits }, finished_at));
+        if limits.keep == 0 {
+            return (None, freed_slots);
         }
-        let used: BTreeSet<u32> = self.kept.iter().map(|log| log.slot).collect_set();
-        let slot = (0..=u32::MAX).find(|slot| !used.contains(slot)).unwrap_or(0);
-        free.remove(&slot);
-        self.kept.push(StoredLog { run: id_prefix(run), slot, at, len, left_out });
-        (Some(slot), free)
+        let used_slots: BTreeSet<u32> = self.logs.iter().map(|log| log.slot).collect_set();
+        let slot = (0..=u32::MAX).find(|slot| !used_slots.contains(slot)).unwrap_or(0);
+        freed_slots.remove(&slot);
+        self.logs.push(StoredLog { run_prefix: id_prefix(run), slot, finished_at, len, omitted_bytes });
+        (Some(slot), freed_slots)
     }
 
     /// Marks a run's log as incomplete.
-    pub(super) fn leave_open(&mut self, run: RunId) {
-        if let Some(log) = self.kept.iter_mut().find(|log| log.run == id_prefix(run)) {
-            log.at = NOT_ENDED;
+    pub(super) fn mark_open(&mut self, run: RunId) {
+        if let Some(log) = self.logs.iter_mut().find(|log| log.run_prefix == id_prefix(run)) {
+            log.finished_at = NOT_ENDED;
         }
     }
 
     /// Removes the log of a run. Returns the free slot.
     pub(super) fn remove(&mut self, run: RunId) -> Option<u32> {
-        let at = self.kept.iter().position(|log| log.run == id_prefix(run))?;
-        Some(self.kept.remove(at).slot)
+        let position = self.logs.iter().position(|log| log.run_prefix == id_prefix(run))?;
+        Some(self.logs.remove(position).slot)
     }
 
     /// Removes logs that are too old, and the oldest ones above the limit. Returns the free slots.
-    pub(super) fn prune(&mut self, bounds: Bounds, now: i64) -> BTreeSet<u32> {
-        let oldest = now.saturating_sub(i64::try_from(bounds.max_age.as_secs()).unwrap_or(i64::MAX));
-        let excess = self.kept.len().saturating_sub(bounds.keep);
-        let mut free: BTreeSet<u32> = self.kept.drain(..excess).map(|log| log.slot).collect_set();
-        free.extend(self.kept.iter().filter(|log| log.at < oldest).map(|log| log.slot));
-        self.kept.retain(|log| log.at >= oldest);
-        free
+    pub(super) fn prune(&mut self, limits: Bounds, now: i64) -> BTreeSet<u32> {
+        let cutoff = now.saturating_sub(i64::try_from(limits.max_age.as_secs()).unwrap_or(i64::MAX));
+        let excess = self.logs.len().saturating_sub(limits.keep);
+        let mut freed_slots: BTreeSet<u32> = self.logs.drain(..excess).map(|log| log.slot).collect_set();
+        freed_slots.extend(self.logs.iter().filter(|log| log.finished_at < cutoff).map(|log| log.slot));
+        self.logs.retain(|log| log.finished_at >= cutoff);
+        freed_slots
     }
 
     /// The slots of all logs.
     pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
-        self.kept.iter().map(|log| log.slot)
+        self.logs.iter().map(|log| log.slot)
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     fn the_log_of_a_run_under_way_stays_open_until_its_end_is_written() {
         let mut index = Index::default();
         index.allocate_slot(run(1), (1, 0), BOUNDS, 0);
-        index.leave_open(run(1));
+        index.mark_open(run(1));
         assert!(index.find(run(1)).unwrap().is_open() && index.prune(BOUNDS, 1_000_000).is_empty());
         index.allocate_slot(run(1), (2, 0), BOUNDS, 1_000_000);
         assert!(!index.find(run(1)).unwrap().is_open());

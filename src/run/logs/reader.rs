@@ -9,7 +9,7 @@ use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::records::{TERRAFORM_RUNS, history};
 use quorate_core::task::report::RunEvent;
 use quorate_core::task::{RunId, TaskName};
-use quorate_peer::at_rest::Unreadable;
+use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::replica::Replica;
 
 use super::index::{Index, StoredLog};
@@ -40,10 +40,10 @@ pub struct LogState {
 
 /// Why there is no log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoLog {
+pub enum LogError {
     /// No such run is known.
     #[error("run {0} not found")]
-    NoRun(RunId),
+    RunNotFound(RunId),
     /// The log is not stored.
     #[error("the log of run {0} is not stored")]
     NotStored(RunId),
@@ -69,37 +69,41 @@ impl LogReader {
     pub async fn finished_runs(
         &self,
         task: Option<&str>,
-    ) -> Result<BTreeMap<TaskName, VecDeque<RunEvent>>, Unreadable> {
+    ) -> Result<BTreeMap<TaskName, VecDeque<RunEvent>>, UnreadableValue> {
         let registers = [history::REGISTERS, &[TERRAFORM_RUNS.register]].concat();
         let values = match task {
             None => self.replica.values(&registers).await?,
             Some(task) => self.replica.task_values(&registers, task).await?,
         };
-        let mut all = history::all(&values).into_iter().map(|(task, entry)| (task, entry.events)).collect_map();
+        let mut events_by_task =
+            history::all(&values).into_iter().map(|(task, entry)| (task, entry.events)).collect_map();
         for (task, runs) in TERRAFORM_RUNS.all(&values) {
-            let events = all.entry(task).or_default();
+            let events = events_by_task.entry(task).or_default();
             events.extend(runs.events());
             events.make_contiguous().order_by_key(|event| std::cmp::Reverse(event.start_time));
         }
-        Ok(all)
+        Ok(events_by_task)
     }
 
     /// Returns the log state of each of these runs.
-    pub async fn logs(&self, task: &str, runs: &[RunId]) -> Result<BTreeMap<RunId, LogState>, Unreadable> {
+    pub async fn log_states(&self, task: &str, runs: &[RunId]) -> Result<BTreeMap<RunId, LogState>, UnreadableValue> {
         // Check memory first. A log leaves memory once it is stored, so the opposite order could miss it.
-        let live: Vec<_> = runs.iter().filter_map(|run| Some((*run, self.live_state(*run)?))).collect();
+        let live_states: Vec<_> = runs.iter().filter_map(|run| Some((*run, self.live_state(*run)?))).collect();
         let index = Index::decode(self.replica.get(&index_key(task)).await?.as_deref());
-        let state =
-            |entry: &StoredLog| LogState { bytes: entry.len, truncated_bytes: entry.left_out, open: entry.is_open() };
-        let stored = runs.iter().filter_map(|run| Some((*run, state(index.find(*run)?))));
-        let mut all = stored.collect_map();
-        all.extend(live);
-        Ok(all)
+        let state = |entry: &StoredLog| LogState {
+            bytes: entry.len,
+            truncated_bytes: entry.omitted_bytes,
+            open: entry.is_open(),
+        };
+        let stored_states = runs.iter().filter_map(|run| Some((*run, state(index.find(*run)?))));
+        let mut states = stored_states.collect_map();
+        states.extend(live_states);
+        Ok(states)
     }
 
     fn live_state(&self, run: RunId) -> Option<LogState> {
-        let live = self.logs.get(run)?;
-        let state = live.state();
+        let live_log = self.logs.get(run)?;
+        let state = live_log.state();
         Some(LogState {
             bytes: state.text.len(),
             truncated_bytes: state.text.omitted_bytes(),
@@ -108,9 +112,9 @@ impl LogReader {
     }
 
     /// Looks up a run. `hint` is its task, if known.
-    pub async fn find(&self, run: RunId, hint: Option<&str>) -> Result<Option<Run>, Unreadable> {
-        let task = match (self.logs.get(run), hint) {
-            (Some(live), _) => live.task.clone(),
+    pub async fn find(&self, run: RunId, task_hint: Option<&str>) -> Result<Option<Run>, UnreadableValue> {
+        let task = match (self.logs.get(run), task_hint) {
+            (Some(live_log), _) => live_log.task.clone(),
             (None, Some(task)) => task.into(),
             (None, None) => match self.task_of(run).await? {
                 Some(task) => task,
@@ -119,44 +123,54 @@ impl LogReader {
         };
         let events = self.finished_runs(Some(&task)).await?;
         let event = events.get(&task).and_then(|events| events.iter().find(|event| event.id == run)).cloned();
-        let log = self.logs(&task, &[run]).await?.remove(&run);
-        Ok((event.is_some() || log.is_some() || hint.is_some()).then_some(Run { task, event, log }))
+        let log = self.log_states(&task, &[run]).await?.remove(&run);
+        Ok((event.is_some() || log.is_some() || task_hint.is_some()).then_some(Run { task, event, log }))
     }
 
-    async fn task_of(&self, run: RunId) -> Result<Option<TaskName>, Unreadable> {
-        let has = |value: &[u8]| Index::decode(Some(value)).find(run).is_some();
+    async fn task_of(&self, run: RunId) -> Result<Option<TaskName>, UnreadableValue> {
+        let contains_run = |value: &[u8]| Index::decode(Some(value)).find(run).is_some();
         let indexes = self.replica.list(INDEX_PREFIX).await?;
-        let found = indexes.iter().find(|(_, value)| has(value)).and_then(|(key, _)| key.strip_prefix(INDEX_PREFIX));
-        if let Some(task) = found {
+        let indexed_task =
+            indexes.iter().find(|(_, value)| contains_run(value)).and_then(|(key, _)| key.strip_prefix(INDEX_PREFIX));
+        if let Some(task) = indexed_task {
             return Ok(Some(task.into()));
         }
-        let all = self.finished_runs(None).await?;
-        Ok(all.into_iter().find(|(_, events)| events.iter().any(|event| event.id == run)).map(|(task, _)| task))
+        let events_by_task = self.finished_runs(None).await?;
+        Ok(events_by_task
+            .into_iter()
+            .find(|(_, events)| events.iter().any(|event| event.id == run))
+            .map(|(task, _)| task))
     }
 
     /// Returns a chunk of a run's log, and whether it is the last.
-    pub async fn read(&self, task: &str, run: RunId, from: u64, max: usize) -> Result<(LogChunk, bool), NoLog> {
-        let damaged = || NoLog::Unreadable("the data is corrupt".to_owned());
-        let live = self.live(task, run);
-        if let Some(live) = live.as_ref().filter(|live| !live.state().is_missing_start) {
-            return live.read(from, max).ok_or_else(damaged);
+    pub async fn read(
+        &self,
+        task: &str,
+        run: RunId,
+        offset: u64,
+        max_bytes: usize,
+    ) -> Result<(LogChunk, bool), LogError> {
+        let corrupt_error = || LogError::Unreadable("the data is corrupt".to_owned());
+        let live_log = self.live_log(task, run);
+        if let Some(live) = live_log.as_ref().filter(|live| !live.state().is_missing_start) {
+            return live.read(offset, max_bytes).ok_or_else(corrupt_error);
         }
-        let unreadable = |why: Unreadable| NoLog::Unreadable(why.reason());
-        let index = self.replica.get(&index_key(task)).await.map_err(unreadable)?;
+        let to_log_error = |error: UnreadableValue| LogError::Unreadable(error.reason());
+        let index = self.replica.get(&index_key(task)).await.map_err(to_log_error)?;
         let index = Index::decode(index.as_deref());
         let Some(entry) = index.find(run) else {
-            return live.ok_or(NoLog::NotStored(run))?.read(from, max).ok_or_else(damaged);
+            return live_log.ok_or(LogError::NotStored(run))?.read(offset, max_bytes).ok_or_else(corrupt_error);
         };
         let key = slot_key(task, entry.slot);
-        let value = self.replica.get(&key).await.map_err(unreadable)?.ok_or(NoLog::NotStored(run))?;
+        let value = self.replica.get(&key).await.map_err(to_log_error)?.ok_or(LogError::NotStored(run))?;
         // The slot may have been reused by another run in the meantime.
-        let text = CompressedLog::decode(&value, run).ok_or(NoLog::NotStored(run))?;
-        let chunk = text.read(from, max).ok_or_else(damaged)?;
-        let is_last = chunk.next >= text.len() && !entry.is_open() && live.is_none();
+        let text = CompressedLog::decode(&value, run).ok_or(LogError::NotStored(run))?;
+        let chunk = text.read(offset, max_bytes).ok_or_else(corrupt_error)?;
+        let is_last = chunk.next_offset >= text.len() && !entry.is_open() && live_log.is_none();
         Ok((chunk, is_last))
     }
 
-    fn live(&self, task: &str, run: RunId) -> Option<Arc<LiveLog>> {
+    fn live_log(&self, task: &str, run: RunId) -> Option<Arc<LiveLog>> {
         self.logs.get(run).filter(|live| live.task == task)
     }
 }

@@ -18,7 +18,7 @@ const BLOCK_MAX: usize = 64 * 1024;
 /// Minimum block size. Smaller blocks do not compress.
 const BLOCK_MIN: usize = 512;
 /// Minimum number of blocks that fit in a log, however badly they compress.
-const BLOCKS: usize = 8;
+const BLOCK_COUNT_MIN: usize = 8;
 /// Logs up to this size are stored inline in the register, which costs memory on every agent and slightly slows each
 /// failover.
 const INLINE_THRESHOLD: usize = 256;
@@ -52,7 +52,7 @@ impl Block {
     }
 
     /// Decompresses the block. Returns `None` if it is corrupt.
-    fn text(&self) -> Option<String> {
+    fn decompress(&self) -> Option<String> {
         let len = usize::try_from(self.len).ok().filter(|len| *len <= BLOCK_MAX)?;
         let mut text = String::with_capacity(len);
         DeflateDecoder::new(&self.bytes[..]).take(u64::from(self.len) + 1).read_to_string(&mut text).ok()?;
@@ -63,19 +63,19 @@ impl Block {
 /// A log's persisted format.
 #[derive(Debug, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-struct Stored {
+struct EncodedLog {
     run: RunId,
     len: u64,
     blocks: Vec<Block>,
     /// Padding that makes a medium-sized value large enough to be stored in a file.
-    pad: Vec<u8>,
+    padding: Vec<u8>,
 }
 
 /// The compressed output of one run.
 #[derive(Debug, Clone)]
 pub(super) struct CompressedLog {
     /// Maximum compressed size in bytes.
-    max: usize,
+    max_bytes: usize,
     head: Vec<Block>,
     tail: VecDeque<Block>,
     /// The newest text, which is not compressed yet.
@@ -87,56 +87,58 @@ pub(super) struct CompressedLog {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
     /// The chunk's start: the requested offset, or the end of an omitted part.
-    pub from: u64,
+    pub offset: u64,
     /// Number of bytes omitted before this chunk.
     pub truncated_bytes: u64,
     /// The chunk's contents.
     pub text: String,
     /// Offset of the next chunk.
-    pub next: u64,
+    pub next_offset: u64,
     /// The current length of the whole text in bytes.
     pub total_bytes: u64,
 }
 
 impl CompressedLog {
     /// Creates an empty log with a maximum compressed size of `max` bytes.
-    pub(super) fn new(max: usize) -> Self {
-        Self { max, head: Vec::new(), tail: VecDeque::new(), uncompressed: String::new(), len: 0 }
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, head: Vec::new(), tail: VecDeque::new(), uncompressed: String::new(), len: 0 }
     }
 
     /// Reopens a run's stored log for appending.
-    pub(super) fn reopened(bytes: &[u8], run: RunId, max: usize) -> Option<Self> {
-        Some(Self { max, ..Self::decode(bytes, run)? })
+    pub(super) fn reopen(bytes: &[u8], run: RunId, max_bytes: usize) -> Option<Self> {
+        Some(Self { max_bytes, ..Self::decode(bytes, run)? })
     }
 
     /// Appends an attempt's output to a stored log, which may already contain the start of that attempt.
-    pub(super) fn continue_with(&mut self, attempt: &Self) {
-        let begin = attempt.read(0, BLOCK_MIN).map(|chunk| chunk.text).unwrap_or_default();
+    pub(super) fn append_attempt(&mut self, attempt: &Self) {
+        let prefix = attempt.read(0, BLOCK_MIN).map(|chunk| chunk.text).unwrap_or_default();
         // The first line contains the attempt's timestamp.
-        let Some(first_line) = begin.split_inclusive('\n').next() else { return };
+        let Some(first_line) = prefix.split_inclusive('\n').next() else { return };
         self.truncate_before(first_line);
-        let mut from = 0;
-        while let Some(chunk) = attempt.read(from, BLOCK_MAX).filter(|chunk| !chunk.text.is_empty()) {
+        let mut offset = 0;
+        while let Some(chunk) = attempt.read(offset, BLOCK_MAX).filter(|chunk| !chunk.text.is_empty()) {
             self.push(&chunk.text);
-            from = chunk.next;
+            offset = chunk.next_offset;
         }
     }
 
     /// Truncates the log before `line`, if a block contains it.
     fn truncate_before(&mut self, line: &str) {
-        let cut = |(index, block): (usize, &Block)| {
-            let text = block.text()?;
+        let truncate_block = |(index, block): (usize, &Block)| {
+            let text = block.decompress()?;
             Some((index, Block::compress(block.offset, &text[..text.find(line)?])))
         };
-        let Some((index, last)) = self.head.iter().chain(&self.tail).enumerate().find_map(cut) else { return };
-        self.len = last.end();
+        let Some((index, last_block)) = self.head.iter().chain(&self.tail).enumerate().find_map(truncate_block) else {
+            return;
+        };
+        self.len = last_block.end();
         if let Some(index) = index.checked_sub(self.head.len()) {
             self.tail.truncate(index);
-            self.tail.push_back(last);
+            self.tail.push_back(last_block);
         } else {
             self.tail.clear();
             self.head.truncate(index);
-            self.head.push(last);
+            self.head.push(last_block);
         }
     }
 
@@ -153,107 +155,109 @@ impl CompressedLog {
 
     /// Returns the number of omitted bytes.
     pub(super) fn omitted_bytes(&self) -> u64 {
-        self.gap().1.saturating_sub(self.gap().0)
+        self.omitted_range().1.saturating_sub(self.omitted_range().0)
     }
 
     /// Appends text.
     pub(super) fn push(&mut self, text: &str) {
         self.uncompressed.push_str(text);
         self.len += text.len() as u64;
-        let block = (self.max / BLOCKS).clamp(BLOCK_MIN, BLOCK_MAX);
-        while self.uncompressed.len() >= block {
+        let block_size = (self.max_bytes / BLOCK_COUNT_MIN).clamp(BLOCK_MIN, BLOCK_MAX);
+        while self.uncompressed.len() >= block_size {
             // Split at a line boundary, unless the block would become too small.
-            let limit = self.uncompressed.floor_char_boundary(block);
-            let cut = self.uncompressed[..limit].rfind('\n').map_or(limit, |end| end + 1);
-            self.flush_block(if cut < block / 2 { limit } else { cut });
+            let limit = self.uncompressed.floor_char_boundary(block_size);
+            let split_at = self.uncompressed[..limit].rfind('\n').map_or(limit, |end| end + 1);
+            self.flush_block(if split_at < block_size / 2 { limit } else { split_at });
         }
     }
 
     /// Compresses the first `cut` bytes of the uncompressed text into a block.
-    fn flush_block(&mut self, cut: usize) {
-        if cut == 0 {
+    fn flush_block(&mut self, split_at: usize) {
+        if split_at == 0 {
             return;
         }
-        let rest = self.uncompressed.split_off(cut);
-        let text = std::mem::replace(&mut self.uncompressed, rest);
+        let remainder = self.uncompressed.split_off(split_at);
+        let text = std::mem::replace(&mut self.uncompressed, remainder);
         let block = Block::compress(self.len - self.uncompressed.len() as u64 - text.len() as u64, &text);
         let size = |blocks: &mut dyn Iterator<Item = &Block>| blocks.map(|block| block.bytes.len()).sum::<usize>();
-        if self.tail.is_empty() && size(&mut self.head.iter()) + block.bytes.len() <= self.max / 2 {
+        if self.tail.is_empty() && size(&mut self.head.iter()) + block.bytes.len() <= self.max_bytes / 2 {
             self.head.push(block);
             return;
         }
         self.tail.push_back(block);
-        let mut held = size(&mut self.tail.iter());
-        while held > self.max - self.max / 2 && self.tail.len() > 1 {
-            held -= self.tail.pop_front().map_or(0, |block| block.bytes.len());
+        let mut tail_bytes = size(&mut self.tail.iter());
+        while tail_bytes > self.max_bytes - self.max_bytes / 2 && self.tail.len() > 1 {
+            tail_bytes -= self.tail.pop_front().map_or(0, |block| block.bytes.len());
         }
     }
 
     /// Returns the omitted range, from the end of the head to the start of the tail.
-    fn gap(&self) -> (u64, u64) {
-        let open = self.len - self.uncompressed.len() as u64;
-        (self.head.last().map_or(0, Block::end), self.tail.front().map_or(open, |block| block.offset))
+    fn omitted_range(&self) -> (u64, u64) {
+        let uncompressed_start = self.len - self.uncompressed.len() as u64;
+        (self.head.last().map_or(0, Block::end), self.tail.front().map_or(uncompressed_start, |block| block.offset))
     }
 
     /// Reads about `max` bytes from offset `from`, stopping at the omitted range.
-    pub(super) fn read(&self, from: u64, max: usize) -> Option<LogChunk> {
-        let (head_end, tail) = self.gap();
-        let start = if (head_end..tail).contains(&from) { tail } else { from.min(self.len) };
-        let (left_out, text) = (start.saturating_sub(from), String::new());
-        let mut chunk = LogChunk { from: start, truncated_bytes: left_out, text, next: start, total_bytes: self.len };
+    pub(super) fn read(&self, offset: u64, max_bytes: usize) -> Option<LogChunk> {
+        let (head_end, tail_start) = self.omitted_range();
+        let start = if (head_end..tail_start).contains(&offset) { tail_start } else { offset.min(self.len) };
+        let (omitted_bytes, text) = (start.saturating_sub(offset), String::new());
+        let mut chunk =
+            LogChunk { offset: start, truncated_bytes: omitted_bytes, text, next_offset: start, total_bytes: self.len };
         let blocks = self.head.iter().chain(&self.tail).filter(|block| block.end() > start);
         for block in blocks {
-            if block.offset > chunk.next || chunk.text.len() >= max {
+            if block.offset > chunk.next_offset || chunk.text.len() >= max_bytes {
                 return Some(chunk);
             }
-            extend_chunk(&mut chunk, &block.text()?, block.offset, max);
+            extend_chunk(&mut chunk, &block.decompress()?, block.offset, max_bytes);
         }
-        let open = self.len - self.uncompressed.len() as u64;
-        if chunk.next >= open && chunk.text.len() < max {
-            extend_chunk(&mut chunk, &self.uncompressed, open, max);
+        let uncompressed_start = self.len - self.uncompressed.len() as u64;
+        if chunk.next_offset >= uncompressed_start && chunk.text.len() < max_bytes {
+            extend_chunk(&mut chunk, &self.uncompressed, uncompressed_start, max_bytes);
         }
         Some(chunk)
     }
 
     /// Encodes the log for storage. The result is either small or large enough to be stored in a file.
     pub(super) fn encode(&self, run: RunId) -> Vec<u8> {
-        let mut whole = self.clone();
-        whole.flush_block(whole.uncompressed.len());
-        let blocks = whole.head.into_iter().chain(whole.tail).collect();
-        let mut stored = Stored { run, len: self.len, blocks, pad: Vec::new() };
-        let bytes = codec::encode(&stored).unwrap_or_default();
+        let mut flushed_log = self.clone();
+        flushed_log.flush_block(flushed_log.uncompressed.len());
+        let blocks = flushed_log.head.into_iter().chain(flushed_log.tail).collect();
+        let mut record = EncodedLog { run, len: self.len, blocks, padding: Vec::new() };
+        let bytes = codec::encode(&record).unwrap_or_default();
         if bytes.len() <= INLINE_THRESHOLD || bytes.len() > INLINE_MAX {
             return bytes;
         }
-        stored.pad = vec![0; INLINE_MAX];
-        codec::encode(&stored).unwrap_or_default()
+        record.padding = vec![0; INLINE_MAX];
+        codec::encode(&record).unwrap_or_default()
     }
 
     /// Decodes a run's stored log. Returns `None` if it is unreadable or belongs to another run.
     pub(super) fn decode(bytes: &[u8], run: RunId) -> Option<Self> {
-        let Stored { run: kept, len, blocks, .. } = codec::decode_frame(bytes).ok()?;
+        let EncodedLog { run: stored_run, len, blocks, .. } = codec::decode_frame(bytes).ok()?;
         let in_order = blocks.windows(2).all(|pair| pair[0].end() <= pair[1].offset);
-        if kept != run || !in_order || blocks.last().is_some_and(|block| block.end() != len) {
+        if stored_run != run || !in_order || blocks.last().is_some_and(|block| block.end() != len) {
             return None;
         }
         // The head ends at the first gap.
         let mut end = 0;
-        let whole = blocks.iter().take_while(|block| std::mem::replace(&mut end, block.end()) == block.offset).count();
+        let head_len =
+            blocks.iter().take_while(|block| std::mem::replace(&mut end, block.end()) == block.offset).count();
         let mut head = blocks;
-        let tail = head.split_off(whole).into();
-        Some(Self { max: 0, head, tail, uncompressed: String::new(), len })
+        let tail = head.split_off(head_len).into();
+        Some(Self { max_bytes: 0, head, tail, uncompressed: String::new(), len })
     }
 }
 
 /// Extends a chunk from `part`, which starts at `offset`.
-fn extend_chunk(chunk: &mut LogChunk, part: &str, offset: u64, max: usize) {
-    let skip = usize::try_from(chunk.next.saturating_sub(offset)).unwrap_or(usize::MAX).min(part.len());
+fn extend_chunk(chunk: &mut LogChunk, part: &str, offset: u64, max_bytes: usize) {
+    let skip = usize::try_from(chunk.next_offset.saturating_sub(offset)).unwrap_or(usize::MAX).min(part.len());
     // Offsets come from clients, so they may be in the middle of a character.
     let skip = part.ceil_char_boundary(skip);
-    let end = part.floor_char_boundary(skip.saturating_add(max - chunk.text.len()).min(part.len()));
+    let end = part.floor_char_boundary(skip.saturating_add(max_bytes - chunk.text.len()).min(part.len()));
     let end = if end <= skip { part.ceil_char_boundary(skip + 1) } else { end }.min(part.len());
     chunk.text.push_str(&part[skip..end]);
-    chunk.next = offset.saturating_add(end as u64);
+    chunk.next_offset = offset.saturating_add(end as u64);
 }
 
 #[cfg(test)]
@@ -274,8 +278,8 @@ mod tests {
             (0..3_000_u32).map(|n| blake3::hash(&n.to_be_bytes()).to_string()).collect::<Vec<_>>().join("\n") + "\n";
         for (earlier, begun) in [("", "==> 2\nb"), ("==> 1\na\n", ""), ("==> 1\na\n", "==> 2\nb"), (&long, "==> 2\nb")]
         {
-            let mut text = CompressedLog::reopened(&of(&format!("{earlier}{begun}")).encode(run), run, MAX).unwrap();
-            text.continue_with(&of("==> 2\nbc\n"));
+            let mut text = CompressedLog::reopen(&of(&format!("{earlier}{begun}")).encode(run), run, MAX).unwrap();
+            text.append_attempt(&of("==> 2\nbc\n"));
             let text = CompressedLog::decode(&text.encode(run), run).unwrap();
             assert_eq!(text.read(earlier.len() as u64, MAX).unwrap().text, "==> 2\nbc\n");
             assert_eq!(text.len(), earlier.len() as u64 + 9);
@@ -292,31 +296,34 @@ mod tests {
                 text.push(&format!("{:x}", hash.as_bytes()[0]));
             }
             let mut again =
-                CompressedLog::reopened(&text.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16]), MAX)
+                CompressedLog::reopen(&text.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16]), MAX)
                     .unwrap();
             assert!(!again.ends_with_newline());
             again.push("\nover\n");
             assert!(again.ends_with_newline() && again.len() == text.len() + 6);
-            let kept =
+            let stored_run =
                 CompressedLog::decode(&again.encode(RunId::from_bytes([1; 16])), RunId::from_bytes([1; 16])).unwrap();
-            let (all, left_out) = whole(&kept, 1000);
-            assert!(all.ends_with("\nover\n") && all.len() as u64 + left_out == again.len(), "{size}: {left_out}");
-            assert!(left_out <= text.omitted_bytes() + MAX as u64 * 3, "{size}: {left_out}");
+            let (all, omitted_bytes) = whole(&stored_run, 1000);
+            assert!(
+                all.ends_with("\nover\n") && all.len() as u64 + omitted_bytes == again.len(),
+                "{size}: {omitted_bytes}"
+            );
+            assert!(omitted_bytes <= text.omitted_bytes() + MAX as u64 * 3, "{size}: {omitted_bytes}");
         }
         assert!(CompressedLog::new(MAX).ends_with_newline());
     }
 
-    fn whole(text: &CompressedLog, max: usize) -> (String, u64) {
-        let (mut all, mut left_out, mut from) = (String::new(), 0, 0);
-        while from < text.len() {
-            let chunk = text.read(from, max).unwrap();
-            assert!(chunk.next > from, "it goes on");
-            assert!(chunk.text.len() < max + 4);
-            left_out += chunk.truncated_bytes;
+    fn whole(text: &CompressedLog, max_bytes: usize) -> (String, u64) {
+        let (mut all, mut omitted_bytes, mut offset) = (String::new(), 0, 0);
+        while offset < text.len() {
+            let chunk = text.read(offset, max_bytes).unwrap();
+            assert!(chunk.next_offset > offset, "it goes on");
+            assert!(chunk.text.len() < max_bytes + 4);
+            omitted_bytes += chunk.truncated_bytes;
             all.push_str(&chunk.text);
-            from = chunk.next;
+            offset = chunk.next_offset;
         }
-        (all, left_out)
+        (all, omitted_bytes)
     }
 
     fn lines(count: usize) -> String {
@@ -339,18 +346,18 @@ mod tests {
         let said = lines(3_000).replace("is", "\u{e9}\u{1f600}");
         for step in [1, 7, 5_000] {
             let mut text = CompressedLog::new(1 << 20);
-            let mut rest = said.as_str();
-            while !rest.is_empty() {
-                let (now, later) = rest.split_at(rest.ceil_char_boundary(step));
+            let mut remainder = said.as_str();
+            while !remainder.is_empty() {
+                let (now, later) = remainder.split_at(remainder.ceil_char_boundary(step));
                 text.push(now);
-                rest = later;
+                remainder = later;
             }
-            for max in [997, 70_000, 1 << 20] {
-                assert_eq!(whole(&text, max), (said.clone(), 0), "{step} {max}");
+            for max_bytes in [997, 70_000, 1 << 20] {
+                assert_eq!(whole(&text, max_bytes), (said.clone(), 0), "{step} {max_bytes}");
             }
-            let kept =
+            let stored_run =
                 CompressedLog::decode(&text.encode(RunId::from_bytes([7; 16])), RunId::from_bytes([7; 16])).unwrap();
-            assert_eq!(whole(&kept, 10_000), (said.clone(), 0));
+            assert_eq!(whole(&stored_run, 10_000), (said.clone(), 0));
             assert!(text.encode(RunId::from_bytes([7; 16])).len() < said.len() / 2);
         }
     }
@@ -360,17 +367,17 @@ mod tests {
         for said in [noise(400_000), lines(20_000)] {
             let mut text = CompressedLog::new(MAX);
             said.as_bytes().chunks(1_000).for_each(|chunk| text.push(std::str::from_utf8(chunk).unwrap()));
-            let kept = text.encode(RunId::from_bytes([1; 16]));
-            assert!(kept.len() <= MAX + MAX / 4, "{} bytes", kept.len());
-            for text in [&text, &CompressedLog::decode(&kept, RunId::from_bytes([1; 16])).unwrap()] {
-                let (all, left_out) = whole(text, 3_000);
-                assert_eq!(all.len() as u64 + left_out, said.len() as u64);
-                assert!(left_out > 0 && left_out == text.omitted_bytes());
+            let stored_run = text.encode(RunId::from_bytes([1; 16]));
+            assert!(stored_run.len() <= MAX + MAX / 4, "{} bytes", stored_run.len());
+            for text in [&text, &CompressedLog::decode(&stored_run, RunId::from_bytes([1; 16])).unwrap()] {
+                let (all, omitted_bytes) = whole(text, 3_000);
+                assert_eq!(all.len() as u64 + omitted_bytes, said.len() as u64);
+                assert!(omitted_bytes > 0 && omitted_bytes == text.omitted_bytes());
                 let (head, _) = all.split_at(1_000);
                 assert!(said.starts_with(head) && said.ends_with(&all[all.len() - 1_000..]));
                 assert_eq!(
-                    text.read(text.len() / 2, 10).unwrap().from,
-                    text.gap().1,
+                    text.read(text.len() / 2, 10).unwrap().offset,
+                    text.omitted_range().1,
                     "in the gap one goes on behind it"
                 );
             }
@@ -398,24 +405,24 @@ mod tests {
     fn a_value_that_is_not_the_log_of_this_run_is_ignored() {
         let mut text = CompressedLog::new(MAX);
         text.push("hello");
-        let mut kept = text.encode(RunId::from_bytes([1; 16]));
-        assert!(CompressedLog::decode(&kept, RunId::from_bytes([2; 16])).is_none());
+        let mut stored_run = text.encode(RunId::from_bytes([1; 16]));
+        assert!(CompressedLog::decode(&stored_run, RunId::from_bytes([2; 16])).is_none());
         assert!(CompressedLog::decode(&[], RunId::from_bytes([1; 16])).is_none());
-        let last = kept.len() - 3;
-        kept[last] ^= 0xff;
-        let read = CompressedLog::decode(&kept, RunId::from_bytes([1; 16])).map(|text| text.read(0, 100));
+        let last = stored_run.len() - 3;
+        stored_run[last] ^= 0xff;
+        let read = CompressedLog::decode(&stored_run, RunId::from_bytes([1; 16])).map(|text| text.read(0, 100));
         assert!(!matches!(read, Some(Some(LogChunk { text, .. })) if text == "hello"));
         let block = Block { len: 1 << 30, ..Block::compress(0, "x") };
-        assert_eq!(block.text(), None);
+        assert_eq!(block.decompress(), None);
     }
 
     #[test]
     fn any_offset_may_be_asked_for() {
         let mut text = CompressedLog::new(MAX);
         text.push("a\u{1f600}b");
-        for from in 0..9 {
-            let chunk = text.read(from, 1).unwrap();
-            assert!("a\u{1f600}b".contains(&chunk.text), "{from}");
+        for offset in 0..9 {
+            let chunk = text.read(offset, 1).unwrap();
+            assert!("a\u{1f600}b".contains(&chunk.text), "{offset}");
         }
         assert_eq!(text.read(u64::MAX, 1).unwrap().text, "");
     }

@@ -10,7 +10,7 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::Lease;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::task::{LogBounds as Bounds, RunId, TaskName};
+use quorate_core::task::{LogLimits as Bounds, RunId, TaskName};
 use quorate_peer::gossip::command::ProposeError;
 use quorate_peer::replica::Replica;
 use quorate_proto::Epoch;
@@ -32,12 +32,12 @@ const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PRUNE_INTERVAL: Duration = Duration::from_mins(10);
 /// Maximum number of registers deleted per pruning batch.
 const PRUNE_BATCH_MAX: usize = 500;
-const END_LOST: &str = "the run finished; the rest of its log was lost in a failover";
+const TAIL_LOST_MESSAGE: &str = "the run finished; the rest of its log was lost in a failover";
 
 /// Stores the logs of runs in batches.
 pub struct LogWriter {
     logs: Arc<Logs>,
-    bounds: Bounds,
+    limits: Bounds,
     replica: Replica,
     lease: watch::Receiver<Option<Lease>>,
     tasks: watch::Receiver<Arc<TasksSnapshot>>,
@@ -55,50 +55,50 @@ impl LogWriter {
     /// Starts the writer for the agent's lifetime. Without `replica`, nothing is stored, because the data would not
     /// outlive the leader.
     pub fn start(
-        bounds: Bounds,
+        limits: Bounds,
         replica: Option<Replica>,
         lease: watch::Receiver<Option<Lease>>,
         tasks: watch::Receiver<Arc<TasksSnapshot>>,
     ) -> Arc<Logs> {
-        let Some(replica) = replica else { return Arc::new(Logs::new(bounds, None)) };
+        let Some(replica) = replica else { return Arc::new(Logs::new(limits, None)) };
         let (jobs, queue) = mpsc::unbounded_channel();
-        let logs = Arc::new(Logs::new(bounds, Some(jobs)));
-        let writer = Self { logs: logs.clone(), bounds, replica, lease, tasks };
+        let logs = Arc::new(Logs::new(limits, Some(jobs)));
+        let writer = Self { logs: logs.clone(), limits, replica, lease, tasks };
         runtime::spawn(writer.run(queue));
         logs
     }
 
     async fn run(self, mut queue: mpsc::UnboundedReceiver<Job>) {
-        let mut prune = tokio::time::interval(PRUNE_INTERVAL);
-        let mut grow = tokio::time::interval(GROWTH_CHECK_INTERVAL);
-        grow.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut prune_timer = tokio::time::interval(PRUNE_INTERVAL);
+        let mut growth_timer = tokio::time::interval(GROWTH_CHECK_INTERVAL);
+        growth_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let has_open = self.logs.has_open();
-            let first = tokio::select! {
+            let first_job = tokio::select! {
                 job = queue.recv() => match job {
                     Some(job) => job,
                     None => return,
                 },
-                _ = prune.tick() => {
+                _ = prune_timer.tick() => {
                     self.prune().await;
                     continue;
                 }
                 // A run that finishes within one interval needs only one log write.
                 () = self.logs.log_opened.notified(), if !has_open => {
-                    grow.reset();
+                    growth_timer.reset();
                     continue;
                 }
-                _ = grow.tick(), if has_open => {
+                _ = growth_timer.tick(), if has_open => {
                     self.write_active_logs().await;
                     continue;
                 }
             };
-            let mut jobs = vec![first];
+            let mut jobs = vec![first_job];
             while jobs.len() < BATCH_MAX {
                 let Ok(job) = queue.try_recv() else { break };
                 jobs.push(job);
             }
-            self.logs.waiting.fetch_sub(jobs.len(), Ordering::AcqRel);
+            self.logs.queued_jobs.fetch_sub(jobs.len(), Ordering::AcqRel);
             let (completions, jobs): (Vec<Job>, Vec<Job>) =
                 jobs.into_iter().partition(|job| matches!(job, Job::Complete { .. }));
             // All jobs have the same epoch, except briefly after a leader change.
@@ -118,14 +118,19 @@ impl LogWriter {
     async fn complete(&self, epoch: Epoch, runs: Vec<(TaskName, RunId)>) {
         for (task, run) in runs {
             let index = self.index(&mut Batch::default(), &task).await.unwrap_or_default();
-            if index.find(run).is_none_or(|stored| !stored.is_open()) {
+            if index.find(run).is_none_or(|entry| !entry.is_open()) {
                 continue;
             }
             if self.logs.get(run).is_some() {
                 self.logs.queue_write(run, epoch, true);
             } else {
-                let job =
-                    Job::CloseInterrupted { epoch, task, run, said: END_LOST.to_owned(), at: clock::utc().timestamp() };
+                let job = Job::CloseInterrupted {
+                    epoch,
+                    task,
+                    run,
+                    message: TAIL_LOST_MESSAGE.to_owned(),
+                    timestamp: clock::utc().timestamp(),
+                };
                 self.write(epoch, [&job].into_iter()).await;
             }
         }
@@ -135,9 +140,10 @@ impl LogWriter {
     async fn write_active_logs(&self) {
         let lease = *self.lease.borrow();
         let Some(epoch) = lease.map(|lease| lease.epoch()) else { return };
-        let at = clock::utc().timestamp();
-        let grown = self.logs.take_due_logs(epoch, clock::now().mono).into_iter();
-        let jobs: Vec<Job> = grown.map(|live| Job::Store { epoch, live, at, is_over: false }).collect();
+        let timestamp = clock::utc().timestamp();
+        let due_logs = self.logs.take_due_logs(epoch, clock::now().mono).into_iter();
+        let jobs: Vec<Job> =
+            due_logs.map(|live_log| Job::Store { epoch, live_log, timestamp, has_exited: false }).collect();
         for jobs in jobs.chunks(BATCH_MAX) {
             self.write(epoch, jobs.iter()).await;
             debug!(runs = jobs.len(), "stored the output of active runs");
@@ -145,12 +151,12 @@ impl LogWriter {
     }
 
     async fn write(&self, epoch: Epoch, jobs: impl Iterator<Item = &Job>) {
-        let bounds = self.bounds();
+        let limits = self.effective_limits();
         let mut batch = Batch::default();
         for job in jobs {
             let task = match job {
-                Job::Store { live, .. } => &live.task,
-                Job::CloseInterrupted { task, .. } | Job::Drop { task, .. } | Job::DeleteAll { task, .. } => task,
+                Job::Store { live_log, .. } => &live_log.task,
+                Job::CloseInterrupted { task, .. } | Job::Delete { task, .. } | Job::DeleteAll { task, .. } => task,
                 Job::Complete { .. } => continue,
             };
             // An unreadable index is not overwritten.
@@ -159,33 +165,33 @@ impl LogWriter {
                 Ok(index) => index,
                 Err(error) => {
                     warn!(task = task.as_str(), %error, "failed to store run log");
-                    if let Job::Store { live, .. } = job {
-                        self.logs.record_write(live, false);
+                    if let Job::Store { live_log, .. } = job {
+                        self.logs.record_write(live_log, false);
                     }
                     continue;
                 }
             };
             match job {
-                Job::Store { live, at, is_over, .. } => {
-                    let had_some = !index.is_empty();
-                    let text = self.text_of(live, &index, *is_over).await;
-                    batch.add_log(&mut index, (task, live.run), &text, bounds, *at);
-                    if !is_over {
-                        index.leave_open(live.run);
+                Job::Store { live_log, timestamp, has_exited, .. } => {
+                    let had_logs = !index.is_empty();
+                    let text = self.text_to_store(live_log, &index, *has_exited).await;
+                    batch.add_log(&mut index, (task, live_log.run), &text, limits, *timestamp);
+                    if !has_exited {
+                        index.mark_open(live_log.run);
                     }
-                    batch.logs.push(live.clone());
+                    batch.logs.push(live_log.clone());
                     // Write nothing if log retention is disabled.
-                    if was_changed || had_some || !index.is_empty() {
-                        batch.indexes.insert(live.task.clone(), index);
+                    if was_changed || had_logs || !index.is_empty() {
+                        batch.indexes.insert(live_log.task.clone(), index);
                     }
                 }
-                Job::CloseInterrupted { run, said, at, .. } => {
+                Job::CloseInterrupted { run, message, timestamp, .. } => {
                     let mut text = self.stored_prefix(task, *run, &index).await;
-                    text.push(&format_message(said, text.ends_with_newline()));
-                    batch.add_log(&mut index, (task, *run), &text, bounds, *at);
+                    text.push(&format_message(message, text.ends_with_newline()));
+                    batch.add_log(&mut index, (task, *run), &text, limits, *timestamp);
                     batch.indexes.insert(task.clone(), index);
                 }
-                Job::Drop { run, .. } => {
+                Job::Delete { run, .. } => {
                     let slot = index.remove(*run);
                     batch.entries.extend(slot.map(|slot| (slot_key(task, slot), None)));
                     if was_changed || slot.is_some() {
@@ -200,58 +206,60 @@ impl LogWriter {
                 }
             }
         }
-        let kept = std::mem::take(&mut batch.logs);
+        let batch_logs = std::mem::take(&mut batch.logs);
         let entries = batch.into_entries();
         let outcome = if entries.is_empty() { Ok(()) } else { self.replica.propose(epoch, entries).await };
-        for live in &kept {
+        for live_log in &batch_logs {
             if let Err(error) = &outcome {
-                warn_not_stored(live, error);
+                warn_not_stored(live_log, error);
             }
-            self.logs.record_write(live, outcome.is_ok());
+            self.logs.record_write(live_log, outcome.is_ok());
         }
     }
 
     /// Returns the text to store for a run.
-    async fn text_of(&self, live: &LiveLog, index: &Index, is_over: bool) -> CompressedLog {
+    async fn text_to_store(&self, live_log: &LiveLog, index: &Index, has_exited: bool) -> CompressedLog {
         let (missing_start, len) = {
-            let state = live.state();
+            let state = live_log.state();
             (state.is_missing_start, state.text.len())
         };
-        if !missing_start && index.find(live.run).is_none_or(|stored| stored.len <= len) {
-            return live.state().text.clone();
+        if !missing_start && index.find(live_log.run).is_none_or(|entry| entry.len <= len) {
+            return live_log.state().text.clone();
         }
-        let mut stored = self.stored_prefix(&live.task, live.run, index).await;
-        let mut state = live.state();
+        let mut stored_text = self.stored_prefix(&live_log.task, live_log.run, index).await;
+        let mut state = live_log.state();
         if missing_start && state.text.len() > 0 {
-            let mut whole = stored.clone();
-            whole.continue_with(&state.text);
-            (state.text, state.is_missing_start) = (whole, false);
+            let mut merged_text = stored_text.clone();
+            merged_text.append_attempt(&state.text);
+            (state.text, state.is_missing_start) = (merged_text, false);
         }
-        if state.text.len() >= stored.len() {
+        if state.text.len() >= stored_text.len() {
             return state.text.clone();
         }
         // A run inherited from the previous leader may finish before its executor has resent the log.
-        if is_over {
-            stored.push(&format_message(END_LOST, stored.ends_with_newline()));
+        if has_exited {
+            stored_text.push(&format_message(TAIL_LOST_MESSAGE, stored_text.ends_with_newline()));
         }
-        stored
+        stored_text
     }
 
     /// Returns the part of a run's log that a previous leader stored, which is often empty.
     async fn stored_prefix(&self, task: &str, run: RunId, index: &Index) -> CompressedLog {
-        let max = self.bounds.max_size;
-        let found = match index.find(run) {
-            Some(kept) => self.replica.get(&slot_key(task, kept.slot)).await.ok().flatten(),
+        let max_bytes = self.limits.max_size;
+        let stored_bytes = match index.find(run) {
+            Some(entry) => self.replica.get(&slot_key(task, entry.slot)).await.ok().flatten(),
             None => None,
         };
-        found.and_then(|bytes| CompressedLog::reopened(&bytes, run, max)).unwrap_or_else(|| CompressedLog::new(max))
+        stored_bytes
+            .and_then(|bytes| CompressedLog::reopen(&bytes, run, max_bytes))
+            .unwrap_or_else(|| CompressedLog::new(max_bytes))
     }
 
     /// Returns a task's index, including this batch's changes.
     async fn index(&self, batch: &mut Batch, task: &str) -> Result<Index, String> {
         match batch.indexes.remove(task) {
             Some(index) => Ok(index),
-            None => match self.replica.get(&index_key(task)).await.map_err(|why| why.to_string())? {
+            None => match self.replica.get(&index_key(task)).await.map_err(|error| error.to_string())? {
                 Some(value) => quorate_proto::codec::decode_frame(&value)
                     .map_err(|_| "failed to decode the log index; a newer version may have written it".to_owned()),
                 None => Ok(Index::default()),
@@ -259,15 +267,15 @@ impl LogWriter {
         }
     }
 
-    fn bounds(&self) -> Bounds {
-        self.bounds.for_tasks(self.tasks.borrow().specs.len())
+    fn effective_limits(&self) -> Bounds {
+        self.limits.for_tasks(self.tasks.borrow().specs.len())
     }
 
     /// Deletes old logs, including those of tasks that no longer run.
     async fn prune(&self) {
         let lease = *self.lease.borrow();
         let Some(epoch) = lease.map(|lease| lease.epoch()).filter(|_| self.tasks.borrow().is_leader) else { return };
-        let (bounds, now) = (self.bounds(), clock::utc().timestamp());
+        let (limits, now) = (self.effective_limits(), clock::utc().timestamp());
         let mut batch = Batch::default();
         let indexes = match self.replica.list(INDEX_PREFIX).await {
             Ok(indexes) => indexes,
@@ -276,12 +284,12 @@ impl LogWriter {
         for (key, value) in indexes {
             let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
             let mut index = Index::decode(Some(&value));
-            let free = index.prune(bounds, now);
-            if free.is_empty() || batch.entries.len() > PRUNE_BATCH_MAX {
+            let freed_slots = index.prune(limits, now);
+            if freed_slots.is_empty() || batch.entries.len() > PRUNE_BATCH_MAX {
                 // The next check deletes the rest.
                 continue;
             }
-            batch.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
+            batch.entries.extend(freed_slots.into_iter().map(|slot| (slot_key(task, slot), None)));
             batch.indexes.insert(task.into(), index);
         }
         if !batch.indexes.is_empty()
@@ -296,14 +304,14 @@ fn epoch_of(job: &Job) -> Epoch {
     match job {
         Job::Store { epoch, .. }
         | Job::CloseInterrupted { epoch, .. }
-        | Job::Drop { epoch, .. }
+        | Job::Delete { epoch, .. }
         | Job::DeleteAll { epoch, .. }
         | Job::Complete { epoch, .. } => *epoch,
     }
 }
 
-fn warn_not_stored(live: &LiveLog, error: &ProposeError) {
-    warn!(task = live.task.as_str(), run = %live.run, %error, "failed to store run log");
+fn warn_not_stored(live_log: &LiveLog, error: &ProposeError) {
+    warn!(task = live_log.task.as_str(), run = %live_log.run, %error, "failed to store run log");
 }
 
 impl Batch {
@@ -312,11 +320,11 @@ impl Batch {
         index: &mut Index,
         (task, run): (&str, RunId),
         text: &CompressedLog,
-        bounds: Bounds,
-        at: i64,
+        limits: Bounds,
+        timestamp: i64,
     ) {
-        let (slot, free) = index.allocate_slot(run, (text.len(), text.omitted_bytes()), bounds, at);
-        self.entries.extend(free.into_iter().map(|slot| (slot_key(task, slot), None)));
+        let (slot, freed_slots) = index.allocate_slot(run, (text.len(), text.omitted_bytes()), limits, timestamp);
+        self.entries.extend(freed_slots.into_iter().map(|slot| (slot_key(task, slot), None)));
         if let Some(slot) = slot {
             self.entries.insert(slot_key(task, slot), Some(text.encode(run)));
         }
@@ -341,12 +349,12 @@ mod tests {
 
     #[test]
     fn a_batch_of_several_logs_of_one_task_keeps_the_newest() {
-        let bounds = Bounds { keep: 2, ..Bounds::default() };
+        let limits = Bounds { keep: 2, ..Bounds::default() };
         let (mut batch, mut index) = (Batch::default(), Index::default());
         for n in 1..=3 {
             let mut text = CompressedLog::new(1 << 20);
             text.push(&format!("run {n}"));
-            batch.add_log(&mut index, ("web", run(n)), &text, bounds, 0);
+            batch.add_log(&mut index, ("web", run(n)), &text, limits, 0);
         }
         batch.indexes.insert("web".into(), index.clone());
         let entries: BTreeMap<String, Option<Vec<u8>>> =

@@ -9,16 +9,16 @@ use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
-use quorate_core::coordinator::own_process;
+use quorate_core::coordinator::local_process;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::registry::{ModuleScan, ModuleScanRequest, ModuleScans, Providers, TaskRegistry, plain_variables};
 use quorate_core::revision::{
     Digest, ModuleSnapshot, Package, PackedModule, RevisionCause, RevisionContent, RevisionOrigin,
 };
-use quorate_core::roster::{ModuleScan, ModuleScanRequest, ModuleScans, Providers, TaskRegistry, plain_variables};
 use quorate_proto::codec;
 use quorate_terraform::fingerprint;
-use quorate_terraform::revision::{Installation, PackageDigests, Program, Sources};
+use quorate_terraform::revision::{Installation, LocalModules, PackageDigests, TerraformCli};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -48,13 +48,13 @@ pub trait ConfigOnDisk: std::fmt::Debug + Send + Sync {
 /// Hashes and archives the local modules of tasks. Methods with a task argument perform blocking disk I/O.
 #[derive(Debug)]
 pub struct LocalModuleReader {
-    pub(crate) sources: Arc<Sources>,
+    pub(crate) sources: Arc<LocalModules>,
     config: Option<Arc<dyn ConfigOnDisk>>,
     providers: Providers,
     /// The last known task registry. `None` just after startup, when it is too early to treat a task as missing.
     registry: Mutex<Option<TaskRegistry>>,
     /// For each module that the cluster does not store, the last file hashes that matched the loaded configuration.
-    unstored: Mutex<ModuleScans>,
+    unstored_scans: Mutex<ModuleScans>,
 }
 
 /// Caches results by directory while a batch of modules is read, because many tasks may share a module.
@@ -77,7 +77,7 @@ pub fn providers(settings: &quorate_terraform::Settings) -> Providers {
 impl LocalModuleReader {
     /// Creates a reader for the module directories on this agent's disk.
     pub fn new(
-        sources: Sources,
+        sources: LocalModules,
         config: Option<Arc<dyn ConfigOnDisk>>,
         settings: &quorate_terraform::Settings,
     ) -> Self {
@@ -86,47 +86,53 @@ impl LocalModuleReader {
             config,
             providers: providers(settings),
             registry: Mutex::default(),
-            unstored: Mutex::default(),
+            unstored_scans: Mutex::default(),
         }
     }
 
     /// Reads local modules on a blocking thread. With `packs`, also packs the files of modules that may become a new
     /// revision.
-    pub async fn read(self: &Arc<Self>, mut request: Vec<ModuleScanRequest>, packs: bool) -> ModuleScans {
-        if request.is_empty() {
+    pub async fn read(self: &Arc<Self>, mut requests: Vec<ModuleScanRequest>, should_pack: bool) -> ModuleScans {
+        if requests.is_empty() {
             return ModuleScans::new();
         }
         let this = self.clone();
         let read = move || {
             let mut cache = ScanCache::default();
-            let mut copies: Vec<_> = request.iter().map(|it| this.scan_module(it, packs, &mut cache)).collect();
+            let mut scans: Vec<_> = requests.iter().map(|it| this.scan_module(it, should_pack, &mut cache)).collect();
             // The configuration is read last, so that it is at least as new as each module.
-            let on_disk = OnceCell::new();
-            for (request, copy) in request.iter_mut().zip(&mut copies) {
-                this.check_config(request, copy, || on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref());
+            let tasks_on_disk = OnceCell::new();
+            for (request, scan) in requests.iter_mut().zip(&mut scans) {
+                this.check_config(request, scan, || {
+                    tasks_on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref()
+                });
             }
-            request.into_iter().map(|it| it.spec.name).zip(copies).collect_map()
+            requests.into_iter().map(|it| it.spec.name).zip(scans).collect_map()
         };
         runtime::spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Reads the module for a run. A very recent edit may be the first file of a commit that is still being copied, so
     /// the module is then read again after [`QUIET_PERIOD`].
-    pub async fn read_for_run(self: &Arc<Self>, request: ModuleScanRequest, packs: bool) -> Option<ModuleScan> {
-        let mut last = request.last_scan.digests.clone();
+    pub async fn read_for_run(self: &Arc<Self>, request: ModuleScanRequest, should_pack: bool) -> Option<ModuleScan> {
+        let mut previous_digests = request.last_scan.digests.clone();
         let mut waits = 0;
         loop {
-            let copy = self.read(vec![request.clone()], packs).await.into_values().next()?;
-            if last.is_empty() || copy.digests == last || copy.needs_reload || waits == QUIET_WAITS_MAX {
-                return Some(copy);
+            let scan = self.read(vec![request.clone()], should_pack).await.into_values().next()?;
+            if previous_digests.is_empty()
+                || scan.digests == previous_digests
+                || scan.needs_reload
+                || waits == QUIET_WAITS_MAX
+            {
+                return Some(scan);
             }
             let sources = self.sources.clone();
-            let paths = copy.paths.clone();
+            let paths = scan.paths.clone();
             let age = move || paths.values().filter_map(|path| sources.unchanged_for(path)).min();
             let age = runtime::spawn_blocking(age).await.ok()?.unwrap_or_default();
-            let Some(rest) = QUIET_PERIOD.checked_sub(age) else { return Some(copy) };
-            tokio::time::sleep(rest).await;
-            last = copy.digests;
+            let Some(remaining) = QUIET_PERIOD.checked_sub(age) else { return Some(scan) };
+            tokio::time::sleep(remaining).await;
+            previous_digests = scan.digests;
             waits += 1;
         }
     }
@@ -136,69 +142,73 @@ impl LocalModuleReader {
     fn check_config<'a>(
         &self,
         request: &mut ModuleScanRequest,
-        copy: &mut ModuleScan,
+        scan: &mut ModuleScan,
         tasks_on_disk: impl FnOnce() -> Option<&'a [TaskSpec]>,
     ) {
         let name = request.spec.name.clone();
         if request.stored_packages(&name).next().is_some() {
-            return request.check_config(copy, tasks_on_disk);
+            return request.check_config(scan, tasks_on_disk);
         }
-        let mut unstored = self.unstored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unstored_scans = self.unstored_scans.lock().unwrap_or_else(PoisonError::into_inner);
         if request.last_scan.digests.is_empty()
-            && let Some(last) = unstored.get(&name).filter(|last| last.config == request.config)
+            && let Some(last_scan) = unstored_scans.get(&name).filter(|last_scan| last_scan.config == request.config)
         {
-            request.last_scan.clone_from(last);
+            request.last_scan.clone_from(last_scan);
         }
         // A change to a non-code file such as a README should not make the task wait for a reload.
-        if copy.code_digests == request.last_scan.code_digests {
-            request.last_scan.digests.clone_from(&copy.digests);
+        if scan.code_digests == request.last_scan.code_digests {
+            request.last_scan.digests.clone_from(&scan.digests);
         }
-        request.check_config(copy, tasks_on_disk);
-        if !copy.needs_reload {
-            unstored.insert(name, ModuleScan { packed: None, ..copy.clone() });
+        request.check_config(scan, tasks_on_disk);
+        if !scan.needs_reload {
+            unstored_scans.insert(name, ModuleScan { packed: None, ..scan.clone() });
         }
     }
 
     /// Hashes a task's local module files. With `packs`, also archives them if they differ from its revision.
-    fn scan_module(&self, request: &ModuleScanRequest, packs: bool, cache: &mut ScanCache) -> ModuleScan {
-        let mut copy = ModuleScan { paths: request.paths.clone(), ..ModuleScan::default() };
+    fn scan_module(&self, request: &ModuleScanRequest, should_pack: bool, cache: &mut ScanCache) -> ModuleScan {
+        let mut scan = ModuleScan { paths: request.paths.clone(), ..ModuleScan::default() };
         for (key, path) in &request.paths {
-            if let Some(own) = *cache.digests.entry(path.clone()).or_insert_with(|| self.sources.digests(path)) {
-                copy.digests.insert(key.clone(), self.known_digest(request, key, own.all_files));
-                copy.code_digests.insert(key.clone(), own.code);
-                copy.legacy_code_digests.insert(key.clone(), own.legacy_code);
+            if let Some(digests) = *cache.digests.entry(path.clone()).or_insert_with(|| self.sources.digests(path)) {
+                scan.digests.insert(key.clone(), self.stored_digest(request, key, digests.all_files));
+                scan.code_digests.insert(key.clone(), digests.code);
+                scan.legacy_code_digests.insert(key.clone(), digests.legacy_code);
             }
         }
-        if packs && copy.differs_from(&request.task) {
-            copy.packed = match &request.last_scan.packed {
-                Some(last) if request.last_scan.digests == copy.digests => Some(last.clone()),
-                _ => Some(self.with_removed_files(request, self.pack_once(&request.spec, &mut copy, cache)).into()),
+        if should_pack && scan.differs_from(&request.task) {
+            scan.packed = match &request.last_scan.packed {
+                Some(last_packed) if request.last_scan.digests == scan.digests => Some(last_packed.clone()),
+                _ => Some(self.with_removed_files(request, self.pack_cached(&request.spec, &mut scan, cache)).into()),
             };
         }
-        copy
+        scan
     }
 
     /// Adds files to [`PackedModule::unused`] that were deleted since an earlier revision and that the module does not
     /// use.
     fn with_removed_files(&self, request: &ModuleScanRequest, mut packed: PackedModule) -> PackedModule {
-        let earlier = request.task.revisions.iter().flat_map(|revision| revision.listing.keys());
-        let removed: BTreeSet<String> =
-            earlier.filter(|file| !packed.listing.contains_key(*file)).cloned().collect_set();
-        if let Some(path) = request.paths.get(request.spec.name.as_str()).filter(|_| !removed.is_empty()) {
-            packed.unused = self.sources.unused(path, removed);
+        let previous_files = request.task.revisions.iter().flat_map(|revision| revision.listing.keys());
+        let removed_files: BTreeSet<String> =
+            previous_files.filter(|file| !packed.file_hashes.contains_key(*file)).cloned().collect_set();
+        if let Some(path) = request.paths.get(request.spec.name.as_str()).filter(|_| !removed_files.is_empty()) {
+            packed.unused = self.sources.unused_files(path, removed_files);
         }
         packed
     }
 
     /// Returns the digest that the cluster has stored for a module package. This is the locally computed digest, unless
     /// release 0.2 hashed the files.
-    fn known_digest(&self, request: &ModuleScanRequest, key: &str, own: Digest) -> Digest {
-        let counted = request.task.record.offers.files_in_effect().parts.get(key).copied();
-        let mut known = counted.into_iter().chain(request.stored_packages(key).map(|package| package.digest));
-        let is_old = |known| !request.stored_packages(key).any(|package| package.has_modes && package.digest == known);
-        known
-            .find(|known| *known == own || is_old(*known) && self.matches_digest(&request.paths[key], *known))
-            .unwrap_or(own)
+    fn stored_digest(&self, request: &ModuleScanRequest, key: &str, local_digest: Digest) -> Digest {
+        let effective_digest = request.task.record.pending_changes.files_in_effect().parts.get(key).copied();
+        let mut candidates =
+            effective_digest.into_iter().chain(request.stored_packages(key).map(|package| package.digest));
+        let is_legacy =
+            |digest| !request.stored_packages(key).any(|package| package.has_modes && package.digest == digest);
+        candidates
+            .find(|digest| {
+                *digest == local_digest || is_legacy(*digest) && self.matches_digest(&request.paths[key], *digest)
+            })
+            .unwrap_or(local_digest)
     }
 
     fn matches_digest(&self, path: &str, digest: Digest) -> bool {
@@ -206,10 +216,10 @@ impl LocalModuleReader {
     }
 
     /// Archives a module, reusing the result for tasks that share its directory.
-    fn pack_once(&self, spec: &TaskSpec, copy: &mut ModuleScan, cache: &mut ScanCache) -> PackedModule {
-        let is_alone = copy.paths.keys().all(|key| spec.name == *key);
-        let Some(source) = spec.module().filter(|_| is_alone) else { return self.pack(spec, copy) };
-        let mut packed = cache.packed.entry(source.to_owned()).or_insert_with(|| self.pack(spec, copy)).clone();
+    fn pack_cached(&self, spec: &TaskSpec, scan: &mut ModuleScan, cache: &mut ScanCache) -> PackedModule {
+        let is_single_package = scan.paths.keys().all(|key| spec.name == *key);
+        let Some(source) = spec.module().filter(|_| is_single_package) else { return self.pack(spec, scan) };
+        let mut packed = cache.packed.entry(source.to_owned()).or_insert_with(|| self.pack(spec, scan)).clone();
         packed.packages = packed.packages.into_values().map(|it| (spec.name.to_string(), it)).collect_map();
         packed.content.packages =
             packed.content.packages.into_values().map(|it| (spec.name.to_string(), it)).collect_map();
@@ -218,19 +228,19 @@ impl LocalModuleReader {
 
     /// Archives a local module's files and updates its digests, because the files may have changed since they were
     /// hashed.
-    fn pack(&self, spec: &TaskSpec, copy: &mut ModuleScan) -> PackedModule {
+    fn pack(&self, spec: &TaskSpec, scan: &mut ModuleScan) -> PackedModule {
         let mut packed = PackedModule::default();
-        for (key, hashed) in std::mem::take(&mut copy.digests) {
+        for (key, scanned_digest) in std::mem::take(&mut scan.digests) {
             // The `run_as` user may control the path of a nested package.
-            let (path, is_stored) = (&copy.paths[&key], spec.name == key || spec.run.run_as.is_none());
+            let (path, is_stored) = (&scan.paths[&key], spec.name == key || spec.run.run_as.is_none());
             let mut discarded = RevisionContent::default();
             match self.sources.pack(&key, path, if is_stored { &mut packed.content } else { &mut discarded }) {
                 Ok(mut package) => {
                     package.is_stored &= is_stored;
-                    copy.digests.insert(
+                    scan.digests.insert(
                         key.clone(),
-                        if hashed == package.digest || self.matches_digest(path, hashed) {
-                            hashed
+                        if scanned_digest == package.digest || self.matches_digest(path, scanned_digest) {
+                            scanned_digest
                         } else {
                             package.digest
                         },
@@ -240,9 +250,9 @@ impl LocalModuleReader {
                 Err(error) => warn!(task = spec.name.as_str(), %error, "failed to read the module at {path}"),
             }
         }
-        if let Some(path) = copy.paths.get(spec.name.as_str()) {
-            packed.listing = self.sources.list(path).unwrap_or_default();
-            packed.unused = self.sources.unused(path, BTreeSet::new());
+        if let Some(path) = scan.paths.get(spec.name.as_str()) {
+            packed.file_hashes = self.sources.list(path).unwrap_or_default();
+            packed.unused = self.sources.unused_files(path, BTreeSet::new());
         }
         PackedModule { module_hash: module_hash(spec), ..packed }
     }
@@ -250,24 +260,31 @@ impl LocalModuleReader {
     /// Captures what the task's last local run left in the task directory, if anything.
     pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(ModuleSnapshot, RevisionContent)> {
         let (definition, variables) = (self.providers.definition(spec)?, plain_variables(spec));
-        let (agent, instance, at) = (view.observer.to_string(), own_process(view).0, clock::utc().timestamp());
+        let (agent, instance, created_at) =
+            (view.observer.to_string(), local_process(view).0, clock::utc().timestamp());
         let mut revision = ModuleSnapshot {
             number: 1,
             definition: definition.clone(),
             variables: Digest::of(&variables),
             module_hash: module_hash(spec),
-            origin: RevisionOrigin { agent, instance, epoch: view.epoch.0, at, cause: RevisionCause::First },
+            origin: RevisionOrigin {
+                agent,
+                instance,
+                epoch: view.epoch.0,
+                at: created_at,
+                cause: RevisionCause::First,
+            },
             ..ModuleSnapshot::default()
         };
         let mut content = RevisionContent { variables, ..RevisionContent::default() };
-        let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
+        let (dir, task, runs_as_other_user) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
         let installation = Installation {
             dir,
             task,
             definition: &definition,
             sources: &self.sources,
-            is_shared,
-            program: &Program::default(),
+            runs_as_other_user,
+            cli: &TerraformCli::default(),
         };
         installation.capture(&mut revision, &mut content).ok()?;
         revision.packages.contains_key(task).then_some((revision, content))
@@ -286,16 +303,16 @@ impl LocalModuleReader {
     /// Responds to a leader's request for the files that a task last ran with, or a 0.2 leader's request for the hashes
     /// of this agent's module files.
     pub(crate) fn respond(&self, call: &Call, view: &View) -> Reply {
-        let (Some(registry), Call::OwnCopy { task } | Call::LastUsed { task }) = (self.registry(), call) else {
-            return Reply::Refused("the agent has not loaded its tasks yet".to_owned());
+        let (Some(registry), Call::LocalCopy { task } | Call::LastRunFiles { task }) = (self.registry(), call) else {
+            return Reply::Rejected("the agent has not loaded its tasks yet".to_owned());
         };
         let Some(spec) = registry.local_spec(task) else { return Reply::Revision(None, None) };
-        if let Call::OwnCopy { .. } = call {
-            let copy = ModuleScanRequest::new(&spec, registry.entry(task))
+        if let Call::LocalCopy { .. } = call {
+            let scan = ModuleScanRequest::new(&spec, registry.entry(task))
                 .map(|it| self.scan_module(&it, false, &mut ScanCache::default()));
-            let (files, variables) = (copy.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
-            let copy = serde_json::json!({"definition": self.providers.definition(&spec), "variables": variables, "files": files});
-            return Reply::Revision(serde_json::to_vec(&copy).ok(), None);
+            let (files, variables) = (scan.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
+            let scan = serde_json::json!({"definition": self.providers.definition(&spec), "variables": variables, "files": files});
+            return Reply::Revision(serde_json::to_vec(&scan).ok(), None);
         }
         let (revision, content) = self.last_used(&spec, view).unzip();
         Reply::Revision(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::TaskSpec;
-use quorate_core::task::Start;
+use quorate_core::task::StartAttempt;
 use quorate_source::vault::{self, Access};
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
 
@@ -37,8 +37,8 @@ pub enum AcceptError {
 
 impl Runner {
     /// Rejects a run whose prerequisites are missing on this agent, provided the leader has another member for it.
-    pub async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), AcceptError> {
-        if !start.executor_options.may_refuse {
+    pub async fn accept(self: &Arc<Self>, start: &StartAttempt) -> Result<(), AcceptError> {
+        if !start.executor_options.may_reject {
             return Ok(());
         }
         let runner = self.clone();
@@ -48,8 +48,8 @@ impl Runner {
             // Checking Vault costs requests, so only do it after a failure.
             if start.attempt > 0 { self.check_vault(&start.spec).await.map_err(AcceptError::Vault) } else { Ok(()) }
         };
-        let checked = tokio::time::timeout(TIMEOUT, Box::pin(check)).await;
-        checked.unwrap_or(Err(AcceptError::TimedOut))
+        let result = tokio::time::timeout(TIMEOUT, Box::pin(check)).await;
+        result.unwrap_or(Err(AcceptError::TimedOut))
     }
 
     /// Returns the Vault secrets whose paths are known before a run, or `None` if the task does not use Vault.
@@ -79,7 +79,8 @@ impl Runner {
     async fn check_vault(&self, spec: &TaskSpec) -> Result<(), String> {
         let Some(secrets) = self.vault_secrets(spec) else { return Ok(()) };
         let client = self.environment.resolver.vault().map_err(|error| error.to_string())?;
-        let denied = vault::Probe::default().denied(&client, &secrets).await.map_err(|error| error.to_string())?;
-        denied.values().next().map_or(Ok(()), |why| Err(why.to_string()))
+        let denials =
+            vault::Probe::default().denied_secrets(&client, &secrets).await.map_err(|error| error.to_string())?;
+        denials.values().next().map_or(Ok(()), |reason| Err(reason.to_string()))
     }
 }

@@ -12,52 +12,53 @@ use quorate_core::attempt;
 use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::Work;
-use quorate_core::task::{Outcome, RunKind, Start};
+use quorate_core::task::{Outcome, RunKind, StartAttempt};
 use quorate_guardian::Spawn;
 use tracing::{debug, info};
 
+use super::attempt_error::AttemptError;
 use super::command::CommandRun;
 use super::fingerprint::InputHasher;
 use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
-use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
 use super::{RunOutcome, Runner, speculative};
 
 /// One attempt of a run on this agent.
 pub(super) struct Attempt<'a> {
     runner: &'a Runner,
-    start: &'a Start,
+    start: &'a StartAttempt,
     /// The start time, by `Now::mono`.
     started_at: Duration,
     /// Whether the attempt is counted as a run. An inspection is not: it has no log and only reports to its caller.
-    counts: bool,
+    counts_as_run: bool,
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) fn new(runner: &'a Runner, start: &'a Start) -> Self {
-        let counts = start.kind.is_counted_in_metrics();
-        Self { runner, start, started_at: clock::now().mono, counts }
+    pub(super) fn new(runner: &'a Runner, start: &'a StartAttempt) -> Self {
+        let counts_as_run = start.kind.is_counted_in_metrics();
+        Self { runner, start, started_at: clock::now().mono, counts_as_run }
     }
 
     pub(super) async fn run(&self) -> RunOutcome {
         let Self { runner, start, .. } = *self;
-        let AttemptResult { outcome, result: found, fingerprint, counts, is_lost, exit_code } = self.attempt().await;
-        if let Some(live) = runner.logs.get(start.run) {
-            live.push_message(&outcome_line(&outcome));
+        let AttemptResult { outcome, result: client_result, fingerprint, counts_as_run, is_guardian_lost, exit_code } =
+            self.attempt().await;
+        if let Some(live_log) = runner.logs.get(start.run) {
+            live_log.push_message(&outcome_line(&outcome));
         }
-        if !counts {
+        if !counts_as_run {
             runner.traces.record_outcome(start.run, &outcome);
         }
-        let end = attempt::completion_report(start, outcome, fingerprint, counts, exit_code);
-        RunOutcome { end: Some(end).filter(|_| !is_lost), result: found }
+        let end = attempt::completion_report(start, outcome, fingerprint, counts_as_run, exit_code);
+        RunOutcome { end: Some(end).filter(|_| !is_guardian_lost), result: client_result }
     }
 
     /// Executes the attempt in the task directory, or in a temporary copy of it for a speculative plan.
     async fn attempt(&self) -> AttemptResult {
-        let Self { runner, start, counts, .. } = *self;
-        if let (Work::Command { argv }, false) = (&start.spec.work, counts) {
+        let Self { runner, start, counts_as_run, .. } = *self;
+        if let (Work::Command { argv }, false) = (&start.spec.work, counts_as_run) {
             let text = format!("runs {}; a command has no plan to preview", argv.join(" "));
             return AttemptResult {
                 result: Some(OneOffResult::Plan(Plan { changes_present: true, text })),
@@ -67,39 +68,39 @@ impl<'a> Attempt<'a> {
         if !start.is_speculative() {
             return self.run_in_directory(start).await;
         }
-        let in_copy = match speculative::create_directory(start, &runner.working_dir).await {
-            Ok(in_copy) => in_copy,
-            Err(stopped) => return self.not_started(stopped),
+        let speculative_start = match speculative::create_directory(start, &runner.working_dir).await {
+            Ok(speculative_start) => speculative_start,
+            Err(error) => return self.not_started(error),
         };
-        let attempted = Box::pin(self.run_in_directory(&in_copy)).await;
-        speculative::remove_directory(&in_copy).await;
-        attempted
+        let result = Box::pin(self.run_in_directory(&speculative_start)).await;
+        speculative::remove_directory(&speculative_start).await;
+        result
     }
 
     /// Resolves the revision and secrets, and runs with them. Both are dropped when this function returns.
-    async fn run_in_directory(&self, start: &Start) -> AttemptResult {
+    async fn run_in_directory(&self, start: &StartAttempt) -> AttemptResult {
         let runner = self.runner;
         let (interruption, settings) = (&runner.processes.interruptions.for_run(start.run), &runner.terraform.settings);
-        let _directory = match start.spec.module() {
+        let _directory_lock = match start.spec.module() {
             Some(_) => {
                 match interruption.run_interruptible(runner.terraform.directories.lock(&start.spec.working_dir)).await {
                     Ok(lock) => Some(lock),
-                    Err(stopped) => return Outcome::from(stopped).into(),
+                    Err(error) => return Outcome::from(error).into(),
                 }
             }
             None => None,
         };
         let pinned = match interruption.run_interruptible(runner.terraform.revisions.pin(start)).await.flatten() {
             Ok(pinned) => pinned,
-            Err(failed @ Stopped::Failed(_)) => return self.not_started(failed),
-            Err(stopped) => return Outcome::from(stopped).into(),
+            Err(failure @ AttemptError::Failed(_)) => return self.not_started(failure),
+            Err(error) => return Outcome::from(error).into(),
         };
-        let (pinned, revision) = pinned.unzip();
-        let start = pinned.as_deref().unwrap_or(start);
+        let (pinned_start, revision) = pinned.unzip();
+        let start = pinned_start.as_deref().unwrap_or(start);
         let secrets = runner.environment.read_secrets(start, settings, revision.as_deref(), interruption);
         let secrets = match Box::pin(secrets).await {
             Ok(secrets) => secrets,
-            Err(stopped) => return self.not_started(stopped),
+            Err(error) => return self.not_started(error),
         };
         let run = RunContext {
             start,
@@ -116,66 +117,72 @@ impl<'a> Attempt<'a> {
             logs: &runner.logs,
             traces: &runner.traces,
         };
-        let mut attempted = self.run_if_changed(&run).await;
-        if let Outcome::Failure(why) | Outcome::Interrupted(why) = &mut attempted.outcome {
+        let mut result = self.run_if_changed(&run).await;
+        if let Outcome::Failure(reason) | Outcome::Interrupted(reason) = &mut result.outcome {
             // Program output is already redacted, but this message may also contain values added by the agent.
-            *why = run.mask().redact_text(why);
+            *reason = run.mask().redact_text(reason);
         }
-        if let Some(changes) = run.resources.take(start.kind, &attempted.outcome, run.mask()) {
-            runner.authority.delegated.report_changes(start.run, changes).await;
+        if let Some(changes) = run.resources.take(start.kind, &result.outcome, run.mask()) {
+            runner.authority.delegated_leases.report_changes(start.run, changes).await;
         }
-        AttemptResult { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..attempted }
+        AttemptResult { exit_code: run.exit_code.into_inner().unwrap_or_else(PoisonError::into_inner), ..result }
     }
 
     /// Records the start metric and opens the trace. Only the leader records the metric, even for a delegated run.
     fn record_start(&self) {
-        let Self { runner, start, started_at: begun, counts } = *self;
-        if counts && !runner.authority.is_delegated(start.run) {
+        let Self { runner, start, started_at, counts_as_run } = *self;
+        if counts_as_run && !runner.authority.is_delegated(start.run) {
             runner.metrics.run_started(&start.task);
         }
-        runner.traces.open(start, begun);
+        runner.traces.open(start, started_at);
     }
 
     /// Returns the result of a run that failed to get its revision or secrets.
-    fn not_started(&self, stopped: Stopped) -> AttemptResult {
+    fn not_started(&self, error: AttemptError) -> AttemptResult {
         self.record_start();
-        AttemptResult { counts: self.counts, ..Outcome::from(stopped).into() }
+        AttemptResult { counts_as_run: self.counts_as_run, ..Outcome::from(error).into() }
     }
 
     /// Executes the run, or skips it if that is allowed and nothing changed since the last successful apply.
     async fn run_if_changed(&self, run: &RunContext<'_>) -> AttemptResult {
-        let (start, task, counts) = (run.start, &run.start.task, self.counts);
+        let (start, task, counts_as_run) = (run.start, &run.start.task, self.counts_as_run);
         let hasher = self.hasher(run);
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
         let applies = start.kind.applies();
-        let mut known = None;
+        let mut known_fingerprint = None;
         if attempt::may_skip(start, run.secrets.is_dynamic()) {
             match run.wait_for(hasher.fingerprint()).await {
-                Ok(fingerprint) => known = Some(fingerprint),
-                Err(stopped) => return Outcome::from(stopped).into(),
+                Ok(fingerprint) => known_fingerprint = Some(fingerprint),
+                Err(error) => return Outcome::from(error).into(),
             }
         }
-        if let Some(fingerprint) = known.filter(|fingerprint| attempt::matches_last_apply(start, *fingerprint))
+        if let Some(fingerprint) =
+            known_fingerprint.filter(|fingerprint| attempt::matches_last_apply(start, *fingerprint))
             && !self.must_read_data_sources(run).await
         {
             info!(task = task.as_str(), "skipping run: nothing has changed since the last apply or plan");
             return AttemptResult { fingerprint, ..Outcome::Unchanged.into() };
         }
         self.record_start();
-        if counts || start.kind == RunKind::Terraform {
+        if counts_as_run || start.kind == RunKind::Terraform {
             let trigger = start.trigger.as_str();
-            let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
-            let began = format!("run {} of {task} by {}, epoch {}: {trigger}{tried}", start.run, run.me, start.epoch);
-            run.logs.begin(task, start.run).push_message(&began);
+            let retry_suffix = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
+            let header =
+                format!("run {} of {task} by {}, epoch {}: {trigger}{retry_suffix}", start.run, run.me, start.epoch);
+            run.logs.begin(task, start.run).push_message(&header);
         }
         let revision = run.revision.as_ref().map(|revision| revision.id());
         if let Some(Some(id)) = revision {
             run.log_message(&format!("revision {id}"));
         }
-        let attempted = self.journal_and_execute(run, known.is_none() && applies).await;
+        let result = self.journal_and_execute(run, known_fingerprint.is_none() && applies).await;
         // A new revision's modules and provider versions are only known after `init`, so hash again.
-        let known = if applies && revision == Some(None) { Some(Box::pin(hasher.fingerprint()).await) } else { known };
-        AttemptResult { fingerprint: known.unwrap_or(attempted.fingerprint), counts, ..attempted }
+        let known_fingerprint = if applies && revision == Some(None) {
+            Some(Box::pin(hasher.fingerprint()).await)
+        } else {
+            known_fingerprint
+        };
+        AttemptResult { fingerprint: known_fingerprint.unwrap_or(result.fingerprint), counts_as_run, ..result }
     }
 
     /// Whether to run despite unchanged inputs, because a data source may return a different result.
@@ -190,44 +197,47 @@ impl<'a> Attempt<'a> {
     async fn journal_and_execute(&self, run: &RunContext<'_>, needs_fingerprint: bool) -> AttemptResult {
         let RunContext { start, authority, interruption, .. } = *run;
         interruption.start_timeout(start.spec.timeout);
-        let live =
+        let lease_check =
             if authority.is_delegated(start.run) { Ok(()) } else { authority.own_lease(start.epoch).map(|_| ()) };
-        if let Err(stopped) = interruption.check().and(live) {
-            return Outcome::from(stopped).into();
+        if let Err(error) = interruption.check().and(lease_check) {
+            return Outcome::from(error).into();
         }
-        let begun = clock::now().mono;
-        let since = || clock::now().mono.saturating_sub(begun);
+        let started_at = clock::now().mono;
+        let elapsed = || clock::now().mono.saturating_sub(started_at);
         let journal = async {
             let span = run.span("journal");
-            let entered = authority.delegated.begin(start.run, start.attempt).await;
-            span.end(entered.as_ref().err().map(String::as_str));
-            (entered, since())
+            let result = authority.delegated_leases.begin(start.run, start.attempt).await;
+            span.end(result.as_ref().err().map(String::as_str));
+            (result, elapsed())
         };
-        let ready = async {
+        let preparation = async {
             let span = run.span("prepare");
-            let ready = Box::pin(self.prepare(run)).await;
-            let why = ready.as_ref().err().map(|stopped| run.mask().redact_text(stopped.text()));
-            span.end(why.as_deref());
-            (ready, since())
+            let work = Box::pin(self.prepare(run)).await;
+            let reason = work.as_ref().err().map(|error| run.mask().redact_text(error.message()));
+            span.end(reason.as_deref());
+            (work, elapsed())
         };
-        let asked = async { if needs_fingerprint { self.hasher(run).fingerprint().await } else { None } };
-        let fingerprint = async { run.wait_for(asked).await.unwrap_or_default() };
-        let ((written, journal), (ready, prepared), fingerprint) = tokio::join!(journal, ready, fingerprint);
-        if let Err(why) = written {
-            return Outcome::Interrupted(why).into();
+        let compute_fingerprint = async { if needs_fingerprint { self.hasher(run).fingerprint().await } else { None } };
+        let fingerprint = async { run.wait_for(compute_fingerprint).await.unwrap_or_default() };
+        let ((journal_result, journal_time), (work, prepare_time), fingerprint) =
+            tokio::join!(journal, preparation, fingerprint);
+        if let Err(reason) = journal_result {
+            return Outcome::Interrupted(reason).into();
         }
-        debug!(task = start.task.as_str(), run = %start.run, ?journal, ?prepared, all = ?since(), "journalled and ready");
-        match Box::pin(execute(start, ready)).await {
-            Ok((outcome, found)) => AttemptResult { result: found, fingerprint, ..outcome.into() },
+        debug!(task = start.task.as_str(), run = %start.run, journal = ?journal_time, prepared = ?prepare_time, all = ?elapsed(), "journalled and ready");
+        match Box::pin(execute(start, work)).await {
+            Ok((outcome, client_result)) => AttemptResult { result: client_result, fingerprint, ..outcome.into() },
             // The next leader sees the run as unfinished, and waits until it is guaranteed to have exited.
-            Err(lost @ Stopped::Lost(_)) => AttemptResult { is_lost: true, ..Outcome::from(lost).into() },
-            Err(stopped) => AttemptResult { fingerprint, ..Outcome::from(stopped).into() },
+            Err(guardian_lost @ AttemptError::GuardianLost(_)) => {
+                AttemptResult { is_guardian_lost: true, ..Outcome::from(guardian_lost).into() }
+            }
+            Err(error) => AttemptResult { fingerprint, ..Outcome::from(error).into() },
         }
     }
 
     /// Prepares everything before the run may start. The files are only on this agent, and have no effect until a
     /// process uses them.
-    async fn prepare<'r>(&'r self, run: &'r RunContext<'r>) -> Result<PreparedWork<'r>, Stopped> {
+    async fn prepare<'r>(&'r self, run: &'r RunContext<'r>) -> Result<PreparedWork<'r>, AttemptError> {
         let Runner { environment, terraform, state, progress, .. } = self.runner;
         match &run.start.spec.work {
             Work::Command { argv } => {
@@ -255,12 +265,12 @@ enum PreparedWork<'a> {
 
 /// Executes prepared work. Returns the outcome and the result for the requesting client.
 async fn execute(
-    start: &Start,
-    ready: Result<PreparedWork<'_>, Stopped>,
-) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
-    let Start { task, run, epoch, trigger, kind, .. } = start;
+    start: &StartAttempt,
+    work: Result<PreparedWork<'_>, AttemptError>,
+) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
+    let StartAttempt { task, run, epoch, trigger, kind, .. } = start;
     info!(task = task.as_str(), %run, %epoch, trigger = trigger.as_str(), attempt = start.attempt, "{} task", kind.as_str());
-    match ready? {
+    match work? {
         PreparedWork::Command(command, spawn) => command.execute(spawn).await.map(|()| (Outcome::Success, None)),
         // A module run's future is large, and thousands of commands may run concurrently.
         PreparedWork::Module(module, workspace) => Box::pin(module.execute(&workspace)).await,
@@ -273,14 +283,21 @@ struct AttemptResult {
     result: Option<OneOffResult>,
     fingerprint: Option<Fingerprint>,
     /// Whether the attempt is counted as a run.
-    counts: bool,
-    is_lost: bool,
+    counts_as_run: bool,
+    is_guardian_lost: bool,
     exit_code: Option<i32>,
 }
 
 impl From<Outcome> for AttemptResult {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, result: None, fingerprint: None, counts: false, is_lost: false, exit_code: None }
+        Self {
+            outcome,
+            result: None,
+            fingerprint: None,
+            counts_as_run: false,
+            is_guardian_lost: false,
+            exit_code: None,
+        }
     }
 }
 
@@ -288,18 +305,18 @@ impl From<Outcome> for AttemptResult {
 fn outcome_line(outcome: &Outcome) -> String {
     /// Maximum length in bytes. The full reason appears earlier in the log.
     const MAX: usize = 400;
-    let why = |word: &str, why: &str| {
-        let first = why.trim().lines().next().unwrap_or_default();
-        let first = &first[..first.floor_char_boundary(MAX)];
-        if first.starts_with(word) { first.to_owned() } else { format!("{word}: {first}") }
+    let with_label = |label: &str, with_label: &str| {
+        let first_line = with_label.trim().lines().next().unwrap_or_default();
+        let first_line = &first_line[..first_line.floor_char_boundary(MAX)];
+        if first_line.starts_with(label) { first_line.to_owned() } else { format!("{label}: {first_line}") }
     };
     match outcome {
         Outcome::Success | Outcome::Unchanged => "success".to_owned(),
         Outcome::Planned(text) => text.clone(),
         Outcome::Drifted(text) => format!("drift: {text}"),
-        Outcome::Failure(text) => why("failure", text),
-        Outcome::Interrupted(text) => why("interrupted", text),
-        Outcome::Cancelled(text) => why("cancelled", text),
-        Outcome::TimedOut(text) => why("timed out", text),
+        Outcome::Failure(text) => with_label("failure", text),
+        Outcome::Interrupted(text) => with_label("interrupted", text),
+        Outcome::Cancelled(text) => with_label("cancelled", text),
+        Outcome::TimedOut(text) => with_label("timed out", text),
     }
 }

@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use quorate_core::rules::Rules;
-use quorate_core::task::Start;
-use quorate_guardian::{Cause, Exit, Spawn};
+use quorate_core::task::StartAttempt;
+use quorate_guardian::{Exit, ExitCause, Spawn};
 use quorate_terraform::directory::Directory;
 
+use super::attempt_error::{AttemptError, blocking};
 use super::run_context::RunContext;
 use super::secrets::Environment;
-use super::stopped::{Stopped, blocking};
 
 /// Name of the input file in the task directory.
-const INPUT: &str = "input.json";
+const INPUT_FILE: &str = "input.json";
 /// Maximum size of piped input. Larger input does not fit in a guardian message, so the input file is used as standard
 /// input.
-const PIPED_MAX: usize = 6 << 20;
+const PIPED_INPUT_MAX: usize = 6 << 20;
 
 /// One attempt of a command task.
 #[derive(Clone, Copy)]
@@ -27,23 +27,23 @@ pub(super) struct CommandRun<'a> {
 
 impl CommandRun<'_> {
     /// Writes the input and prepares the process.
-    pub(super) async fn prepare(&self) -> Result<Spawn, Stopped> {
+    pub(super) async fn prepare(&self) -> Result<Spawn, AttemptError> {
         let (run, start) = (self.run, self.run.start);
         let input = start.document().to_bytes();
         let (dir, bytes, secrets) = (run.dir().to_owned(), input.clone(), run.secrets.clone());
         // The file is for operators, and for programs that do not read standard input. It is private because it may
         // contain secrets.
         let write = move || {
-            let written = Directory::open(&dir).and_then(|directory| directory.replace(INPUT, &bytes));
-            written.map_err(|error| error.to_string()).and_then(|_| secrets.chown_directory())
+            let result = Directory::open(&dir).and_then(|directory| directory.replace(INPUT_FILE, &bytes));
+            result.map_err(|error| error.to_string()).and_then(|_| secrets.chown_directory())
         };
         blocking(write).await?;
-        let mut spawn = run.spawn(self.argv, Path::new("."));
+        let mut spawn = run.spawn_request(self.argv, Path::new("."));
         spawn.env = self.environment.for_run(&start.spec, &run.secrets);
-        spawn.env.push(("QUORATE_INPUT".into(), absolute(&run.dir().join(INPUT)).into()));
+        spawn.env.push(("QUORATE_INPUT".into(), absolute(&run.dir().join(INPUT_FILE)).into()));
         spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));
-        if input.len() > PIPED_MAX {
-            spawn.launch.input = Some(absolute(&run.dir().join(INPUT)).into_os_string().into_encoded_bytes());
+        if input.len() > PIPED_INPUT_MAX {
+            spawn.launch.input = Some(absolute(&run.dir().join(INPUT_FILE)).into_os_string().into_encoded_bytes());
         } else {
             spawn.stdin = input;
         }
@@ -51,17 +51,19 @@ impl CommandRun<'_> {
     }
 
     /// Runs the prepared process to completion.
-    pub(super) async fn execute(&self, spawn: Box<Spawn>) -> Result<(), Stopped> {
+    pub(super) async fn execute(&self, spawn: Box<Spawn>) -> Result<(), AttemptError> {
         let program = self.argv.first().map_or("", String::as_str);
         self.run.secrets.share_leases();
         let result = self.run.exec_program(*spawn, "command").await;
         self.redact_secret_outputs().await;
         let result = result?;
-        match (&result.by, result.exit) {
-            (Cause::Itself, Exit::Code(0)) => Ok(()),
-            (Cause::Itself, exit) => Err(Stopped::Failed(result.with_tail(&format!("{program} failed with {exit}")))),
-            (_, Exit::Code(status)) if self.run.start.succeeds_although_stopped(status, Rules::default()) => Ok(()),
-            (by, _) => Err(Stopped::Interrupted(by.to_string())),
+        match (&result.cause, result.exit) {
+            (ExitCause::Natural, Exit::Code(0)) => Ok(()),
+            (ExitCause::Natural, exit) => {
+                Err(AttemptError::Failed(result.with_tail(&format!("{program} failed with {exit}"))))
+            }
+            (_, Exit::Code(status)) if self.run.start.is_success_after_stop(status, Rules::default()) => Ok(()),
+            (cause, _) => Err(AttemptError::Interrupted(cause.to_string())),
         }
     }
 
@@ -71,9 +73,9 @@ impl CommandRun<'_> {
         if start.inputs.outputs.values().all(|outputs| outputs.sensitive.is_empty()) {
             return;
         }
-        let hidden = Start { inputs: start.inputs.redacted(), ..start.clone() }.document().to_bytes();
-        if let Err(stopped) = blocking(move || Directory::open(&dir)?.replace(INPUT, &hidden)).await {
-            self.run.log_message(&format!("{INPUT} still has sensitive outputs: {}", stopped.text()));
+        let redacted_input = StartAttempt { inputs: start.inputs.redacted(), ..start.clone() }.document().to_bytes();
+        if let Err(error) = blocking(move || Directory::open(&dir)?.replace(INPUT_FILE, &redacted_input)).await {
+            self.run.log_message(&format!("{INPUT_FILE} still has sensitive outputs: {}", error.message()));
         }
     }
 }

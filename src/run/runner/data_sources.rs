@@ -11,18 +11,18 @@ use quorate_terraform::revision::{installed_modules_query_server, stored_modules
 use super::run_context::RunContext;
 
 /// The last scanned revision of each task, and the result for its stored files.
-type Found = BTreeMap<TaskName, (RevisionId, Option<bool>)>;
+type ScanResults = BTreeMap<TaskName, (RevisionId, Option<bool>)>;
 
 /// Reads each revision once, because a health check may trigger its task every few seconds.
 #[derive(Default)]
-pub(super) struct DataSources(Mutex<Found>);
+pub(super) struct DataSources(Mutex<ScanResults>);
 
 impl DataSources {
     /// Whether this run's module may query a server. Checks the stored files first, because a new leader that skipped
     /// its first run has not installed the module.
     pub(super) async fn queries_server(&self, run: &RunContext<'_>) -> bool {
-        if let Some(queries) = self.check_stored_files(run).await {
-            return queries;
+        if let Some(queries_server) = self.check_stored_files(run).await {
+            return queries_server;
         }
         let dir = run.start.spec.working_dir.clone();
         spawn_blocking(move || installed_modules_query_server(&dir)).await.unwrap_or(true)
@@ -31,16 +31,16 @@ impl DataSources {
     async fn check_stored_files(&self, run: &RunContext<'_>) -> Option<bool> {
         let revision = run.revision.as_ref()?;
         let id = revision.id()?;
-        if let Some((_, queries)) = self.cache().get(&run.start.task).filter(|(read, _)| *read == id) {
-            return *queries;
+        if let Some((_, queries_server)) = self.cache().get(&run.start.task).filter(|(cached_id, _)| *cached_id == id) {
+            return *queries_server;
         }
         let Ok(content) = revision.stored_content(id).await else { return Some(true) };
-        let queries = spawn_blocking(move || stored_modules_query_server(&content)).await.ok()?;
-        self.cache().insert(run.start.task.clone(), (id, queries));
-        queries
+        let queries_server = spawn_blocking(move || stored_modules_query_server(&content)).await.ok()?;
+        self.cache().insert(run.start.task.clone(), (id, queries_server));
+        queries_server
     }
 
-    fn cache(&self) -> MutexGuard<'_, Found> {
+    fn cache(&self) -> MutexGuard<'_, ScanResults> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

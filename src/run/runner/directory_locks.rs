@@ -15,8 +15,8 @@ pub(super) struct DirectoryLocks(KeyedLocks<PathBuf>);
 impl DirectoryLocks {
     /// Locks a directory. Waiters are served in FIFO order.
     pub(super) async fn lock(&self, dir: &Path) -> OwnedMutexGuard<()> {
-        let given = dir.to_owned();
-        let dir = runtime::spawn_blocking(move || real_path(&given)).await.unwrap_or_else(|_| dir.to_owned());
+        let path = dir.to_owned();
+        let dir = runtime::spawn_blocking(move || real_path(&path)).await.unwrap_or_else(|_| dir.to_owned());
         self.0.lock(dir).await
     }
 }

@@ -38,24 +38,23 @@ impl InputHasher<'_> {
     /// Returns the run's fingerprint, or `None` if it is unknown and the task must run.
     pub(super) async fn fingerprint(&self) -> Option<Fingerprint> {
         let start = self.run.start;
-        let watched = start.inputs.trigger_only_data(&start.spec);
-        let found = match &start.spec.work {
+        let trigger_data = start.inputs.trigger_only_data(&start.spec);
+        let hash = match &start.spec.work {
             Work::Command { argv } => self.hash_command(argv).await,
             Work::Terraform(work) => {
-                self.hash_module(work, start.skip_if_fingerprint.filter(|_| watched.is_none())).await
+                self.hash_module(work, start.skip_if_fingerprint.filter(|_| trigger_data.is_none())).await
             }
         };
-        let found = found.map(|found| with_watched(start, found));
-        found
-            .inspect_err(|why| {
-                debug!(task = start.task.as_str(), reason = why, why, "failed to hash run inputs");
-            })
-            .ok()
+        let hash = hash.map(|hash| with_watched(start, hash));
+        hash.inspect_err(|error| {
+            debug!(task = start.task.as_str(), reason = error, why = error, "failed to hash run inputs");
+        })
+        .ok()
     }
 
     async fn hash_command(&self, argv: &[String]) -> Result<Fingerprint, String> {
-        let secrets = self.run.secrets.clone().stable();
-        let env = secrets.set.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let secrets = self.run.secrets.clone().for_comparison();
+        let env = secrets.env_vars.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let hasher = for_command(self.run.start, self.run.me.as_str(), argv, env);
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
         let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
@@ -64,16 +63,17 @@ impl InputHasher<'_> {
     }
 
     /// Hashes a module run. `stored` is the last successful run's fingerprint, which may be a legacy hash.
-    async fn hash_module(&self, work: &TerraformWork, stored: Option<Fingerprint>) -> Result<Fingerprint, String> {
-        let secrets = self.run.secrets.clone().stable();
-        let configured = secrets.settings.backend.as_ref();
-        let in_files =
-            configured.map_or(!self.state.is_cluster_stored && self.state.consul.is_none(), |own| own.kind == "local");
-        if self.state.clustered && in_files {
+    async fn hash_module(&self, work: &TerraformWork, stored_hash: Option<Fingerprint>) -> Result<Fingerprint, String> {
+        let secrets = self.run.secrets.clone().for_comparison();
+        let configured_backend = secrets.settings.backend.as_ref();
+        let is_state_local = configured_backend
+            .map_or(!self.state.is_cluster_stored && self.state.consul.is_none(), |backend| backend.kind == "local");
+        if self.state.is_clustered && is_state_local {
             return Err("the state is in files that other agents may not have".to_owned());
         }
-        let plain = self.state.backend_without_credentials(configured, self.state.stable_consul().as_ref());
-        let mut state = plain.clone();
+        let base_backend =
+            self.state.backend_without_credentials(configured_backend, self.state.stable_consul().as_ref());
+        let mut state = base_backend.clone();
         let work = secrets.work(work).clone();
         let binary = self
             .terraform
@@ -82,18 +82,22 @@ impl InputHasher<'_> {
             .map_err(|_| "no Terraform binary is available".to_owned())?;
         let inputs = module_inputs(&self.run.start.inputs);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
-        let module = self.run.revision.as_ref().map(|revision| revision.module_hash());
+        let module_hash = self.run.revision.as_ref().map(|revision| revision.module_hash());
         let hash = move || {
             state.env.extend(workspace::env_values(&spec, &work, &settings).map_err(|error| error.to_string())?);
             state.env.extend(workspace::secret_outputs(&inputs.outputs).map_err(|error| error.to_string())?);
-            let now = match module {
-                Some(Some(module)) => from_module_hash(&module, &spec, &work, &inputs, &binary, &settings, &state),
+            let current_hash = match module_hash {
+                Some(Some(module_hash)) => {
+                    from_module_hash(&module_hash, &spec, &work, &inputs, &binary, &settings, &state)
+                }
                 Some(None) => return Err("the module is too large, or may read files outside of it".to_owned()),
                 None => fingerprint(&spec, &work, &inputs, &binary, &settings, &state),
             };
-            let now = now.map_err(|error| error.to_string())?;
-            let first = || legacy_fingerprint(&spec, &work, &inputs, &binary, &settings, &plain);
-            Ok(stored.filter(|stored| *stored != now && first().ok() == Some(*stored)).unwrap_or(now))
+            let current_hash = current_hash.map_err(|error| error.to_string())?;
+            let legacy_hash = || legacy_fingerprint(&spec, &work, &inputs, &binary, &settings, &base_backend);
+            Ok(stored_hash
+                .filter(|stored_hash| *stored_hash != current_hash && legacy_hash().ok() == Some(*stored_hash))
+                .unwrap_or(current_hash))
         };
         runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }

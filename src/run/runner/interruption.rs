@@ -13,7 +13,7 @@ use quorate_core::definition::duration;
 use quorate_core::task::RunId;
 use tokio_util::sync::CancellationToken;
 
-use super::stopped::Stopped;
+use super::attempt_error::AttemptError;
 
 /// The cancellation state of all active runs.
 #[derive(Debug, Default)]
@@ -29,11 +29,11 @@ pub(super) struct Interruption {
 #[derive(Debug, Default)]
 struct StopRequest {
     /// Who canceled the run.
-    by: String,
+    cancelled_by: String,
     /// The time between SIGINT and SIGKILL, if it differs from the run's own.
     grace: Option<Duration>,
     /// The deadline, by `Now::mono`, and the configured timeout.
-    limit: Option<(Duration, Duration)>,
+    deadline: Option<(Duration, Duration)>,
 }
 
 impl Interruptions {
@@ -54,14 +54,14 @@ impl Interruption {
 
     /// Starts the timeout of an attempt.
     pub(super) fn start_timeout(&self, timeout: Option<Duration>) {
-        self.stop_request().limit = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
+        self.stop_request().deadline = timeout.map(|timeout| (clock::now().mono.saturating_add(timeout), timeout));
     }
 
-    pub(super) fn cancel(&self, by: &str, grace: Option<Duration>) {
+    pub(super) fn cancel(&self, cancelled_by: &str, grace: Option<Duration>) {
         {
             let mut request = self.stop_request();
-            if request.by.is_empty() {
-                by.clone_into(&mut request.by);
+            if request.cancelled_by.is_empty() {
+                cancelled_by.clone_into(&mut request.cancelled_by);
             }
             request.grace = grace.or(request.grace);
         }
@@ -74,13 +74,15 @@ impl Interruption {
     }
 
     /// Fails if the run was canceled or timed out, so no further step may start.
-    pub(super) fn check(&self) -> Result<(), Stopped> {
+    pub(super) fn check(&self) -> Result<(), AttemptError> {
         let request = self.stop_request();
         if self.token.is_cancelled() {
-            return Err(Stopped::Cancelled(request.by.clone()));
+            return Err(AttemptError::Cancelled(request.cancelled_by.clone()));
         }
-        match request.limit {
-            Some((at, limit)) if clock::now().mono >= at => Err(Stopped::TimedOut(timed_out(limit))),
+        match request.deadline {
+            Some((expires_at, timeout)) if clock::now().mono >= expires_at => {
+                Err(AttemptError::TimedOut(timeout_message(timeout)))
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -89,35 +91,35 @@ impl Interruption {
     pub(super) fn run_interruptible<T>(
         &self,
         work: impl Future<Output = T>,
-    ) -> impl Future<Output = Result<T, Stopped>> {
+    ) -> impl Future<Output = Result<T, AttemptError>> {
         // Some futures are large and would otherwise inflate every run's future.
         let work = Box::pin(work);
         async move {
             tokio::select! {
-                done = work => Ok(done),
-                stopped = self.triggered() => Err(stopped),
+                output = work => Ok(output),
+                error = self.triggered() => Err(error),
             }
         }
     }
 
     /// Waits until the run is canceled or times out.
-    pub(super) async fn triggered(&self) -> Stopped {
-        let limit = self.stop_request().limit;
-        let late = async {
-            match limit {
-                Some((at, _)) => tokio::time::sleep(at.saturating_sub(clock::now().mono)).await,
+    pub(super) async fn triggered(&self) -> AttemptError {
+        let deadline = self.stop_request().deadline;
+        let timer = async {
+            match deadline {
+                Some((expires_at, _)) => tokio::time::sleep(expires_at.saturating_sub(clock::now().mono)).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = self.token.cancelled() => Stopped::Cancelled(self.stop_request().by.clone()),
-            () = late => Stopped::TimedOut(timed_out(limit.map_or(Duration::ZERO, |(_, limit)| limit))),
+            () = self.token.cancelled() => AttemptError::Cancelled(self.stop_request().cancelled_by.clone()),
+            () = timer => AttemptError::TimedOut(timeout_message(deadline.map_or(Duration::ZERO, |(_, timeout)| timeout))),
         }
     }
 }
 
-fn timed_out(limit: Duration) -> String {
-    format!("timed out: exceeded the timeout of {}", duration::show(limit))
+fn timeout_message(timeout: Duration) -> String {
+    format!("timed out: exceeded the timeout of {}", duration::show(timeout))
 }
 
 #[cfg(test)]
@@ -133,8 +135,12 @@ mod tests {
         assert!(interruption.check().is_ok());
         interruptions.for_run(run).cancel("cancelled by a", None);
         interruptions.for_run(run).cancel("cancelled by b", Some(Duration::ZERO));
-        assert!(matches!(interruption.check(), Err(Stopped::Cancelled(by)) if by == "cancelled by a"));
-        assert!(matches!(interruption.triggered().await, Stopped::Cancelled(by) if by == "cancelled by a"));
+        assert!(
+            matches!(interruption.check(), Err(AttemptError::Cancelled(cancelled_by)) if cancelled_by == "cancelled by a")
+        );
+        assert!(
+            matches!(interruption.triggered().await, AttemptError::Cancelled(cancelled_by) if cancelled_by == "cancelled by a")
+        );
         assert_eq!(interruption.grace(), Some(Duration::ZERO), "the second one was in a hurry");
         interruptions.remove(run);
         assert!(interruptions.for_run(run).check().is_ok());
@@ -144,7 +150,9 @@ mod tests {
     async fn a_timeout_interrupts() {
         let interruption = Interruption::default();
         interruption.start_timeout(Some(Duration::ZERO));
-        assert!(matches!(interruption.check(), Err(Stopped::TimedOut(_))));
-        assert!(matches!(interruption.triggered().await, Stopped::TimedOut(text) if text.contains("timeout of 0s")));
+        assert!(matches!(interruption.check(), Err(AttemptError::TimedOut(_))));
+        assert!(
+            matches!(interruption.triggered().await, AttemptError::TimedOut(text) if text.contains("timeout of 0s"))
+        );
     }
 }

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{TaskSpec, duration};
-use quorate_guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
+use quorate_guardian::{Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use quorate_source::inventory::settings::TOKEN_VARIABLE;
 use quorate_source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, ProgramOutput, Settings};
 use tokio::sync::{Mutex, mpsc};
@@ -61,26 +61,26 @@ enum PollError {
     #[error("did not finish within its `timeout` of {}", duration::show(*.0))]
     Timeout(Duration),
     #[error("needed more memory than `limits` allows")]
-    Memory,
+    OutOfMemory,
     #[error("failed with {0}")]
     Exit(Exit),
     #[error("printed more than the limit of {} MiB", BYTES_MAX >> 20)]
-    TooLong,
+    OutputTooLarge,
 }
 
 impl Host for InventoryHost {
     fn environment(&self) -> BoxFuture<'_, Result<Arc<dyn PollEnvironment>, Failure>> {
         Box::pin(async {
-            let unready = |why: &str| {
-                let why = why.replace(&format!("run_env.set.{TOKEN_VARIABLE}"), "its token");
-                Failure::new(format_args!("the poll cannot start: {why}"))
+            let start_failure = |reason: &str| {
+                let reason = reason.replace(&format!("run_env.set.{TOKEN_VARIABLE}"), "its token");
+                Failure::new(format_args!("the poll cannot start: {reason}"))
             };
-            let read =
+            let result =
                 tokio::time::timeout(self.launcher.timeout, self.environment.read_for_inventory(&self.task)).await;
-            let read = read.map_err(|_| unready("its secrets were not read within its `timeout`"))?;
-            let (secrets, leases) = read.map_err(|stopped| unready(stopped.text()))?;
-            if secrets.set.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
-                return Err(unready("its token is empty"));
+            let result = result.map_err(|_| start_failure("its secrets were not read within its `timeout`"))?;
+            let (secrets, leases) = result.map_err(|error| start_failure(error.message()))?;
+            if secrets.env_vars.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
+                return Err(start_failure("its token is empty"));
             }
             let mut variables = self.environment.for_run(&self.task, &secrets).into_iter().collect_map();
             variables.insert("QUORATE_INVENTORY".into(), self.task.name.to_string().into());
@@ -103,10 +103,10 @@ impl<L: Send + Sync> PollEnvironment for Poll<L> {
     fn run<'a>(
         &'a self,
         argv: &'a [String],
-        more: &'a [(String, String)],
+        extra_env: &'a [(String, String)],
     ) -> BoxFuture<'a, Result<ProgramOutput, Failure>> {
         let mut variables = self.variables.clone();
-        variables.extend(more.iter().map(|(name, value)| (name.into(), value.into())));
+        variables.extend(extra_env.iter().map(|(name, value)| (name.into(), value.into())));
         let mut spawn = Spawn::new(RunKey::new("", uuid::Uuid::new_v4()), argv, ".");
         spawn.env = variables.into_iter().collect();
         spawn.launch = self.secrets.launch();
@@ -128,35 +128,37 @@ impl<L: Send + Sync> PollEnvironment for Poll<L> {
 impl Launcher {
     /// Runs a program and returns its standard output on success.
     async fn execute(&self, spawn: Spawn, stderr: &mut OutputTail) -> Result<Vec<u8>, PollError> {
-        let mut idle = self.guardian.lock().await;
-        let (guardian, mut events) = match idle.take().filter(|(_, events)| !events.is_closed()) {
-            Some(started) => started,
+        let mut idle_guardian = self.guardian.lock().await;
+        let (guardian, mut events) = match idle_guardian.take().filter(|(_, events)| !events.is_closed()) {
+            Some(existing) => existing,
             None => Guardian::start_with_reaper(&self.exe).map_err(|error| PollError::Start(error.to_string()))?,
         };
         guardian.spawn_with_timeout(spawn, self.timeout, clock::now()).await.map_err(|error| match error {
-            GuardianError::Refused(why) => PollError::Start(why.to_string()),
+            GuardianError::Rejected(reason) => PollError::Start(reason.to_string()),
             other => PollError::Start(other.to_string()),
         })?;
         let mut stdout = Vec::new();
         let result = loop {
             match events.recv().await {
-                Some(GuardianEvent::Output { stream: Stream::Stderr, bytes, lost, .. }) => stderr.push(&bytes, lost),
+                Some(GuardianEvent::Output { stream: Stream::Stderr, bytes, dropped_bytes: lost_bytes, .. }) => {
+                    stderr.push(&bytes, lost_bytes)
+                }
                 Some(GuardianEvent::Output { bytes, .. }) if stdout.len() + bytes.len() > BYTES_MAX => {
-                    return Err(PollError::TooLong);
+                    return Err(PollError::OutputTooLarge);
                 }
                 Some(GuardianEvent::Output { bytes, .. }) => stdout.extend(bytes),
-                Some(GuardianEvent::Exited { by: Cause::Deadline, .. }) => {
+                Some(GuardianEvent::Exited { cause: ExitCause::Deadline, .. }) => {
                     break Err(PollError::Timeout(self.timeout));
                 }
                 // Part of a pipeline may have been killed, regardless of the exit code.
-                Some(GuardianEvent::Exited { out_of_memory: true, .. }) => break Err(PollError::Memory),
+                Some(GuardianEvent::Exited { out_of_memory: true, .. }) => break Err(PollError::OutOfMemory),
                 Some(GuardianEvent::Exited { exit: Exit::Code(0), .. }) => break Ok(stdout),
                 Some(GuardianEvent::Exited { exit, .. }) => break Err(PollError::Exit(exit)),
                 Some(GuardianEvent::Ready { .. }) => {}
                 Some(GuardianEvent::Lost { .. }) | None => return Err(PollError::GuardianLost),
             }
         };
-        *idle = Some((guardian, events));
+        *idle_guardian = Some((guardian, events));
         result
     }
 }

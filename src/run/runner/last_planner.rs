@@ -7,15 +7,15 @@ use quorate_core::definition::review::Approval;
 use quorate_core::task::RunId;
 use quorate_terraform::directory::Directory;
 
+use super::attempt_error::{AttemptError, blocking};
 use super::run_context::RunContext;
-use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 
 const FILE: &str = ".last-plan";
 
 /// Records that this run is about to plan. An inspection may be trying a definition that does not require approval.
-pub(super) async fn record(run: &RunContext<'_>) -> Result<(), Stopped> {
-    if run.start.spec.run.review.approval == Approval::Never && !is_other_than(run, run.start.run).await {
+pub(super) async fn record(run: &RunContext<'_>) -> Result<(), AttemptError> {
+    if run.start.spec.run.review.approval == Approval::Never && !differs_from(run, run.start.run).await {
         return Ok(());
     }
     let (dir, id) = (run.dir().to_owned(), run.start.run.to_string());
@@ -24,11 +24,11 @@ pub(super) async fn record(run: &RunContext<'_>) -> Result<(), Stopped> {
 
 /// Records a speculative plan in the task directory if a module is used directly from its source directory, because the
 /// plan then shares the module's files with the task's runs.
-pub(super) async fn record_speculative(workspace: &WorkingDir<'_>) -> Result<(), Stopped> {
+pub(super) async fn record_speculative(workspace: &WorkingDir<'_>) -> Result<(), AttemptError> {
     let run = workspace.run;
     let Some(revision) = &run.revision else { return Ok(()) };
     let runs_in_place = revision.with_placement(&workspace.program, |it| !it.linked_directories().is_empty()).await;
-    if !runs_in_place.unwrap_or(true) || !is_other_than(run, run.start.run).await {
+    if !runs_in_place.unwrap_or(true) || !differs_from(run, run.start.run).await {
         return Ok(());
     }
     let (dir, id) = (run.task_dir.to_owned(), run.start.run.to_string());
@@ -36,8 +36,8 @@ pub(super) async fn record_speculative(workspace: &WorkingDir<'_>) -> Result<(),
 }
 
 /// Whether a run other than `planner` is recorded as the last to plan.
-pub(super) async fn is_other_than(run: &RunContext<'_>, planner: RunId) -> bool {
+pub(super) async fn differs_from(run: &RunContext<'_>, planner: RunId) -> bool {
     let dir = run.dir().to_owned();
-    let recorded = blocking(move || Directory::open_existing(&dir)?.read(FILE, 1024)).await;
-    recorded.is_ok_and(|recorded| recorded != planner.to_string().as_bytes())
+    let last_planner = blocking(move || Directory::open_existing(&dir)?.read(FILE, 1024)).await;
+    last_planner.is_ok_and(|last_planner| last_planner != planner.to_string().as_bytes())
 }

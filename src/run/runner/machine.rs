@@ -26,7 +26,7 @@ pub enum MachineError {
     #[error(transparent)]
     User(#[from] RunUserError),
     /// This directory is a symbolic link.
-    #[error("{}", DirectoryError::NotOurs(.0.clone()))]
+    #[error("{}", DirectoryError::NotADirectory(.0.clone()))]
     Symlink(PathBuf),
     /// This directory cannot be created or written.
     #[error("the directory {0} cannot be used: {1}")]
@@ -76,10 +76,15 @@ impl<'a> MachineCheck<'a> {
         if let Some(run_as) = &spec.run.run_as {
             self.users.entry(run_as.to_string()).or_insert_with(|| RunUser::find(run_as).map(drop)).clone()?;
         }
-        let texts = self.runner.templates(spec);
+        let templates = self.runner.templates(spec);
         let argv = if let Work::Command { argv } = &spec.work { argv } else { &spec.run.review.policy };
-        let of_providers = texts.settings.providers.iter().find_map(|provider| provider.task_env.get("PATH"));
-        let path = texts.set.get("PATH").or(of_providers).or(self.env.get("PATH")).map_or(DEFAULT_PATH, String::as_str);
+        let provider_path = templates.settings.providers.iter().find_map(|provider| provider.task_env.get("PATH"));
+        let path = templates
+            .run_env
+            .get("PATH")
+            .or(provider_path)
+            .or(self.env.get("PATH"))
+            .map_or(DEFAULT_PATH, String::as_str);
         // The value of a template is not known before the run.
         if let Some(name) = argv.first().filter(|name| name.contains('/') || !template::is_template(path)) {
             self.programs
@@ -88,10 +93,10 @@ impl<'a> MachineCheck<'a> {
                 .clone()?;
         }
         check_script(argv)?;
-        template::local_errors(texts, &self.env)
+        template::local_errors(templates, &self.env)
             .into_iter()
             .next()
-            .map_or(Ok(()), |why| Err(MachineError::Template(why)))
+            .map_or(Ok(()), |reason| Err(MachineError::Template(reason)))
     }
 }
 
@@ -107,11 +112,11 @@ pub fn check_directory(dir: &Path) -> Result<(), MachineError> {
 pub fn check_writable(dir: &Path) -> Result<(), MachineError> {
     quorate_store::check_directory(dir).map_err(|error| MachineError::Directory(dir.to_owned(), error.to_string()))?;
     let Some(disk) = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else { return Ok(()) };
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
     // A small volume may be enough for its tasks. One without a limit reports a size of zero.
-    let needed = quorate_store::RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
-    if free < needed {
-        return Err(MachineError::DiskFull(dir.to_owned(), needed >> 10));
+    let required_bytes = quorate_store::RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
+    if free_bytes < required_bytes {
+        return Err(MachineError::DiskFull(dir.to_owned(), required_bytes >> 10));
     }
     if disk.f_files > 0 && disk.f_favail == 0 {
         return Err(MachineError::NoInode(dir.to_owned()));
@@ -121,10 +126,10 @@ pub fn check_writable(dir: &Path) -> Result<(), MachineError> {
 
 /// Checks that the script of a command such as `sh /srv/sync.sh` exists.
 fn check_script(argv: &[String]) -> Result<(), MachineError> {
-    let [program, first, ..] = argv else { return Ok(()) };
+    let [program, first_arg, ..] = argv else { return Ok(()) };
     let is_interpreter = INTERPRETERS.iter().any(|name| Path::new(program).ends_with(name));
-    if is_interpreter && !first.starts_with('-') && first.contains('/') && !Path::new(first).exists() {
-        return Err(MachineError::NoScript(first.clone()));
+    if is_interpreter && !first_arg.starts_with('-') && first_arg.contains('/') && !Path::new(first_arg).exists() {
+        return Err(MachineError::NoScript(first_arg.clone()));
     }
     Ok(())
 }

@@ -7,29 +7,29 @@ use quorate_core::task::{Outcome, RunKind};
 use quorate_guardian::Exit;
 use quorate_terraform::{Action, StepKind};
 
+use super::attempt_error::AttemptError;
 use super::review::read_plan;
 use super::state_migration::Migration;
 use super::state_move::StateMove;
 use super::steps::Steps;
-use super::stopped::Stopped;
 use super::working_dir::exit_of;
 
 /// Maximum standard output in bytes. After JSON escaping, it must fit in a response between agents.
 const STDOUT_MAX: usize = 6 << 20;
 
 /// A manual run in its prepared workspace.
-pub(super) struct Manual<'a> {
+pub(super) struct ManualRunner<'a> {
     pub(super) steps: Steps<'a>,
     pub(super) migration: Migration,
 }
 
-impl Manual<'_> {
-    pub(super) async fn run(&self, run: &ManualRun) -> Result<(Outcome, ManualResult), Stopped> {
-        let manual = match run {
+impl ManualRunner<'_> {
+    pub(super) async fn run(&self, run: &ManualRun) -> Result<(Outcome, ManualResult), AttemptError> {
+        let result = match run {
             ManualRun::Terraform(command) => self.command(command).await,
-            ManualRun::MoveState { from } => {
+            ManualRun::MoveState { from: source_task } => {
                 self.prepare(Migration { init_needed: true, ..self.migration }).await?;
-                StateMove { workspace: self.steps.workspace, from }.run().await
+                StateMove { workspace: self.steps.workspace, source_task }.run().await
             }
             ManualRun::PlanDestroy => {
                 self.plan().await.map(|(steps, plan)| (Outcome::Success, self.describe(&steps, &plan)))
@@ -37,20 +37,20 @@ impl Manual<'_> {
             ManualRun::Destroy { plan, .. } => self.destroy(plan).await,
         };
         self.steps.review.remove_plan().await;
-        manual
+        result
     }
 
     /// Initializes the directory if needed.
-    async fn prepare(&self, migration: Migration) -> Result<(), Stopped> {
+    async fn prepare(&self, migration: Migration) -> Result<(), AttemptError> {
         Box::pin(self.steps.run(migration, RunKind::Prepare, None)).await.map(drop)
     }
 
-    async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), Stopped> {
+    async fn command(&self, command: &TerraformCommand) -> Result<(Outcome, ManualResult), AttemptError> {
         let workspace = self.steps.workspace;
         self.prepare(self.migration).await?;
         let (args, redacted_command) = (command.args().collect::<Vec<_>>(), command.redacted_command_line());
         let mut result = workspace.command(&args, &redacted_command, None).await?;
-        let init_just_ran = self.migration.init_needed || !workspace.is_initialised;
+        let init_just_ran = self.migration.init_needed || !workspace.is_initialized;
         if !init_just_ran
             && result.0.exit != Exit::Code(0)
             && quorate_terraform::run::needs_init(&result.0.redacted_output())
@@ -62,7 +62,7 @@ impl Manual<'_> {
         if stdout.len() > STDOUT_MAX {
             let (name, limit) = (command.name(), STDOUT_MAX >> 20);
             let advice = "use `quorate state pull` to print the full state";
-            return Err(Stopped::Failed(format!("terraform {name} printed more than {limit} MiB; {advice}")));
+            return Err(AttemptError::Failed(format!("terraform {name} printed more than {limit} MiB; {advice}")));
         }
         let exit_code = match result.exit {
             Exit::Code(code) => code,
@@ -70,32 +70,32 @@ impl Manual<'_> {
         };
         let redact = |bytes: &[u8]| String::from_utf8_lossy(&mask.redact(bytes)).into_owned();
         let json = command.prints_json().then(|| mask.redact_documents(&stdout)).flatten();
-        let mut printed = TerraformCommandOutput {
+        let mut output = TerraformCommandOutput {
             stdout: json.unwrap_or_else(|| redact(&stdout)),
             stderr: redact(&result.stderr),
             exit_code,
         };
-        if command.name() == "state pull" && printed.stdout.contains(quorate_core::definition::spec::REDACTED) {
-            printed.stderr += "Warning: secrets are redacted in this state, so it is not a backup. Do not push it.\n";
+        if command.name() == "state pull" && output.stdout.contains(quorate_core::definition::spec::REDACTED) {
+            output.stderr += "Warning: secrets are redacted in this state, so it is not a backup. Do not push it.\n";
         }
         if command.name() == "force-unlock" && workspace.state.backend.kind == "pg" {
             let task = &workspace.run.start.task;
             let advice = quorate_terraform::state_lock::advice_for_pg(task, &workspace.state.backend, &workspace.env);
-            printed.stderr += &mask.redact_text(&format!("Warning: {}: {}\n", advice.text, advice.command));
+            output.stderr += &mask.redact_text(&format!("Warning: {}: {}\n", advice.text, advice.command));
         }
-        let outcome = if command.succeeds_with(exit_code) {
+        let outcome = if command.is_success_code(exit_code) {
             Outcome::Success
         } else {
             Outcome::Failure(format!("terraform {} failed with {}", command.name(), result.exit))
         };
-        Ok((outcome, ManualResult::Printed(printed)))
+        Ok((outcome, ManualResult::Output(output)))
     }
 
     /// Creates the destroy plan and runs the policy check. The returned run is paused before its apply.
-    async fn plan(&self) -> Result<(quorate_terraform::Run, TerraformPlan), Stopped> {
+    async fn plan(&self) -> Result<(quorate_terraform::Run, TerraformPlan), AttemptError> {
         let Steps { workspace, review, .. } = self.steps;
         self.prepare(self.migration).await?;
-        let mut steps = workspace.steps(false, self.migration.is_copy).with_review();
+        let mut steps = workspace.steps(false, self.migration.uses_copy).with_review();
         let json = self.advance(&mut steps).await?;
         let mut plan = TerraformPlan::default();
         if let Some(json) = json {
@@ -118,19 +118,22 @@ impl Manual<'_> {
         })
     }
 
-    async fn destroy(&self, wanted: &str) -> Result<(Outcome, ManualResult), Stopped> {
+    async fn destroy(&self, plan_id: &str) -> Result<(Outcome, ManualResult), AttemptError> {
         let Steps { workspace, review, .. } = self.steps;
-        let seen = Digest::try_from(wanted.to_owned()).ok();
+        let confirmed_digest = Digest::try_from(plan_id.to_owned()).ok();
         let (mut steps, plan) = match self.plan().await {
-            Ok((_, plan)) if !seen.is_some_and(|seen| plan.matches(seen, self.strictness())) => {
-                let why = "nothing was destroyed: the task's resources do not match that plan. Create a new plan";
-                return Ok((Outcome::Unchanged, ManualResult::Conflict(why.to_owned())));
+            Ok((_, plan))
+                if !confirmed_digest
+                    .is_some_and(|confirmed_digest| plan.matches(confirmed_digest, self.strictness())) =>
+            {
+                let reason = "nothing was destroyed: the task's resources do not match that plan. Create a new plan";
+                return Ok((Outcome::Unchanged, ManualResult::Conflict(reason.to_owned())));
             }
-            Err(Stopped::Failed(why)) => {
-                let why = workspace.run.mask().redact_text(&format!("nothing was destroyed: {why}"));
-                return Ok((Outcome::Unchanged, ManualResult::Refused(why)));
+            Err(AttemptError::Failed(reason)) => {
+                let reason = workspace.run.mask().redact_text(&format!("nothing was destroyed: {reason}"));
+                return Ok((Outcome::Unchanged, ManualResult::Rejected(reason)));
             }
-            planned => planned?,
+            plan_result => plan_result?,
         };
         let result = self.describe(&steps, &plan);
         // A pending plan assumes that the resources still exist.
@@ -142,23 +145,23 @@ impl Manual<'_> {
     }
 
     /// Runs steps until the run finishes or its plan needs review. Returns that plan as JSON.
-    async fn advance(&self, steps: &mut quorate_terraform::Run) -> Result<Option<Vec<u8>>, Stopped> {
+    async fn advance(&self, steps: &mut quorate_terraform::Run) -> Result<Option<Vec<u8>>, AttemptError> {
         let workspace = self.steps.workspace;
         let mut json = Vec::new();
         loop {
             match steps.next() {
                 Action::Done(result) => {
-                    return result.map(|()| None).map_err(Stopped::failed);
+                    return result.map(|()| None).map_err(AttemptError::failed);
                 }
                 Action::Review => return Ok(Some(json)),
-                Action::MarkInitialized | Action::Pushed(_) => {}
-                Action::Wait(time) => workspace.run.pause(time).await?,
+                Action::MarkInitialized | Action::StatePushed(_) => {}
+                Action::Wait(delay) => workspace.run.sleep(delay).await?,
                 Action::Exec(mut step) => {
                     if step.kind == StepKind::SavePlan {
                         step.argv.push("-destroy".into());
                     }
-                    let ended = workspace.step(step, &workspace.env, &mut json).await?;
-                    steps.handle_exit(exit_of(&ended), &ended.stdout, &ended.stderr);
+                    let result = workspace.step(step, &workspace.env, &mut json).await?;
+                    steps.handle_exit(exit_of(&result), &result.stdout, &result.stderr);
                 }
             }
         }

@@ -23,11 +23,11 @@ pub(super) struct Mask(Option<Arc<SecretMatcher>>);
 
 /// The strings to redact and the automaton that finds them.
 struct SecretMatcher {
-    search: AhoCorasick,
+    automaton: AhoCorasick,
     /// The strings to redact, sorted.
     patterns: Vec<String>,
     /// Length of the longest string, in bytes.
-    longest: usize,
+    max_pattern_len: usize,
 }
 
 impl fmt::Debug for Mask {
@@ -40,26 +40,26 @@ impl fmt::Debug for Mask {
 impl Mask {
     /// Creates a mask for these secrets and their common encodings.
     pub(super) fn new(secrets: &[String]) -> Result<Self, String> {
-        let mut forms: Vec<String> = secrets.iter().flat_map(|secret| secret_encodings(secret)).collect();
-        forms.order();
-        forms.dedup();
-        if forms.is_empty() {
+        let mut patterns: Vec<String> = secrets.iter().flat_map(|secret| secret_encodings(secret)).collect();
+        patterns.order();
+        patterns.dedup();
+        if patterns.is_empty() {
             return Ok(Self(None));
         }
         // A DFA would need a kilobyte for each byte of a key.
         let kind = Some(AhoCorasickKind::ContiguousNFA);
-        let built = AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).kind(kind).build(&forms);
-        let search = built.map_err(|_| "its secrets are too large to redact from the output".to_owned())?;
-        let longest = search.max_pattern_len();
-        Ok(Self(Some(Arc::new(SecretMatcher { search, patterns: forms, longest }))))
+        let result = AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).kind(kind).build(&patterns);
+        let automaton = result.map_err(|_| "its secrets are too large to redact from the output".to_owned())?;
+        let max_pattern_len = automaton.max_pattern_len();
+        Ok(Self(Some(Arc::new(SecretMatcher { automaton, patterns, max_pattern_len }))))
     }
 
     /// Replaces the secrets in these bytes.
     pub(super) fn redact<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         match &self.0 {
-            Some(hidden) if hidden.search.is_match(bytes) => {
+            Some(matcher) if matcher.automaton.is_match(bytes) => {
                 let mut redacted = Vec::with_capacity(bytes.len());
-                hidden.search.replace_all_with_bytes(bytes, &mut redacted, |_, _, redacted| {
+                matcher.automaton.replace_all_with_bytes(bytes, &mut redacted, |_, _, redacted| {
                     redacted.extend_from_slice(REDACTED.as_bytes());
                     true
                 });
@@ -72,19 +72,19 @@ impl Mask {
     /// Drains and redacts the bytes that are safe to display from the front of a stream. The rest stays buffered,
     /// because it may be the start of a secret.
     pub(super) fn drain_redacted(&self, bytes: &mut Vec<u8>) -> Vec<u8> {
-        let Some(hidden) = &self.0 else { return std::mem::take(bytes) };
-        let (mut redacted, mut from) = (Vec::with_capacity(bytes.len()), 0);
+        let Some(matcher) = &self.0 else { return std::mem::take(bytes) };
+        let (mut redacted, mut offset) = (Vec::with_capacity(bytes.len()), 0);
         loop {
-            let until = hidden.partial_match_start(bytes, from);
-            match hidden.search.find(Input::new(bytes.as_slice()).range(from..)) {
-                Some(found) if found.start() < until => {
-                    redacted.extend_from_slice(&bytes[from..found.start()]);
+            let safe_end = matcher.partial_match_start(bytes, offset);
+            match matcher.automaton.find(Input::new(bytes.as_slice()).range(offset..)) {
+                Some(hit) if hit.start() < safe_end => {
+                    redacted.extend_from_slice(&bytes[offset..hit.start()]);
                     redacted.extend_from_slice(REDACTED.as_bytes());
-                    from = found.end();
+                    offset = hit.end();
                 }
                 Some(_) | None => {
-                    redacted.extend_from_slice(&bytes[from..until]);
-                    bytes.drain(..until);
+                    redacted.extend_from_slice(&bytes[offset..safe_end]);
+                    bytes.drain(..safe_end);
                     return redacted;
                 }
             }
@@ -94,12 +94,12 @@ impl Mask {
     /// Skips the longest possible secret suffix, because output truncated at the front may start in the middle of a
     /// secret.
     pub(super) fn skip_partial_secret<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
-        let Some(hidden) = &self.0 else { return bytes };
-        let most = hidden.longest.saturating_sub(1).min(bytes.len());
+        let Some(matcher) = &self.0 else { return bytes };
+        let max_suffix_len = matcher.max_pattern_len.saturating_sub(1).min(bytes.len());
         // A secret that starts in the skipped part is skipped entirely.
-        let found = hidden.search.find_iter(bytes).take_while(|found| found.start() < most);
-        let from = found.map(|found| found.end()).max().unwrap_or(0).max(most);
-        &bytes[from..]
+        let found = matcher.automaton.find_iter(bytes).take_while(|found| found.start() < max_suffix_len);
+        let offset = found.map(|found| found.end()).max().unwrap_or(0).max(max_suffix_len);
+        &bytes[offset..]
     }
 
     /// Like [`Self::redact`], for text.
@@ -109,8 +109,8 @@ impl Mask {
 
     /// Returns the secrets that occur in `text`, with the escaping that they have there.
     pub(super) fn find(&self, text: &str) -> Vec<String> {
-        let found = self.0.iter().flat_map(|hidden| hidden.search.find_iter(text));
-        found.map(|found| text[found.range()].to_owned()).collect()
+        let hits = self.0.iter().flat_map(|matcher| matcher.automaton.find_iter(text));
+        hits.map(|hit| text[hit.range()].to_owned()).collect()
     }
 
     /// Redacts a plan's changes, preserving Terraform's JSON keys and actions.
@@ -127,9 +127,9 @@ impl Mask {
             let Some(document) = documents.next().transpose().ok()? else { return Some(redacted) };
             let text = std::str::from_utf8(&bytes[start..documents.byte_offset()]).ok()?.trim();
             let chunk = match self.redact_json(&document, true) {
-                hidden if hidden == document => format!("{text}\n"),
-                hidden if text.contains('\n') => format!("{hidden:#}\n"),
-                hidden => format!("{hidden}\n"),
+                masked_json if masked_json == document => format!("{text}\n"),
+                masked_json if text.contains('\n') => format!("{masked_json:#}\n"),
+                masked_json => format!("{masked_json}\n"),
             };
             redacted += &chunk;
         }
@@ -137,7 +137,7 @@ impl Mask {
 
     /// Redacts a JSON value. `is_data` marks resource data, whose keys and numbers also come from the module.
     fn redact_json(&self, value: &Value, is_data: bool) -> Value {
-        let field = |(key, value): (&String, &Value)| match key.as_str() {
+        let redact_field = |(key, value): (&String, &Value)| match key.as_str() {
             _ if is_data => (self.redact_text(key), self.redact_json(value, true)),
             "before" | "after" | "after_unknown" | "index" => (key.clone(), self.redact_json(value, true)),
             "actions" if value.is_array() => (key.clone(), value.clone()),
@@ -149,7 +149,7 @@ impl Mask {
                 REDACTED.into()
             }
             Value::Array(items) => items.iter().map(|item| self.redact_json(item, is_data)).collect(),
-            Value::Object(fields) => Value::Object(fields.iter().map(field).collect()),
+            Value::Object(fields) => Value::Object(fields.iter().map(redact_field).collect()),
             Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
         }
     }
@@ -164,14 +164,15 @@ impl quorate_terraform::run::Redact for Mask {
 impl SecretMatcher {
     /// Returns the offset, at or after `from`, of the longest suffix of `bytes` that could be the start of a secret, or
     /// the length of `bytes` if there is none.
-    fn partial_match_start(&self, bytes: &[u8], from: usize) -> usize {
-        let first = bytes.len().saturating_sub(self.longest.saturating_sub(1)).max(from);
-        let may_begin = |end: &[u8]| {
-            let at = self.patterns.partition_point(|form| form.as_bytes() < end);
-            let longer = |form: &String| form.len() > end.len() && form.as_bytes().starts_with(end);
-            self.patterns.iter().skip(at).take(2).any(longer)
+    fn partial_match_start(&self, bytes: &[u8], offset: usize) -> usize {
+        let earliest_start = bytes.len().saturating_sub(self.max_pattern_len.saturating_sub(1)).max(offset);
+        let is_secret_prefix = |suffix: &[u8]| {
+            let index = self.patterns.partition_point(|pattern| pattern.as_bytes() < suffix);
+            let extends_suffix =
+                |pattern: &String| pattern.len() > suffix.len() && pattern.as_bytes().starts_with(suffix);
+            self.patterns.iter().skip(index).take(2).any(extends_suffix)
         };
-        (first..bytes.len()).find(|start| may_begin(&bytes[*start..])).unwrap_or(bytes.len())
+        (earliest_start..bytes.len()).find(|start| is_secret_prefix(&bytes[*start..])).unwrap_or(bytes.len())
     }
 }
 
@@ -179,20 +180,20 @@ impl SecretMatcher {
 /// lines.
 fn secret_encodings(secret: &str) -> Vec<String> {
     let lines = secret.lines().map(str::trim).filter(|line| line.len() >= LINE_MIN && *line != secret);
-    let mut found: Vec<String> = lines.map(ToOwned::to_owned).collect();
+    let mut encodings: Vec<String> = lines.map(ToOwned::to_owned).collect();
     if secret.trim().len() < LENGTH_MIN {
-        return found;
+        return encodings;
     }
-    found.push(secret.to_owned());
-    found.push(secret.trim().to_owned());
+    encodings.push(secret.to_owned());
+    encodings.push(secret.trim().to_owned());
     let json = serde_json::to_string(secret).unwrap_or_default();
     let json = unquoted(&json).to_owned();
-    found.push(json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026"));
-    found.push(json);
+    encodings.push(json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026"));
+    encodings.push(json);
     let hcl = quorate_terraform::hcl::quoted(secret);
-    found.push(unquoted(&hcl).to_owned());
-    found.retain(|form| form.len() >= LENGTH_MIN);
-    found
+    encodings.push(unquoted(&hcl).to_owned());
+    encodings.retain(|pattern| pattern.len() >= LENGTH_MIN);
+    encodings
 }
 
 fn unquoted(text: &str) -> &str {

@@ -6,21 +6,21 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::OneOffResult;
 use quorate_core::definition::spec::TerraformWork;
 use quorate_core::task::{Outcome, RunKind};
-use quorate_terraform::revision::Program;
-use quorate_terraform::{SelectedBackend, initialised, workspace};
+use quorate_terraform::revision::TerraformCli;
+use quorate_terraform::{SelectedBackend, initialized, workspace};
 
+use super::attempt_error::{AttemptError, blocking};
 use super::fingerprint::{InputHasher, module_inputs};
-use super::first_run::{self, FirstRun};
-use super::manual::Manual;
+use super::first_run::{self, FirstRunCheck};
+use super::manual::ManualRunner;
 use super::progress::ProgressTable;
 use super::review::PlanReview;
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state_access::StateAccess;
 use super::state_migration::StateMigration;
-use super::state_record::RunRecord;
+use super::state_record::StateRecord;
 use super::steps::Steps;
-use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
 use super::unsaved_state::StateGuard;
 use super::working_dir::WorkingDir;
@@ -38,47 +38,49 @@ pub(super) struct ModuleRun<'a> {
 
 impl<'a> ModuleRun<'a> {
     /// Writes the workspace.
-    pub(super) async fn prepare(&self) -> Result<WorkingDir<'a>, Stopped> {
+    pub(super) async fn prepare(&self) -> Result<WorkingDir<'a>, AttemptError> {
         let Self { run, environment, terraform, progress, .. } = *self;
         let (secrets, work) = (&run.secrets, run.secrets.work(self.work));
-        let (mut state, in_cluster) = run.wait_for(self.state.open(run)).await??;
-        let binary = run.wait_for(terraform.binary(&environment.agent_env)).await?.map_err(Stopped::failed)?;
-        let (shared, own) = (secrets.clone(), work.clone());
-        state.env.extend(blocking(move || workspace::env_values(&shared.spec, &own, &shared.settings)).await?);
-        state.env.extend(workspace::secret_outputs(&run.start.inputs.outputs).map_err(Stopped::failed)?);
+        let (mut state, cluster_state) = run.wait_for(self.state.open(run)).await??;
+        let binary = run.wait_for(terraform.binary(&environment.agent_env)).await?.map_err(AttemptError::failed)?;
+        let (secrets_copy, work_copy) = (secrets.clone(), work.clone());
+        state.env.extend(
+            blocking(move || workspace::env_values(&secrets_copy.spec, &work_copy, &secrets_copy.settings)).await?,
+        );
+        state.env.extend(workspace::secret_outputs(&run.start.inputs.outputs).map_err(AttemptError::failed)?);
         super::outputs::configure_export(run).await?;
         let mut env = environment.for_terraform(secrets, work, &state.env);
         if run.start.is_speculative() {
             // That directory may be shared with the task's runs, and it points to the real backend.
             env.retain(|(name, _)| name != "TF_DATA_DIR");
         }
-        let program = Program::new(binary.kind, &env);
-        let (is_initialised, notes) = loop {
+        let program = TerraformCli::new(binary.kind, &env);
+        let (is_initialized, log_lines) = loop {
             match (self.write_files(&binary, &program, &state).await?, &run.revision) {
                 (None, Some(revision)) => run.wait_for(revision.fetch()).await??,
-                (written, _) => break written.unwrap_or_default(),
+                (result, _) => break result.unwrap_or_default(),
             }
         };
-        for line in notes {
+        for line in log_lines {
             run.log_message(&line);
         }
-        let own =
+        let agent_env =
             environment.agent_env.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
-        let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &own.collect_map())
-            .map_err(Stopped::failed)?;
+        let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &agent_env.collect_map())
+            .map_err(AttemptError::failed)?;
         Ok(WorkingDir {
             run,
             terraform,
             progress,
             state,
-            in_cluster,
+            cluster_state,
             binary,
             program,
             env,
             handlers,
-            is_initialised,
+            is_initialized,
             has_lost_apply: false.into(),
-            record: RunRecord::new(run.start),
+            record: StateRecord::new(run.start),
         })
     }
 
@@ -87,61 +89,65 @@ impl<'a> ModuleRun<'a> {
     async fn write_files(
         &self,
         binary: &quorate_terraform::Binary,
-        program: &Program,
+        program: &TerraformCli,
         state: &SelectedBackend,
-    ) -> Result<Option<(bool, Vec<String>)>, Stopped> {
+    ) -> Result<Option<(bool, Vec<String>)>, AttemptError> {
         let (run, program) = (self.run, program.clone());
         let (secrets, revision, inputs) = (run.secrets.clone(), run.revision.clone(), module_inputs(&run.start.inputs));
         let (dir, work, binary, state) =
             (run.dir().to_owned(), secrets.work(self.work).clone(), binary.clone(), state.clone());
         let write = move || {
             workspace::write(&dir, &secrets.spec, &work, &inputs, &binary, &secrets.settings, &state)
-                .map_err(Stopped::failed)?;
-            let Some(notes) = revision.map_or(Ok(Some(Vec::new())), |revision| revision.install(&program))? else {
+                .map_err(AttemptError::failed)?;
+            let Some(log_lines) = revision.map_or(Ok(Some(Vec::new())), |revision| revision.install(&program))? else {
                 return Ok(None);
             };
             let workspace = state.has_workspaces().then_some(secrets.spec.name.as_str());
-            let is_initialised =
-                program.has_default_data_dir() && initialised::is_initialized(&dir, workspace, &binary);
-            secrets.chown_directory().map(|()| Some((is_initialised, notes))).map_err(Stopped::Failed)
+            let is_initialized =
+                program.has_default_data_dir() && initialized::is_initialized(&dir, workspace, &binary);
+            secrets.chown_directory().map(|()| Some((is_initialized, log_lines))).map_err(AttemptError::Failed)
         };
-        runtime::spawn_blocking(write).await.map_err(Stopped::failed)?
+        runtime::spawn_blocking(write).await.map_err(AttemptError::failed)?
     }
 
     /// Runs the module. Returns the outcome, and the plan or command output for the client that requested the run.
-    pub(super) async fn execute(&self, workspace: &WorkingDir<'_>) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
+    pub(super) async fn execute(
+        &self,
+        workspace: &WorkingDir<'_>,
+    ) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
         let Self { run, environment, terraform, state, .. } = *self;
         let (service, hasher) = (&state.service, InputHasher { run, environment, terraform, state });
         let guard = StateGuard { run, workspace, service };
-        let states = StateMigration { run, workspace, access: state };
+        let migrator = StateMigration { run, workspace, access: state };
         let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
         if run.start.is_speculative() {
-            return Box::pin(self.speculate(Steps { workspace, states, review, hasher, first_run: None })).await;
+            return Box::pin(self.run_speculative_plan(Steps { workspace, migrator, review, hasher, first_run: None }))
+                .await;
         }
         // If the cluster does not track this task's state location, the leader cannot detect two tasks that share a
         // state URL. Lock the URL, so that the second run sees the first run's resources.
-        let _turn = match states.own_access().url {
+        let _url_lock = match migrator.backend_access().url {
             Some(url) if run.start.workspace.is_none() => Some(run.wait_for(terraform.state_urls.lock(url)).await?),
             _ => None,
         };
-        let first_run = FirstRun::if_needed(workspace).await?;
-        let errored_at = Box::pin(guard.check_state_is_current()).await?;
+        let first_run = FirstRunCheck::if_needed(workspace).await?;
+        let errored_mtime = Box::pin(guard.check_state_is_current()).await?;
         let outcome =
-            Box::pin(self.run_with_state(Steps { workspace, states, review, hasher, first_run: first_run.as_ref() }))
+            Box::pin(self.run_with_state(Steps { workspace, migrator, review, hasher, first_run: first_run.as_ref() }))
                 .await;
         if let Some(revision) = &run.revision {
             revision.end_writing().await;
         }
-        states.clean_up().await;
+        migrator.clean_up().await;
         match outcome {
-            Err(stopped) => Err(Box::pin(guard.save_state_or_hold(errored_at, stopped)).await),
-            done => done,
+            Err(error) => Err(Box::pin(guard.save_state_or_hold(errored_mtime, error)).await),
+            result => result,
         }
     }
 
     /// Runs a speculative plan against a copy of the state, so no state has to be locked, saved or restored.
-    async fn speculate(&self, steps: Steps<'_>) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
-        let migration = Box::pin(steps.states.find_state()).await?;
+    async fn run_speculative_plan(&self, steps: Steps<'_>) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
+        let migration = Box::pin(steps.migrator.find_state()).await?;
         super::last_planner::record_speculative(steps.workspace).await?;
         let outcome = steps.run(migration, self.run.start.kind, None).await;
         if let Some(revision) = &self.run.revision {
@@ -151,22 +157,22 @@ impl<'a> ModuleRun<'a> {
     }
 
     /// Locates the Terraform state, then runs the steps for this kind of run.
-    async fn run_with_state(&self, steps: Steps<'_>) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
-        let (start, deploying) = (self.run.start, self.run.deployment_role());
-        let module = self.run.revision.as_ref().and_then(|revision| revision.id());
-        let saved = self.terraform.saved_plans.lock().await.begin(start, module, deploying);
-        let migration = Box::pin(steps.states.find_state()).await?;
-        if let Some(wanted) = &start.manual {
-            let (outcome, result) = Box::pin(Manual { steps, migration }.run(wanted)).await?;
+    async fn run_with_state(&self, steps: Steps<'_>) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
+        let (start, deployment_role) = (self.run.start, self.run.deployment_role());
+        let revision_id = self.run.revision.as_ref().and_then(|revision| revision.id());
+        let saved_plan = self.terraform.saved_plans.lock().await.begin(start, revision_id, deployment_role);
+        let migration = Box::pin(steps.migrator.find_state()).await?;
+        if let Some(manual_run) = &start.manual {
+            let (outcome, result) = Box::pin(ManualRunner { steps, migration }.run(manual_run)).await?;
             return Ok((outcome, Some(OneOffResult::Manual(result))));
         }
-        let is_reviewed = quorate_core::attempt::is_reviewed(start, deploying) || steps.first_run.is_some();
+        let is_reviewed = quorate_core::attempt::is_reviewed(start, deployment_role) || steps.first_run.is_some();
         let outcome = if is_reviewed {
-            Box::pin(steps.run_reviewed(migration, saved)).await
+            Box::pin(steps.run_reviewed(migration, saved_plan)).await
         } else {
             steps.run(migration, start.kind, None).await
         };
-        if is_reviewed || deploying.is_some() || start.kind == RunKind::DriftCheck {
+        if is_reviewed || deployment_role.is_some() || start.kind == RunKind::DriftCheck {
             steps.review.remove_plan().await;
         }
         if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {

@@ -15,8 +15,8 @@ pub(super) struct OutputTail {
 
 impl OutputTail {
     /// Appends output. If `lost` bytes were dropped before it, discards the earlier output so that the tail has no gap.
-    pub(super) fn push(&mut self, bytes: &[u8], lost: u64) {
-        if lost > 0 {
+    pub(super) fn push(&mut self, bytes: &[u8], lost_bytes: u64) {
+        if lost_bytes > 0 {
             self.bytes.clear();
             self.is_truncated = true;
         }

@@ -21,8 +21,8 @@ pub(super) async fn write_disabled_tasks(
         let Work::Terraform(work) = task.work.clone() else { continue };
         let binary = match terraform.binary(&environment.agent_env).await {
             Ok(binary) => binary,
-            Err(why) => {
-                return warn!(task = task.name.as_str(), "failed to prepare the directory of a disabled task: {why}");
+            Err(cause) => {
+                return warn!(task = task.name.as_str(), "failed to prepare the directory of a disabled task: {cause}");
             }
         };
         let (task, settings) = without_resolving_secrets(&task, &terraform.settings);
@@ -31,7 +31,7 @@ pub(super) async fn write_disabled_tasks(
         let mut state = state.backend_without_credentials(terraform.settings.backend.as_ref(), state.consul.as_ref());
         location::substitute_task_in_backend(&mut state.backend, &name);
         // If the task has been enabled in the meantime, its run writes the same files.
-        let _alone = terraform.directories.lock(&task.working_dir).await;
+        let _directory_lock = terraform.directories.lock(&task.working_dir).await;
         let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
         match runtime::spawn_blocking(write).await.map_err(|error| error.to_string()) {
             Ok(Ok(_)) => debug!(task = name.as_str(), "prepared the directory of a disabled task"),

@@ -5,16 +5,18 @@ use std::ffi::OsString;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_cluster::{Lease, Now, Success};
+use quorate_cluster::{Lease, Now, RunSuccess};
 use quorate_core::definition::spec::Limits;
 use quorate_core::task::RunId;
-use quorate_guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
+use quorate_guardian::{
+    Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, SpawnRejection, Stream,
+};
 use tokio::sync::{mpsc, watch};
 
+use super::attempt_error::AttemptError;
 use super::interruption::{Interruption, Interruptions};
 use super::mask::Mask;
 use super::output_tail::OutputTail;
-use super::stopped::Stopped;
 use crate::delegation::ExitReports;
 use crate::traces::Span;
 
@@ -33,7 +35,7 @@ pub(super) enum OutputKind {
     /// Human-readable text.
     Text,
     /// Text that includes module sources. Nested module sources may contain credentials that the agent does not know.
-    Sources,
+    ModuleSources,
     /// Terraform events, one JSON object per line.
     Events,
     /// Data that is not written to the log.
@@ -44,7 +46,7 @@ pub(super) enum OutputKind {
 /// display.
 pub(super) struct ProcessResult {
     pub(super) exit: Exit,
-    pub(super) by: Cause,
+    pub(super) cause: ExitCause,
     pub(super) stdout: Vec<u8>,
     /// Whether the start of `stdout` was dropped.
     pub(super) is_truncated: bool,
@@ -69,20 +71,20 @@ impl ProcessResult {
     }
 
     /// Fails unless the process exited on its own.
-    pub(super) fn error_if_stopped(self) -> Result<Self, Stopped> {
-        if self.by == Cause::Itself { Ok(self) } else { Err(Stopped::Interrupted(self.by.to_string())) }
+    pub(super) fn error_if_stopped(self) -> Result<Self, AttemptError> {
+        if self.cause == ExitCause::Natural { Ok(self) } else { Err(AttemptError::Interrupted(self.cause.to_string())) }
     }
 
     /// Returns an error message if the process failed after an OOM kill caused by the run's memory limit.
     pub(super) fn oom_error(&self, limits: Limits) -> Option<String> {
-        let killed = self.out_of_memory && self.by == Cause::Itself && self.exit != Exit::Code(0);
-        killed.then(|| {
+        let was_oom_killed = self.out_of_memory && self.cause == ExitCause::Natural && self.exit != Exit::Code(0);
+        was_oom_killed.then(|| {
             let limit = limits.memory.map_or_else(String::new, |bytes| format!(" of {} MiB", bytes >> 20));
-            let last = self.redacted_output().lines().last().map(|line| format!("; its last line was: {line}"));
+            let last_line = self.redacted_output().lines().last().map(|line| format!("; its last line was: {line}"));
             format!(
                 "out of memory: the kernel killed a process of the run, which needed more than its limit{limit} \
                  (limits.memory){}",
-                last.unwrap_or_default()
+                last_line.unwrap_or_default()
             )
         })
     }
@@ -97,9 +99,9 @@ pub struct Processes {
     /// The exits to report to the leader.
     pub exits: Arc<ExitReports>,
     /// The local scheduled commands whose result is not stored yet. The guardian may have to report their success.
-    pub pending_successes: watch::Sender<Vec<Success>>,
+    pub pending_successes: watch::Sender<Vec<RunSuccess>>,
     /// The runs whose success messages the guardian has received, so it can report them if the agent dies.
-    pub prepared: watch::Sender<BTreeSet<RunId>>,
+    pub prepared_successes: watch::Sender<BTreeSet<RunId>>,
     /// The channels that route guardian events to runs.
     subscribers: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
@@ -112,7 +114,7 @@ impl Processes {
             interruptions: Interruptions::default(),
             exits: Arc::default(),
             pending_successes: watch::Sender::default(),
-            prepared: watch::Sender::default(),
+            prepared_successes: watch::Sender::default(),
             subscribers: Mutex::default(),
         }
     }
@@ -120,23 +122,23 @@ impl Processes {
     /// Gives the guardian the message that reports this attempt's success if the agent dies, replacing that of an
     /// earlier attempt. Waits until the guardian has it, or a command whose agent is killed right after its start would
     /// be repeated.
-    pub(super) async fn prepare_success(&self, success: Success) {
+    pub(super) async fn prepare_success(&self, success: RunSuccess) {
         self.withdraw_success(success.run);
-        self.pending_successes.send_modify(|all| all.push(success));
-        let mut prepared = self.prepared.subscribe();
-        drop(tokio::time::timeout(PREPARE_TIMEOUT, prepared.wait_for(|runs| runs.contains(&success.run))).await);
+        self.pending_successes.send_modify(|successes| successes.push(success));
+        let mut prepared_runs = self.prepared_successes.subscribe();
+        drop(tokio::time::timeout(PREPARE_TIMEOUT, prepared_runs.wait_for(|runs| runs.contains(&success.run))).await);
     }
 
     /// Withdraws the guardian's success report, because a leader has the run's result, none needs it, or the run can no
     /// longer succeed.
     pub(crate) fn withdraw_success(&self, run: RunId) {
-        self.pending_successes.send_if_modified(|all| all.extract_if(.., |it| it.run == run).count() > 0);
+        self.pending_successes.send_if_modified(|successes| successes.extract_if(.., |it| it.run == run).count() > 0);
     }
 
     /// Forwards a guardian event to the run that is waiting for it.
     pub fn handle(&self, run: &RunKey, event: GuardianEvent) {
-        if let Some(waiting) = self.subscribers().get(run) {
-            drop(waiting.send(event));
+        if let Some(subscriber) = self.subscribers().get(run) {
+            drop(subscriber.send(event));
         }
     }
 
@@ -149,7 +151,7 @@ impl Processes {
     pub(super) fn subscribe<'a>(&'a self, run: RunKey, interruption: &'a Interruption) -> Process<'a> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.subscribers().insert(run.clone(), sender);
-        Process { all: self, run, events: receiver, interruption, was_killed: false }
+        Process { processes: self, run, events: receiver, interruption, was_killed: false }
     }
 
     fn subscribers(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
@@ -159,7 +161,7 @@ impl Processes {
 
 /// One process of a run.
 pub(super) struct Process<'a> {
-    all: &'a Processes,
+    processes: &'a Processes,
     run: RunKey,
     events: mpsc::UnboundedReceiver<GuardianEvent>,
     interruption: &'a Interruption,
@@ -169,31 +171,37 @@ pub(super) struct Process<'a> {
 
 impl Drop for Process<'_> {
     fn drop(&mut self) {
-        self.all.subscribers().remove(&self.run);
+        self.processes.subscribers().remove(&self.run);
     }
 }
 
 impl Process<'_> {
     /// Starts the process and returns its PID. Cancellation works even if the program never starts.
-    pub(super) async fn start(&self, spawn: Spawn, lease: &Lease, margin: Duration, now: Now) -> Result<u32, Stopped> {
-        let begun = self.all.guardian.spawn(spawn, lease, margin, now);
-        tokio::pin!(begun);
-        let begun = tokio::select! {
+    pub(super) async fn start(
+        &self,
+        spawn: Spawn,
+        lease: &Lease,
+        margin: Duration,
+        now: Now,
+    ) -> Result<u32, AttemptError> {
+        let spawn_future = self.processes.guardian.spawn(spawn, lease, margin, now);
+        tokio::pin!(spawn_future);
+        let spawn_result = tokio::select! {
             // The start is polled first, so that the guardian knows the run when it is asked to stop it.
             biased;
-            begun = &mut begun => begun,
-            stopped = self.interruption.triggered() => {
-                self.stop(&stopped);
-                begun.await
+            result = &mut spawn_future => result,
+            reason = self.interruption.triggered() => {
+                self.stop(&reason);
+                spawn_future.await
             }
         };
-        begun.map_err(|error| not_started(&error))
+        spawn_result.map_err(|error| spawn_error(&error))
     }
 
     /// Stops the process. The run is treated as canceled or timed out, regardless of the exit status.
-    fn stop(&self, why: &Stopped) {
-        self.all.withdraw_success(self.run.id().into());
-        self.all.guardian.stop(&self.run, why.text(), self.interruption.grace());
+    fn stop(&self, reason: &AttemptError) {
+        self.processes.withdraw_success(self.run.id().into());
+        self.processes.guardian.stop(&self.run, reason.message(), self.interruption.grace());
     }
 
     /// Collects the process's output until it exits.
@@ -202,41 +210,41 @@ impl Process<'_> {
         mask: &Mask,
         output_kind: OutputKind,
         on_output: OutputCallback<'_>,
-    ) -> Result<ProcessResult, Stopped> {
+    ) -> Result<ProcessResult, AttemptError> {
         let (mut stdout, mut stderr) = (OutputTail::default(), OutputTail::default());
         let mut stop_reason = None;
         loop {
             let event = tokio::select! {
                 event = self.events.recv() => event,
-                stopped = self.interruption.triggered(), if stop_reason.is_none() => {
+                reason = self.interruption.triggered(), if stop_reason.is_none() => {
                     // This also stops a process that was starting when its run was canceled.
-                    self.stop(&stopped);
-                    stop_reason = Some(stopped);
+                    self.stop(&reason);
+                    stop_reason = Some(reason);
                     continue;
                 }
             };
             match event {
-                Some(GuardianEvent::Output { stream, bytes, lost, .. }) => {
-                    on_output(stream, &bytes, lost);
+                Some(GuardianEvent::Output { stream, bytes, dropped_bytes: lost_bytes, .. }) => {
+                    on_output(stream, &bytes, lost_bytes);
                     match stream {
                         Stream::Stdout if output_kind == OutputKind::Data => {}
-                        Stream::Stdout => stdout.push(&bytes, lost),
-                        Stream::Stderr => stderr.push(&bytes, lost),
+                        Stream::Stdout => stdout.push(&bytes, lost_bytes),
+                        Stream::Stderr => stderr.push(&bytes, lost_bytes),
                     }
                 }
-                Some(GuardianEvent::Exited { exit, by, out_of_memory, at, .. }) => {
-                    self.all.exits.update(|exits| exits.record_exit(self.run.id().into(), at));
+                Some(GuardianEvent::Exited { exit, cause, out_of_memory, exited_at, .. }) => {
+                    self.processes.exits.update(|exits| exits.record_exit(self.run.id().into(), exited_at));
                     // SIGINT only kills Terraform before it has started its work. After a panic, it exits with 11.
                     self.was_killed = matches!(exit, Exit::Signal(_) | Exit::Code(11)) && exit != Exit::Signal(2);
-                    let is_cut = stdout.is_truncated();
+                    let is_truncated = stdout.is_truncated();
                     let (stdout, stderr) = (stdout.unredacted(mask).to_vec(), stderr.unredacted(mask).to_vec());
-                    return match stop_reason.filter(|_| by != Cause::Itself) {
-                        Some(stopped) => Err(stopped),
+                    return match stop_reason.filter(|_| cause != ExitCause::Natural) {
+                        Some(reason) => Err(reason),
                         None => Ok(ProcessResult {
                             exit,
-                            by,
+                            cause,
                             stdout,
-                            is_truncated: is_cut,
+                            is_truncated,
                             stderr,
                             mask: mask.clone(),
                             out_of_memory,
@@ -244,14 +252,14 @@ impl Process<'_> {
                     };
                 }
                 Some(_) => {}
-                None => return Err(Stopped::Lost("the guardian is unavailable".to_owned())),
+                None => return Err(AttemptError::GuardianLost("the guardian is unavailable".to_owned())),
             }
         }
     }
 }
 
 /// Sets the variables that propagate the run's trace context to a process, replacing any that the agent inherited.
-pub(super) fn join_trace(env: &mut Vec<(OsString, OsString)>, span: &Span) {
+pub(super) fn propagate_trace(env: &mut Vec<(OsString, OsString)>, span: &Span) {
     if let Some(traceparent) = span.traceparent() {
         env.retain(|(name, _)| name != "TRACEPARENT" && name != "TRACESTATE");
         env.push(("TRACEPARENT".into(), traceparent.into()));
@@ -259,26 +267,28 @@ pub(super) fn join_trace(env: &mut Vec<(OsString, OsString)>, span: &Span) {
 }
 
 /// Ends a process's span, which never includes its output. `good` lists the successful exit codes.
-pub(super) fn end_span(span: Span, result: &Result<ProcessResult, Stopped>, good: &[i32]) {
+pub(super) fn end_span(span: Span, result: &Result<ProcessResult, AttemptError>, success_codes: &[i32]) {
     match result {
-        Ok(ProcessResult { by: Cause::Itself, exit: Exit::Code(code), .. }) => {
-            let error = (!good.contains(code)).then(|| format!("process failed with exit code {code}"));
+        Ok(ProcessResult { cause: ExitCause::Natural, exit: Exit::Code(code), .. }) => {
+            let error = (!success_codes.contains(code)).then(|| format!("process failed with exit code {code}"));
             span.end_with(error.as_deref(), Some(*code));
         }
-        Ok(ProcessResult { by: Cause::Itself, exit, .. }) => span.end(Some(&format!("process failed with {exit}"))),
-        Ok(ProcessResult { by, .. }) => span.end(Some(&by.to_string())),
-        Err(Stopped::Failed(_)) => span.end(Some("process failed")),
-        Err(stopped) => span.end(Some(stopped.text())),
+        Ok(ProcessResult { cause: ExitCause::Natural, exit, .. }) => {
+            span.end(Some(&format!("process failed with {exit}")))
+        }
+        Ok(ProcessResult { cause, .. }) => span.end(Some(&cause.to_string())),
+        Err(AttemptError::Failed(_)) => span.end(Some("process failed")),
+        Err(reason) => span.end(Some(reason.message())),
     }
 }
 
 /// Converts the error for a process that did not start. A missing lease is not a task failure.
-fn not_started(error: &GuardianError) -> Stopped {
+fn spawn_error(error: &GuardianError) -> AttemptError {
     match error {
-        GuardianError::NoLease(_) | GuardianError::Refused(Refusal::NoAuthority(_)) => {
-            Stopped::Interrupted(error.to_string())
+        GuardianError::NoLease(_) | GuardianError::Rejected(SpawnRejection::LeaseExpired(_)) => {
+            AttemptError::Interrupted(error.to_string())
         }
-        GuardianError::Lost => Stopped::Lost(error.to_string()),
-        GuardianError::Refused(_) | GuardianError::TooLarge(_) => Stopped::Failed(error.to_string()),
+        GuardianError::Lost => AttemptError::GuardianLost(error.to_string()),
+        GuardianError::Rejected(_) | GuardianError::TooLarge(_) => AttemptError::Failed(error.to_string()),
     }
 }

@@ -11,7 +11,7 @@ use quorate_core::task::TaskName;
 use quorate_core::task::report::RunProgress;
 use quorate_guardian::Stream;
 use quorate_terraform::StepKind;
-use quorate_terraform::events::{self, Changes, Lines};
+use quorate_terraform::events::{self, ApplyProgress, LineSplitter};
 use tracing::info;
 
 use super::mask::Mask;
@@ -41,12 +41,15 @@ impl ProgressTable {
     }
 
     /// Records the progress reported by an executor.
-    pub fn record_progress(&self, task: &str, reported: Option<&(String, u64, u64)>) {
-        let step = |word: &str| StepKind::ALL.into_iter().map(StepKind::as_str).find(|step| *step == word);
-        let shown = reported
-            .and_then(|(word, done, total)| Some(RunProgress { step: step(word)?, done: *done, total: *total }));
-        if self.get(task) != shown {
-            self.set(task, shown);
+    pub fn record_progress(&self, task: &str, report: Option<&(String, u64, u64)>) {
+        let parse_step = |step_name: &str| {
+            StepKind::ALL.into_iter().map(StepKind::as_str).find(|parse_step| *parse_step == step_name)
+        };
+        let progress = report.and_then(|(step_name, done, total)| {
+            Some(RunProgress { step: parse_step(step_name)?, done: *done, total: *total })
+        });
+        if self.get(task) != progress {
+            self.set(task, progress);
         }
     }
 
@@ -62,15 +65,15 @@ impl ProgressTable {
 }
 
 /// Handles the output of one step.
-pub(super) struct Listener<'a> {
+pub(super) struct OutputListener<'a> {
     task: &'a str,
     step: StepKind,
     /// Whether standard output consists of events, one JSON object per line.
-    events: bool,
+    has_json_events: bool,
     /// `log = true` in driver "terraform".
-    log: bool,
-    lines: [Lines; 2],
-    changes: Changes,
+    logs_output: bool,
+    lines: [LineSplitter; 2],
+    changes: ApplyProgress,
     /// When the step finished planning, by `Now::mono`.
     planned_at: Option<Duration>,
     progress: &'a ProgressTable,
@@ -79,17 +82,33 @@ pub(super) struct Listener<'a> {
     resources: Option<&'a ChangedResources>,
 }
 
-impl Drop for Listener<'_> {
+impl Drop for OutputListener<'_> {
     fn drop(&mut self) {
         self.progress.set(self.task, None);
     }
 }
 
-impl<'a> Listener<'a> {
-    pub(super) fn new(task: &'a str, step: StepKind, events: bool, log: bool, progress: &'a ProgressTable) -> Self {
-        let (lines, changes, planned, mask) = Default::default();
-        let listener =
-            Self { task, step, events, log, lines, changes, planned_at: planned, progress, mask, resources: None };
+impl<'a> OutputListener<'a> {
+    pub(super) fn new(
+        task: &'a str,
+        step: StepKind,
+        has_json_events: bool,
+        logs_output: bool,
+        progress: &'a ProgressTable,
+    ) -> Self {
+        let (lines, changes, planned_at, mask) = Default::default();
+        let listener = Self {
+            task,
+            step,
+            has_json_events,
+            logs_output,
+            lines,
+            changes,
+            planned_at,
+            progress,
+            mask,
+            resources: None,
+        };
         listener.publish_progress();
         listener
     }
@@ -112,12 +131,12 @@ impl<'a> Listener<'a> {
     }
 
     /// Handles a chunk of output. `lost` bytes were dropped before it.
-    pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost: u64) {
-        let which = usize::from(stream == Stream::Stderr);
-        if lost > 0 {
-            self.lines[which].skip();
+    pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost_bytes: u64) {
+        let stream_index = usize::from(stream == Stream::Stderr);
+        if lost_bytes > 0 {
+            self.lines[stream_index].skip();
         }
-        let lines = self.lines[which].split(bytes);
+        let lines = self.lines[stream_index].split(bytes);
         self.handle_lines(stream, lines);
     }
 
@@ -127,22 +146,22 @@ impl<'a> Listener<'a> {
     }
 
     /// Flushes any incomplete last line after the step has finished.
-    pub(super) fn end(mut self) {
-        for (stream, which) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
-            let rest = self.lines[which].split(b"\n");
-            self.handle_lines(stream, rest);
+    pub(super) fn finish(mut self) {
+        for (stream, stream_index) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
+            let last_lines = self.lines[stream_index].split(b"\n");
+            self.handle_lines(stream, last_lines);
         }
     }
 
     fn handle_lines(&mut self, stream: Stream, lines: Vec<Vec<u8>>) {
-        let is_events = self.events && stream == Stream::Stdout;
+        let is_events = self.has_json_events && stream == Stream::Stdout;
         let mut has_progressed = false;
         for line in lines {
             has_progressed |= is_events && self.changes.handle_line(&line);
             if let Some(resources) = self.resources.filter(|_| is_events) {
-                resources.with(|it| it.handle_event(&line));
+                resources.with_collector(|it| it.handle_event(&line));
             }
-            if self.log {
+            if self.logs_output {
                 let line = String::from_utf8_lossy(&line);
                 let text = if is_events { events::message(&line) } else { line };
                 let text = self.mask.redact_text(&text);
@@ -169,7 +188,7 @@ mod tests {
     #[test]
     fn progress_is_there_while_the_step_runs_and_not_longer() {
         let progress = ProgressTable::default();
-        let mut listener = Listener::new("edge", StepKind::Apply, true, false, &progress);
+        let mut listener = OutputListener::new("edge", StepKind::Apply, true, false, &progress);
         assert_eq!(progress.get("edge"), Some(RunProgress { step: "apply", done: 0, total: 0 }));
         let before = progress.update_count();
         assert_eq!(listener.planned_at(), None);
@@ -183,7 +202,7 @@ mod tests {
         listener.handle(Stream::Stdout, b"\n", 0);
         assert_eq!(progress.get("edge"), Some(RunProgress { step: "apply", done: 1, total: 2 }));
         assert!(listener.planned_at().is_some());
-        listener.end();
+        listener.finish();
         assert_eq!(progress.get("edge"), None);
         assert!(progress.get("other").is_none() && progress.update_count() > before);
     }

@@ -15,7 +15,7 @@ const LINE_MAX: usize = 256 * 1024;
 
 /// Writes the output of one process.
 pub(super) struct Recorder {
-    live: Option<Arc<LiveLog>>,
+    live_log: Option<Arc<LiveLog>>,
     mask: Mask,
     output_kind: OutputKind,
     /// Two buffers each for standard output and standard error. The first holds an incomplete event or the possible
@@ -26,97 +26,101 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn new(live: Option<Arc<LiveLog>>, mask: Mask, prints: OutputKind) -> Self {
-        Self { live, mask, output_kind: prints, streams: Default::default(), has_gap: [false; 2] }
+    pub(super) fn new(live_log: Option<Arc<LiveLog>>, mask: Mask, output_kind: OutputKind) -> Self {
+        Self { live_log, mask, output_kind, streams: Default::default(), has_gap: [false; 2] }
     }
 
     /// Writes a chunk of output. `lost` bytes were dropped before it.
-    pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost: u64) {
-        let Some(live) = self.live.clone() else { return };
-        let number = usize::from(stream == Stream::Stderr);
+    pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost_bytes: u64) {
+        let Some(live_log) = self.live_log.clone() else { return };
+        let stream_index = usize::from(stream == Stream::Stderr);
         let mut bytes = bytes;
-        if lost > 0 {
-            self.streams[number] = Default::default();
-            self.has_gap[number] = true;
-            live.push_message(&format!("{lost} bytes of output are missing here: the output came too fast"));
+        if lost_bytes > 0 {
+            self.streams[stream_index] = Default::default();
+            self.has_gap[stream_index] = true;
+            live_log.push_message(&format!("{lost_bytes} bytes of output are missing here: the output came too fast"));
         }
-        if self.has_gap[number] {
+        if self.has_gap[stream_index] {
             let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return };
             bytes = bytes.get(end + 1..).unwrap_or_default();
-            self.has_gap[number] = false;
+            self.has_gap[stream_index] = false;
         }
         if self.output_kind == OutputKind::Events && stream == Stream::Stdout {
-            self.handle_events(&live, bytes);
+            self.handle_events(&live_log, bytes);
         } else {
-            self.streams[number].0.extend_from_slice(bytes);
-            self.record_text(&live, number);
+            self.streams[stream_index].0.extend_from_slice(bytes);
+            self.record_text(&live_log, stream_index);
         }
     }
 
     /// Flushes the remaining output after the process has exited.
-    pub(super) fn end(mut self) {
-        let Some(live) = self.live.clone() else { return };
+    pub(super) fn finish(mut self) {
+        let Some(live_log) = self.live_log.clone() else { return };
         if self.output_kind == OutputKind::Events && !self.streams[0].0.is_empty() {
-            self.record_event(&live);
+            self.record_event(&live_log);
         }
-        for (raw, mut characters) in std::mem::take(&mut self.streams) {
-            characters.extend_from_slice(&self.mask.redact(&raw));
-            let rest = String::from_utf8_lossy(&characters);
-            live.push(&if self.output_kind == OutputKind::Sources { redact_credentials(&rest).into() } else { rest });
+        for (raw, mut redacted_bytes) in std::mem::take(&mut self.streams) {
+            redacted_bytes.extend_from_slice(&self.mask.redact(&raw));
+            let remainder = String::from_utf8_lossy(&redacted_bytes);
+            live_log.push(&if self.output_kind == OutputKind::ModuleSources {
+                redact_credentials(&remainder).into()
+            } else {
+                remainder
+            });
         }
     }
 
-    fn handle_events(&mut self, live: &LiveLog, bytes: &[u8]) {
+    fn handle_events(&mut self, live_log: &LiveLog, bytes: &[u8]) {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             self.streams[0].0.extend_from_slice(part);
             if part.ends_with(b"\n") {
-                self.record_event(live);
+                self.record_event(live_log);
             } else if self.streams[0].0.len() > LINE_MAX {
-                self.record_text(live, 0);
+                self.record_text(live_log, 0);
             }
         }
     }
 
     /// Writes the part of a stream that is safe to display.
-    fn record_text(&mut self, live: &LiveLog, number: usize) {
-        let (raw, characters) = &mut self.streams[number];
-        characters.extend(self.mask.drain_redacted(raw));
-        if self.output_kind != OutputKind::Sources || characters.len() > LINE_MAX {
-            live.push(&drain_utf8(characters));
-        } else if let Some(end) = characters.iter().rposition(|byte| *byte == b'\n') {
-            live.push(&redact_credentials(&String::from_utf8_lossy(characters.drain(..=end).as_slice())));
+    fn record_text(&mut self, live_log: &LiveLog, stream_index: usize) {
+        let (raw, redacted_bytes) = &mut self.streams[stream_index];
+        redacted_bytes.extend(self.mask.drain_redacted(raw));
+        if self.output_kind != OutputKind::ModuleSources || redacted_bytes.len() > LINE_MAX {
+            live_log.push(&drain_utf8(redacted_bytes));
+        } else if let Some(end) = redacted_bytes.iter().rposition(|byte| *byte == b'\n') {
+            live_log.push(&redact_credentials(&String::from_utf8_lossy(redacted_bytes.drain(..=end).as_slice())));
         }
     }
 
     /// Writes the buffered event line in human-readable form.
-    fn record_event(&mut self, live: &LiveLog) {
+    fn record_event(&mut self, live_log: &LiveLog) {
         let (raw, mut line) = std::mem::take(&mut self.streams[0]);
         line.extend(raw);
         let line = String::from_utf8_lossy(&line);
         let message = self.mask.redact_text(&events::text(line.trim_end()));
-        live.push(&format!("{}\n", message.trim_end()));
+        live_log.push(&format!("{}\n", message.trim_end()));
     }
 }
 
 /// Takes complete characters from the front. Invalid bytes become U+FFFD.
 fn drain_utf8(bytes: &mut Vec<u8>) -> String {
-    let (mut text, mut from) = (String::with_capacity(bytes.len()), 0);
+    let (mut text, mut offset) = (String::with_capacity(bytes.len()), 0);
     loop {
-        match std::str::from_utf8(&bytes[from..]) {
-            Ok(rest) => {
-                text.push_str(rest);
+        match std::str::from_utf8(&bytes[offset..]) {
+            Ok(remainder) => {
+                text.push_str(remainder);
                 bytes.clear();
                 return text;
             }
             Err(error) => {
-                let (valid, rest) = bytes[from..].split_at(error.valid_up_to());
+                let (valid, remainder) = bytes[offset..].split_at(error.valid_up_to());
                 text.push_str(&String::from_utf8_lossy(valid));
-                let Some(bad) = error.error_len() else {
-                    *bytes = rest.to_vec();
+                let Some(invalid_len) = error.error_len() else {
+                    *bytes = remainder.to_vec();
                     return text;
                 };
                 text.push(char::REPLACEMENT_CHARACTER);
-                from += valid.len() + bad;
+                offset += valid.len() + invalid_len;
             }
         }
     }
@@ -129,14 +133,14 @@ mod tests {
     use super::*;
 
     fn recorded(output_kind: OutputKind, pieces: &[(Stream, &[u8])]) -> String {
-        let live = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
+        let live_log = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::new(&["hunter2".to_owned()]).unwrap();
-        let mut recorder = Recorder::new(Some(live.clone()), mask, output_kind);
+        let mut recorder = Recorder::new(Some(live_log.clone()), mask, output_kind);
         for (stream, bytes) in pieces {
             recorder.handle(*stream, bytes, 0);
         }
-        recorder.end();
-        live.read(0, 1 << 20).unwrap().0.text
+        recorder.finish();
+        live_log.read(0, 1 << 20).unwrap().0.text
     }
 
     #[test]
@@ -155,14 +159,14 @@ mod tests {
 
     #[test]
     fn no_part_of_a_secret_in_lost_output_is_recorded() {
-        let live = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
+        let live_log = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mut recorder =
-            Recorder::new(Some(live.clone()), Mask::new(&["hunter2".to_owned()]).unwrap(), OutputKind::Text);
+            Recorder::new(Some(live_log.clone()), Mask::new(&["hunter2".to_owned()]).unwrap(), OutputKind::Text);
         recorder.handle(Stream::Stdout, b"pw=hun", 0);
         recorder.handle(Stream::Stdout, b"er2", 1);
         recorder.handle(Stream::Stdout, b"x\nnext hunter2\n", 0);
-        recorder.end();
-        let text = live.read(0, 1 << 20).unwrap().0.text;
+        recorder.finish();
+        let text = live_log.read(0, 1 << 20).unwrap().0.text;
         assert!(text.starts_with("pw=") && text.ends_with("\nnext (sensitive value)\n"), "{text}");
         assert!(text.contains("1 bytes of output are missing here") && !text.contains("er2"), "{text}");
     }
@@ -182,12 +186,12 @@ mod tests {
 
     #[test]
     fn a_secret_that_is_a_word_of_json_leaves_events_readable() {
-        let live = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
+        let live_log = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::new(&["true".to_owned(), "message".to_owned()]).unwrap();
-        let mut recorder = Recorder::new(Some(live.clone()), mask, OutputKind::Events);
+        let mut recorder = Recorder::new(Some(live_log.clone()), mask, OutputKind::Events);
         recorder.handle(Stream::Stdout, b"{\"@message\":\"it is true\",\"sensitive\":true}\n", 0);
-        recorder.end();
-        assert_eq!(live.read(0, 1 << 20).unwrap().0.text, "it is (sensitive value)\n");
+        recorder.finish();
+        assert_eq!(live_log.read(0, 1 << 20).unwrap().0.text, "it is (sensitive value)\n");
     }
 
     #[test]

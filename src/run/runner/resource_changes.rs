@@ -14,8 +14,8 @@ pub(super) struct ChangedResources(Mutex<Option<Collector>>);
 
 impl ChangedResources {
     /// Calls `give` with the collector, creating it if needed.
-    pub(super) fn with(&self, give: impl FnOnce(&mut Collector)) {
-        give(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
+    pub(super) fn with_collector(&self, update: impl FnOnce(&mut Collector)) {
+        update(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
     }
 
     /// Takes a finished attempt's changes, with secrets redacted from their addresses. Returns `None` if they are
@@ -30,7 +30,7 @@ impl ChangedResources {
             _ => return None,
         };
         let mut changes = ResourceChanges::from_changes(changes);
-        for ResourceChange { address, previous_address, .. } in &mut changes.named {
+        for ResourceChange { address, previous_address, .. } in &mut changes.changes {
             for text in previous_address.iter_mut().chain([address]) {
                 *text = mask.redact_text(text);
             }

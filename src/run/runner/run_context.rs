@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_core::state::Token;
-use quorate_core::task::{RunKind, Start};
-use quorate_guardian::{Cause, Exit, RunKey, Spawn};
+use quorate_core::task::{RunKind, StartAttempt};
+use quorate_guardian::{Exit, ExitCause, RunKey, Spawn};
 use quorate_proto::MemberId;
 use tracing::{debug, warn};
 
-use super::authority::Authority;
+use super::attempt_error::{AttemptError, blocking};
+use super::authority::RunAuthority;
 use super::interruption::Interruption;
 use super::mask::Mask;
-use super::processes::{OutputCallback, OutputKind, ProcessResult, Processes, end_span, join_trace};
+use super::processes::{OutputCallback, OutputKind, ProcessResult, Processes, end_span, propagate_trace};
 use super::recorder::Recorder;
 use super::resource_changes::ChangedResources;
 use super::revision::RunRevision;
 use super::secrets::RunSecrets;
-use super::stopped::{Stopped, blocking};
 use crate::logs::{LiveLog, Logs};
 use crate::traces::{Span, Traces};
 
 /// The context of an attempt whose revision and secrets are resolved.
 pub(super) struct RunContext<'a> {
     /// The run, with the revision's module and variables.
-    pub(super) start: &'a Start,
+    pub(super) start: &'a StartAttempt,
     /// The task directory. A speculative plan runs in a copy of it.
     pub(super) task_dir: &'a Path,
     pub(super) revision: Option<Arc<RunRevision>>,
@@ -41,7 +41,7 @@ pub(super) struct RunContext<'a> {
     /// Whether the last process died without a chance to clean up.
     pub(super) was_killed: AtomicBool,
     pub(super) me: &'a MemberId,
-    pub(super) authority: &'a Authority,
+    pub(super) authority: &'a RunAuthority,
     pub(super) processes: &'a Processes,
     pub(super) logs: &'a Logs,
     pub(super) traces: &'a Traces,
@@ -75,8 +75,8 @@ impl RunContext<'_> {
 
     /// Appends an agent message to the run log.
     pub(super) fn log_message(&self, text: &str) {
-        if let Some(live) = self.log() {
-            live.push_message(text);
+        if let Some(live_log) = self.log() {
+            live_log.push_message(text);
         }
     }
 
@@ -85,39 +85,43 @@ impl RunContext<'_> {
     }
 
     /// Fails if no process of the run may start now.
-    pub(super) async fn check_authority(&self) -> Result<(), Stopped> {
+    pub(super) async fn check_authority(&self) -> Result<(), AttemptError> {
         self.authority.lease_for(self.start).await.map(drop)
     }
 
     /// Waits for `work`, unless the run is canceled or times out.
-    pub(super) fn wait_for<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, Stopped>> {
+    pub(super) fn wait_for<T>(&self, work: impl Future<Output = T>) -> impl Future<Output = Result<T, AttemptError>> {
         self.interruption.run_interruptible(work)
     }
 
-    pub(super) async fn pause(&self, time: Duration) -> Result<(), Stopped> {
-        self.wait_for(tokio::time::sleep(time)).await
+    pub(super) async fn sleep(&self, delay: Duration) -> Result<(), AttemptError> {
+        self.wait_for(tokio::time::sleep(delay)).await
     }
 
     /// Changes the owner of the task directory to the run's user.
-    pub(super) async fn chown_directory(&self) -> Result<(), Stopped> {
+    pub(super) async fn chown_directory(&self) -> Result<(), AttemptError> {
         let secrets = self.secrets.clone();
         blocking(move || secrets.chown_directory()).await
     }
 
     /// Creates a spawn request with the run's user, limits and grace period.
-    pub(super) fn spawn(&self, argv: impl IntoIterator<Item = impl Into<OsString>>, dir: &Path) -> Spawn {
-        let mut spawn = Spawn::new(RunKey::new(self.start.slot.as_str(), self.start.run.uuid()), argv, dir);
+    pub(super) fn spawn_request(&self, argv: impl IntoIterator<Item = impl Into<OsString>>, dir: &Path) -> Spawn {
+        let mut spawn = Spawn::new(RunKey::new(self.start.run_name.as_str(), self.start.run.uuid()), argv, dir);
         spawn.second_interrupt = self.start.kind == RunKind::Inspect;
         spawn.launch = self.secrets.launch();
         spawn.grace = self.start.spec.grace;
-        spawn.has_successor = self.authority.delegated.has_other_agents();
+        spawn.has_successor = self.authority.delegated_leases.has_other_agents();
         spawn
     }
 
     /// Runs an operator-supplied program in a span called `name`, writing its output to the run log.
-    pub(super) async fn exec_program(&self, mut spawn: Spawn, name: &'static str) -> Result<ProcessResult, Stopped> {
+    pub(super) async fn exec_program(
+        &self,
+        mut spawn: Spawn,
+        name: &'static str,
+    ) -> Result<ProcessResult, AttemptError> {
         let span = self.span(name);
-        join_trace(&mut spawn.env, &span);
+        propagate_trace(&mut spawn.env, &span);
         let result = self.exec(spawn, OutputKind::Text, &mut |_, _, _| {}).await;
         end_span(span, &result, &[0]);
         result
@@ -129,11 +133,11 @@ impl RunContext<'_> {
         spawn: Spawn,
         output_kind: OutputKind,
         on_output: OutputCallback<'_>,
-    ) -> Result<ProcessResult, Stopped> {
+    ) -> Result<ProcessResult, AttemptError> {
         self.interruption.check()?;
-        let result = self.start_and_follow(spawn, output_kind, on_output).await;
+        let result = self.spawn_and_wait(spawn, output_kind, on_output).await;
         *self.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = match &result {
-            Ok(ProcessResult { by: Cause::Itself, exit: Exit::Code(code), .. }) => Some(*code),
+            Ok(ProcessResult { cause: ExitCause::Natural, exit: Exit::Code(code), .. }) => Some(*code),
             // A process that was stopped has no exit code, unless it is 0.
             Ok(ProcessResult { exit: Exit::Code(0), .. }) => Some(0),
             _ => None,
@@ -146,33 +150,33 @@ impl RunContext<'_> {
             );
         }
         match result.oom_error(self.start.spec.run.limits) {
-            Some(why) => Err(Stopped::Failed(why)),
+            Some(reason) => Err(AttemptError::Failed(reason)),
             None => Ok(result),
         }
     }
 
-    async fn start_and_follow(
+    async fn spawn_and_wait(
         &self,
         spawn: Spawn,
         output_kind: OutputKind,
         on_output: OutputCallback<'_>,
-    ) -> Result<ProcessResult, Stopped> {
+    ) -> Result<ProcessResult, AttemptError> {
         let start = self.start;
         let mut process = self.processes.subscribe(spawn.run.clone(), self.interruption);
         let lease = self.authority.lease_for(start).await?;
         let requested_at = clock::now();
         let pid = process.start(spawn, &lease, self.authority.start_margin, requested_at).await?;
-        let took = clock::now().mono.saturating_sub(requested_at.mono);
-        debug!(task = start.task.as_str(), run = %start.run, pid, ?took, "the guardian has started a process");
-        let live = self.log().filter(|_| output_kind != OutputKind::Data);
-        let mut recorder = Recorder::new(live, self.mask().clone(), output_kind);
-        let on_output = &mut |stream, bytes: &[u8], lost| {
-            recorder.handle(stream, bytes, lost);
-            on_output(stream, bytes, lost);
+        let elapsed = clock::now().mono.saturating_sub(requested_at.mono);
+        debug!(task = start.task.as_str(), run = %start.run, pid, took = ?elapsed, "the guardian has started a process");
+        let live_log = self.log().filter(|_| output_kind != OutputKind::Data);
+        let mut recorder = Recorder::new(live_log, self.mask().clone(), output_kind);
+        let on_output = &mut |stream, bytes: &[u8], lost_bytes| {
+            recorder.handle(stream, bytes, lost_bytes);
+            on_output(stream, bytes, lost_bytes);
         };
         let result = process.wait_with_output(self.mask(), output_kind, on_output).await;
         self.was_killed.store(process.was_killed, Ordering::Relaxed);
-        recorder.end();
+        recorder.finish();
         result
     }
 }

@@ -41,39 +41,39 @@ pub struct RunUserError {
 impl RunUser {
     /// Looks up the user in the system's user database.
     pub fn find(run_as: &RunAs) -> Result<Self, RunUserError> {
-        let failed = |why: String| RunUserError { run_as: run_as.to_string(), why };
+        let to_error = |reason: String| RunUserError { run_as: run_as.to_string(), why: reason };
         if !rustix::process::geteuid().is_root() {
-            return Err(failed("only an agent that runs as root can start runs as another user".to_owned()));
+            return Err(to_error("only an agent that runs as root can start runs as another user".to_owned()));
         }
-        let system = |error: nix::Error| failed(format!("failed to read the user database: {error}"));
-        let found = match run_as.user.parse::<u32>() {
-            Ok(uid) => unistd::User::from_uid(Uid::from_raw(uid)).map_err(system)?,
-            Err(_) => unistd::User::from_name(&run_as.user).map_err(system)?,
+        let database_error = |error: nix::Error| to_error(format!("failed to read the user database: {error}"));
+        let account = match run_as.user.parse::<u32>() {
+            Ok(uid) => unistd::User::from_uid(Uid::from_raw(uid)).map_err(database_error)?,
+            Err(_) => unistd::User::from_name(&run_as.user).map_err(database_error)?,
         };
-        let (uid, own_group, name, home) = match (found, run_as.user.parse::<u32>()) {
+        let (uid, primary_gid, name, home) = match (account, run_as.user.parse::<u32>()) {
             (Some(user), _) => (user.uid, Some(user.gid), user.name, user.dir.to_string_lossy().into_owned()),
             // A UID without an account needs an explicit group.
             (None, Ok(uid)) if run_as.group.is_some() => (Uid::from_raw(uid), None, uid.to_string(), "/".to_owned()),
             (None, Ok(_)) => {
-                let why = "no user has this UID; add a group to use it anyway: \"uid:group\"";
-                return Err(failed(why.to_owned()));
+                let reason = "no user has this UID; add a group to use it anyway: \"uid:group\"";
+                return Err(to_error(reason.to_owned()));
             }
-            (None, Err(_)) => return Err(failed(format!("there is no user {:?} on this machine", run_as.user))),
+            (None, Err(_)) => return Err(to_error(format!("there is no user {:?} on this machine", run_as.user))),
         };
-        let gid = match (&run_as.group, own_group) {
+        let gid = match (&run_as.group, primary_gid) {
             (None, Some(gid)) => gid,
             (Some(group), _) => match group.parse::<u32>() {
                 Ok(gid) => Gid::from_raw(gid),
-                Err(_) => match Group::from_name(group).map_err(system)? {
+                Err(_) => match Group::from_name(group).map_err(database_error)? {
                     Some(group) => group.gid,
-                    None => return Err(failed(format!("there is no group {group:?} on this machine"))),
+                    None => return Err(to_error(format!("there is no group {group:?} on this machine"))),
                 },
             },
-            (None, None) => return Err(failed("no group".to_owned())),
+            (None, None) => return Err(to_error("no group".to_owned())),
         };
-        let called = CString::new(name.as_bytes()).map_err(|_| failed("the user name is not valid".to_owned()))?;
-        let groups = match own_group {
-            Some(_) => unistd::getgrouplist(&called, gid).map_err(system)?,
+        let c_name = CString::new(name.as_bytes()).map_err(|_| to_error("the user name is not valid".to_owned()))?;
+        let groups = match primary_gid {
+            Some(_) => unistd::getgrouplist(&c_name, gid).map_err(database_error)?,
             None => vec![gid],
         };
         let groups = groups.into_iter().map(Gid::as_raw).collect();
@@ -83,15 +83,15 @@ impl RunUser {
     /// Changes the owner of a task directory and of everything that the agent wrote there. If the agent owns the parent
     /// directory, also lets other users traverse it.
     pub(super) fn chown_directory(&self, dir: &Path) -> Result<(), String> {
-        let failed =
+        let to_error =
             |error: io::Error| format!("failed to change the owner of {} to {}: {error}", dir.display(), self.name);
         let agent_uid = rustix::process::geteuid().as_raw();
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
-        allow_parent_traversal(dir).map_err(failed)?;
+        allow_parent_traversal(dir).map_err(to_error)?;
         let handle = rustix::fs::open(dir, flags | OFlags::NOFOLLOW, Mode::empty());
-        let handle = handle.map_err(|error| failed(error.into()))?;
+        let handle = handle.map_err(|error| to_error(error.into()))?;
         let mut remaining = ENTRIES_MAX;
-        self.chown_all(handle.as_fd(), agent_uid, 0, &mut remaining).map_err(failed)
+        self.chown_all(handle.as_fd(), agent_uid, 0, &mut remaining).map_err(to_error)
     }
 
     fn chown_all(
@@ -112,15 +112,17 @@ impl RunUser {
                 remaining.checked_sub(1).ok_or_else(|| io::Error::other("the directory contains too many files"))?;
             let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::RDONLY | OFlags::NONBLOCK;
             // Skip symbolic links, sockets and deleted files.
-            let Ok(inner) = rustix::fs::openat(dir, name, flags, Mode::empty()) else { continue };
-            let stat = rustix::fs::fstat(&inner)?;
+            let Ok(entry_fd) = rustix::fs::openat(dir, name, flags, Mode::empty()) else { continue };
+            let stat = rustix::fs::fstat(&entry_fd)?;
             // The agent also writes to directories that the user owns from an earlier run.
-            let (is_ours, is_users) = (stat.st_uid == agent_uid, stat.st_uid == self.user.uid);
+            let (owned_by_agent, owned_by_user) = (stat.st_uid == agent_uid, stat.st_uid == self.user.uid);
             match rustix::fs::FileType::from_raw_mode(stat.st_mode) {
-                rustix::fs::FileType::Directory if (is_ours || is_users) && depth < DEPTH_MAX => {
-                    self.chown_all(inner.as_fd(), agent_uid, depth + 1, remaining)?;
+                rustix::fs::FileType::Directory if (owned_by_agent || owned_by_user) && depth < DEPTH_MAX => {
+                    self.chown_all(entry_fd.as_fd(), agent_uid, depth + 1, remaining)?;
                 }
-                rustix::fs::FileType::RegularFile if is_ours && stat.st_nlink == 1 => self.chown_one(inner.as_fd())?,
+                rustix::fs::FileType::RegularFile if owned_by_agent && stat.st_nlink == 1 => {
+                    self.chown_one(entry_fd.as_fd())?
+                }
                 _ => {}
             }
         }
@@ -158,17 +160,17 @@ mod tests {
     #[test]
     fn an_unknown_user_is_reported() {
         if !rustix::process::geteuid().is_root() {
-            let why = RunUser::find(&run_as("root", None)).unwrap_err().to_string();
-            assert!(why.contains("only an agent that runs as root"), "{why}");
+            let reason = RunUser::find(&run_as("root", None)).unwrap_err().to_string();
+            assert!(reason.contains("only an agent that runs as root"), "{reason}");
             return;
         }
-        for (user, group, why) in [
+        for (user, group, reason) in [
             ("no-such-user", None, "there is no user \"no-such-user\" on this machine"),
             ("root", Some("no-such-group"), "there is no group \"no-such-group\""),
             ("4123123", None, "no user has this UID"),
         ] {
             let message = RunUser::find(&run_as(user, group)).unwrap_err().to_string();
-            assert!(message.starts_with("run_as ") && message.contains(why), "{message}");
+            assert!(message.starts_with("run_as ") && message.contains(reason), "{message}");
         }
         let number = RunUser::find(&run_as("4123123", Some("7"))).unwrap();
         assert_eq!(number.user, User { uid: 4_123_123, gid: 7, groups: vec![7] });

@@ -10,20 +10,20 @@ use std::ffi::OsString;
 use std::sync::Arc;
 
 use quorate_base::runtime;
-use quorate_base::secret::{credentials_of, is_secret_name};
+use quorate_base::secret::{credential_patterns, is_secret_name};
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
-use quorate_core::task::Start;
-use quorate_guardian::{Bounds, Launch, run_env};
+use quorate_core::task::StartAttempt;
+use quorate_guardian::{LaunchOptions, ResourceLimits, run_env};
 use quorate_source::vault::Lease;
 use quorate_terraform::literal;
 use quorate_terraform::template::RunTemplates;
 
+use super::attempt_error::AttemptError;
 use super::interruption::Interruption;
 use super::mask::Mask;
 use super::revision::RunRevision;
 use super::run_user::RunUser;
-use super::stopped::Stopped;
 use crate::{RunLeases, RunValues, Secrets};
 
 /// The secrets of one run.
@@ -34,61 +34,61 @@ pub(super) struct RunSecrets {
     /// The task, with all variables resolved.
     pub(super) spec: TaskSpec,
     /// The environment variables to set.
-    pub(super) set: BTreeMap<String, String>,
+    pub(super) env_vars: BTreeMap<String, String>,
     /// Redacts all of these secrets.
     pub(super) mask: Mask,
     /// The user to run as, or `None` for the agent's user.
     pub(super) account: Option<RunUser>,
     /// A copy with placeholders for dynamic secrets, or `None` if the run has none.
-    stable: Option<Arc<Self>>,
+    comparable: Option<Arc<Self>>,
     leases: RunLeases,
 }
 
 impl RunSecrets {
     /// Whether some values are new for each run.
     pub(super) fn is_dynamic(&self) -> bool {
-        self.stable.is_some()
+        self.comparable.is_some()
     }
 
     /// Lets the secrets in variables outlive the run. Called when an apply or command starts, because it may pass them
     /// to an application.
     pub(super) fn share_leases(&self) {
         if !self.spec.run.revokes_secrets {
-            self.leases.of_variables.iter().for_each(Lease::share);
+            self.leases.variable_leases.iter().for_each(Lease::mark_shared);
         }
     }
 
     /// Returns the values with placeholders for dynamic secrets. They are for comparing runs and cannot be used to
     /// execute one.
-    pub(super) fn stable(self: Arc<Self>) -> Arc<Self> {
-        self.stable.clone().unwrap_or(self)
+    pub(super) fn for_comparison(self: Arc<Self>) -> Arc<Self> {
+        self.comparable.clone().unwrap_or(self)
     }
 
     /// Builds the values used to compare runs. `templates` are the unrendered strings.
-    fn with_placeholders(spec: &TaskSpec, templates: &RunTemplates, mut texts: RunTemplates) -> Self {
+    fn with_placeholders(spec: &TaskSpec, templates: &RunTemplates, mut rendered: RunTemplates) -> Self {
         let (variables, providers) = (templates.templated_variables(), templates.templated_providers());
-        texts.quote(&variables);
+        rendered.quote(&variables);
         let mut spec = spec.clone();
         spec.run.sensitive.extend(variables);
         if let Work::Terraform(work) = &mut spec.work {
-            work.variables = texts.variables;
+            work.variables = rendered.variables;
         }
-        for provider in &mut texts.settings.providers {
-            provider.by_env |= providers.contains(&provider.name);
+        for provider in &mut rendered.settings.providers {
+            provider.passes_args_in_env |= providers.contains(&provider.name);
         }
-        let (settings, set, mask) = (texts.settings, texts.set, Mask::default());
-        Self { settings, spec, set, mask, account: None, stable: None, leases: RunLeases::default() }
+        let (settings, env_vars, mask) = (rendered.settings, rendered.run_env, Mask::default());
+        Self { settings, spec, env_vars, mask, account: None, comparable: None, leases: RunLeases::default() }
     }
 
     /// Returns the launch settings for the run's processes.
-    pub(super) fn launch(&self) -> Launch {
+    pub(super) fn launch(&self) -> LaunchOptions {
         let options = &self.spec.run;
         let Limits { memory, cpu_percent, pids } = options.limits;
-        Launch {
+        LaunchOptions {
             input: None,
             user: self.account.as_ref().map(|account| account.user.clone()),
             no_new_privs: options.no_new_privs,
-            bounds: Bounds { memory, cpu_percent, pids },
+            limits: ResourceLimits { memory, cpu_percent, pids },
         }
     }
 
@@ -98,10 +98,10 @@ impl RunSecrets {
     }
 
     /// Returns the module with all values resolved. Only for module tasks.
-    pub(super) fn work<'a>(&'a self, given: &'a TerraformWork) -> &'a TerraformWork {
+    pub(super) fn work<'a>(&'a self, fallback: &'a TerraformWork) -> &'a TerraformWork {
         match &self.spec.work {
             Work::Terraform(work) => work,
-            Work::Command { .. } => given,
+            Work::Command { .. } => fallback,
         }
     }
 }
@@ -131,17 +131,17 @@ impl Environment {
             Work::Command { .. } => Inherit::Listed,
             Work::Terraform(_) => Inherit::All,
         };
-        let all = env.inherit.unwrap_or(default_inherit) == Inherit::All;
-        let mut base = run_env(self.agent_env.iter().cloned(), all, &env.names, &self.agent_secrets);
+        let inherits_all = env.inherit.unwrap_or(default_inherit) == Inherit::All;
+        let mut variables = run_env(self.agent_env.iter().cloned(), inherits_all, &env.names, &self.agent_secrets);
         if let Some(RunUser { name, home, .. }) = &secrets.account {
-            base.retain(|(variable, _)| !["HOME", "USER", "LOGNAME"].iter().any(|own| variable == own));
-            base.extend(
-                [("HOME", home), ("USER", name), ("LOGNAME", name)].map(|(own, value)| (own.into(), value.into())),
+            variables.retain(|(variable, _)| !["HOME", "USER", "LOGNAME"].iter().any(|key| variable == key));
+            variables.extend(
+                [("HOME", home), ("USER", name), ("LOGNAME", name)].map(|(key, value)| (key.into(), value.into())),
             );
         }
-        base.retain(|(name, _)| name.to_str().is_none_or(|name| !secrets.set.contains_key(name)));
-        base.extend(secrets.set.iter().map(|(name, value)| (name.into(), value.into())));
-        base
+        variables.retain(|(name, _)| name.to_str().is_none_or(|name| !secrets.env_vars.contains_key(name)));
+        variables.extend(secrets.env_vars.iter().map(|(name, value)| (name.into(), value.into())));
+        variables
     }
 
     /// Builds Terraform's environment. `state` holds the backend's variables.
@@ -149,16 +149,17 @@ impl Environment {
         &self,
         secrets: &RunSecrets,
         work: &TerraformWork,
-        state: &BTreeMap<String, String>,
+        backend_env: &BTreeMap<String, String>,
     ) -> Vec<(String, String)> {
         // As in CTS, providers read credentials from the agent's environment. Variables that would alter the run are
         // filtered out.
-        let base = self.for_run(&secrets.spec, secrets).into_iter();
-        let base = base.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let mut env = quorate_terraform::env::env_for(&secrets.settings, work, &secrets.spec.working_dir, state, base);
+        let variables = self.for_run(&secrets.spec, secrets).into_iter();
+        let variables = variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        let mut env =
+            quorate_terraform::env::env_for(&secrets.settings, work, &secrets.spec.working_dir, backend_env, variables);
         // Variables that the operator sets for runs are never filtered out, and take precedence.
-        env.retain(|(name, _)| !secrets.set.contains_key(name));
-        env.extend(secrets.set.clone());
+        env.retain(|(name, _)| !secrets.env_vars.contains_key(name));
+        env.extend(secrets.env_vars.clone());
         quorate_terraform::location::substitute_task_in_env(&mut env, &secrets.spec.name);
         env
     }
@@ -168,81 +169,91 @@ impl Environment {
         &self,
         spec: &TaskSpec,
         settings: &quorate_terraform::Settings,
-    ) -> Result<Arc<RunSecrets>, Stopped> {
-        let RunTemplates { task, settings, set, .. } = self.templates(spec, settings);
+    ) -> Result<Arc<RunSecrets>, AttemptError> {
+        let RunTemplates { task, settings, run_env: env_vars, .. } = self.templates(spec, settings);
         let is_needed = |(name, text): &(String, String)| {
-            ["TF_TOKEN_", "TF_CLI_", "GIT_", "SSH_", "SSL_"].iter().any(|start| name.starts_with(start))
+            ["TF_TOKEN_", "TF_CLI_", "GIT_", "SSH_", "SSL_"].iter().any(|prefix| name.starts_with(prefix))
                 || name.to_ascii_uppercase().ends_with("_PROXY")
                 || !quorate_terraform::template::is_template_variable(text)
         };
-        let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect_map();
-        let values = self.resolver.fill(&RunTemplates { task, set, ..RunTemplates::default() }).await;
-        let RunValues { filled, leases, .. } = values.map_err(Stopped::failed)?;
+        let env_vars =
+            settings.providers.into_iter().flat_map(|it| it.task_env).chain(env_vars).filter(is_needed).collect_map();
+        let values = self.resolver.render(&RunTemplates { task, run_env: env_vars, ..RunTemplates::default() }).await;
+        let RunValues { rendered, leases, .. } = values.map_err(AttemptError::failed)?;
         let required_providers = settings.required_providers;
         let (spec, settings) =
             without_resolving_secrets(spec, &quorate_terraform::Settings { required_providers, ..Default::default() });
-        let (set, mut secrets) = (filled.texts.set, filled.secrets);
-        secrets.extend(named_secrets(&settings, &set));
-        let (mask, account) = (Mask::new(&secrets).map_err(Stopped::failed)?, account_of(&spec).await?);
-        Ok(Arc::new(RunSecrets { settings, spec, set, mask, account, stable: None, leases }))
+        let (env_vars, mut secrets) = (rendered.texts.run_env, rendered.secrets);
+        secrets.extend(named_secrets(&settings, &env_vars));
+        let (mask, account) = (Mask::new(&secrets).map_err(AttemptError::failed)?, account_of(&spec).await?);
+        Ok(Arc::new(RunSecrets { settings, spec, env_vars, mask, account, comparable: None, leases }))
     }
 
     /// Reads the secrets of a run. Do this once for each attempt.
     pub(super) async fn read_secrets(
         &self,
-        start: &Start,
+        start: &StartAttempt,
         settings: &quorate_terraform::Settings,
         revision: Option<&RunRevision>,
         interruption: &Interruption,
-    ) -> Result<Arc<RunSecrets>, Stopped> {
+    ) -> Result<Arc<RunSecrets>, AttemptError> {
         let account = account_of(&start.spec).await?;
-        let mut texts = self.templates(&start.spec, settings);
+        let mut templates = self.templates(&start.spec, settings);
         if let Some(revision) = revision {
-            revision.constrain(&mut texts.settings);
+            revision.apply_provider_constraints(&mut templates.settings);
         }
-        let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
-        let values = interruption.run_interruptible(self.resolver.fill(&texts)).await?;
-        let RunValues { filled, stable, leases } = values.map_err(Stopped::failed)?;
-        let stable = stable.map(|stable| Arc::new(RunSecrets::with_placeholders(&start.spec, &texts, stable)));
-        let mut texts = filled.texts;
-        texts.quote(&variables);
+        let (variables, providers) = (templates.templated_variables(), templates.templated_providers());
+        let values = interruption.run_interruptible(self.resolver.render(&templates)).await?;
+        let RunValues { rendered, with_placeholders: comparable, leases } = values.map_err(AttemptError::failed)?;
+        let comparable =
+            comparable.map(|comparable| Arc::new(RunSecrets::with_placeholders(&start.spec, &templates, comparable)));
+        let mut resolved = rendered.texts;
+        resolved.quote(&variables);
         let mut spec = TaskSpec::clone(&start.spec);
         spec.run.sensitive.extend(variables);
-        let mut secrets = filled.secrets;
+        let mut secrets = rendered.secrets;
         if let Work::Terraform(work) = &mut spec.work {
-            work.variables = texts.variables;
-            secrets.extend(credentials_of(&work.module, |_| true));
-            let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
-            secrets.extend(scalar_values(hidden.map(|(_, text)| text.clone()).collect()).await?);
+            work.variables = resolved.variables;
+            secrets.extend(credential_patterns(&work.module, |_| true));
+            let sensitive_variables = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
+            secrets.extend(scalar_values(sensitive_variables.map(|(_, text)| text.clone()).collect()).await?);
         }
-        for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
-            provider.by_env = true;
+        for provider in resolved.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
+            provider.passes_args_in_env = true;
         }
         let outputs = start.inputs.outputs.values().chain(&start.inputs.own_outputs);
         secrets.extend(outputs.flat_map(|outputs| outputs.secret_strings()));
-        secrets.extend(named_secrets(&texts.settings, &texts.set));
-        let mask =
-            Mask::new(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
-        Ok(Arc::new(RunSecrets { settings: texts.settings, spec, set: texts.set, mask, account, stable, leases }))
+        secrets.extend(named_secrets(&resolved.settings, &resolved.run_env));
+        let mask = Mask::new(&secrets)
+            .map_err(|cause| AttemptError::Failed(format!("task {:?} cannot run: {cause}", start.task)))?;
+        Ok(Arc::new(RunSecrets {
+            settings: resolved.settings,
+            spec,
+            env_vars: resolved.run_env,
+            mask,
+            account,
+            comparable,
+            leases,
+        }))
     }
 
     /// Reads the secrets for one inventory poll. Dropping the second value revokes their leases.
     pub(super) async fn read_for_inventory(
         &self,
         spec: &TaskSpec,
-    ) -> Result<(RunSecrets, impl Send + Sync + use<>), Stopped> {
+    ) -> Result<(RunSecrets, impl Send + Sync + use<>), AttemptError> {
         let run_as = spec.run.run_as.clone();
-        let account = super::stopped::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
-        let texts = self.templates(spec, &quorate_terraform::Settings::default());
+        let account = super::attempt_error::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
+        let templates = self.templates(spec, &quorate_terraform::Settings::default());
         let values = self
             .resolver
-            .fill(&texts)
+            .render(&templates)
             .await
-            .map_err(|why| Stopped::Failed(why.to_string().replacen("task \"", "inventory \"", 1)))?;
-        let RunValues { mut filled, leases, .. } = values;
-        filled.secrets.extend(named_secrets(&filled.texts.settings, &filled.texts.set));
-        let mask = Mask::new(&filled.secrets).map_err(Stopped::failed)?;
-        Ok((RunSecrets { mask, account, ..RunSecrets::with_placeholders(spec, &texts, filled.texts) }, leases))
+            .map_err(|cause| AttemptError::Failed(cause.to_string().replacen("task \"", "inventory \"", 1)))?;
+        let RunValues { mut rendered, leases, .. } = values;
+        rendered.secrets.extend(named_secrets(&rendered.texts.settings, &rendered.texts.run_env));
+        let mask = Mask::new(&rendered.secrets).map_err(AttemptError::failed)?;
+        Ok((RunSecrets { mask, account, ..RunSecrets::with_placeholders(spec, &templates, rendered.texts) }, leases))
     }
 
     /// Returns all of a run's strings that may contain templates.
@@ -258,17 +269,17 @@ impl Environment {
                 (settings, work.variables.clone())
             }
         };
-        RunTemplates { task: spec.name.to_string(), settings, variables, set: self.env_of(spec).set }
+        RunTemplates { task: spec.name.to_string(), settings, variables, run_env: self.env_of(spec).set }
     }
 }
 
 /// Returns the user that a task runs as, or `None` for the agent's user.
-async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, Stopped> {
+async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, AttemptError> {
     let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
     // A user lookup may wait for a directory service, so use a blocking thread.
-    let found = runtime::spawn_blocking(move || RunUser::find(&run_as).map_err(|error| error.to_string())).await;
-    let found = found.unwrap_or_else(|error| Err(error.to_string()));
-    found.map(Some).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", spec.name)))
+    let lookup = runtime::spawn_blocking(move || RunUser::find(&run_as).map_err(|error| error.to_string())).await;
+    let lookup = lookup.unwrap_or_else(|error| Err(error.to_string()));
+    lookup.map(Some).map_err(|cause| AttemptError::Failed(format!("task {:?} cannot run: {cause}", spec.name)))
 }
 
 /// Returns the task and settings without reading secrets. Templates are left unresolved.
@@ -277,53 +288,57 @@ pub(super) fn without_resolving_secrets(
     settings: &quorate_terraform::Settings,
 ) -> (TaskSpec, quorate_terraform::Settings) {
     let mut spec = spec.clone();
-    let mut texts = RunTemplates { settings: settings.clone(), ..RunTemplates::default() };
+    let mut templates = RunTemplates { settings: settings.clone(), ..RunTemplates::default() };
     if let Work::Terraform(work) = &mut spec.work {
-        texts.variables.clone_from(&work.variables);
-        let (variables, providers): (BTreeSet<_>, _) = (texts.templated_variables(), texts.templated_providers());
-        texts.quote(&variables);
-        work.variables = texts.variables;
+        templates.variables.clone_from(&work.variables);
+        let (variables, providers): (BTreeSet<_>, _) =
+            (templates.templated_variables(), templates.templated_providers());
+        templates.quote(&variables);
+        work.variables = templates.variables;
         spec.run.sensitive.extend(variables);
-        for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
-            provider.by_env = true;
+        for provider in templates.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
+            provider.passes_args_in_env = true;
         }
     }
-    (spec, texts.settings)
+    (spec, templates.settings)
 }
 
 /// Returns the strings and numbers in these constants. Uses a blocking thread, because large constants are slow to
 /// parse.
-async fn scalar_values(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
+async fn scalar_values(texts: Vec<String>) -> Result<Vec<String>, AttemptError> {
     if texts.is_empty() {
         return Ok(texts);
     }
-    let read = move || {
+    let parse = move || {
         let constants = texts.iter().filter_map(|text| literal::from_text(text).ok());
-        constants.flat_map(literal::Constant::into_leaves).collect()
+        constants.flat_map(literal::Constant::into_scalars).collect()
     };
-    runtime::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))
+    runtime::spawn_blocking(parse).await.map_err(|error| AttemptError::Failed(error.to_string()))
 }
 
 /// Returns the configuration values with names such as `password` or `AWS_SECRET_ACCESS_KEY`, and any credentials in
 /// URLs.
-fn named_secrets(settings: &quorate_terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
-    let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(set);
-    let secrets = |name: &str, text: &String| {
-        let in_address =
-            if text.contains("://") && !text.contains(' ') { credentials_of(text, is_secret_name) } else { Vec::new() };
-        in_address.into_iter().chain(is_secret_name(name).then(|| text.clone()))
+fn named_secrets(settings: &quorate_terraform::Settings, env_vars: &BTreeMap<String, String>) -> Vec<String> {
+    let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(env_vars);
+    let extract_secrets = |name: &str, text: &String| {
+        let url_credentials = if text.contains("://") && !text.contains(' ') {
+            credential_patterns(text, is_secret_name)
+        } else {
+            Vec::new()
+        };
+        url_credentials.into_iter().chain(is_secret_name(name).then(|| text.clone()))
     };
-    let mut found: Vec<String> = variables.flat_map(|(name, text)| secrets(name, text)).collect();
+    let mut values: Vec<String> = variables.flat_map(|(name, text)| extract_secrets(name, text)).collect();
     let blocks =
         settings.providers.iter().map(|provider| &provider.args).chain(settings.backend.iter().map(|it| &it.body));
     let mut stack: Vec<(&String, &serde_json::Value)> = blocks.flatten().collect();
     while let Some((name, value)) = stack.pop() {
         match value {
-            serde_json::Value::String(text) => found.extend(secrets(name, text)),
+            serde_json::Value::String(text) => values.extend(extract_secrets(name, text)),
             serde_json::Value::Array(items) => stack.extend(items.iter().map(|item| (name, item))),
             serde_json::Value::Object(fields) => stack.extend(fields),
             _ => {}
         }
     }
-    found
+    values
 }

@@ -6,38 +6,41 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::task::Start;
+use quorate_core::task::StartAttempt;
 use quorate_terraform::directory::real_path;
 use quorate_terraform::revision::scratch;
 use tracing::warn;
 
+use super::attempt_error::{AttemptError, blocking};
 use super::machine;
-use super::stopped::{Stopped, blocking};
 
 /// Copies the task directory, and returns the run with the copy as its directory. `working_dir` is the agent's working
 /// directory.
-pub(super) async fn create_directory(start: &Start, working_dir: &Path) -> Result<Box<Start>, Stopped> {
+pub(super) async fn create_directory(
+    start: &StartAttempt,
+    working_dir: &Path,
+) -> Result<Box<StartAttempt>, AttemptError> {
     let mut start = Box::new(start.clone());
     let working_dir = working_dir.to_owned();
     blocking(move || {
         let task_dir = real_path(&start.spec.working_dir);
-        let copy = parent_for_copy(&task_dir, &working_dir).join(format!(".{}", start.slot));
-        if let Err(error) = scratch::create(&task_dir, &copy) {
-            drop(scratch::remove(&copy));
-            return Err(format!("cannot copy {} to {} for the plan: {error}", task_dir.display(), copy.display()));
+        let copy_dir = parent_for_copy(&task_dir, &working_dir).join(format!(".{}", start.run_name));
+        if let Err(error) = scratch::create(&task_dir, &copy_dir) {
+            drop(scratch::remove(&copy_dir));
+            return Err(format!("cannot copy {} to {} for the plan: {error}", task_dir.display(), copy_dir.display()));
         }
-        Arc::make_mut(&mut start.spec).working_dir = copy;
+        Arc::make_mut(&mut start.spec).working_dir = copy_dir;
         Ok(start)
     })
     .await
 }
 
 /// Removes the directory of a run that [`create_directory`] returned.
-pub(super) async fn remove_directory(start: &Start) {
-    let copy = start.spec.working_dir.clone();
-    if let Err(stopped) = blocking(move || scratch::remove(&copy)).await {
+pub(super) async fn remove_directory(start: &StartAttempt) {
+    let copy_dir = start.spec.working_dir.clone();
+    if let Err(error) = blocking(move || scratch::remove(&copy_dir)).await {
         let dir = start.spec.working_dir.display();
-        warn!(task = start.task.as_str(), reason = stopped.text(), "cannot remove {dir}, which may hold secrets");
+        warn!(task = start.task.as_str(), reason = error.message(), "cannot remove {dir}, which may hold secrets");
     }
 }
 

@@ -17,10 +17,10 @@ use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::address::redact_credentials;
 use quorate_core::definition::spec::{Executor, TaskSpec};
+use quorate_core::registry::{self, TaskRevision};
 use quorate_core::revision::{ModuleDefinition, ModuleSnapshot};
-use quorate_core::roster::{self, TaskRevision};
 use quorate_core::task::TaskName;
-use quorate_report::health::{Findings, StandbyReport};
+use quorate_report::health::{DependencyChecks, StandbyReport};
 use quorate_terraform::revision::{ProviderStore, Providers, remove_all};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -40,13 +40,13 @@ const DOUBLINGS_MAX: u32 = 6;
 
 /// A revision for which `init` has succeeded on this agent.
 #[derive(Debug)]
-pub(super) struct Prepared {
+pub(super) struct PreparedRevision {
     pub(super) revision: Arc<ModuleSnapshot>,
     pub(super) dir: PathBuf,
     pub(super) providers: Providers,
 }
 
-impl Prepared {
+impl PreparedRevision {
     /// Returns `prepared` unless one of its providers has since been removed or modified.
     pub(super) async fn if_intact(prepared: Option<Arc<Self>>) -> Option<Arc<Self>> {
         let prepared = prepared?;
@@ -56,14 +56,14 @@ impl Prepared {
 
 /// The latest prepared revision of each task.
 #[derive(Debug, Default)]
-pub(super) struct PreparedTasks(Mutex<BTreeMap<TaskName, Arc<Prepared>>>);
+pub(super) struct PreparedTasks(Mutex<BTreeMap<TaskName, Arc<PreparedRevision>>>);
 
 impl PreparedTasks {
-    pub(super) fn get(&self, task: &str) -> Option<Arc<Prepared>> {
-        self.all().get(task).cloned()
+    pub(super) fn get(&self, task: &str) -> Option<Arc<PreparedRevision>> {
+        self.lock().get(task).cloned()
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<TaskName, Arc<Prepared>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskName, Arc<PreparedRevision>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -73,7 +73,7 @@ pub struct Standby {
     /// Runs the preparation steps.
     pub runner: Arc<Runner>,
     /// Provides the module files of revisions.
-    pub contents: Arc<RevisionFileLoader>,
+    pub file_loader: Arc<RevisionFileLoader>,
     /// The standby root, which contains one directory per task and the providers.
     pub dir: PathBuf,
     /// This agent's executor settings, or `None` if the leader executes all runs.
@@ -96,35 +96,36 @@ struct Entry {
     /// The result of the last attempt, or `None` before the first.
     result: Option<Result<(), PrepareError>>,
     failed_inits: u32,
-    due: Instant,
+    due_at: Instant,
 }
 
 impl Standby {
     /// Downloads modules and providers in advance until the agent shuts down, and publishes task readiness to
     /// `findings`.
-    pub async fn run(self, findings: watch::Sender<Findings>) {
+    pub async fn run(self, dependency_checks: watch::Sender<DependencyChecks>) {
         let mut tasks = BTreeMap::new();
         let mut has_leftovers = false;
-        while !findings.is_closed() {
-            let knows_tasks = self.contents.copies.registry().is_some();
+        while !dependency_checks.is_closed() {
+            let tasks_loaded = self.file_loader.module_reader.registry().is_some();
             has_leftovers |= self.sync_targets(&mut tasks);
-            let has_tried_all = knows_tasks && tasks.values().all(|entry| entry.result.is_some());
+            let has_tried_all = tasks_loaded && tasks.values().all(|entry| entry.result.is_some());
             if has_leftovers && has_tried_all {
                 self.remove_leftovers().await;
                 has_leftovers = false;
             }
             // Without modules or problems the report is empty, and listing thousands of commands is costly.
-            let has_report = !tasks.is_empty() || !findings.borrow().unmet_requirements.is_empty();
+            let has_report = !tasks.is_empty() || !dependency_checks.borrow().unmet_requirements.is_empty();
             let commands = if has_report { self.commands() } else { Vec::new() };
-            findings.send_if_modified(|findings| publish(&tasks, &commands, has_tried_all, findings));
+            dependency_checks
+                .send_if_modified(|dependency_checks| publish(&tasks, &commands, has_tried_all, dependency_checks));
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
-            let mut due: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due <= now).collect();
-            due.order_by_key(|entry| (entry.result.is_some(), entry.due));
-            if due.is_empty() {
+            let mut due_entries: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due_at <= now).collect();
+            due_entries.order_by_key(|entry| (entry.result.is_some(), entry.due_at));
+            if due_entries.is_empty() {
                 tokio::time::sleep(POLL_PERIOD).await;
             }
-            for entry in due {
+            for entry in due_entries {
                 self.attempt(entry, period).await;
                 if now.elapsed() > POLL_PERIOD {
                     break;
@@ -135,11 +136,11 @@ impl Standby {
 
     /// Returns the current revisions that this agent may have to run.
     fn targets(&self) -> Vec<Target> {
-        let registry = self.contents.copies.registry().unwrap_or_default();
+        let registry = self.file_loader.module_reader.registry().unwrap_or_default();
         let target = |revision: &Arc<TaskRevision>| {
             // The first run of a task chooses its versions.
             let module = revision.module.clone().filter(|it| it.is_validated || !it.providers.is_empty())?;
-            let (spec, definition) = roster::pin(&registry.spec_of(revision), &module, None);
+            let (spec, definition) = registry::pin_to_snapshot(&registry.spec_of(revision), &module, None);
             self.may_run(&spec).then(|| Target { revision: revision.clone(), module, spec, definition })
         };
         registry.stored_tasks().values().filter_map(|task| target(task.current()?)).collect()
@@ -147,25 +148,26 @@ impl Standby {
 
     /// Returns the command tasks that this agent may have to run.
     fn commands(&self) -> Vec<TaskName> {
-        let is_command = |task: &roster::Task| task.desired().is_some_and(|it| it.spec.module().is_none());
-        let specs = self.contents.copies.registry().unwrap_or_default().tasks_where(is_command).into_iter();
+        let is_command = |task: &registry::Task| task.desired().is_some_and(|it| it.spec.module().is_none());
+        let specs = self.file_loader.module_reader.registry().unwrap_or_default().tasks_where(is_command).into_iter();
         specs.filter(|spec| self.may_run(spec)).map(|spec| spec.name).collect()
     }
 
     fn may_run(&self, spec: &TaskSpec) -> bool {
-        spec.enabled && self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels))
+        spec.enabled
+            && self.executor.as_ref().is_none_or(|executor| spec.run.run_on.allows(&self.runner.me, &executor.labels))
     }
 
     /// Updates `tasks` with the revisions that this agent may have to run. Returns whether they changed.
     fn sync_targets(&self, tasks: &mut BTreeMap<TaskName, Entry>) -> bool {
-        let (mut before, mut is_changed) = (std::mem::take(tasks), false);
+        let (mut previous_entries, mut is_changed) = (std::mem::take(tasks), false);
         for target in self.targets() {
-            let known = before.remove(&target.spec.name).filter(|known| known.target == target);
-            is_changed |= known.is_none();
-            let entry = known.unwrap_or(Entry { target, result: None, failed_inits: 0, due: Instant::now() });
+            let existing = previous_entries.remove(&target.spec.name).filter(|existing| existing.target == target);
+            is_changed |= existing.is_none();
+            let entry = existing.unwrap_or(Entry { target, result: None, failed_inits: 0, due_at: Instant::now() });
             tasks.insert(entry.target.spec.name.clone(), entry);
         }
-        is_changed || !before.is_empty()
+        is_changed || !previous_entries.is_empty()
     }
 
     async fn attempt(&self, entry: &mut Entry, period: Duration) {
@@ -175,30 +177,31 @@ impl Standby {
         match (&entry.result, &result) {
             (None, Ok(())) => debug!(task, "prepared task"),
             (Some(Err(_)), Ok(())) => info!(task, "this agent is ready for the task again"),
-            (None | Some(Ok(())), Err(why)) => {
-                warn!(task, "this agent is not ready for the task: {}", redacted_message(why));
+            (None | Some(Ok(())), Err(error)) => {
+                warn!(task, "this agent is not ready for the task: {}", redacted_message(error));
             }
             _ => {}
         }
         entry.failed_inits = if matches!(result, Err(PrepareError::Init(_))) { entry.failed_inits + 1 } else { 0 };
-        let pause = CHECK_PERIOD * (1 << entry.failed_inits.saturating_sub(1).min(DOUBLINGS_MAX));
-        (entry.due, entry.result) = (Instant::now() + pause.max(period), Some(result));
+        let backoff = CHECK_PERIOD * (1 << entry.failed_inits.saturating_sub(1).min(DOUBLINGS_MAX));
+        (entry.due_at, entry.result) = (Instant::now() + backoff.max(period), Some(result));
     }
 
     /// Removes the directories of deleted tasks, and unused providers.
     async fn remove_leftovers(&self) {
-        let specs = self.contents.copies.registry().unwrap_or_default().tasks().into_iter();
+        let specs = self.file_loader.module_reader.registry().unwrap_or_default().tasks().into_iter();
         let dirs: BTreeMap<TaskName, PathBuf> = specs.map(|it| (it.name, it.working_dir)).collect_map();
-        self.runner.terraform.revisions.prepared.all().retain(|task, _| dirs.contains_key(task));
-        let base = self.dir.clone();
+        self.runner.terraform.revisions.prepared.lock().retain(|task, _| dirs.contains_key(task));
+        let standby_dir = self.dir.clone();
         let remove = move || {
-            for entry in std::fs::read_dir(&base)?.flatten() {
+            for entry in std::fs::read_dir(&standby_dir)?.flatten() {
                 if entry.file_name().to_str().is_some_and(|name| !name.starts_with('.') && !dirs.contains_key(name)) {
                     remove_all(&entry.path())?;
                 }
             }
-            let used: Vec<PathBuf> = dirs.into_iter().flat_map(|(task, dir)| [base.join(task.as_str()), dir]).collect();
-            ProviderStore::remove_unused(&base, &used)
+            let dirs_in_use: Vec<PathBuf> =
+                dirs.into_iter().flat_map(|(task, dir)| [standby_dir.join(task.as_str()), dir]).collect();
+            ProviderStore::remove_unused(&standby_dir, &dirs_in_use)
         };
         if let Err(error) = background::work(remove).await.flatten() {
             debug!(%error, "failed to remove the files of earlier revisions from {}", self.dir.display());
@@ -211,15 +214,16 @@ fn publish(
     tasks: &BTreeMap<TaskName, Entry>,
     commands: &[TaskName],
     has_tried_all: bool,
-    findings: &mut Findings,
+    dependency_checks: &mut DependencyChecks,
 ) -> bool {
-    let failed = tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(why)) if why.stops_runs()));
-    let unprepared = failed.map(|(task, _)| task.clone()).collect_set();
+    let failed_tasks =
+        tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(error)) if error.blocks_runs()));
+    let unprepared = failed_tasks.map(|(task, _)| task.clone()).collect_set();
     let preparation = Arc::new(BlockedTasks { unprepared, has_tried_all, ..BlockedTasks::default() });
-    let standby = Some(Arc::new(report(tasks, commands, &findings.unmet_requirements)));
-    let has_changed = findings.standby != standby || findings.preparation != preparation;
-    findings.standby = standby;
-    findings.preparation = preparation;
+    let standby = Some(Arc::new(report(tasks, commands, &dependency_checks.unmet_requirements)));
+    let has_changed = dependency_checks.standby != standby || dependency_checks.blocked_by_preparation != preparation;
+    dependency_checks.standby = standby;
+    dependency_checks.blocked_by_preparation = preparation;
     has_changed
 }
 
@@ -228,24 +232,24 @@ fn publish(
 fn report(
     tasks: &BTreeMap<TaskName, Entry>,
     commands: &[TaskName],
-    unmet: &BTreeMap<TaskName, String>,
+    unmet_requirements: &BTreeMap<TaskName, String>,
 ) -> StandbyReport {
-    if tasks.is_empty() && unmet.is_empty() {
+    if tasks.is_empty() && unmet_requirements.is_empty() {
         return StandbyReport::default();
     }
-    let ready = commands.iter().filter(|task| !unmet.contains_key(*task)).count();
-    let failed = unmet.iter().map(|(task, why)| (task.to_string(), why.clone())).collect_map();
+    let ready = commands.iter().filter(|task| !unmet_requirements.contains_key(*task)).count();
+    let failed = unmet_requirements.iter().map(|(task, error)| (task.to_string(), error.clone())).collect_map();
     let mut report = StandbyReport { ready, pending: 0, failed };
-    for (task, entry) in tasks.iter().filter(|(task, _)| !unmet.contains_key(*task)) {
+    for (task, entry) in tasks.iter().filter(|(task, _)| !unmet_requirements.contains_key(*task)) {
         match &entry.result {
             None => report.pending += 1,
             Some(Ok(())) => report.ready += 1,
-            Some(Err(why)) => drop(report.failed.insert(task.to_string(), redacted_message(why))),
+            Some(Err(error)) => drop(report.failed.insert(task.to_string(), redacted_message(error))),
         }
     }
     report
 }
 
-fn redacted_message(why: &PrepareError) -> String {
-    redact_credentials(&why.to_string())
+fn redacted_message(error: &PrepareError) -> String {
+    redact_credentials(&error.to_string())
 }

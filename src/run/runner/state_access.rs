@@ -10,8 +10,8 @@ use quorate_proto::codec;
 use quorate_terraform::{Backend, ConsulAccess, DefaultBackend, SelectedBackend, backend, backend_http};
 use tokio::sync::watch;
 
+use super::attempt_error::AttemptError;
 use super::run_context::RunContext;
-use super::stopped::Stopped;
 use crate::Secrets;
 use crate::state::RunCredentials;
 use crate::state::service::ClusterState;
@@ -21,7 +21,7 @@ pub struct StateAccess {
     /// Whether the cluster stores the state of tasks that configure no backend.
     pub is_cluster_stored: bool,
     /// Whether there are other agents.
-    pub clustered: bool,
+    pub is_clustered: bool,
     /// The credentials with which runs authenticate to the state backend.
     pub credentials: RunCredentials,
     /// The address of the listener for runs, when it is ready.
@@ -35,48 +35,52 @@ pub struct StateAccess {
 }
 
 /// A run's access to its state in the cluster. Revoked on drop.
-pub(super) struct OpenState<'a> {
+pub(super) struct StateAccessGuard<'a> {
     credentials: &'a RunCredentials,
     token: Token,
 }
 
-impl Drop for OpenState<'_> {
+impl Drop for StateAccessGuard<'_> {
     fn drop(&mut self) {
-        self.credentials.close(self.token.run);
+        self.credentials.revoke(self.token.run);
     }
 }
 
 impl StateAccess {
     /// Returns a run's backend, and its access guard if the cluster stores the state.
-    pub(super) async fn open(&self, run: &RunContext<'_>) -> Result<(SelectedBackend, Option<OpenState<'_>>), Stopped> {
-        let (start, configured, consul) = (run.start, run.secrets.settings.backend.as_ref(), self.current_consul());
-        if configured.is_some() || !self.is_cluster_stored {
+    pub(super) async fn open(
+        &self,
+        run: &RunContext<'_>,
+    ) -> Result<(SelectedBackend, Option<StateAccessGuard<'_>>), AttemptError> {
+        let (start, configured_backend, consul) =
+            (run.start, run.secrets.settings.backend.as_ref(), self.current_consul());
+        if configured_backend.is_some() || !self.is_cluster_stored {
             let default = consul.clone().map_or(DefaultBackend::Local, DefaultBackend::Consul);
-            return Ok((backend::choose(configured, consul.as_ref(), &default), None));
+            return Ok((backend::select(configured_backend, consul.as_ref(), &default), None));
         }
         // Check up front, because Terraform would only report a generic error response.
-        self.service.can_be_read(&start.task).await.map_err(Stopped::Failed)?;
+        self.service.check_readable(&start.task).await.map_err(AttemptError::Failed)?;
         let mut address = self.address.clone();
         let address = address.wait_for(Option::is_some).await.ok().and_then(|address| *address);
         let Some(address) = address else {
-            return Err(Stopped::Interrupted("the Terraform state listener has stopped".to_owned()));
+            return Err(AttemptError::Interrupted("the Terraform state listener has stopped".to_owned()));
         };
         let (token, retry_window) = (run.token(), journal::termination_time(start.spec.grace));
         let access = state::StateAccess { task: start.task.clone(), token, retry_window };
-        let credential = self.credentials.open(access, secret());
-        let open = OpenState { credentials: &self.credentials, token };
-        let relay = self.service.relay(&self.credentials, address.port());
+        let credential = self.credentials.issue(access, random_secret());
+        let guard = StateAccessGuard { credentials: &self.credentials, token };
+        let relay = self.service.relay_settings(&self.credentials, address.port());
         run.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
         let (user, password) = (&credential.username, &credential.password);
         let env = backend_http::env_for_run(Vec::new(), address, &start.task, user, password).into_iter().collect_map();
         let default = DefaultBackend::Cluster(SelectedBackend { backend: backend_http::backend(), env });
-        Ok((backend::choose(None, consul.as_ref(), &default), Some(open)))
+        Ok((backend::select(None, consul.as_ref(), &default), Some(guard)))
     }
 
     /// Returns the backend that a run would use, without the per-run credentials.
     pub(super) fn backend_without_credentials(
         &self,
-        configured: Option<&Backend>,
+        configured_backend: Option<&Backend>,
         consul: Option<&ConsulAccess>,
     ) -> SelectedBackend {
         let default = if self.is_cluster_stored {
@@ -84,14 +88,14 @@ impl StateAccess {
         } else {
             consul.cloned().map_or(DefaultBackend::Local, DefaultBackend::Consul)
         };
-        backend::choose(configured, consul, &default)
+        backend::select(configured_backend, consul, &default)
     }
 
     /// Returns Terraform's current settings for connecting to the agent's Consul.
     pub(super) fn current_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
-        Some(match self.secrets.leased_for_consul() {
-            Some(leased) => ConsulAccess { token: leased.token, auth: leased.auth, ..access },
+        Some(match self.secrets.consul_credentials() {
+            Some(credentials) => ConsulAccess { token: credentials.token, auth: credentials.auth, ..access },
             None => access,
         })
     }
@@ -99,13 +103,13 @@ impl StateAccess {
     /// Returns the Consul settings for comparing runs, without credentials that Vault rotates.
     pub(super) fn stable_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
-        let is_leased = self.secrets.leased_for_consul().is_some();
+        let is_leased = self.secrets.consul_credentials().is_some();
         Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })
     }
 }
 
 /// Generates 128 random bits.
-fn secret() -> [u8; 16] {
+fn random_secret() -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
     for _ in 0..2 {
         hasher.update(uuid::Uuid::new_v4().as_bytes());

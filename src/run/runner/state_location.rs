@@ -6,8 +6,8 @@ use quorate_core::state::StateFile;
 use quorate_terraform::StepKind;
 use tracing::debug;
 
+use super::attempt_error::AttemptError;
 use super::state_migration::{Migration, StateMigration};
-use super::stopped::Stopped;
 
 /// Keeps the cluster's record of the Terraform state's location and version current during a run.
 #[derive(Clone, Copy)]
@@ -15,13 +15,13 @@ pub(super) struct StateLocation<'a>(pub(super) StateMigration<'a>);
 
 impl StateLocation<'_> {
     /// Records that the state is in the run's backend. A majority stores this before anything is planned.
-    pub(super) async fn record(&self, migration: Migration) -> Result<(), Stopped> {
+    pub(super) async fn record(&self, migration: Migration) -> Result<(), AttemptError> {
         let StateMigration { run, workspace, .. } = self.0;
-        if !self.is_recorded() {
+        if !self.is_tracked() {
             return Ok(());
         }
-        workspace.record.change(|record| record.record_used(&self.0.own_access()));
-        if migration.is_pushed {
+        workspace.record.update(|record| record.record_used(&self.0.backend_access()));
+        if migration.needs_push {
             self.read_version().await?;
         }
         workspace.record.store(run).await
@@ -31,26 +31,26 @@ impl StateLocation<'_> {
     pub(super) async fn record_version(&self) {
         let StateMigration { run, workspace, .. } = self.0;
         let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.is_recorded()
-            && let Err(stopped) = self.read_version().await.and(workspace.record.store(run).await)
+        if self.is_tracked()
+            && let Err(error) = self.read_version().await.and(workspace.record.store(run).await)
         {
-            debug!(task = run.start.task.as_str(), reason = stopped.text(), "failed to record the state version");
+            debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the state version");
         }
         *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = exit_code;
     }
 
-    async fn read_version(&self) -> Result<(), Stopped> {
+    async fn read_version(&self) -> Result<(), AttemptError> {
         let workspace = self.0.workspace;
         if workspace.record.current().is_in_backend() {
             let content = self.0.run_backend_step(StepKind::StatePull, &workspace.env).await?.unwrap_or_default();
             if let Some(version) = StateFile::read(&content).version() {
-                workspace.record.change(|record| record.record_written(&self.0.own_access(), version));
+                workspace.record.update(|record| record.record_written(&self.0.backend_access(), version));
             }
         }
         Ok(())
     }
 
-    fn is_recorded(&self) -> bool {
+    fn is_tracked(&self) -> bool {
         self.0.run.start.workspace.is_some() && self.0.run.start.writes_state()
     }
 }

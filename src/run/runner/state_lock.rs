@@ -4,13 +4,13 @@
 use nix::unistd::{Uid, User};
 use quorate_base::clock;
 use quorate_base::runtime;
-use quorate_core::workspace::usage::{LockAdvice, Usage};
+use quorate_core::workspace::usage::{LockAdvice, StateUsage};
 use quorate_guardian::Exit;
 use quorate_terraform::state_lock::{Lock, LockError, advice_for_pg};
 use tracing::{debug, info};
 
+use super::attempt_error::AttemptError;
 use super::processes::ProcessResult;
-use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
 
 /// State lock handling for one step or command.
@@ -21,9 +21,9 @@ pub(super) struct StateLock<'a> {
 }
 
 /// What to do after a process exits.
-pub(super) enum Next {
+pub(super) enum LockOutcome {
     /// Retry, because the process was blocked by a killed run's lock, which is now released.
-    Repeat,
+    Retry,
     /// Continue with this result.
     Continue(ProcessResult),
 }
@@ -39,9 +39,9 @@ impl<'a> StateLock<'a> {
     /// Records who is about to acquire the lock.
     pub(super) async fn record_holder(&self) {
         let start = self.dir.run.start;
-        let who = self.holder_name().await;
-        self.store(|usage| {
-            usage.record_start(start.run, who, clock::utc().timestamp_millis());
+        let holder = self.holder_name().await;
+        self.update_usage(|usage| {
+            usage.record_start(start.run, holder, clock::utc().timestamp_millis());
             if start.kind.applies() {
                 usage.blocked_by = None;
             }
@@ -50,36 +50,39 @@ impl<'a> StateLock<'a> {
     }
 
     /// Records whether the process may have left a lock behind, and handles any lock that blocked it.
-    pub(super) async fn handle_end(&mut self, result: Result<ProcessResult, Stopped>) -> Result<Next, Stopped> {
+    pub(super) async fn handle_exit(
+        &mut self,
+        result: Result<ProcessResult, AttemptError>,
+    ) -> Result<LockOutcome, AttemptError> {
         let WorkingDir { run, state, env, .. } = self.dir;
-        let error = result.as_ref().ok().and_then(|result| self.error_of(result));
+        let error = result.as_ref().ok().and_then(|result| self.lock_error(result));
         // Terraform exits with 11 when it crashes.
-        let is_orderly = matches!(&result, Ok(ProcessResult { exit: Exit::Code(0..=2), .. }));
-        if is_orderly && error != Some(LockError::NotReleased) {
-            self.store(Usage::record_clean_exit).await;
-        } else if !matches!(result, Err(Stopped::Lost(_))) {
-            self.store(|usage| usage.record_unclean_exit(clock::utc().timestamp_millis())).await;
+        let is_clean_exit = matches!(&result, Ok(ProcessResult { exit: Exit::Code(0..=2), .. }));
+        if is_clean_exit && error != Some(LockError::NotReleased) {
+            self.update_usage(StateUsage::record_clean_exit).await;
+        } else if !matches!(result, Err(AttemptError::GuardianLost(_))) {
+            self.update_usage(|usage| usage.record_unclean_exit(clock::utc().timestamp_millis())).await;
         }
         let mut result = result?;
         let advice = match error {
-            Some(LockError::Taken(lock)) if self.release_if_lost(&lock).await? => return Ok(Next::Repeat),
-            Some(LockError::Taken(lock)) => lock.advice(&run.start.task),
-            Some(LockError::TakenBySession(lock)) => lock.advice_for_consul(&run.start.task),
-            Some(LockError::TakenByConnection) => advice_for_pg(&run.start.task, &state.backend, env),
-            Some(LockError::NotReleased) | None => return Ok(Next::Continue(result)),
+            Some(LockError::Held(lock)) if self.release_if_lost(&lock).await? => return Ok(LockOutcome::Retry),
+            Some(LockError::Held(lock)) => lock.advice(&run.start.task),
+            Some(LockError::HeldBySession(lock)) => lock.advice_for_consul(&run.start.task),
+            Some(LockError::HeldByConnection) => advice_for_pg(&run.start.task, &state.backend, env),
+            Some(LockError::NotReleased) | None => return Ok(LockOutcome::Continue(result)),
         };
         self.report(advice, &mut result).await;
-        Ok(Next::Continue(result))
+        Ok(LockOutcome::Continue(result))
     }
 
     /// Explains a lock that stopped a step such as `init`, which takes the lock only with the `consul` backend.
     pub(super) async fn explain(&self, result: &mut ProcessResult) {
-        if let Some(LockError::TakenBySession(lock)) = self.error_of(result) {
+        if let Some(LockError::HeldBySession(lock)) = self.lock_error(result) {
             self.report(lock.advice_for_consul(&self.dir.run.start.task), result).await;
         }
     }
 
-    fn error_of(&self, result: &ProcessResult) -> Option<LockError> {
+    fn lock_error(&self, result: &ProcessResult) -> Option<LockError> {
         if result.exit == Exit::Code(0) {
             return None;
         }
@@ -98,24 +101,26 @@ impl<'a> StateLock<'a> {
         run.log_message(&line);
         result.stderr.extend(format!("\n{line}\n").into_bytes());
         if run.start.kind.applies() {
-            self.store(|usage| usage.blocked_by = Some(LockAdvice { text, command })).await;
+            self.update_usage(|usage| usage.blocked_by = Some(LockAdvice { text, command })).await;
         }
     }
 
     /// Force-unlocks the state if a crashed or killed run left this lock. Returns whether a release was attempted.
-    async fn release_if_lost(&mut self, lock: &Lock) -> Result<bool, Stopped> {
+    async fn release_if_lost(&mut self, lock: &Lock) -> Result<bool, AttemptError> {
         let WorkingDir { run, record, .. } = self.dir;
-        let Some((who, created)) = &lock.holder else { return Ok(false) };
-        let Some(lost) = record.usage().lost_run_with_lock(who, created.timestamp_millis()) else { return Ok(false) };
+        let Some((holder, created_at)) = &lock.holder else { return Ok(false) };
+        let Some(lost_run) = record.usage().lost_run_with_lock(holder, created_at.timestamp_millis()) else {
+            return Ok(false);
+        };
         if std::mem::replace(&mut self.has_released, true) {
             return Ok(false);
         }
-        let words = ["force-unlock", "-no-color", "-force", &lock.id];
-        let (result, _) = self.dir.plain_command(&words, "force-unlock", None).await?;
+        let args = ["force-unlock", "-no-color", "-force", &lock.id];
+        let (result, _) = self.dir.command_once(&args, "force-unlock", None).await?;
         let text = if result.exit == Exit::Code(0) {
-            format!("released the lock of the lost run {lost} ({who})")
+            format!("released the lock of the lost run {lost_run} ({holder})")
         } else {
-            format!("failed to release the lock of the lost run {lost} ({who}): {}", result.redacted_output())
+            format!("failed to release the lock of the lost run {lost_run} ({holder}): {}", result.redacted_output())
         };
         info!(task = run.start.task.as_str(), "{text}");
         run.log_message(&text);
@@ -130,16 +135,20 @@ impl<'a> StateLock<'a> {
             let name = || Some(User::from_uid(Uid::current()).ok()??.name);
             runtime::spawn_blocking(name).await.unwrap_or_default()
         };
-        let in_env = || self.dir.env.iter().find(|(name, _)| name == "USER").map(|(_, user)| user.clone());
-        format!("{}@{}", user.or_else(in_env).unwrap_or_default(), rustix::system::uname().nodename().to_string_lossy())
+        let env_user = || self.dir.env.iter().find(|(name, _)| name == "USER").map(|(_, user)| user.clone());
+        format!(
+            "{}@{}",
+            user.or_else(env_user).unwrap_or_default(),
+            rustix::system::uname().nodename().to_string_lossy()
+        )
     }
 
     /// Updates the cluster's record of who holds the state lock. A failure does not stop the run: at worst, an operator
     /// has to release its lock.
-    async fn store(&self, change: impl FnOnce(&mut Usage)) {
+    async fn update_usage(&self, change: impl FnOnce(&mut StateUsage)) {
         let WorkingDir { run, record, .. } = self.dir;
-        if let Err(stopped) = record.change_usage(run, change).await {
-            debug!(task = run.start.task.as_str(), reason = stopped.text(), "failed to record the lock holder");
+        if let Err(error) = record.update_usage(run, change).await {
+            debug!(task = run.start.task.as_str(), reason = error.message(), "failed to record the lock holder");
         }
     }
 }

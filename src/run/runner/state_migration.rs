@@ -11,32 +11,32 @@
 use quorate_core::state::{
     StateCall, StateCaller, StateFile, StateMetadata, StateRequest, StateResponse, StateService as _, StateSummary,
 };
-use quorate_core::task::Start;
+use quorate_core::task::StartAttempt;
 use quorate_core::workspace::search::SearchLocation;
-use quorate_core::workspace::{Access, Location};
+use quorate_core::workspace::{BackendAccess, Location};
 use quorate_guardian::Exit;
 use quorate_proto::hex;
 use quorate_terraform::binary::Kind;
 use quorate_terraform::{Backend, StepKind, last_backend, location, steps};
 use tracing::{info, warn};
 
+use super::attempt_error::{AttemptError, blocking};
 use super::run_context::RunContext;
 use super::state_access::StateAccess;
 use super::state_search::StateSearch;
-use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 
 /// A state, and where it was found.
-pub(super) type Found = (Vec<u8>, SearchLocation);
+pub(super) type LocatedState = (Vec<u8>, SearchLocation);
 
 /// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Migration {
     pub(super) origin: Option<SearchLocation>,
-    /// Whether Terraform pushes the state after `init`, with [`quorate_terraform::Run::with_earlier_state`].
-    pub(super) is_pushed: bool,
+    /// Whether Terraform pushes the state after `init`, with [`quorate_terraform::Run::with_previous_state`].
+    pub(super) needs_push: bool,
     /// Whether the steps use a local copy of the state instead of the task's backend.
-    pub(super) is_copy: bool,
+    pub(super) uses_copy: bool,
     /// Whether the directory was reset and needs another `init`.
     pub(super) init_needed: bool,
 }
@@ -51,22 +51,22 @@ pub(super) struct StateMigration<'a> {
 
 impl StateMigration<'_> {
     /// Finds the state. Stores it in the cluster, or puts it where `state push` finds it.
-    pub(super) async fn find_state(&self) -> Result<Migration, Stopped> {
-        let stored = self.stored_state().await?;
-        self.unlock_after_kill(&stored).await?;
+    pub(super) async fn find_state(&self) -> Result<Migration, AttemptError> {
+        let cluster_summary = self.cluster_summary().await?;
+        self.unlock_after_kill(&cluster_summary).await?;
         let dir = self.run.dir().to_owned();
-        let last = blocking(move || last_backend::recorded_backend(&dir)).await?;
-        let last = self.without_old_secrets(last).await?;
-        Box::pin(StateSearch::new(*self, stored, last).run()).await
+        let previous_backend = blocking(move || last_backend::recorded_backend(&dir)).await?;
+        let previous_backend = self.without_old_secrets(previous_backend).await?;
+        Box::pin(StateSearch::new(*self, cluster_summary, previous_backend).run()).await
     }
 
     /// Returns the location that the run's backend resolves to.
-    pub(super) fn own_access(&self) -> Access {
-        self.access_of(&self.workspace.state.backend)
+    pub(super) fn backend_access(&self) -> BackendAccess {
+        self.resolve_access(&self.workspace.state.backend)
     }
 
     /// Returns the location that a backend resolves to with the run's directory and environment.
-    pub(super) fn access_of(&self, backend: &Backend) -> Access {
+    pub(super) fn resolve_access(&self, backend: &Backend) -> BackendAccess {
         let mut access = location::resolve(backend, self.run.task_dir, &self.workspace.env);
         if access.location == Location::Cluster && self.workspace.has_cluster_state() {
             access.url = None;
@@ -75,53 +75,53 @@ impl StateMigration<'_> {
     }
 
     /// Clears the directory's previous backend, and prepares to copy the state if one was found.
-    pub(super) async fn migrate(&self, found: Option<Found>) -> Result<Migration, Stopped> {
+    pub(super) async fn migrate(&self, source_state: Option<LocatedState>) -> Result<Migration, AttemptError> {
         if self.run.start.is_speculative() {
-            return self.use_copy(found.map(|(content, _)| content)).await;
+            return self.use_copy(source_state.map(|(content, _)| content)).await;
         }
-        let own = &self.workspace.state.backend;
-        let origin = found.as_ref().map(|(_, origin)| *origin);
-        let is_copy = found.is_some() && !self.run.start.writes_state();
+        let current_backend = &self.workspace.state.backend;
+        let origin = source_state.as_ref().map(|(_, origin)| *origin);
+        let uses_copy = source_state.is_some() && !self.run.start.writes_state();
         if let Some(origin) = origin {
-            let state = match origin {
+            let source = match origin {
                 SearchLocation::Cluster => "the state in the cluster",
-                SearchLocation::Own | SearchLocation::Directory | SearchLocation::Recorded => {
+                SearchLocation::RunBackend | SearchLocation::Directory | SearchLocation::Recorded => {
                     "the state in the backend of the last run"
                 }
                 SearchLocation::Consul => "the state that CTS or a single agent left in Consul",
-                SearchLocation::FormerPath => "the state that an earlier release left at another path in Consul",
+                SearchLocation::LegacyConsulPath => "the state that an earlier release left at another path in Consul",
             };
-            let to = match (is_copy, self.workspace.has_cluster_state()) {
+            let destination = match (uses_copy, self.workspace.has_cluster_state()) {
                 (true, _) => "a local file for this read-only run".to_owned(),
                 (false, true) => "the cluster".to_owned(),
-                (false, false) => format!("backend \"{}\"", own.kind),
+                (false, false) => format!("backend \"{}\"", current_backend.kind),
             };
-            let text = format!("copying {state} to {to}");
+            let text = format!("copying {source} to {destination}");
             info!(task = self.run.start.task.as_str(), "{text}");
             self.run.log_message(&text);
         }
-        let is_pushed = found.is_some() && !self.workspace.has_cluster_state() && !is_copy;
-        let found = match found {
-            Some((content, origin)) => Some((self.convert_encryption(content, is_pushed).await?, origin)),
+        let needs_push = source_state.is_some() && !self.workspace.has_cluster_state() && !uses_copy;
+        let source_state = match source_state {
+            Some((content, origin)) => Some((self.convert_encryption(content, needs_push).await?, origin)),
             None => None,
         };
-        let (dir, backend, run) = (self.run.dir().to_owned(), own.clone(), run_name(self.run.start));
-        match found {
-            Some((content, _)) if is_copy => {
+        let (dir, backend, run) = (self.run.dir().to_owned(), current_backend.clone(), run_name(self.run.start));
+        match source_state {
+            Some((content, _)) if uses_copy => {
                 blocking(move || last_backend::use_state_copy(&dir, &content, &run)).await?;
             }
-            found => {
+            source_state => {
                 blocking(move || last_backend::reset(&dir, &backend, &run)).await?;
-                self.store(found.map(|(content, _)| content)).await?;
+                self.store(source_state.map(|(content, _)| content)).await?;
             }
         }
         self.run.chown_directory().await?;
-        Ok(Migration { origin, is_pushed, is_copy, init_needed: true })
+        Ok(Migration { origin, needs_push, uses_copy, init_needed: true })
     }
 
     /// Detaches a speculative plan from the backend, even if there is no state. Terraform would create a workspace there,
     /// and it writes the state when a plan is interrupted.
-    async fn use_copy(&self, content: Option<Vec<u8>>) -> Result<Migration, Stopped> {
+    async fn use_copy(&self, content: Option<Vec<u8>>) -> Result<Migration, AttemptError> {
         let content = match content {
             Some(content) => self.convert_encryption(content, false).await?,
             None => Vec::new(),
@@ -134,33 +134,40 @@ impl StateMigration<'_> {
             blocking(move || last_backend::use_state_copy(&dir, &content, &run)).await?;
         }
         self.run.chown_directory().await?;
-        Ok(Migration { is_copy: true, init_needed: true, ..Migration::default() })
+        Ok(Migration { uses_copy: true, init_needed: true, ..Migration::default() })
     }
 
     /// Treats the backend from the last `init` as unchanged if only its dynamic secrets differ. Removes the cached
     /// backend settings from the directory, because `init` would use the old, revoked secrets.
-    async fn without_old_secrets(&self, last: Option<Backend>) -> Result<Option<Backend>, Stopped> {
-        let (own, stable) = (&self.workspace.state.backend, self.run.secrets.clone().stable());
-        let (Some(old), Some(stable)) = (&last, &stable.settings.backend) else { return Ok(last) };
-        let mut renewed = old.clone();
-        let dynamic = own.body.iter().filter(|(name, value)| stable.body.get(*name).is_some_and(|it| it != *value));
-        renewed.body.extend(dynamic.map(|(name, value)| (name.clone(), value.clone())));
-        if last_backend::is_same(old, own) || !last_backend::is_same(&renewed, own) {
-            return Ok(last);
+    async fn without_old_secrets(&self, previous_backend: Option<Backend>) -> Result<Option<Backend>, AttemptError> {
+        let (current_backend, comparable) = (&self.workspace.state.backend, self.run.secrets.clone().for_comparison());
+        let (Some(old_backend), Some(comparable)) = (&previous_backend, &comparable.settings.backend) else {
+            return Ok(previous_backend);
+        };
+        let mut renewed_backend = old_backend.clone();
+        let dynamic_settings = current_backend
+            .body
+            .iter()
+            .filter(|(name, value)| comparable.body.get(*name).is_some_and(|it| it != *value));
+        renewed_backend.body.extend(dynamic_settings.map(|(name, value)| (name.clone(), value.clone())));
+        if last_backend::is_same(old_backend, current_backend)
+            || !last_backend::is_same(&renewed_backend, current_backend)
+        {
+            return Ok(previous_backend);
         }
-        let (dir, backend, run) = (self.run.dir().to_owned(), own.clone(), run_name(self.run.start));
+        let (dir, backend, run) = (self.run.dir().to_owned(), current_backend.clone(), run_name(self.run.start));
         blocking(move || last_backend::reset(&dir, &backend, &run).and_then(|()| last_backend::finish_migration(&dir)))
             .await?;
         self.run.chown_directory().await?;
-        Ok(Some(renewed))
+        Ok(Some(renewed_backend))
     }
 
-    /// Converts the state to plaintext if it `is_pushed`, and otherwise to the form that this run's binary would write.
-    async fn convert_encryption(&self, content: Vec<u8>, is_pushed: bool) -> Result<Vec<u8>, Stopped> {
-        if self.workspace.binary.kind != Kind::OpenTofu || StateFile::read(&content).is_encrypted() != is_pushed {
+    /// Converts the state to plaintext if it `needs_push`, and otherwise to the form that this run's binary would write.
+    async fn convert_encryption(&self, content: Vec<u8>, needs_push: bool) -> Result<Vec<u8>, AttemptError> {
+        if self.workspace.binary.kind != Kind::OpenTofu || StateFile::read(&content).is_encrypted() != needs_push {
             return Ok(content);
         }
-        let (redirect, step): (fn(&_, &_, &_) -> _, _) = if is_pushed {
+        let (redirect, step): (fn(&_, &_, &_) -> _, _) = if needs_push {
             (last_backend::use_state_copy, StepKind::StatePull)
         } else {
             (last_backend::redirect_push, StepKind::StatePush)
@@ -168,32 +175,36 @@ impl StateMigration<'_> {
         let (dir, copy, run) = (self.run.dir().to_owned(), content.clone(), run_name(self.run.start));
         blocking(move || redirect(dir.as_path(), copy.as_slice(), run.as_str())).await?;
         self.run.chown_directory().await?;
-        let mut printed = Vec::new();
+        let mut stdout = Vec::new();
         for kind in [StepKind::Init, step] {
-            printed = self.run_backend_step(kind, &self.workspace.env).await?.map_err(|message| {
-                let why = "OpenTofu must encrypt or decrypt the state of the task before it is moved";
-                Stopped::Failed(format!("error tf-{} for '{}': {message}\n\n{why}", kind.as_str(), self.run.start.task))
+            stdout = self.run_backend_step(kind, &self.workspace.env).await?.map_err(|message| {
+                let reason = "OpenTofu must encrypt or decrypt the state of the task before it is moved";
+                AttemptError::Failed(format!(
+                    "error tf-{} for '{}': {message}\n\n{reason}",
+                    kind.as_str(),
+                    self.run.start.task
+                ))
             })?;
         }
-        if is_pushed {
-            return Ok(printed);
+        if needs_push {
+            return Ok(stdout);
         }
         let dir = self.run.dir().to_owned();
-        let written = blocking(move || last_backend::take_output(&dir)).await?;
-        Ok(written.filter(|written| StateFile::read(written).is_encrypted()).unwrap_or(content))
+        let output = blocking(move || last_backend::take_output(&dir)).await?;
+        Ok(output.filter(|output| StateFile::read(output).is_encrypted()).unwrap_or(content))
     }
 
     /// Stores the state in the cluster. For another backend, Terraform does it later.
-    async fn store(&self, found: Option<Vec<u8>>) -> Result<(), Stopped> {
+    async fn store(&self, source_state: Option<Vec<u8>>) -> Result<(), AttemptError> {
         let dir = self.run.dir().to_owned();
-        match found {
+        match source_state {
             Some(content) if !self.workspace.has_cluster_state() => {
                 return blocking(move || last_backend::put_state(&dir, &content)).await;
             }
             // Pushing through Terraform would change the lineage, and the state could not be moved back.
             Some(content) => {
-                StateMetadata::parse(&content).map_err(Stopped::failed)?;
-                self.change_stored(|lock| StateRequest::Put { lock_id: Some(lock), content }).await?;
+                StateMetadata::parse(&content).map_err(AttemptError::failed)?;
+                self.update_cluster_state(|lock| StateRequest::Put { lock_id: Some(lock), content }).await?;
             }
             None => {}
         }
@@ -202,14 +213,18 @@ impl StateMigration<'_> {
 
     /// Completes a move after Terraform pushed the state, or after the configured backend turned out to have a newer
     /// version (`refusal`).
-    pub(super) async fn finish_push(&self, moved: Migration, refusal: Option<String>) -> Result<(), Stopped> {
-        if let Some(why) = refusal {
-            let text = format!("the configured backend has a newer state of this task, which is used: {why}");
+    pub(super) async fn finish_push(
+        &self,
+        migration: Migration,
+        rejection: Option<String>,
+    ) -> Result<(), AttemptError> {
+        if let Some(reason) = rejection {
+            let text = format!("the configured backend has a newer state of this task, which is used: {reason}");
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.log_message(&text);
         }
-        if moved.origin == Some(SearchLocation::Cluster) {
-            self.delete_stored().await?;
+        if migration.origin == Some(SearchLocation::Cluster) {
+            self.delete_cluster_state().await?;
         }
         let dir = self.run.dir().to_owned();
         blocking(move || last_backend::finish_migration(&dir)).await
@@ -218,8 +233,8 @@ impl StateMigration<'_> {
     /// Removes the state file after a run. If the state was not moved, restores the directory.
     pub(super) async fn clean_up(&self) {
         let dir = self.run.dir().to_owned();
-        if let Err(stopped) = blocking(move || last_backend::roll_back_migration(&dir)).await {
-            let reason = stopped.text();
+        if let Err(error) = blocking(move || last_backend::roll_back_migration(&dir)).await {
+            let reason = error.message();
             warn!(
                 task = self.run.start.task.as_str(),
                 reason, "failed to remove the files of an unfinished state move, which may contain secrets"
@@ -228,7 +243,7 @@ impl StateMigration<'_> {
     }
 
     /// Returns a summary of the task's state as stored by the cluster, or by this standalone agent.
-    pub(super) async fn stored_state(&self) -> Result<StateSummary, Stopped> {
+    pub(super) async fn cluster_summary(&self) -> Result<StateSummary, AttemptError> {
         match self.request_state(StateCaller::Operator, StateRequest::Show).await? {
             StateResponse::Shown(summary) => Ok(*summary),
             // In `alive` mode, the cluster stores no state.
@@ -243,9 +258,9 @@ impl StateMigration<'_> {
     }
 
     /// Removes the lock of an earlier attempt of this run that was killed, for example because it needed too much memory.
-    async fn unlock_after_kill(&self, stored: &StateSummary) -> Result<(), Stopped> {
+    async fn unlock_after_kill(&self, cluster_summary: &StateSummary) -> Result<(), AttemptError> {
         let token = self.run.token();
-        let Some(lock) = stored.lock.as_ref().filter(|lock| lock.run == hex(&token.run.into_bytes())) else {
+        let Some(lock) = cluster_summary.lock.as_ref().filter(|lock| lock.run == hex(&token.run.into_bytes())) else {
             return Ok(());
         };
         let info = serde_json::json!({"ID": lock.id}).to_string().into_bytes();
@@ -254,20 +269,25 @@ impl StateMigration<'_> {
     }
 
     /// Returns the current state version from the cluster.
-    pub(super) async fn content(&self) -> Result<Vec<u8>, Stopped> {
+    pub(super) async fn read_cluster_state(&self) -> Result<Vec<u8>, AttemptError> {
         match self.request_state(StateCaller::Operator, StateRequest::Get { version: None }).await? {
             StateResponse::Content { content, .. } => Ok(content),
-            other => Err(Stopped::Interrupted(format!("the state in the cluster was modified concurrently: {other}"))),
+            other => {
+                Err(AttemptError::Interrupted(format!("the state in the cluster was modified concurrently: {other}")))
+            }
         }
     }
 
     /// Deletes the current version. The version history is retained so that operators can restore the state.
-    async fn delete_stored(&self) -> Result<(), Stopped> {
-        self.change_stored(|lock| StateRequest::Delete { lock_id: Some(lock) }).await
+    async fn delete_cluster_state(&self) -> Result<(), AttemptError> {
+        self.update_cluster_state(|lock| StateRequest::Delete { lock_id: Some(lock) }).await
     }
 
     /// Changes the state in the cluster on behalf of the run. `change` receives the lock ID.
-    async fn change_stored(&self, change: impl FnOnce(String) -> StateRequest + Send) -> Result<(), Stopped> {
+    async fn update_cluster_state(
+        &self,
+        change: impl FnOnce(String) -> StateRequest + Send,
+    ) -> Result<(), AttemptError> {
         let token = self.run.token();
         let id = self.run.start.run.to_string();
         let info =
@@ -276,20 +296,20 @@ impl StateMigration<'_> {
             let caller = StateCaller::Run { token, agent: self.run.me.clone() };
             let response = self.request_state(caller, request).await?;
             if response != StateResponse::Done {
-                return Err(Stopped::Failed(format!("the state in the cluster could not be changed: {response}")));
+                return Err(AttemptError::Failed(format!("the state in the cluster could not be changed: {response}")));
             }
         }
         Ok(())
     }
 
-    async fn request_state(&self, caller: StateCaller, request: StateRequest) -> Result<StateResponse, Stopped> {
+    async fn request_state(&self, caller: StateCaller, request: StateRequest) -> Result<StateResponse, AttemptError> {
         let call = StateCall { task: self.run.start.task.clone(), caller, request };
         let response = self.run.wait_for(self.access.service.handle(call)).await?;
         match response {
-            StateResponse::NoLeader(why) | StateResponse::Unknown(why) => {
-                Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
+            StateResponse::NoLeader(reason) | StateResponse::Unknown(reason) => {
+                Err(AttemptError::Interrupted(format!("the state in the cluster cannot be read: {reason}")))
             }
-            StateResponse::Broken(why) => Err(Stopped::Failed(why)),
+            StateResponse::Broken(reason) => Err(AttemptError::Failed(reason)),
             response => Ok(response),
         }
     }
@@ -299,7 +319,7 @@ impl StateMigration<'_> {
         &self,
         kind: StepKind,
         env: &[(String, String)],
-    ) -> Result<Result<Vec<u8>, String>, Stopped> {
+    ) -> Result<Result<Vec<u8>, String>, AttemptError> {
         let (step, mut data) = (steps::step(&self.workspace.binary, &self.run.start.task, kind), Vec::new());
         let result = self.workspace.step(step, env, &mut data).await?;
         let message = if result.stderr.trim_ascii().is_empty() { &result.stdout } else { &result.stderr };
@@ -309,6 +329,6 @@ impl StateMigration<'_> {
 }
 
 /// Returns the name that identifies a run in state migration files.
-pub(super) fn run_name(start: &Start) -> String {
+pub(super) fn run_name(start: &StartAttempt) -> String {
     start.run.uuid().simple().to_string()
 }

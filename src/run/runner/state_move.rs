@@ -11,7 +11,7 @@ use quorate_terraform::directory::Directory;
 use quorate_terraform::last_backend;
 use quorate_terraform::steps::PREVIOUS_STATE_FILE;
 
-use super::stopped::{Stopped, blocking};
+use super::attempt_error::{AttemptError, blocking};
 use super::working_dir::WorkingDir;
 
 /// The state file name in a `local` backend workspace, before and after the move.
@@ -22,79 +22,86 @@ const LOCAL_MAX: u64 = 256 << 20;
 /// Moves one task's state to another task.
 pub(super) struct StateMove<'a> {
     pub(super) workspace: &'a WorkingDir<'a>,
-    pub(super) from: &'a str,
+    pub(super) source_task: &'a str,
 }
 
 impl StateMove<'_> {
     /// Moves the state. The old state is removed last, so a retry completes an interrupted move.
-    pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), Stopped> {
-        let (WorkingDir { run, state, .. }, from) = (self.workspace, self.from);
-        let (to, kind) = (&run.start.task, &state.backend.kind);
-        let conflict = |why: String| Ok((Outcome::Failure(why.clone()), ManualResult::Conflict(why)));
-        let listed = if state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };
-        let is_workspace = String::from_utf8_lossy(&listed).lines().any(|line| line.trim() == from);
-        let content =
-            if is_workspace { self.exec(&["state", "pull"], Some(from)).await? } else { self.read_local().await? };
+    pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), AttemptError> {
+        let (WorkingDir { run, state, .. }, source_task) = (self.workspace, self.source_task);
+        let (target_task, kind) = (&run.start.task, &state.backend.kind);
+        let conflict = |reason: String| Ok((Outcome::Failure(reason.clone()), ManualResult::Conflict(reason)));
+        let workspace_list =
+            if state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };
+        let workspace_exists = String::from_utf8_lossy(&workspace_list).lines().any(|line| line.trim() == source_task);
+        let content = if workspace_exists {
+            self.exec(&["state", "pull"], Some(source_task)).await?
+        } else {
+            self.read_local().await?
+        };
         if content.trim_ascii().is_empty() {
             return conflict(format!(
-                "backend \"{kind}\" has no state for '{from}'. {}",
-                ManualRun::other_backend_hint(from)
+                "backend \"{kind}\" has no state for '{source_task}'. {}",
+                ManualRun::other_backend_hint(source_task)
             ));
         }
-        let content = match rename::for_task(&content, from, to) {
+        let content = match rename::for_task(&content, source_task, target_task) {
             Ok(content) => content,
             Err(error) => {
-                return conflict(format!("the addresses in the state of '{from}' cannot be changed, because {error}"));
+                return conflict(format!(
+                    "the addresses in the state of '{source_task}' cannot be changed, because {error}"
+                ));
             }
         };
-        let own = self.exec(&["state", "pull"], None).await?;
-        let head = |content: &[u8]| StateFile::read(content).version().map(|it| it.lineage);
-        let is_empty = own.trim_ascii().is_empty() || !StateFile::read(&own).has_managed_resources();
-        if !is_empty && head(&own) != head(&content) {
-            return conflict(format!("task '{to}' has a state with resources of its own"));
+        let target_state = self.exec(&["state", "pull"], None).await?;
+        let lineage = |content: &[u8]| StateFile::read(content).version().map(|it| it.lineage);
+        let is_empty = target_state.trim_ascii().is_empty() || !StateFile::read(&target_state).has_managed_resources();
+        if !is_empty && lineage(&target_state) != lineage(&content) {
+            return conflict(format!("task '{target_task}' has a state with resources of its own"));
         }
         if is_empty {
             let (dir, secrets) = (run.dir().to_owned(), run.secrets.clone());
-            let put = move || last_backend::put_state(&dir, &content).map_err(|error| error.to_string());
-            blocking(move || put().and_then(|()| secrets.chown_directory())).await?;
+            let write_state = move || last_backend::put_state(&dir, &content).map_err(|error| error.to_string());
+            blocking(move || write_state().and_then(|()| secrets.chown_directory())).await?;
             self.exec(&["state", "push", "-force", PREVIOUS_STATE_FILE], None).await?;
         }
-        if is_workspace {
-            self.exec(&["workspace", "delete", "-force", from], None).await?;
+        if workspace_exists {
+            self.exec(&["workspace", "delete", "-force", source_task], None).await?;
         } else {
             let dir = self.local_directory();
-            let set_aside = move || Directory::open_existing(&dir)?.rename(LOCAL_FILE.0, LOCAL_FILE.1);
-            blocking(move || set_aside().map_err(|error| format!("the old state cannot be removed: {error}"))).await?;
+            let rename_old_state = move || Directory::open_existing(&dir)?.rename(LOCAL_FILE.0, LOCAL_FILE.1);
+            blocking(move || rename_old_state().map_err(|error| format!("the old state cannot be removed: {error}")))
+                .await?;
         }
         Ok((Outcome::Success, ManualResult::Moved))
     }
 
     /// Returns the output of a command that must succeed.
-    async fn exec(&self, words: &[&str], workspace: Option<&str>) -> Result<Vec<u8>, Stopped> {
-        let (name, (command, arguments)) = (words[..2].join(" "), words.split_at(2));
+    async fn exec(&self, args: &[&str], workspace: Option<&str>) -> Result<Vec<u8>, AttemptError> {
+        let (name, (command, arguments)) = (args[..2].join(" "), args.split_at(2));
         let (result, stdout) =
             self.workspace.command(&[command, &["-no-color"], arguments].concat(), &name, workspace).await?;
         if result.exit == Exit::Code(0) {
             Ok(stdout)
         } else {
-            Err(Stopped::Failed(format!("terraform {name}: {}", result.redacted_output())))
+            Err(AttemptError::Failed(format!("terraform {name}: {}", result.redacted_output())))
         }
     }
 
     /// Returns the `local` backend's default state location, in the old task's directory next to the new one.
     fn local_directory(&self) -> PathBuf {
-        self.workspace.run.dir().with_file_name(self.from).join("terraform.tfstate.d").join(self.from)
+        self.workspace.run.dir().with_file_name(self.source_task).join("terraform.tfstate.d").join(self.source_task)
     }
 
     /// Reads the local state file. The result is empty if the file does not exist.
-    async fn read_local(&self) -> Result<Vec<u8>, Stopped> {
+    async fn read_local(&self) -> Result<Vec<u8>, AttemptError> {
         if self.workspace.state.backend.kind != "local" {
             return Ok(Vec::new());
         }
         let dir = self.local_directory();
         blocking(move || match Directory::open_existing(&dir).and_then(|it| it.read(LOCAL_FILE.0, LOCAL_MAX)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read.map_err(|error| format!("the state in {} cannot be read: {error}", dir.display())),
+            result => result.map_err(|error| format!("the state in {} cannot be read: {error}", dir.display())),
         })
         .await
     }

@@ -3,19 +3,19 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_core::task::Start;
+use quorate_core::task::StartAttempt;
 use quorate_core::workspace::Workspace;
-use quorate_core::workspace::usage::{Claim, Usage};
+use quorate_core::workspace::usage::{Claim, StateUsage};
 
+use super::attempt_error::AttemptError;
 use super::run_context::RunContext;
-use super::stopped::Stopped;
 
 /// Timeout for storing lock holder information. It is also stored after the run was canceled, so cancellation cannot
 /// interrupt the wait.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A run's copy of the record of its state's location and lock holder. Held only in memory if the cluster stores none.
-pub(super) struct RunRecord(Mutex<Versions>);
+pub(super) struct StateRecord(Mutex<Versions>);
 
 struct Versions {
     /// The record as stored by the leader.
@@ -24,8 +24,8 @@ struct Versions {
     current: Workspace,
 }
 
-impl RunRecord {
-    pub(super) fn new(start: &Start) -> Self {
+impl StateRecord {
+    pub(super) fn new(start: &StartAttempt) -> Self {
         let stored = start.workspace.as_deref().cloned().unwrap_or_default();
         Self(Mutex::new(Versions { current: stored.clone(), stored }))
     }
@@ -34,52 +34,60 @@ impl RunRecord {
         self.lock().current.clone()
     }
 
-    pub(super) fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> StateUsage {
         self.lock().current.usage.clone()
     }
 
     /// Changes the record in memory.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Workspace)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Workspace)) {
         change(&mut self.lock().current);
     }
 
     /// Stores all changes on a majority.
-    pub(super) async fn store(&self, run: &RunContext<'_>) -> Result<(), Stopped> {
+    pub(super) async fn store(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
         run.wait_for(self.send(run, self.current())).await??.map_or(Ok(()), |owner| {
-            Err(Stopped::Failed(format!("task {owner} claimed the state address during this run")))
+            Err(AttemptError::Failed(format!("task {owner} claimed the state address during this run")))
         })
     }
 
     /// Updates and stores only the lock and URL ownership information. A new state location must not be stored until
     /// the state has been copied there.
-    pub(super) async fn change_usage(
+    pub(super) async fn update_usage(
         &self,
         run: &RunContext<'_>,
-        change: impl FnOnce(&mut Usage),
-    ) -> Result<(), Stopped> {
-        self.change(|record| change(&mut record.usage));
-        tokio::time::timeout(USAGE_TIMEOUT, self.send_usage(run)).await.map_err(Stopped::failed)?.map(drop)
+        change: impl FnOnce(&mut StateUsage),
+    ) -> Result<(), AttemptError> {
+        self.update(|record| change(&mut record.usage));
+        tokio::time::timeout(USAGE_TIMEOUT, self.send_usage(run)).await.map_err(AttemptError::failed)?.map(drop)
     }
 
     /// Claims the state URL for this task. Returns the other task that already owns the URL, if there is one.
-    pub(super) async fn claim(&self, run: &RunContext<'_>, claim: Option<Claim>) -> Result<Option<String>, Stopped> {
-        self.change(|record| record.usage.claim = claim);
+    pub(super) async fn claim(
+        &self,
+        run: &RunContext<'_>,
+        claim: Option<Claim>,
+    ) -> Result<Option<String>, AttemptError> {
+        self.update(|record| record.usage.claim = claim);
         run.wait_for(self.send_usage(run)).await?
     }
 
-    async fn send_usage(&self, run: &RunContext<'_>) -> Result<Option<String>, Stopped> {
+    async fn send_usage(&self, run: &RunContext<'_>) -> Result<Option<String>, AttemptError> {
         let mut record = self.lock().stored.clone();
         record.usage = self.usage();
         self.send(run, record).await
     }
 
     /// Sends the record to the leader. If it is rejected because another task owns the claimed URL, returns that task.
-    async fn send(&self, run: &RunContext<'_>, record: Workspace) -> Result<Option<String>, Stopped> {
+    async fn send(&self, run: &RunContext<'_>, record: Workspace) -> Result<Option<String>, AttemptError> {
         if run.start.workspace.is_none() || run.start.is_speculative() || record == self.lock().stored {
             return Ok(None);
         }
-        let owner =
-            run.authority.delegated.store_workspace(run.start.run, &record).await.map_err(Stopped::Interrupted)?;
+        let owner = run
+            .authority
+            .delegated_leases
+            .store_workspace(run.start.run, &record)
+            .await
+            .map_err(AttemptError::Interrupted)?;
         if owner.is_none() {
             self.lock().stored = record;
         }

@@ -8,8 +8,8 @@ use quorate_core::state::{StateFile, StateSummary, rename};
 use quorate_core::task::RunKind;
 use quorate_core::workspace::Workspace;
 use quorate_core::workspace::search::{
-    self, BackendDifference, Failure, InCluster, LastInit, LocationContents, SearchDecision, SearchHoldReason,
-    SearchInputs, SearchLocation,
+    self, BackendDifference, ClusterStorage, LastInit, LocationContents, SearchDecision, SearchFailure,
+    SearchHoldReason, SearchInputs, SearchLocation,
 };
 use quorate_core::workspace::usage::Claim;
 use quorate_terraform::location::TASK_PLACEHOLDER;
@@ -18,17 +18,17 @@ use quorate_terraform::{
 };
 use tracing::warn;
 
+use super::attempt_error::{AttemptError, blocking};
 use super::run_context::RunContext;
 use super::state_migration::{Migration, StateMigration, run_name};
-use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
 
 /// One run's search for its state.
 pub(super) struct StateSearch<'a> {
-    states: StateMigration<'a>,
-    stored: StateSummary,
+    migrator: StateMigration<'a>,
+    cluster_summary: StateSummary,
     /// The backend of the last `init` in the directory.
-    last: Option<Backend>,
+    previous_backend: Option<Backend>,
     /// The states that were read.
     contents: BTreeMap<SearchLocation, Vec<u8>>,
     /// The read error for each unreadable location.
@@ -38,194 +38,223 @@ pub(super) struct StateSearch<'a> {
 }
 
 impl<'a> StateSearch<'a> {
-    pub(super) fn new(states: StateMigration<'a>, stored: StateSummary, last: Option<Backend>) -> Self {
-        Self { states, stored, last, contents: BTreeMap::new(), errors: BTreeMap::new(), has_changed_directory: false }
+    pub(super) fn new(
+        migrator: StateMigration<'a>,
+        cluster_summary: StateSummary,
+        previous_backend: Option<Backend>,
+    ) -> Self {
+        Self {
+            migrator,
+            cluster_summary,
+            previous_backend,
+            contents: BTreeMap::new(),
+            errors: BTreeMap::new(),
+            has_changed_directory: false,
+        }
     }
 
     /// Finds the state, and prepares to copy it if it is missing from the run's backend.
-    pub(super) async fn run(mut self) -> Result<Migration, Stopped> {
-        let record = &self.states.workspace.record;
-        let known = record.current();
-        let places = self.places(&known);
-        let mut found = BTreeMap::new();
-        let (decision, learned) = loop {
-            match search::decide(&places, &found) {
-                (SearchDecision::Read(place), _) => found.insert(place, self.read(place).await?),
+    pub(super) async fn run(mut self) -> Result<Migration, AttemptError> {
+        let record = &self.migrator.workspace.record;
+        let current_record = record.current();
+        let inputs = self.search_inputs(&current_record);
+        let mut read_results = BTreeMap::new();
+        let (decision, updated_record) = loop {
+            match search::decide(&inputs, &read_results) {
+                (SearchDecision::Read(location), _) => read_results.insert(location, self.read(location).await?),
                 (SearchDecision::Hold(reason), _) => return self.hold(&reason).await,
                 (SearchDecision::Fail(failure), _) => return self.fail(failure).await,
-                decided => break decided,
+                outcome => break outcome,
             };
         };
-        record.change(|record| *record = learned);
+        record.update(|record| *record = updated_record);
         // Claim before copying, or two tasks could move their states to the same URL.
-        if self.states.run.start.writes_state()
-            && let Some(owner) = record.claim(self.states.run, places.run_backend.url.map(Claim::Owns)).await?
+        if self.migrator.run.start.writes_state()
+            && let Some(owner) = record.claim(self.migrator.run, inputs.run_backend.url.map(Claim::Owns)).await?
         {
             return self.hold(&SearchHoldReason::SharedWith(owner)).await;
         }
         match decision {
-            SearchDecision::Copy(place) => {
-                let content = match self.contents.remove(&place) {
+            SearchDecision::Copy(location) => {
+                let content = match self.contents.remove(&location) {
                     Some(content) => content,
-                    None => self.states.content().await?,
+                    None => self.migrator.read_cluster_state().await?,
                 };
-                self.states.migrate(Some((content, place))).await
+                self.migrator.migrate(Some((content, location))).await
             }
-            _ if self.states.run.start.is_speculative() => {
-                let content = Box::pin(self.own_content()).await?;
-                self.states.migrate(content.map(|content| (content, SearchLocation::Own))).await
+            _ if self.migrator.run.start.is_speculative() => {
+                let content = Box::pin(self.read_current_backend()).await?;
+                self.migrator.migrate(content.map(|content| (content, SearchLocation::RunBackend))).await
             }
             SearchDecision::Use if !self.has_changed_directory => Ok(Migration::default()),
-            _ => self.states.migrate(None).await,
+            _ => self.migrator.migrate(None).await,
         }
     }
 
     /// The current state in the run's own backend.
-    async fn own_content(&mut self) -> Result<Option<Vec<u8>>, Stopped> {
-        match self.contents.remove(&SearchLocation::Own) {
+    async fn read_current_backend(&mut self) -> Result<Option<Vec<u8>>, AttemptError> {
+        match self.contents.remove(&SearchLocation::RunBackend) {
             Some(content) => Ok(Some(content)),
-            None if !self.states.workspace.has_cluster_state() => self.content_at(SearchLocation::Own).await,
-            None if self.stored.current.is_some() => self.content_at(SearchLocation::Cluster).await,
+            None if !self.migrator.workspace.has_cluster_state() => {
+                self.read_state_at(SearchLocation::RunBackend).await
+            }
+            None if self.cluster_summary.current.is_some() => self.read_state_at(SearchLocation::Cluster).await,
             None => Ok(None),
         }
     }
 
     /// Describes the locations in which the task's Terraform state may be.
-    fn places<'r>(&self, record: &'r Workspace) -> SearchInputs<'r>
+    fn search_inputs<'r>(&self, record: &'r Workspace) -> SearchInputs<'r>
     where
         'a: 'r,
     {
-        let StateMigration { run, workspace, access } = self.states;
-        let last_init = |last| LastInit {
-            access: self.states.access_of(last),
-            difference: difference(last, &workspace.state.backend),
+        let StateMigration { run, workspace, access } = self.migrator;
+        let last_init = |previous_backend| LastInit {
+            access: self.migrator.resolve_access(previous_backend),
+            difference: difference(previous_backend, &workspace.state.backend),
         };
         SearchInputs {
             task: &run.start.task,
             record,
-            run_backend: self.states.own_access(),
-            cluster: InCluster::from_summary(&self.stored),
-            directory: self.last.as_ref().map(last_init),
+            run_backend: self.migrator.backend_access(),
+            cluster: ClusterStorage::from_summary(&self.cluster_summary),
+            last_init: self.previous_backend.as_ref().map(last_init),
             recorded: self
                 .backend_at(SearchLocation::Recorded)
-                .map(|recorded| self.states.access_of(&recorded.backend)),
-            legacy_locations: [SearchLocation::Consul, SearchLocation::FormerPath]
+                .map(|recorded| self.migrator.resolve_access(&recorded.backend)),
+            legacy_locations: [SearchLocation::Consul, SearchLocation::LegacyConsulPath]
                 .into_iter()
                 .filter(|it| self.backend_at(*it).is_some())
                 .collect(),
-            is_initialized: self.is_initialised(),
-            is_clustered: access.clustered,
-            plans: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform),
+            is_initialized: self.is_initialized(),
+            is_clustered: access.is_clustered,
+            creates_plan: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform),
         }
     }
 
-    fn is_initialised(&self) -> bool {
-        let workspace = self.states.workspace;
+    fn is_initialized(&self) -> bool {
+        let workspace = self.migrator.workspace;
         // CTS may have used the directory since.
-        let is_same_kind = self.last.as_ref().is_none_or(|last| last.kind == workspace.state.backend.kind);
-        workspace.is_initialised && is_same_kind && !self.has_changed_directory
+        let is_same_kind = self
+            .previous_backend
+            .as_ref()
+            .is_none_or(|previous_backend| previous_backend.kind == workspace.state.backend.kind);
+        workspace.is_initialized && is_same_kind && !self.has_changed_directory
     }
 
     /// Returns a location's backend with this agent's addresses and credentials, or `None` if it is unknown.
-    fn backend_at(&self, place: SearchLocation) -> Option<SelectedBackend> {
-        let StateMigration { run, workspace, access } = self.states;
+    fn backend_at(&self, location: SearchLocation) -> Option<SelectedBackend> {
+        let StateMigration { run, workspace, access } = self.migrator;
         let consul = access.current_consul();
-        let cts_backend = consul.clone().map(|consul| backend::choose(None, None, &DefaultBackend::Consul(consul)));
+        let cts_backend = consul.clone().map(|consul| backend::select(None, None, &DefaultBackend::Consul(consul)));
         let with_env = |backend: Backend| {
-            let env = backend::choose(Some(&backend), consul.as_ref(), &DefaultBackend::Local).env;
+            let env = backend::select(Some(&backend), consul.as_ref(), &DefaultBackend::Local).env;
             SelectedBackend { backend, env }
         };
-        match place {
+        match location {
             SearchLocation::Cluster => None,
-            SearchLocation::Own => Some(workspace.state.clone()),
-            SearchLocation::Directory => self.last.clone().map(with_env),
+            SearchLocation::RunBackend => Some(workspace.state.clone()),
+            SearchLocation::Directory => self.previous_backend.clone().map(with_env),
             SearchLocation::Consul => cts_backend,
-            SearchLocation::FormerPath if workspace.has_cluster_state() => {
+            SearchLocation::LegacyConsulPath if workspace.has_cluster_state() => {
                 backend::at_legacy_path(&cts_backend?, consul.as_ref()?)
             }
-            SearchLocation::FormerPath => backend::at_legacy_path(&workspace.state, consul.as_ref()?),
+            SearchLocation::LegacyConsulPath => backend::at_legacy_path(&workspace.state, consul.as_ref()?),
             SearchLocation::Recorded => {
-                let recorded = run.start.workspace.as_ref()?.location()?;
-                let last = self.last.as_ref();
-                let last_there = last.filter(|last| self.states.access_of(last).location == *recorded);
-                let known =
-                    [last_there, Some(&workspace.state.backend), last, cts_backend.as_ref().map(|it| &it.backend)];
-                known.into_iter().flatten().find_map(|known| location::backend_at(recorded, known)).map(with_env)
+                let recorded_location = run.start.workspace.as_ref()?.location()?;
+                let previous_backend = self.previous_backend.as_ref();
+                let matching_backend = previous_backend.filter(|previous_backend| {
+                    self.migrator.resolve_access(previous_backend).location == *recorded_location
+                });
+                let candidates = [
+                    matching_backend,
+                    Some(&workspace.state.backend),
+                    previous_backend,
+                    cts_backend.as_ref().map(|it| &it.backend),
+                ];
+                candidates
+                    .into_iter()
+                    .flatten()
+                    .find_map(|known| location::backend_at(recorded_location, known))
+                    .map(with_env)
             }
         }
     }
 
     /// Reads a location and caches its state or error.
-    async fn read(&mut self, place: SearchLocation) -> Result<LocationContents, Stopped> {
-        match Box::pin(self.content_at(place)).await {
-            Ok(None) => Ok(LocationContents::Nothing),
+    async fn read(&mut self, location: SearchLocation) -> Result<LocationContents, AttemptError> {
+        match Box::pin(self.read_state_at(location)).await {
+            Ok(None) => Ok(LocationContents::Empty),
             Ok(Some(content)) => {
                 let outline = StateFile::read(&content).outline();
-                self.contents.insert(place, content);
+                self.contents.insert(location, content);
                 Ok(LocationContents::State(outline))
             }
-            Err(Stopped::Failed(why)) => {
-                self.errors.insert(place, why);
+            Err(AttemptError::Failed(reason)) => {
+                self.errors.insert(location, reason);
                 Ok(LocationContents::Unreadable)
             }
-            Err(stopped) => Err(stopped),
+            Err(error) => Err(error),
         }
     }
 
     /// Returns the state at a location. For a previous backend that tasks may have shared, includes only this task's
     /// resources.
-    async fn content_at(&mut self, place: SearchLocation) -> Result<Option<Vec<u8>>, Stopped> {
-        let StateMigration { run, workspace, .. } = self.states;
-        let Some(mut backend) = self.backend_at(place) else { return self.states.content().await.map(Some) };
+    async fn read_state_at(&mut self, location: SearchLocation) -> Result<Option<Vec<u8>>, AttemptError> {
+        let StateMigration { run, workspace, .. } = self.migrator;
+        let Some(mut backend) = self.backend_at(location) else {
+            return self.migrator.read_cluster_state().await.map(Some);
+        };
         // This backend locks a workspace even to read it.
         if run.start.is_speculative() && backend.backend.kind == "consul" {
             backend.backend.body.insert("lock".to_owned(), false.into());
         }
-        if place == SearchLocation::Own
+        if location == SearchLocation::RunBackend
             && !backend.has_workspaces()
-            && self.is_initialised()
-            && let Ok(content) = self.states.run_backend_step(StepKind::StatePull, &workspace.env).await?
+            && self.is_initialized()
+            && let Ok(content) = self.migrator.run_backend_step(StepKind::StatePull, &workspace.env).await?
         {
             return Ok(non_empty(content));
         }
         self.has_changed_directory = true;
-        let Some(content) = self.pull(&backend, place).await? else { return Ok(None) };
+        let Some(content) = self.pull(&backend, location).await? else { return Ok(None) };
         let task = &run.start.task;
-        if place == SearchLocation::Own
+        if location == SearchLocation::RunBackend
             || backend.has_workspaces()
             || StateFile::read(&content).outline().other_task(task).is_none()
         {
             return Ok(Some(content));
         }
         run.log_message("the earlier backend also has resources of other tasks, which are not copied");
-        rename::without_other_tasks(&content, task).map(Some).map_err(Stopped::failed)
+        rename::without_other_tasks(&content, task).map(Some).map_err(AttemptError::failed)
     }
 
     /// Reads the task's state from a backend, if it has one.
-    async fn pull(&self, old: &SelectedBackend, place: SearchLocation) -> Result<Option<Vec<u8>>, Stopped> {
-        let StateMigration { run, workspace, .. } = self.states;
+    async fn pull(&self, source: &SelectedBackend, location: SearchLocation) -> Result<Option<Vec<u8>>, AttemptError> {
+        let StateMigration { run, workspace, .. } = self.migrator;
         let dir = run.dir().to_owned();
-        let backend = old.backend.clone();
+        let backend = source.backend.clone();
         let name = run_name(run.start);
         blocking(move || last_backend::override_backend(&dir, &backend, &name)).await?;
         run.chown_directory().await?;
         let mut env = workspace.env.clone();
         env.retain(|(name, _)| {
-            !(old.env.contains_key(name) || workspace.has_cluster_state() && name.starts_with(backend_http::ENV_PREFIX))
+            !(source.env.contains_key(name)
+                || workspace.has_cluster_state() && name.starts_with(backend_http::ENV_PREFIX))
         });
-        env.extend(old.env.clone());
-        let init = self.states.run_backend_step(StepKind::Init, &env).await?;
+        env.extend(source.env.clone());
+        let init = self.migrator.run_backend_step(StepKind::Init, &env).await?;
         // After a failed `init`, later steps only report that the directory is not initialized.
-        let failed = |step, message: &str| match &init {
-            Err(cause) => read_error(run, old, place, StepKind::Init, &redact_credentials(cause)),
-            Ok(_) => read_error(run, old, place, step, message),
+        let step_error = |step, message: &str| match &init {
+            Err(cause) => read_error(run, source, location, StepKind::Init, &redact_credentials(cause)),
+            Ok(_) => read_error(run, source, location, step, message),
         };
         if let Err(message) = &init {
             let dir = run.dir().to_owned();
-            let noted = blocking(move || last_backend::recorded_backend(&dir)).await?;
-            let is_guess = matches!(place, SearchLocation::Consul | SearchLocation::FormerPath);
-            if is_guess && message.contains("403") && message.contains("ermission denied") {
-                let text = if place == SearchLocation::Consul {
+            let recorded_backend = blocking(move || last_backend::recorded_backend(&dir)).await?;
+            let is_legacy_location = matches!(location, SearchLocation::Consul | SearchLocation::LegacyConsulPath);
+            if is_legacy_location && message.contains("403") && message.contains("ermission denied") {
+                let text = if location == SearchLocation::Consul {
                     "permission denied while checking Consul for a state left by CTS: the task starts without one"
                 } else {
                     "permission denied while checking Consul for a state that an earlier release left at another path"
@@ -235,40 +264,47 @@ impl<'a> StateSearch<'a> {
                 return Ok(None);
             }
             // If the backend was recorded, only a module or provider is missing, which the run itself reports.
-            if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
-                return Err(failed(StepKind::Init, message));
+            if !recorded_backend
+                .is_some_and(|recorded_backend| last_backend::is_same(&recorded_backend, &source.backend))
+            {
+                return Err(step_error(StepKind::Init, message));
             }
         }
-        if old.has_workspaces()
-            && let Err(message) = self.states.run_backend_step(StepKind::WorkspaceSelect, &env).await?
+        if source.has_workspaces()
+            && let Err(message) = self.migrator.run_backend_step(StepKind::WorkspaceSelect, &env).await?
         {
             if message.contains("doesn't exist") || message.contains("does not exist") {
                 return Ok(None);
             }
-            return Err(failed(StepKind::WorkspaceSelect, &message));
+            return Err(step_error(StepKind::WorkspaceSelect, &message));
         }
-        match self.states.run_backend_step(StepKind::StatePull, &env).await? {
+        match self.migrator.run_backend_step(StepKind::StatePull, &env).await? {
             Ok(content) => Ok(non_empty(content)),
-            Err(message) => Err(failed(StepKind::StatePull, &message)),
+            Err(message) => Err(step_error(StepKind::StatePull, &message)),
         }
     }
 
     /// Fails the run and puts its task on hold.
-    async fn hold(&self, reason: &SearchHoldReason) -> Result<Migration, Stopped> {
-        let StateMigration { run, workspace, .. } = self.states;
+    async fn hold(&self, reason: &SearchHoldReason) -> Result<Migration, AttemptError> {
+        let StateMigration { run, workspace, .. } = self.migrator;
         // This kind of run only validates the module.
         if run.start.kind == RunKind::Prepare {
-            return self.states.migrate(None).await;
+            return self.migrator.migrate(None).await;
         }
-        let finds =
-            |what| format!("the task has run before, but {} finds {what} in {}", run.me, self.states.own_access());
+        let finding_message = |finding| {
+            format!("the task has run before, but {} finds {finding} in {}", run.me, self.migrator.backend_access())
+        };
         let why = match reason {
-            SearchHoldReason::SharedWith(other) => shared_url_message(&run.start.task, other),
-            SearchHoldReason::Missing => finds("no state"),
-            SearchHoldReason::Outdated => finds("a different or older state"),
-            SearchHoldReason::OutOfReach => self.location_mismatch_message("and has no access to the first location"),
-            SearchHoldReason::InNeither => self.location_mismatch_message("and found the state in neither location"),
-            SearchHoldReason::TwoStates => self.location_mismatch_message("which has another state with resources"),
+            SearchHoldReason::SharedWith(other_task) => shared_url_message(&run.start.task, other_task),
+            SearchHoldReason::Missing => finding_message("no state"),
+            SearchHoldReason::Outdated => finding_message("a different or older state"),
+            SearchHoldReason::Unreachable => self.location_mismatch_message("and has no access to the first location"),
+            SearchHoldReason::NotInEitherBackend => {
+                self.location_mismatch_message("and found the state in neither location")
+            }
+            SearchHoldReason::ConflictingStates => {
+                self.location_mismatch_message("which has another state with resources")
+            }
         };
         let (text, claim) = match reason {
             SearchHoldReason::SharedWith(_) => (why.clone(), Some(Claim::Refused)),
@@ -276,30 +312,30 @@ impl<'a> StateSearch<'a> {
         };
         workspace.record.claim(run, claim).await?;
         self.place_hold(&text, run.start.kind.applies()).await;
-        Err(Stopped::Failed(why))
+        Err(AttemptError::Failed(why))
     }
 
-    async fn fail(&self, failure: Failure) -> Result<Migration, Stopped> {
-        let start = self.states.run.start;
-        let error = |place| self.errors.get(&place).cloned().unwrap_or_default();
+    async fn fail(&self, failure: SearchFailure) -> Result<Migration, AttemptError> {
+        let start = self.migrator.run.start;
+        let error = |location| self.errors.get(&location).cloned().unwrap_or_default();
         Err(match failure {
-            Failure::Unreadable(SearchLocation::Recorded) if start.kind == RunKind::Prepare => {
-                return self.states.migrate(None).await;
+            SearchFailure::Unreadable(SearchLocation::Recorded) if start.kind == RunKind::Prepare => {
+                return self.migrator.migrate(None).await;
             }
             // The backend may respond to the next attempt, so the task only gets a warning.
-            Failure::Unreadable(SearchLocation::Recorded) => {
-                let why = self.location_mismatch_message("and cannot read the first location");
-                self.place_hold(&not_found_message(&start.task, &why), false).await;
-                Stopped::Failed(format!("{}\n\n{why}", error(SearchLocation::Recorded)))
+            SearchFailure::Unreadable(SearchLocation::Recorded) => {
+                let reason = self.location_mismatch_message("and cannot read the first location");
+                self.place_hold(&not_found_message(&start.task, &reason), false).await;
+                AttemptError::Failed(format!("{}\n\n{reason}", error(SearchLocation::Recorded)))
             }
-            Failure::Unreadable(place) => Stopped::Failed(error(place)),
-            Failure::InOtherCluster => other_cluster_error(self.states.run),
-            Failure::MovedAway => moved_state_error(&start.task, &self.stored),
+            SearchFailure::Unreadable(location) => AttemptError::Failed(error(location)),
+            SearchFailure::InOtherCluster => other_cluster_error(self.migrator.run),
+            SearchFailure::MigratedToUnknownLocation => moved_state_error(&start.task, &self.cluster_summary),
         })
     }
 
     async fn place_hold(&self, text: &str, blocks: bool) {
-        let StateMigration { run, workspace, access } = self.states;
+        let StateMigration { run, workspace, access } = self.migrator;
         if run.start.is_speculative() {
             return;
         }
@@ -308,17 +344,21 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Describes a mismatch between the recorded state location and the run's.
-    fn location_mismatch_message(&self, trouble: &str) -> String {
-        let StateMigration { run, workspace, .. } = self.states;
-        let recorded = workspace.record.current().location().map(ToString::to_string).unwrap_or_default();
-        format!("the state of the task is in {recorded}, but {} uses {}, {trouble}", run.me, self.states.own_access())
+    fn location_mismatch_message(&self, detail: &str) -> String {
+        let StateMigration { run, workspace, .. } = self.migrator;
+        let recorded_location = workspace.record.current().location().map(ToString::to_string).unwrap_or_default();
+        format!(
+            "the state of the task is in {recorded_location}, but {} uses {}, {detail}",
+            run.me,
+            self.migrator.backend_access()
+        )
     }
 }
 
-fn difference(last: &Backend, own: &Backend) -> BackendDifference {
-    if last_backend::is_same(last, own) {
+fn difference(previous_backend: &Backend, current_backend: &Backend) -> BackendDifference {
+    if last_backend::is_same(previous_backend, current_backend) {
         BackendDifference::None
-    } else if last_backend::differs_only_in_connection(last, own) {
+    } else if last_backend::differs_only_in_connection(previous_backend, current_backend) {
         BackendDifference::ConsulConnection
     } else {
         BackendDifference::Other
@@ -326,23 +366,23 @@ fn difference(last: &Backend, own: &Backend) -> BackendDifference {
 }
 
 /// `state pull` prints nothing if there is no state.
-fn non_empty(printed: Vec<u8>) -> Option<Vec<u8>> {
-    if printed.trim_ascii().is_empty() { None } else { Some(printed) }
+fn non_empty(stdout: Vec<u8>) -> Option<Vec<u8>> {
+    if stdout.trim_ascii().is_empty() { None } else { Some(stdout) }
 }
 
-fn shared_url_message(task: &str, other: &str) -> String {
+fn shared_url_message(task: &str, other_task: &str) -> String {
     format!(
-        "the state at this address of backend \"http\" belongs to task {other}, and a run would destroy its \
+        "the state at this address of backend \"http\" belongs to task {other_task}, and a run would destroy its \
          resources. Step 1: give each task its own address. Use {TASK_PLACEHOLDER} for the task name in the \
-         backend's addresses or in TF_HTTP_ADDRESS, and restart each agent. If {task} is {other} under a new \
-         name, run `quorate task terraform {task} -- state mv module.{other} module.{task}` instead. Step 2: \
+         backend's addresses or in TF_HTTP_ADDRESS, and restart each agent. If {task} is {other_task} under a new \
+         name, run `quorate task terraform {task} -- state mv module.{other_task} module.{task}` instead. Step 2: \
          if the task is still held, dismiss the hold. Without step 1, `state dismiss` does not help"
     )
 }
 
-fn not_found_message(task: &str, why: &str) -> String {
+fn not_found_message(task: &str, reason: &str) -> String {
     format!(
-        "{why}. A run could create its resources again. Fix that agent's backend, or upload the state with \
+        "{reason}. A run could create its resources again. Fix that agent's backend, or upload the state with \
          `quorate state push {task} FILE`. Otherwise, verify that the task can safely continue with the \
          contents of that backend"
     )
@@ -350,20 +390,20 @@ fn not_found_message(task: &str, why: &str) -> String {
 
 fn read_error(
     run: &RunContext<'_>,
-    old: &SelectedBackend,
-    place: SearchLocation,
+    source: &SelectedBackend,
+    location: SearchLocation,
     step: StepKind,
     message: &str,
-) -> Stopped {
+) -> AttemptError {
     let error = format!("error tf-{} for '{}': {message}", step.as_str(), run.start.task);
-    let advice = match place {
+    let advice = match location {
         // This is the plan's first `init`, so the error is probably in the module.
-        SearchLocation::Own if run.start.is_speculative() => return Stopped::Failed(error),
-        SearchLocation::Own | SearchLocation::Cluster | SearchLocation::Recorded => {
+        SearchLocation::RunBackend if run.start.is_speculative() => return AttemptError::Failed(error),
+        SearchLocation::RunBackend | SearchLocation::Cluster | SearchLocation::Recorded => {
             "without that state everything may be created again"
         }
         SearchLocation::Consul => "CTS may have left a state there, and without it everything would be created again",
-        SearchLocation::FormerPath => {
+        SearchLocation::LegacyConsulPath => {
             "an earlier release may have left a state there, and without it everything would be created again"
         }
         SearchLocation::Directory => &format!(
@@ -372,31 +412,31 @@ fn read_error(
             run.task_dir.join(".terraform").display()
         ),
     };
-    Stopped::Failed(format!(
+    AttemptError::Failed(format!(
         "{error}\n\nThe run first reads the state of the task from backend \"{}\": {advice}",
-        old.backend.kind
+        source.backend.kind
     ))
 }
 
 /// Returns the error for a state in a cluster that this agent cannot see, because the agent has different data or the
 /// cluster no longer stores state.
-fn other_cluster_error(run: &RunContext<'_>) -> Stopped {
-    let (task, recorded) = (&run.start.task, run.task_dir.join(".terraform"));
-    Stopped::Failed(format!(
+fn other_cluster_error(run: &RunContext<'_>) -> AttemptError {
+    let (task, data_dir) = (&run.start.task, run.task_dir.join(".terraform"));
+    AttemptError::Failed(format!(
         "the last run of task {task} in this directory stored its state in a cluster, and this agent cannot \
          find it there. Without that state everything may be created again: save it on an agent of the \
          cluster with `quorate state pull {task} > FILE`, then run `quorate state push {task} FILE` on this \
          agent. Only if the configured backend already has the right state, or there is none, remove {}",
-        recorded.display()
+        data_dir.display()
     ))
 }
 
 /// Returns the error for a state that was moved from the cluster to a location unknown to this agent.
-fn moved_state_error(task: &str, stored: &StateSummary) -> Stopped {
-    let newest = stored.versions.first().map_or(0, |version| version.version);
-    Stopped::Failed(format!(
+fn moved_state_error(task: &str, cluster_summary: &StateSummary) -> AttemptError {
+    let latest_version = cluster_summary.versions.first().map_or(0, |version| version.version);
+    AttemptError::Failed(format!(
         "the state of task {task} was moved from the cluster to another backend, and this agent cannot find \
          it there: configure that backend again, or restore the state with `quorate state push {task} FILE` \
-         or `quorate state restore {task} -version {newest}`"
+         or `quorate state restore {task} -version {latest_version}`"
     ))
 }

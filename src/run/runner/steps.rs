@@ -5,30 +5,30 @@ use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::revision::DeploymentRunKind;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::drift::PlanInputs;
-use quorate_terraform::{Action, StepKind, initialised};
+use quorate_terraform::{Action, StepKind, initialized};
 use tracing::{debug, warn};
 
+use super::attempt_error::AttemptError;
 use super::fingerprint::InputHasher;
-use super::first_run::{FirstRun, Verdict};
+use super::first_run::{FirstRunCheck, Verdict};
 use super::last_planner;
 use super::review::{PlanReview, ReviewDecision};
 use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
-use super::stopped::Stopped;
 use super::working_dir::{WorkingDir, exit_of};
 
 /// Appended to a truncated plan, where the reviewing operator will see it.
-const CUT_WARNING: &str =
+const TRUNCATION_WARNING: &str =
     "\nWarning: this plan is too long, and its beginning is missing. The `Plan:` line counts all changes.\n";
 
 /// The steps of one run in its workspace.
 #[derive(Clone, Copy)]
 pub(super) struct Steps<'a> {
     pub(super) workspace: &'a WorkingDir<'a>,
-    pub(super) states: StateMigration<'a>,
+    pub(super) migrator: StateMigration<'a>,
     pub(super) review: PlanReview<'a>,
     pub(super) hasher: InputHasher<'a>,
-    pub(super) first_run: Option<&'a FirstRun<'a>>,
+    pub(super) first_run: Option<&'a FirstRunCheck<'a>>,
 }
 
 impl Steps<'_> {
@@ -36,31 +36,32 @@ impl Steps<'_> {
     pub(super) async fn run_reviewed(
         &self,
         migration: Migration,
-        saved: Option<SavedPlan>,
-    ) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
+        saved_plan: Option<SavedPlan>,
+    ) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
         let run = self.workspace.run;
         // An existing plan refers to the previous backend, and Terraform would write the state there.
-        let (approved, mut saved) =
-            if migration.origin.is_some() { (None, None) } else { (self.review.approved_plan().await?, saved) };
-        if let Some(plan) = &saved
+        let (approved_plan, mut saved_plan) =
+            if migration.origin.is_some() { (None, None) } else { (self.review.approved_plan().await?, saved_plan) };
+        if let Some(plan) = &saved_plan
             && !plan.matches(run.wait_for(self.hasher.fingerprint()).await?)
         {
-            saved = None;
+            saved_plan = None;
         }
-        let lacks_state = approved.is_some()
+        let is_state_missing = approved_plan.is_some()
             && self.workspace.has_cluster_state()
-            && self.states.stored_state().await?.current.is_none();
-        let review = PlanSource::select(approved.as_ref(), saved.as_ref(), run.secrets.is_dynamic(), lacks_state);
-        if let PlanSource::Stored(plan) | PlanSource::First(plan) = review
-            && last_planner::is_other_than(run, plan.run).await
+            && self.migrator.cluster_summary().await?.current.is_none();
+        let plan_source =
+            PlanSource::select(approved_plan.as_ref(), saved_plan.as_ref(), run.secrets.is_dynamic(), is_state_missing);
+        if let PlanSource::Approved(plan) | PlanSource::ApprovedWithoutState(plan) = plan_source
+            && last_planner::differs_from(run, plan.run).await
         {
             run.log_message("another plan ran in this directory: planning again, only to regenerate the files that data sources write");
             Box::pin(self.run(migration, RunKind::Inspect, None)).await?;
         }
-        self.review.restore_plan(review).await?;
-        let result = self.run(migration, RunKind::Apply, Some(review)).await;
+        self.review.restore_plan(plan_source).await?;
+        let result = self.run(migration, RunKind::Apply, Some(plan_source)).await;
         if attempt::invalidates_pending_plan(
-            &result.as_ref().map_or_else(|stopped| stopped.clone().into(), |it| it.0.clone()),
+            &result.as_ref().map_or_else(|error| error.clone().into(), |it| it.0.clone()),
         ) {
             self.review.delete_stored_plan().await;
         }
@@ -73,28 +74,30 @@ impl Steps<'_> {
         &self,
         migration: Migration,
         kind: RunKind,
-        reviewed: Option<PlanSource<'_>>,
-    ) -> Result<(Outcome, Option<OneOffResult>), Stopped> {
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<(Outcome, Option<OneOffResult>), AttemptError> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
         last_planner::record(run).await?;
-        let mut steps = self.begin(migration, kind, reviewed).await?;
-        let (mut json, mut waits) = (Vec::new(), None);
-        let location = StateLocation(self.states);
+        let mut steps = self.build_steps(migration, kind, plan_source).await?;
+        let (mut json, mut pending_approval) = (Vec::new(), None);
+        let location = StateLocation(self.migrator);
         loop {
             match steps.next() {
                 Action::Done(Ok(())) => break,
-                Action::Done(Err(error)) => return Err(Stopped::failed(error)),
+                Action::Done(Err(error)) => return Err(AttemptError::failed(error)),
                 Action::MarkInitialized => {
-                    if let Err(error) = initialised::mark_initialized(run.dir(), &workspace.binary) {
+                    if let Err(error) = initialized::mark_initialized(run.dir(), &workspace.binary) {
                         debug!(task = task.as_str(), %error, "the next run will initialize again");
                     }
                 }
-                Action::Pushed(refusal) => self.states.finish_push(migration, refusal).await?,
-                Action::Wait(time) => {
+                Action::StatePushed(rejection) => self.migrator.finish_push(migration, rejection).await?,
+                Action::Wait(delay) => {
                     debug!(task = task.as_str(), "waiting for another task to create its workspace");
-                    run.pause(time).await?;
+                    run.sleep(delay).await?;
                 }
-                Action::Review => waits = self.decide(&mut steps, std::mem::take(&mut json), reviewed).await?,
+                Action::Review => {
+                    pending_approval = self.review_plan(&mut steps, std::mem::take(&mut json), plan_source).await?
+                }
                 Action::Exec(step) => {
                     if !step.kind.is_setup() {
                         Box::pin(location.record(migration)).await?;
@@ -105,41 +108,41 @@ impl Steps<'_> {
         }
         workspace.verify_or_store_revision().await?;
         Box::pin(location.record(migration)).await?;
-        if steps.plan().is_some_and(|plan| !plan.changes) {
-            run.resources.with(|it| it.handle_plan(Vec::new()));
+        if steps.plan().is_some_and(|plan| !plan.has_changes) {
+            run.resources.with_collector(|it| it.handle_plan(Vec::new()));
         }
         if let Some(plan) =
-            steps.plan().filter(|plan| plan.changes && run.deployment_role() == Some(DeploymentRunKind::Plan))
+            steps.plan().filter(|plan| plan.has_changes && run.deployment_role() == Some(DeploymentRunKind::Plan))
         {
             Box::pin(self.check_policy()).await?;
-            if !migration.is_copy {
+            if !migration.uses_copy {
                 Box::pin(self.review.save_plan(plan)).await?;
             }
         }
-        if kind.applies() && waits.is_none() {
+        if kind.applies() && pending_approval.is_none() {
             workspace.call_handlers().await?;
             Box::pin(location.record_version()).await;
-            if run.start.inputs.exports {
+            if run.start.inputs.exports_outputs {
                 Box::pin(super::outputs::report(workspace)).await?;
             }
         }
         for warning in steps.take_warnings() {
             warn!(task = task.as_str(), warning, "terraform warning");
         }
-        let outcome = match (waits, steps.drift()) {
+        let outcome = match (pending_approval, steps.drift()) {
             (Some(text), _) => Outcome::Planned(text),
             (None, Some(drift)) => {
-                run.resources.with(|it| it.handle_plan(drift.resources.clone()));
+                run.resources.with_collector(|it| it.handle_plan(drift.resources.clone()));
                 Outcome::Drifted(drift.text.clone())
             }
             (None, None) => Outcome::Success,
         };
-        let plan = steps.plan().map(|plan| Plan { changes_present: plan.changes, text: plan.text.clone() });
+        let plan = steps.plan().map(|plan| Plan { changes_present: plan.has_changes, text: plan.text.clone() });
         Ok((outcome, plan.map(OneOffResult::Plan)))
     }
 
     /// Checks a deployment's plan against the policy, so that a rejected revision does not replace a working one.
-    async fn check_policy(&self) -> Result<(), Stopped> {
+    async fn check_policy(&self) -> Result<(), AttemptError> {
         let (workspace, start, mut json) = (self.workspace, self.workspace.run.start, Vec::new());
         if start.spec.run.review.policy.is_empty() {
             return Ok(());
@@ -148,7 +151,7 @@ impl Steps<'_> {
         let result = workspace.step(step, &workspace.env, &mut json).await?;
         if exit_of(&result) != quorate_terraform::Exit::Code(0) {
             let message = String::from_utf8_lossy(&result.stderr);
-            return Err(Stopped::Failed(format!(
+            return Err(AttemptError::Failed(format!(
                 "the plan cannot be read for the policy: {}\n\n{message}",
                 result.exit
             )));
@@ -157,61 +160,61 @@ impl Steps<'_> {
     }
 
     /// Reviews the plan and passes the decision to `steps`. Returns a description if the plan needs approval.
-    async fn decide(
+    async fn review_plan(
         &self,
         steps: &mut quorate_terraform::Run,
         json: Vec<u8>,
-        reviewed: Option<PlanSource<'_>>,
-    ) -> Result<Option<String>, Stopped> {
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<Option<String>, AttemptError> {
         let verdict = match self.first_run {
             Some(first_run) => Box::pin(first_run.check_plan(&json)).await?,
-            None => Verdict::Passes,
+            None => Verdict::Pass,
         };
-        let doubt = match verdict {
-            Verdict::Passes => None,
-            Verdict::NeedsApproval(why) => Some(why),
-            Verdict::PlanAgain => {
-                steps.plan_again();
+        let approval_reason = match verdict {
+            Verdict::Pass => None,
+            Verdict::NeedsApproval(reason) => Some(reason),
+            Verdict::Replan => {
+                steps.replan();
                 return Ok(None);
             }
         };
-        match self.review.decide(steps.plan(), json, reviewed, doubt).await? {
+        match self.review.decide(steps.plan(), json, plan_source, approval_reason).await? {
             ReviewDecision::Apply => {
                 steps.apply_plan();
                 Ok(None)
             }
-            ReviewDecision::Waits(text) => {
+            ReviewDecision::NeedsApproval(text) => {
                 steps.skip_apply();
                 Ok(Some(text))
             }
         }
     }
 
-    async fn begin(
+    async fn build_steps(
         &self,
         migration: Migration,
         kind: RunKind,
-        reviewed: Option<PlanSource<'_>>,
-    ) -> Result<quorate_terraform::Run, Stopped> {
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<quorate_terraform::Run, AttemptError> {
         let (workspace, run) = (self.workspace, self.workspace.run);
-        let init_needed = migration.init_needed || !workspace.skips_init().await?;
-        let mut steps = workspace.steps(init_needed, migration.is_copy);
-        if migration.is_pushed {
-            steps = steps.with_earlier_state();
+        let init_needed = migration.init_needed || !workspace.try_skip_init().await?;
+        let mut steps = workspace.steps(init_needed, migration.uses_copy);
+        if migration.needs_push {
+            steps = steps.with_previous_state();
         }
         Ok(match kind {
-            RunKind::Apply | RunKind::FirstApply => match reviewed {
+            RunKind::Apply | RunKind::FirstApply => match plan_source {
                 None => steps,
-                Some(PlanSource::New | PlanSource::SameAs(_)) => steps.with_review(),
+                Some(PlanSource::New | PlanSource::Replan(_)) => steps.with_review(),
                 Some(PlanSource::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),
-                Some(PlanSource::Stored(_) | PlanSource::First(_)) => steps.with_approved_plan(),
+                Some(PlanSource::Approved(_) | PlanSource::ApprovedWithoutState(_)) => steps.with_approved_plan(),
             },
             RunKind::Inspect if run.deployment_role() == Some(DeploymentRunKind::Plan) => steps.save_plan_only(),
             RunKind::Inspect => steps.plan_only(),
             RunKind::DriftCheck => {
-                let now = run.wait_for(self.hasher.fingerprint()).await?;
-                let is_same = attempt::matches_last_apply(run.start, now) && !run.secrets.is_dynamic();
-                steps.checking_drift(if is_same { PlanInputs::AsApplied } else { PlanInputs::Changed })
+                let fingerprint = run.wait_for(self.hasher.fingerprint()).await?;
+                let inputs_unchanged = attempt::matches_last_apply(run.start, fingerprint) && !run.secrets.is_dynamic();
+                steps.drift_check_only(if inputs_unchanged { PlanInputs::AsApplied } else { PlanInputs::Changed })
             }
             RunKind::Prepare | RunKind::Terraform | RunKind::Destroy => steps.init_only(),
         })
@@ -223,19 +226,19 @@ impl Steps<'_> {
         steps: &mut quorate_terraform::Run,
         step: quorate_terraform::Step,
         json: &mut Vec<u8>,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), AttemptError> {
         let prints_json = step.kind == StepKind::ShowPlan;
-        let prints_plan = matches!(step.kind, StepKind::Plan | StepKind::SavePlan) && !step.events;
+        let prints_plan = matches!(step.kind, StepKind::Plan | StepKind::SavePlan) && !step.emits_events;
         let mut result = self.workspace.step(step, &self.workspace.env, json).await?;
         if prints_plan && result.is_truncated {
-            result.stdout.extend_from_slice(CUT_WARNING.as_bytes());
+            result.stdout.extend_from_slice(TRUNCATION_WARNING.as_bytes());
         }
         let was_stale = steps.stale_reason().is_some();
         let exit = exit_of(&result);
         let stdout = if prints_json && exit == quorate_terraform::Exit::Code(0) { &*json } else { &result.stdout };
         steps.handle_exit(exit, stdout, &result.stderr);
-        if let Some(why) = steps.stale_reason().filter(|_| !was_stale) {
-            self.review.log_outdated(why.lines().next().unwrap_or_default());
+        if let Some(reason) = steps.stale_reason().filter(|_| !was_stale) {
+            self.review.log_outdated(reason.lines().next().unwrap_or_default());
         }
         Ok(())
     }

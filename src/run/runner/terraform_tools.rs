@@ -54,21 +54,21 @@ impl TerraformTools {
         environment: &[(OsString, OsString)],
         may_download: bool,
     ) -> Result<PathBuf, BinaryError> {
-        if let Some(known) = self.binary.get() {
+        if let Some(cached_binary) = self.binary.get() {
             if may_download {
-                binary::restore(known, environment, &self.settings).await?;
+                binary::restore(cached_binary, environment, &self.settings).await?;
             }
             let settings = quorate_terraform::Settings {
-                path: Some(known.path.clone()),
+                path: Some(cached_binary.path.clone()),
                 ..quorate_terraform::Settings::default()
             };
-            return binary::find(&settings, "").await.map(|found| found.path);
+            return binary::find(&settings, "").await.map(|binary| binary.path);
         }
         if !may_download {
             let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
             binary::find(&self.settings, &path.unwrap_or_default()).await?;
         }
-        self.binary(environment).await.map(|found| found.path)
+        self.binary(environment).await.map(|binary| binary.path)
     }
 
     /// Returns the binary. The first call finds or installs it, using the agent's `environment`.
@@ -77,12 +77,12 @@ impl TerraformTools {
         environment: &[(OsString, OsString)],
     ) -> Result<quorate_terraform::Binary, BinaryError> {
         let find = || async {
-            let found = binary::find_or_install_in(environment, &self.settings).await?;
-            info!(program = %found.path.display(), version = %found.version, "found {}", found.kind);
-            if let Some(warning) = binary::version_warning(&self.settings, &found) {
+            let binary = binary::find_or_install_in(environment, &self.settings).await?;
+            info!(program = %binary.path.display(), version = %binary.version, "found {}", binary.kind);
+            if let Some(warning) = binary::version_warning(&self.settings, &binary) {
                 warn!("{warning}");
             }
-            Ok(found)
+            Ok(binary)
         };
         self.binary.get_or_try_init(find).await.cloned()
     }

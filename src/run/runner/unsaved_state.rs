@@ -16,23 +16,23 @@ use quorate_core::state::{StateCall, StateCaller, StateRequest, StateResponse, S
 use quorate_core::task::ObstacleKind;
 use quorate_guardian::Exit;
 use quorate_proto::{MemberId, hex};
-use quorate_terraform::backend_http::{self, ERRORED};
+use quorate_terraform::backend_http::{self, ERRORED_STATE_FILE};
 use quorate_terraform::directory::Directory;
 use quorate_terraform::{StepKind, steps};
 
+use super::attempt_error::AttemptError;
 use super::run_context::RunContext;
-use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
 use crate::state::service::ClusterState;
-use crate::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
+use crate::state::unsaved::{Delivery, RETRY_DELAY, UnsavedState};
 
 /// The delay before each attempt to push a state to a configured backend that has just failed.
-const PUSH_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Duration::from_secs(10)];
+const PUSH_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Duration::from_secs(10)];
 /// Terraform's error message when it cannot save the state to the backend.
-const NOT_SAVED: &str = "Failed to persist state to backend";
+const PERSIST_ERROR: &str = "Failed to persist state to backend";
 
 /// When `errored.tfstate` was written, if there is one.
-pub(super) type ErroredAt = Option<SystemTime>;
+pub(super) type ErroredStateMtime = Option<SystemTime>;
 
 /// Prevents a run from applying against stale state.
 #[derive(Clone, Copy)]
@@ -44,52 +44,59 @@ pub(super) struct StateGuard<'a> {
 
 impl StateGuard<'_> {
     /// Delivers unsaved states from earlier runs before the first step, and stops the run if the task is then on hold.
-    pub(super) async fn check_state_is_current(&self) -> Result<ErroredAt, Stopped> {
-        let in_cluster = self.workspace.has_cluster_state();
-        if in_cluster && self.run.wait_for(self.deliver_unsaved()).await?.contains(&Delivery::Unanswered) {
-            return Err(Stopped::Interrupted("an earlier run left a state that is not stored yet".to_owned()));
+    pub(super) async fn check_state_is_current(&self) -> Result<ErroredStateMtime, AttemptError> {
+        let has_cluster_state = self.workspace.has_cluster_state();
+        if has_cluster_state && self.run.wait_for(self.deliver_unsaved()).await?.contains(&Delivery::NoResponse) {
+            return Err(AttemptError::Interrupted("an earlier run left a state that is not stored yet".to_owned()));
         }
-        match self.run.wait_for(self.settle()).await? {
-            StateResponse::Conflict(held) if ObstacleKind::Held.blocks(self.run.start.kind) => {
-                Err(Stopped::Interrupted(held))
+        match self.run.wait_for(self.report_no_live_process()).await? {
+            StateResponse::Conflict(hold_reason) if ObstacleKind::Held.blocks(self.run.start.kind) => {
+                Err(AttemptError::Interrupted(hold_reason))
             }
-            StateResponse::NoLeader(why) | StateResponse::Unknown(why) if in_cluster => {
-                Err(Stopped::Interrupted(format!("the state in the cluster cannot be read: {why}")))
+            StateResponse::NoLeader(reason) | StateResponse::Unknown(reason) if has_cluster_state => {
+                Err(AttemptError::Interrupted(format!("the state in the cluster cannot be read: {reason}")))
             }
             _ => {
-                let (dir, token) = (self.run.dir().to_owned(), in_cluster.then(|| self.run.token()));
-                let recorded = spawn_blocking(move || backend_http::record_run(&dir, token)).await;
-                recorded.map_err(Stopped::failed)?.map_err(Stopped::failed)?;
-                Ok(errored_at(self.run.dir()).await)
+                let (dir, token) = (self.run.dir().to_owned(), has_cluster_state.then(|| self.run.token()));
+                let result = spawn_blocking(move || backend_http::record_run(&dir, token)).await;
+                result.map_err(AttemptError::failed)?.map_err(AttemptError::failed)?;
+                Ok(errored_state_mtime(self.run.dir()).await)
             }
         }
     }
 
     /// Stores the state that Terraform could not save in a stopped run, or puts the task on hold. Returns the stop
     /// reason, with the hold reason appended.
-    pub(super) async fn save_state_or_hold(&self, before: ErroredAt, stopped: Stopped) -> Stopped {
-        let has_file = errored_at(self.run.dir()).await.is_some_and(|at| Some(at) != before);
-        let delivered = if self.workspace.has_cluster_state() { self.deliver_unsaved().await } else { Vec::new() };
-        if delivered.contains(&Delivery::Unanswered) {
+    pub(super) async fn save_state_or_hold(
+        &self,
+        previous_mtime: ErroredStateMtime,
+        error: AttemptError,
+    ) -> AttemptError {
+        let has_errored_file =
+            errored_state_mtime(self.run.dir()).await.is_some_and(|mtime| Some(mtime) != previous_mtime);
+        let deliveries = if self.workspace.has_cluster_state() { self.deliver_unsaved().await } else { Vec::new() };
+        if deliveries.contains(&Delivery::NoResponse) {
             // Leave the decision to the next leader. A failure would be retried.
-            return if let Stopped::Failed(why) = stopped { Stopped::Interrupted(why) } else { stopped };
+            return if let AttemptError::Failed(reason) = error { AttemptError::Interrupted(reason) } else { error };
         }
-        if delivered.contains(&Delivery::Stored)
-            || has_file && !self.workspace.has_cluster_state() && self.push_errored().await
+        if deliveries.contains(&Delivery::Stored)
+            || has_errored_file && !self.workspace.has_cluster_state() && self.push_errored_state().await
         {
             self.run.log_message("the agent stored the state that Terraform could not save");
-        } else if delivered.is_empty() && (has_file || stopped.text().contains(NOT_SAVED)) {
-            self.hold(self.unsaved_state_hold(has_file)).await;
+        } else if deliveries.is_empty() && (has_errored_file || error.message().contains(PERSIST_ERROR)) {
+            self.hold(self.unsaved_state_hold(has_errored_file)).await;
         } else if self.workspace.has_lost_apply.load(Ordering::Relaxed) && !self.workspace.has_cluster_state() {
             // For a state in the cluster, the lock left by the apply already indicates this.
             self.hold(Hold::lost_apply(&self.run.start.task, self.run.start.run, self.run.me)).await;
         }
-        match stopped {
+        match error {
             // A process may be alive, and hold the lock.
-            Stopped::Lost(_) => stopped,
-            _ => match (self.settle().await, stopped) {
-                (StateResponse::Conflict(held), Stopped::Failed(why)) => Stopped::Failed(format!("{why}\n\n{held}")),
-                (_, stopped) => stopped,
+            AttemptError::GuardianLost(_) => error,
+            _ => match (self.report_no_live_process().await, error) {
+                (StateResponse::Conflict(hold_reason), AttemptError::Failed(reason)) => {
+                    AttemptError::Failed(format!("{reason}\n\n{hold_reason}"))
+                }
+                (_, error) => error,
             },
         }
     }
@@ -99,14 +106,14 @@ impl StateGuard<'_> {
         let request = StateRequest::Hold(hold.with_run(self.run.start.run, self.run.me));
         let call =
             StateCall { task: self.run.start.task.clone(), caller: StateCaller::Agent(self.run.me.clone()), request };
-        if is_unanswered(&self.call_while_leased(&call).await) {
+        if is_leader_unavailable(&self.call_while_leased(&call).await) {
             let service = self.service.clone();
-            let pending = self.run.processes.exits.begin_delivery(self.run.start.run);
+            let delivery_guard = self.run.processes.exits.begin_delivery(self.run.start.run);
             runtime::spawn(async move {
-                while is_unanswered(&service.handle_borrowed(&call).await) {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                while is_leader_unavailable(&service.handle_borrowed(&call).await) {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                drop(pending);
+                drop(delivery_guard);
             });
         }
     }
@@ -118,11 +125,11 @@ impl StateGuard<'_> {
         let mut deliveries = Vec::new();
         for mut state in UnsavedState::find(service, self.run.me.clone(), self.run.start.task.clone(), dir).await {
             let mut delivery = state.deliver().await;
-            while delivery == Delivery::Unanswered && self.run.check_authority().await.is_ok() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+            while delivery == Delivery::NoResponse && self.run.check_authority().await.is_ok() {
+                tokio::time::sleep(RETRY_DELAY).await;
                 delivery = state.deliver().await;
             }
-            if matches!(delivery, Delivery::Postponed | Delivery::Unanswered) {
+            if matches!(delivery, Delivery::Postponed | Delivery::NoResponse) {
                 state.deliver_later(Some(self.run.processes.exits.begin_delivery(self.run.start.run)));
             }
             deliveries.push(delivery);
@@ -131,39 +138,45 @@ impl StateGuard<'_> {
     }
 
     /// Tells the leader that the run has no live process, so any remaining state lock is stale. Returns a conflict if
-    /// the task is then on hold. See [`StateRequest::Settle`].
-    async fn settle(&self) -> StateResponse {
+    /// the task is then on hold. See [`StateRequest::RunExited`].
+    async fn report_no_live_process(&self) -> StateResponse {
         let caller = StateCaller::Run { token: self.run.token(), agent: self.run.me.clone() };
-        self.call_while_leased(&StateCall { task: self.run.start.task.clone(), caller, request: StateRequest::Settle })
-            .await
+        self.call_while_leased(&StateCall {
+            task: self.run.start.task.clone(),
+            caller,
+            request: StateRequest::RunExited,
+        })
+        .await
     }
 
     /// Retries a call until a leader responds or the run loses its lease.
     async fn call_while_leased(&self, call: &StateCall) -> StateResponse {
         loop {
             let response = self.service.handle_borrowed(call).await;
-            if !is_unanswered(&response) || self.run.check_authority().await.is_err() {
+            if !is_leader_unavailable(&response) || self.run.check_authority().await.is_err() {
                 return response;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Pushes `errored.tfstate` to a configured backend. Terraform compares lineage and serial.
-    async fn push_errored(&self) -> bool {
+    async fn push_errored_state(&self) -> bool {
         let dir = self.run.dir();
-        for pause in PUSH_PAUSES {
+        for delay in PUSH_DELAYS {
             let mut step = steps::step(&self.workspace.binary, &self.run.start.task, StepKind::StatePush);
             step.argv.pop();
-            step.argv.push(ERRORED.into());
-            if self.run.pause(pause).await.is_err() {
+            step.argv.push(ERRORED_STATE_FILE.into());
+            if self.run.sleep(delay).await.is_err() {
                 return false;
             }
             match Box::pin(self.workspace.step(step, &self.workspace.env, &mut Vec::new())).await {
                 Ok(result) if result.exit == Exit::Code(0) => {
                     let (dir, name) =
                         (dir.to_owned(), format!("errored-{}.tfstate", hex(&self.run.start.run.into_bytes())));
-                    drop(spawn_blocking(move || Directory::open_existing(&dir)?.rename(ERRORED, &name)).await);
+                    drop(
+                        spawn_blocking(move || Directory::open_existing(&dir)?.rename(ERRORED_STATE_FILE, &name)).await,
+                    );
                     return true;
                 }
                 Ok(_) => {}
@@ -174,17 +187,19 @@ impl StateGuard<'_> {
     }
 
     /// Builds the hold for a state that neither Terraform nor the agent could store.
-    fn unsaved_state_hold(&self, has_file: bool) -> Hold {
+    fn unsaved_state_hold(&self, has_errored_file: bool) -> Hold {
         let (task, me, dir) = (&self.run.start.task, self.run.me, self.run.dir().display().to_string());
-        let head = "an apply could not save its state, so the stored state is stale";
-        if has_file && !self.workspace.has_cluster_state() {
-            let text = format!("{head}. The state is in {dir}/{ERRORED} on {me}. Fix the backend, and log in to {me}");
-            let push = format!("terraform -chdir={} state push {ERRORED}", shell_quote(&dir));
+        let summary = "an apply could not save its state, so the stored state is stale";
+        if has_errored_file && !self.workspace.has_cluster_state() {
+            let text = format!(
+                "{summary}. The state is in {dir}/{ERRORED_STATE_FILE} on {me}. Fix the backend, and log in to {me}"
+            );
+            let push = format!("terraform -chdir={} state push {ERRORED_STATE_FILE}", shell_quote(&dir));
             let command = format!("{push} && {}", dismiss_command(task));
             return Hold { command, ..Hold::new(task, Reason::UnsavedState, text) };
         }
         let text = format!(
-            "{head}, and {dir}/{ERRORED} on {me} is missing or cannot be read. Check the run log for the \
+            "{summary}, and {dir}/{ERRORED_STATE_FILE} on {me} is missing or cannot be read. Check the run log for the \
              resources that it created, and import or delete them"
         );
         Hold::new(task, Reason::UnsavedState, text)
@@ -193,7 +208,7 @@ impl StateGuard<'_> {
 
 /// Delivers, at startup, the unsaved states of runs whose agent died on this machine. Scans three times, because the
 /// old runs may still be stopping. `working_dir` contains the directories of tasks created through the API.
-pub(super) async fn deliver_left_behind(
+pub(super) async fn deliver_orphaned(
     tasks: Vec<TaskSpec>,
     working_dir: PathBuf,
     service: &Arc<ClusterState>,
@@ -201,25 +216,25 @@ pub(super) async fn deliver_left_behind(
 ) {
     let modules: Vec<_> = tasks.into_iter().filter(|task| matches!(task.work, Work::Terraform(_))).collect();
     let default_grace = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
-    let longest = modules.iter().map(|task| task.grace).fold(default_grace, Duration::max);
+    let max_grace = modules.iter().map(|task| task.grace).fold(default_grace, Duration::max);
     let configured_dirs: BTreeMap<PathBuf, String> =
         modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect_map();
-    for pause in [Duration::ZERO, Duration::from_secs(3), journal::termination_time(longest)] {
-        tokio::time::sleep(pause).await;
+    for delay in [Duration::ZERO, Duration::from_secs(3), journal::termination_time(max_grace)] {
+        tokio::time::sleep(delay).await;
         let working_dir = working_dir.clone();
         let mut dirs = spawn_blocking(move || backend_http::directories(&working_dir)).await.unwrap_or_default();
         dirs.extend(configured_dirs.clone());
         for (dir, task) in dirs {
-            let found = UnsavedState::find(service.clone(), me.clone(), task.into(), dir);
-            found.await.into_iter().for_each(|state| state.deliver_later(None));
+            let unsaved_states = UnsavedState::find(service.clone(), me.clone(), task.into(), dir);
+            unsaved_states.await.into_iter().for_each(|state| state.deliver_later(None));
         }
     }
 }
 
-fn is_unanswered(response: &StateResponse) -> bool {
+fn is_leader_unavailable(response: &StateResponse) -> bool {
     matches!(response, StateResponse::NoLeader(_) | StateResponse::Unknown(_))
 }
 
-async fn errored_at(dir: &Path) -> ErroredAt {
-    tokio::fs::symlink_metadata(dir.join(ERRORED)).await.ok()?.modified().ok()
+async fn errored_state_mtime(dir: &Path) -> ErroredStateMtime {
+    tokio::fs::symlink_metadata(dir.join(ERRORED_STATE_FILE)).await.ok()?.modified().ok()
 }

@@ -13,17 +13,17 @@ use quorate_core::state::holds::mebibytes;
 use quorate_core::task::RunKind;
 use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::directory::Directory;
-use quorate_terraform::revision::{CodeInPlace, Program, Providers};
-use quorate_terraform::{SelectedBackend, StepKind, initialised, last_backend};
+use quorate_terraform::revision::{LinkedCodeSnapshot, Providers, TerraformCli};
+use quorate_terraform::{SelectedBackend, StepKind, initialized, last_backend};
 use tracing::debug;
 
-use super::processes::{OutputKind, ProcessResult, end_span, join_trace};
-use super::progress::{Listener, ProgressTable};
+use super::attempt_error::{AttemptError, blocking};
+use super::processes::{OutputKind, ProcessResult, end_span, propagate_trace};
+use super::progress::{OutputListener, ProgressTable};
 use super::run_context::RunContext;
-use super::state_access::OpenState;
-use super::state_lock::{Next, StateLock};
-use super::state_record::RunRecord;
-use super::stopped::{Stopped, blocking};
+use super::state_access::StateAccessGuard;
+use super::state_lock::{LockOutcome, StateLock};
+use super::state_record::StateRecord;
 use super::terraform_tools::TerraformTools;
 
 /// Maximum size of a JSON plan that is held in memory in full, and that the guardian can pipe to a policy program.
@@ -38,28 +38,28 @@ pub(super) struct WorkingDir<'a> {
     pub(super) progress: &'a ProgressTable,
     pub(super) state: SelectedBackend,
     /// Access to the state in the cluster, or `None` with an external backend.
-    pub(super) in_cluster: Option<OpenState<'a>>,
+    pub(super) cluster_state: Option<StateAccessGuard<'a>>,
     pub(super) binary: quorate_terraform::Binary,
-    pub(super) program: Program,
+    pub(super) program: TerraformCli,
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<quorate_terraform::handler::Handler>,
-    pub(super) is_initialised: bool,
+    pub(super) is_initialized: bool,
     /// Whether an apply was killed, so the state may be missing resources that it created.
     pub(super) has_lost_apply: AtomicBool,
-    pub(super) record: RunRecord,
+    pub(super) record: StateRecord,
 }
 
 impl WorkingDir<'_> {
     /// Whether the cluster stores the state.
     pub(super) fn has_cluster_state(&self) -> bool {
-        self.in_cluster.is_some()
+        self.cluster_state.is_some()
     }
 
     /// Creates the state machine that selects the steps. With `is_copy`, they use a local copy of the state.
-    pub(super) fn steps(&self, init_needed: bool, is_copy: bool) -> quorate_terraform::Run {
+    pub(super) fn steps(&self, init_needed: bool, uses_copy: bool) -> quorate_terraform::Run {
         let steps = quorate_terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
         let steps = steps.with_redaction(Arc::new(self.run.mask().clone()));
-        if !self.state.has_workspaces() || is_copy { steps.without_workspaces() } else { steps }
+        if !self.state.has_workspaces() || uses_copy { steps.without_workspaces() } else { steps }
     }
 
     /// Runs one step to completion. Nothing is planned until the directory is verified against the stored revision, and
@@ -68,27 +68,27 @@ impl WorkingDir<'_> {
         &self,
         step: quorate_terraform::Step,
         env: &[(String, String)],
-        printed: &mut Vec<u8>,
-    ) -> Result<ProcessResult, Stopped> {
+        output: &mut Vec<u8>,
+    ) -> Result<ProcessResult, AttemptError> {
         let kind = step.kind;
         if !kind.is_setup() {
             self.verify_or_store_revision().await?;
         }
         let has_check = kind == StepKind::Apply && self.write_module_check().await?;
-        let result = Box::pin(self.step_with_repairs(step, env, printed)).await;
+        let result = Box::pin(self.step_with_repairs(step, env, output)).await;
         if has_check {
             let dir = self.run.dir().to_owned();
-            if let Err(why) = blocking(move || CodeInPlace::remove_check(&dir)).await {
+            if let Err(error) = blocking(move || LinkedCodeSnapshot::remove_check(&dir)).await {
                 debug!(
                     task = self.run.start.task.as_str(),
-                    reason = why.text(),
+                    reason = error.message(),
                     "failed to remove the module check; the next run removes it"
                 );
             }
         }
         let result = result?;
         if let Some(revision) = &self.run.revision
-            && kind.is_void_if_module_changed(exit_of(&result), &result.stdout)
+            && kind.needs_module_recheck(exit_of(&result), &result.stdout)
         {
             self.run.wait_for(revision.check_not_overwritten(&self.program)).await??;
         }
@@ -97,7 +97,7 @@ impl WorkingDir<'_> {
 
     /// Makes the next `terraform apply` verify that modules used directly from their source directories are unchanged.
     /// Returns whether there are any such modules.
-    async fn write_module_check(&self) -> Result<bool, Stopped> {
+    async fn write_module_check(&self) -> Result<bool, AttemptError> {
         let Some(revision) = &self.run.revision else { return Ok(false) };
         let code = revision.code_in_place(&self.program).await?;
         if code.is_empty() {
@@ -114,26 +114,26 @@ impl WorkingDir<'_> {
         &self,
         mut step: quorate_terraform::Step,
         env: &[(String, String)],
-        printed: &mut Vec<u8>,
-    ) -> Result<ProcessResult, Stopped> {
-        if step.kind == StepKind::Validate && self.run.start.inputs.exports {
+        output: &mut Vec<u8>,
+    ) -> Result<ProcessResult, AttemptError> {
+        if step.kind == StepKind::Validate && self.run.start.inputs.exports_outputs {
             super::outputs::export(self).await?;
         }
         if let Some(parallelism) = self.run.start.spec.run.rollout.parallelism {
             step.set_parallelism(parallelism);
         }
-        if step.kind.locks()
+        if step.kind.locks_state()
             && let Some(mut lock) = StateLock::if_needed(self)
         {
             loop {
                 lock.record_holder().await;
-                let result = Box::pin(self.run_process(step.clone(), env, printed)).await;
-                if let Next::Continue(result) = Box::pin(lock.handle_end(result)).await? {
+                let result = Box::pin(self.run_process(step.clone(), env, output)).await;
+                if let LockOutcome::Continue(result) = Box::pin(lock.handle_exit(result)).await? {
                     return Ok(result);
                 }
             }
         }
-        let mut result = Box::pin(self.step_with_provider_repair(step, env, printed)).await?;
+        let mut result = Box::pin(self.step_with_provider_repair(step, env, output)).await?;
         if let Some(lock) = StateLock::if_needed(self) {
             Box::pin(lock.explain(&mut result)).await;
         }
@@ -145,8 +145,8 @@ impl WorkingDir<'_> {
         &self,
         step: quorate_terraform::Step,
         env: &[(String, String)],
-        printed: &mut Vec<u8>,
-    ) -> Result<ProcessResult, Stopped> {
+        output: &mut Vec<u8>,
+    ) -> Result<ProcessResult, AttemptError> {
         use StepKind::Init;
         let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);
         if let Some(revision) = revision {
@@ -160,19 +160,24 @@ impl WorkingDir<'_> {
         // Only a new revision may change provider versions, and only where a changed constraint requires it.
         let may_unlock = step.kind == Init && revision.is_none_or(|revision| revision.id().is_none());
         loop {
-            let result = self.run_process(step.clone(), env, printed).await?;
+            let result = self.run_process(step.clone(), env, output).await?;
             if !may_unlock || result.exit == Exit::Code(0) {
                 return Ok(result);
             }
             let (dir, message) = (self.run.dir().to_owned(), String::from_utf8_lossy(&result.stderr).into_owned());
             let secrets = self.run.secrets.clone();
             let unlock = move || {
-                let unlocked = quorate_terraform::revision::unlock_outdated(&dir, &message).ok()?;
-                secrets.chown_directory().ok().filter(|()| !unlocked.is_empty()).map(|()| unlocked.join(", "))
+                let unlocked_providers = quorate_terraform::revision::unlock_outdated(&dir, &message).ok()?;
+                secrets
+                    .chown_directory()
+                    .ok()
+                    .filter(|()| !unlocked_providers.is_empty())
+                    .map(|()| unlocked_providers.join(", "))
             };
-            let Ok(Some(unlocked)) = runtime::spawn_blocking(unlock).await else { return Ok(result) };
-            self.run
-                .log_message(&format!("the version constraints have changed: choosing a new version of {unlocked}"));
+            let Ok(Some(unlocked_providers)) = runtime::spawn_blocking(unlock).await else { return Ok(result) };
+            self.run.log_message(&format!(
+                "the version constraints have changed: choosing a new version of {unlocked_providers}"
+            ));
         }
     }
 
@@ -182,7 +187,7 @@ impl WorkingDir<'_> {
         &self,
         mut step: quorate_terraform::Step,
         env: &[(String, String)],
-    ) -> Result<Option<ProcessResult>, Stopped> {
+    ) -> Result<Option<ProcessResult>, AttemptError> {
         let providers = self.run.revision.as_ref().and_then(|revision| revision.providers());
         if let Some(arguments) = providers.map(Providers::arguments).filter(|arguments| !arguments.is_empty()) {
             step.argv.extend(arguments);
@@ -199,20 +204,20 @@ impl WorkingDir<'_> {
 
     /// Whether the steps can skip `init`. For a prepared revision with its state in the cluster, `init` would only
     /// record the backend. This function does that instead, and exports the outputs as the steps after `init` would.
-    pub(super) async fn skips_init(&self) -> Result<bool, Stopped> {
+    pub(super) async fn try_skip_init(&self) -> Result<bool, AttemptError> {
         let is_prepared = self.run.revision.as_ref().is_some_and(|revision| revision.is_prepared());
-        if self.is_initialised || !(is_prepared && self.has_cluster_state() && self.program.has_default_data_dir()) {
-            return Ok(self.is_initialised);
+        if self.is_initialized || !(is_prepared && self.has_cluster_state() && self.program.has_default_data_dir()) {
+            return Ok(self.is_initialized);
         }
-        if self.run.start.inputs.exports {
+        if self.run.start.inputs.exports_outputs {
             super::outputs::export(self).await?;
         }
         let (dir, binary) = (self.run.dir().to_owned(), self.binary.clone());
-        let recorded = blocking(move || {
-            last_backend::record_cluster_backend(&dir).and_then(|()| initialised::mark_initialized(&dir, &binary))
+        let record_backend = blocking(move || {
+            last_backend::record_cluster_backend(&dir).and_then(|()| initialized::mark_initialized(&dir, &binary))
         });
-        let is_noted = recorded.await.is_ok();
-        self.run.chown_directory().await.map(|()| is_noted)
+        let is_recorded = record_backend.await.is_ok();
+        self.run.chown_directory().await.map(|()| is_recorded)
     }
 
     /// Runs an operator's command and returns its output. Only the caller gets the output, because it may reveal the
@@ -220,45 +225,45 @@ impl WorkingDir<'_> {
     /// task's workspace.
     pub(super) async fn command(
         &self,
-        words: &[&str],
-        shown: &str,
+        args: &[&str],
+        logged_command: &str,
         workspace: Option<&str>,
-    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+    ) -> Result<(ProcessResult, Vec<u8>), AttemptError> {
         // Another workspace's lock does not belong to this task.
         let (Some(mut lock), None) = (StateLock::if_needed(self), workspace) else {
-            return self.plain_command(words, shown, workspace).await;
+            return self.command_once(args, logged_command, workspace).await;
         };
         loop {
             lock.record_holder().await;
-            let (result, stdout) = match self.plain_command(words, shown, None).await {
+            let (result, stdout) = match self.command_once(args, logged_command, None).await {
                 Ok((result, stdout)) => (Ok(result), stdout),
-                Err(stopped) => (Err(stopped), Vec::new()),
+                Err(error) => (Err(error), Vec::new()),
             };
-            if let Next::Continue(result) = Box::pin(lock.handle_end(result)).await? {
+            if let LockOutcome::Continue(result) = Box::pin(lock.handle_exit(result)).await? {
                 return Ok((result, stdout));
             }
         }
     }
 
     /// Runs a command once, without state lock handling.
-    pub(super) async fn plain_command(
+    pub(super) async fn command_once(
         &self,
-        words: &[&str],
-        shown: &str,
+        args: &[&str],
+        logged_command: &str,
         workspace: Option<&str>,
-    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+    ) -> Result<(ProcessResult, Vec<u8>), AttemptError> {
         let run = self.run;
-        run.log_message(&run.mask().redact_text(&format!("terraform {shown}")));
+        run.log_message(&run.mask().redact_text(&format!("terraform {logged_command}")));
         let mut argv = vec![self.binary.path.clone().into_os_string()];
-        argv.extend(words.iter().map(Into::into));
-        if let (["plan" | "refresh" | "import", ..], Some(limit)) = (words, run.start.spec.run.rollout.parallelism) {
+        argv.extend(args.iter().map(Into::into));
+        if let (["plan" | "refresh" | "import", ..], Some(limit)) = (args, run.start.spec.run.rollout.parallelism) {
             argv.insert(2, format!("-parallelism={limit}").into());
         }
-        let mut spawn = run.spawn(argv, run.dir());
+        let mut spawn = run.spawn_request(argv, run.dir());
         spawn.env = os_env(&self.env);
         spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
         let span = run.span("terraform");
-        join_trace(&mut spawn.env, &span);
+        propagate_trace(&mut spawn.env, &span);
         let mut stdout = Vec::new();
         let result = self.capture_output(spawn, false, &mut stdout).await;
         end_span(span, &result, &[0]);
@@ -266,7 +271,7 @@ impl WorkingDir<'_> {
     }
 
     /// Verifies the directory against the stored revision, or stores a new revision with what `init` installed.
-    pub(super) async fn verify_or_store_revision(&self) -> Result<(), Stopped> {
+    pub(super) async fn verify_or_store_revision(&self) -> Result<(), AttemptError> {
         let Some(revision) = &self.run.revision else { return Ok(()) };
         for line in self.run.wait_for(revision.verify_or_store(self.program.clone())).await?? {
             self.run.log_message(&line);
@@ -276,10 +281,10 @@ impl WorkingDir<'_> {
     }
 
     /// Calls the provider handlers after an apply.
-    pub(super) async fn call_handlers(&self) -> Result<(), Stopped> {
+    pub(super) async fn call_handlers(&self) -> Result<(), AttemptError> {
         for handler in &self.handlers {
             self.run.check_authority().await?;
-            self.run.wait_for(handler.run(&self.terraform.called_handlers)).await?.map_err(Stopped::failed)?;
+            self.run.wait_for(handler.run(&self.terraform.called_handlers)).await?.map_err(AttemptError::failed)?;
         }
         Ok(())
     }
@@ -289,51 +294,53 @@ impl WorkingDir<'_> {
         &self,
         step: quorate_terraform::Step,
         env: &[(String, String)],
-        printed: &mut Vec<u8>,
-    ) -> Result<ProcessResult, Stopped> {
-        let (run, task, kind, events) = (self.run, &self.run.start.slot, step.kind, step.events);
+        output: &mut Vec<u8>,
+    ) -> Result<ProcessResult, AttemptError> {
+        let (run, task, kind, has_json_events) = (self.run, &self.run.start.run_name, step.kind, step.emits_events);
         debug!(task = task.as_str(), step = kind.as_str(), "terraform");
         run.log_message(kind.as_str());
         if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
             run.secrets.share_leases();
         }
-        let mut spawn = run.spawn(step.argv, run.dir());
+        let mut spawn = run.spawn_request(step.argv, run.dir());
         spawn.env = os_env(env);
         let span = run.span(kind.as_str());
-        join_trace(&mut spawn.env, &span);
+        propagate_trace(&mut spawn.env, &span);
         // Tasks that share a cache initialize sequentially. The wait is cancelable, because the other task may hang.
         let init_lock = match kind {
             StepKind::Init => run.wait_for(self.terraform.caches.init_lock(env)).await?,
             _ => None,
         };
-        let variable = init_lock.as_ref().and_then(|turn| turn.variable);
+        let variable = init_lock.as_ref().and_then(|guard| guard.variable);
         if let Some((name, value)) = variable {
-            spawn.env.retain(|(known, _)| known != name);
+            spawn.env.retain(|(key, _)| key != name);
             spawn.env.push((name.into(), value.into()));
         }
         let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
-        let listener = Listener::new(task, kind, events, self.terraform.settings.log && !is_data, self.progress);
+        let listener =
+            OutputListener::new(task, kind, has_json_events, self.terraform.settings.log && !is_data, self.progress);
         let mut listener = listener.with_mask(run.mask().clone()).with_collector(&run.resources);
         let result = if is_data {
-            self.capture_output(spawn, kind == StepKind::ShowPlan, printed).await
+            self.capture_output(spawn, kind == StepKind::ShowPlan, output).await
         } else {
             let output_kind = match kind {
-                StepKind::Init => OutputKind::Sources,
-                _ if events => OutputKind::Events,
+                StepKind::Init => OutputKind::ModuleSources,
+                _ if has_json_events => OutputKind::Events,
                 _ => OutputKind::Text,
             };
-            run.exec(spawn, output_kind, &mut |stream, bytes, lost| listener.handle(stream, bytes, lost)).await
+            run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| listener.handle(stream, bytes, lost_bytes))
+                .await
         };
         if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
             self.has_lost_apply.store(run.was_killed.load(Ordering::Relaxed), Ordering::Relaxed);
         }
-        if let Some(planned) = listener.planned_at() {
-            span.add_child("plan", planned);
+        if let Some(planned_at) = listener.planned_at() {
+            span.add_child("plan", planned_at);
         }
         // Exit code 2 of `plan` means that there are changes.
         end_span(span, &result, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
         let result = result?;
-        listener.end();
+        listener.finish();
         drop(init_lock);
         result.error_if_stopped()
     }
@@ -345,32 +352,33 @@ impl WorkingDir<'_> {
         &self,
         mut spawn: Spawn,
         is_plan: bool,
-        printed: &mut Vec<u8>,
-    ) -> Result<ProcessResult, Stopped> {
+        output: &mut Vec<u8>,
+    ) -> Result<ProcessResult, AttemptError> {
         let start = self.run.start;
         let mut file: io::Result<Option<File>> = Ok(None);
         if is_plan && start.kind != RunKind::DriftCheck && !start.spec.run.review.policy.is_empty() {
             let dir = self.run.dir().to_owned();
-            let created = runtime::spawn_blocking(move || Directory::open_existing(&dir)?.create(JSON_FILE).map(Some));
-            file = created.await.map_err(io::Error::other).flatten();
+            let create_file =
+                runtime::spawn_blocking(move || Directory::open_existing(&dir)?.create(JSON_FILE).map(Some));
+            file = create_file.await.map_err(io::Error::other).flatten();
         }
         spawn.lossless = true;
         let limit = if is_plan { JSON_MAX } else { CONTENT_MAX };
         let (mut json, mut filter, mut size) = (Vec::new(), PlanFilter::default(), 0);
         let mut has_gaps = false;
-        let collect = &mut |stream, bytes: &[u8], lost| {
+        let collect = &mut |stream, bytes: &[u8], lost_bytes| {
             if stream != Stream::Stdout {
                 return;
             }
-            has_gaps |= lost > 0;
+            has_gaps |= lost_bytes > 0;
             size += bytes.len();
             if size <= limit {
                 json.extend_from_slice(bytes);
             } else if is_plan {
                 for chunk in [std::mem::take(&mut json).as_slice(), bytes] {
                     filter.push(chunk);
-                    if let Ok(Some(open)) = &mut file
-                        && let Err(error) = open.write_all(chunk)
+                    if let Ok(Some(open_file)) = &mut file
+                        && let Err(error) = open_file.write_all(chunk)
                     {
                         file = Err(error);
                     }
@@ -379,14 +387,14 @@ impl WorkingDir<'_> {
         };
         let result = self.run.exec(spawn, OutputKind::Data, collect).await?;
         if has_gaps {
-            return Err(Stopped::Failed("part of Terraform's output was lost".to_owned()));
+            return Err(AttemptError::Failed("part of Terraform's output was lost".to_owned()));
         }
         if size > limit && !is_plan {
             let (size, limit) = (mebibytes(size as u64), mebibytes(limit as u64));
-            return Err(Stopped::Failed(format!("the state size is {size}, and the limit is {limit}")));
+            return Err(AttemptError::Failed(format!("the state size is {size}, and the limit is {limit}")));
         }
-        file.map_err(|error| Stopped::Failed(format!("cannot write {JSON_FILE} for the policy: {error}")))?;
-        *printed = if size <= limit { json } else { filter.finish() };
+        file.map_err(|error| AttemptError::Failed(format!("cannot write {JSON_FILE} for the policy: {error}")))?;
+        *output = if size <= limit { json } else { filter.finish() };
         Ok(result)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_ok};
 use quorate_core::state::{StateCall, StateResponse};
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
-use quorate_peer::control::{Contact, Control};
+use quorate_peer::control::{ConnectionInfo, Control};
 use quorate_proto::{MemberId, codec};
 
 /// The path for state requests to the leader. Only served on the control connection.
@@ -20,27 +20,27 @@ pub const FORWARD_QUERY: &str = "pass-on";
 /// Request timeout while the leader responds to probes. Long enough to read and verify a maximum-size state.
 const LEADER_TIMEOUT: Duration = Duration::from_mins(2);
 /// Probe timeout during leader discovery.
-const SEARCH_TIMEOUT: Duration = Duration::from_millis(1500);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Delay between discovery stages: first the known leader, then all members directly, then all members with forwarding.
-const HEAD_START: Duration = Duration::from_millis(200);
+const STAGE_DELAY: Duration = Duration::from_millis(200);
 /// Probe interval and timeout during a request. A probe may be queued behind a part transfer.
-const WATCH: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
+const LIVENESS_PROBE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
 
 /// Connections to other agents.
 pub(super) trait Connections: Sync {
     /// Sends a request. Returns `None` on timeout.
-    fn send(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> BoxFuture<'_, Option<ApiResponse>>;
+    fn send(&self, to: SocketAddr, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Option<ApiResponse>>;
 }
 
 impl Connections for Control {
-    fn send(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> BoxFuture<'_, Option<ApiResponse>> {
-        Box::pin(self.request(to, request, limit))
+    fn send(&self, to: SocketAddr, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Option<ApiResponse>> {
+        Box::pin(self.request(to, request, timeout))
     }
 }
 
-impl Connections for Contact {
-    fn send(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> BoxFuture<'_, Option<ApiResponse>> {
-        Box::pin(async move { self.request(to, request, limit).await.ok() })
+impl Connections for ConnectionInfo {
+    fn send(&self, to: SocketAddr, request: ApiRequest, timeout: Duration) -> BoxFuture<'_, Option<ApiResponse>> {
+        Box::pin(async move { self.request(to, request, timeout).await.ok() })
     }
 }
 
@@ -65,35 +65,35 @@ pub(super) struct Routes<'a> {
 impl Routes<'_> {
     /// Sends a request once. Returns `None`, without sending it, if no leader was found.
     pub(super) async fn send(&self, call: &StateCall) -> Option<StateResponse> {
-        let route = self.find().await?;
-        let watch = async {
+        let route = self.discover_leader().await?;
+        let monitor = async {
             loop {
-                tokio::time::sleep(WATCH.0).await;
-                if !self.probe(route, WATCH.1).await {
+                tokio::time::sleep(LIVENESS_PROBE.0).await;
+                if !self.probe(route, LIVENESS_PROBE.1).await {
                     return StateResponse::Unknown(format!("the leader is no longer reachable at {}", route.to));
                 }
             }
         };
         tokio::select! {
             response = self.request(route, call, LEADER_TIMEOUT) => Some(response),
-            response = watch => Some(response),
+            response = monitor => Some(response),
         }
     }
 
-    async fn find(&self) -> Option<Route> {
-        let first = if self.leader.is_some() { HEAD_START } else { Duration::ZERO };
+    async fn discover_leader(&self) -> Option<Route> {
+        let member_delay = if self.leader.is_some() { STAGE_DELAY } else { Duration::ZERO };
         let mut routes: Vec<_> = self.leader.iter().map(|to| (*to, false, Duration::ZERO)).collect();
         for to in &self.members {
-            routes.extend([(*to, false, first), (*to, true, first + HEAD_START)]);
+            routes.extend([(*to, false, member_delay), (*to, true, member_delay + STAGE_DELAY)]);
         }
         let mut probes: Vec<BoxFuture<'_, Result<Route, ()>>> = Vec::new();
-        for (to, passes_on, delay) in routes {
+        for (to, is_forwarded, delay) in routes {
             probes.push(Box::pin(async move {
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }
-                let route = Route { to, is_forwarded: passes_on };
-                self.probe(route, SEARCH_TIMEOUT).await.then_some(route).ok_or(())
+                let route = Route { to, is_forwarded };
+                self.probe(route, DISCOVERY_TIMEOUT).await.then_some(route).ok_or(())
             }));
         }
         if probes.is_empty() {
@@ -103,26 +103,21 @@ impl Routes<'_> {
     }
 
     /// Whether a leader responds on this route.
-    async fn probe(&self, route: Route, limit: Duration) -> bool {
+    async fn probe(&self, route: Route, timeout: Duration) -> bool {
         !matches!(
-            self.request(route, &StateCall::probe(), limit).await,
+            self.request(route, &StateCall::probe(), timeout).await,
             StateResponse::NoLeader(_) | StateResponse::Unknown(_)
         )
     }
 
-    async fn request(
-        &self,
-        Route { to, is_forwarded: passes_on }: Route,
-        call: &StateCall,
-        limit: Duration,
-    ) -> StateResponse {
-        let target = if passes_on { format!("{PATH}?{FORWARD_QUERY}") } else { PATH.to_owned() };
+    async fn request(&self, Route { to, is_forwarded }: Route, call: &StateCall, timeout: Duration) -> StateResponse {
+        let target = if is_forwarded { format!("{PATH}?{FORWARD_QUERY}") } else { PATH.to_owned() };
         let request = match codec::encode(call) {
             Ok(body) => ApiRequest::from_member(self.agent, "POST", &target, body),
             Err(error) => return StateResponse::Invalid(error.to_string()),
         };
         // The connection's own timeout excludes the time before the request is sent.
-        match tokio::time::timeout(limit, self.connections.send(to, request, limit)).await {
+        match tokio::time::timeout(timeout, self.connections.send(to, request, timeout)).await {
             Ok(Some(response)) => codec::decode_frame(&response.body).unwrap_or_else(|error| {
                 StateResponse::Unknown(format!("failed to decode the response from {to}: {error}"))
             }),
@@ -155,7 +150,8 @@ mod tests {
     #[tokio::test]
     async fn a_request_goes_through_the_member_that_reaches_the_leader() {
         let (agent, at) = (MemberId::new("a4").unwrap(), |port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let call = StateCall { task: "fw".into(), caller: StateCaller::Operator, request: StateRequest::Dismiss };
+        let call =
+            StateCall { task: "fw".into(), caller: StateCaller::Operator, request: StateRequest::DismissUnsaved };
         let routes = |members| Routes { connections: &CutLink, agent: &agent, leader: Some(at(1)), members };
         assert_eq!(routes(vec![at(3), at(2)]).send(&call).await, Some(StateResponse::Done));
         assert_eq!(routes(vec![at(3)]).send(&call).await, None);

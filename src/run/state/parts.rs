@@ -8,7 +8,7 @@ use quorate_base::clock;
 use quorate_base::runtime::spawn_blocking;
 use quorate_core::records::STAGED;
 use quorate_core::state::holds::mebibytes;
-use quorate_core::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
+use quorate_core::state::parts::{Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, Reassembler, compress};
 use quorate_core::state::{
     CONTENT_MAX, ContentError, StateCall, StateCaller, StateRequest, StateResponse, StateResponseFuture, StateService,
     UNSPLIT_MAX,
@@ -25,41 +25,41 @@ const STAGED_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Makes a call of any size through a service that only accepts small ones. Content larger than `expand_max` is
 /// returned as its manifest.
-pub(super) async fn call(service: &dyn StateService, call: &StateCall, expand_max: usize) -> StateResponse {
+pub(super) async fn call(service: &dyn StateService, call: &StateCall, download_max: usize) -> StateResponse {
     let request = match call.request.content().filter(|content| content.len() > PLAIN_MAX) {
         None => call.request.clone(),
         Some(content) => match upload(service, content).await {
             Ok(manifest) => call.request.with_content(manifest.encode()),
             // The leader or the cluster version does not support parts.
             Err(StateResponse::Invalid(_)) if content.len() <= UNSPLIT_MAX => call.request.clone(),
-            Err(refusal) => return refusal,
+            Err(rejection) => return rejection,
         },
     };
     let response = service.handle(StateCall { task: call.task.clone(), caller: call.caller.clone(), request }).await;
     let StateResponse::Content { md5, content } = &response else { return response };
-    let Some(manifest) = Manifest::decode(content).filter(|it| it.size <= expand_max as u64) else { return response };
+    let Some(manifest) = Manifest::decode(content).filter(|it| it.size <= download_max as u64) else { return response };
     download(service, manifest)
         .await
-        .map_or_else(|refusal| refusal, |content| StateResponse::Content { md5: *md5, content })
+        .map_or_else(|rejection| rejection, |content| StateResponse::Content { md5: *md5, content })
 }
 
 /// Uploads a large value in parts, without committing it. The next part is compressed while one is being stored.
 pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<Manifest, StateResponse> {
     if value.len() > CONTENT_MAX {
-        return Err(StateResponse::Invalid(ContentError::Size(value.len()).to_string()));
+        return Err(StateResponse::Invalid(ContentError::TooLarge(value.len()).to_string()));
     }
     let manifest = Manifest::for_value(value, uuid::Uuid::new_v4().into_bytes());
-    let begin = |number: u16| {
+    let compress_part = |number: u16| {
         let chunk = value.chunks(PART_SIZE).nth(number.into())?.to_vec();
         Some(spawn_blocking(move || compress(&chunk)))
     };
-    let (mut next, mut number) = (begin(0), 0);
-    while let Some(compressing) = next {
-        let bytes = compressing.await.map_err(shutdown_response)?;
-        next = begin(number + 1);
+    let (mut next_part, mut number) = (compress_part(0), 0);
+    while let Some(compression) = next_part {
+        let bytes = compression.await.map_err(shutdown_response)?;
+        next_part = compress_part(number + 1);
         match service.handle(part_call(StateRequest::PutPart { parts: manifest.parts, number, bytes })).await {
             StateResponse::Done => number += 1,
-            refusal => return Err(refusal),
+            rejection => return Err(rejection),
         }
     }
     Ok(manifest)
@@ -67,18 +67,19 @@ pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<M
 
 /// Downloads and assembles the value that a manifest describes.
 pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> Result<Vec<u8>, StateResponse> {
-    let broken = |error: PartError| StateResponse::Broken(format!("the stored state or plan cannot be read: {error}"));
-    let mut assembly = Assembly::new(manifest);
+    let read_error =
+        |error: PartError| StateResponse::Broken(format!("the stored state or plan cannot be read: {error}"));
+    let mut assembly = Reassembler::new(manifest);
     for number in 0..manifest.parts.count {
         let part = match service.handle(part_call(StateRequest::GetPart { parts: manifest.parts, number })).await {
             StateResponse::Content { content, .. } => content,
-            StateResponse::Nothing => return Err(broken(PartError::Missing(number))),
-            refusal => return Err(refusal),
+            StateResponse::Nothing => return Err(read_error(PartError::Missing(number))),
+            rejection => return Err(rejection),
         };
         assembly =
-            spawn_blocking(move || assembly.with_part(&part)).await.map_err(shutdown_response)?.map_err(broken)?;
+            spawn_blocking(move || assembly.with_part(&part)).await.map_err(shutdown_response)?.map_err(read_error)?;
     }
-    spawn_blocking(move || assembly.finish()).await.map_err(shutdown_response)?.map_err(broken)
+    spawn_blocking(move || assembly.finish()).await.map_err(shutdown_response)?.map_err(read_error)
 }
 
 /// Builds a part request. Parts belong to no task, and the call that carries their manifest identifies the caller.
@@ -102,17 +103,17 @@ pub(super) struct Staging {
 
 /// The leader's access to multipart values in the replicated store.
 #[derive(Debug)]
-pub(super) struct StoredParts<'a, R> {
+pub(super) struct PartStore<'a, R> {
     pub(super) registers: &'a R,
     pub(super) staging: &'a Staging,
     pub(super) epoch: Epoch,
 }
 
-impl<R: Registers> StoredParts<'_, R> {
+impl<R: Registers> PartStore<'_, R> {
     async fn put(&self, parts: PartSet, number: u16, bytes: Vec<u8>) -> Result<StateResponse, StateResponse> {
-        self.registers
-            .allows_parts()
-            .map_err(|why| StateResponse::Invalid(format!("the limit is {}: {why}", mebibytes(UNSPLIT_MAX as u64))))?;
+        self.registers.require_multipart().map_err(|error| {
+            StateResponse::Invalid(format!("the limit is {}: {error}", mebibytes(UNSPLIT_MAX as u64)))
+        })?;
         if number == 0 {
             self.delete_abandoned().await?;
         }
@@ -120,7 +121,7 @@ impl<R: Registers> StoredParts<'_, R> {
     }
 
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {
-        self.registers.get(key).await.map_err(|why| StateResponse::Broken(why.to_string()))
+        self.registers.get(key).await.map_err(|error| StateResponse::Broken(error.to_string()))
     }
 
     async fn write(&self, entries: Vec<Entry>) -> Result<(), StateResponse> {
@@ -131,24 +132,26 @@ impl<R: Registers> StoredParts<'_, R> {
     /// dropped.
     pub(super) async fn pin(&self, parts: PartSet) -> Result<RwLockReadGuard<'_, ()>, StateResponse> {
         let guard = self.staging.gc_lock.read().await;
-        let staged = self.get(&parts.staged_key()).await?.and_then(|value| STAGED.decode(&value));
-        let why = || StateResponse::Invalid("this is not a Terraform state, or its transfer took too long".to_owned());
-        if staged == Some(parts) { Ok(guard) } else { Err(why()) }
+        let staged_parts = self.get(&parts.staged_key()).await?.and_then(|value| STAGED.decode(&value));
+        let rejection =
+            || StateResponse::Invalid("this is not a Terraform state, or its transfer took too long".to_owned());
+        if staged_parts == Some(parts) { Ok(guard) } else { Err(rejection()) }
     }
 
     /// Deletes the parts of abandoned transfers.
     async fn delete_abandoned(&self) -> Result<(), StateResponse> {
-        let Ok(_alone) = self.staging.gc_lock.try_write() else { return Ok(()) };
-        let listed = self.registers.list(STAGED.register.name).await;
-        let listed = listed.map_err(|why| StateResponse::Broken(why.to_string()))?;
-        let mut staged: Vec<PartSet> = listed.iter().filter_map(|(_, value)| STAGED.decode(value)).collect();
+        let Ok(_gc_guard) = self.staging.gc_lock.try_write() else { return Ok(()) };
+        let entries = self.registers.list(STAGED.register.name).await;
+        let entries = entries.map_err(|error| StateResponse::Broken(error.to_string()))?;
+        let mut staged_parts: Vec<PartSet> = entries.iter().filter_map(|(_, value)| STAGED.decode(value)).collect();
         {
-            let (mut seen, now) =
+            let (mut first_seen, now) =
                 (self.staging.first_seen.lock().unwrap_or_else(PoisonError::into_inner), clock::now().mono);
-            seen.retain(|id, _| staged.iter().any(|parts| parts.id == *id));
-            staged.retain(|parts| now.saturating_sub(*seen.entry(parts.id).or_insert(now)) >= STAGED_TIMEOUT);
+            first_seen.retain(|id, _| staged_parts.iter().any(|parts| parts.id == *id));
+            staged_parts
+                .retain(|parts| now.saturating_sub(*first_seen.entry(parts.id).or_insert(now)) >= STAGED_TIMEOUT);
         }
-        for parts in staged {
+        for parts in staged_parts {
             self.write(parts.delete().chain([parts.commit()]).collect()).await?;
         }
         Ok(())
@@ -159,41 +162,42 @@ impl<R: Registers> StoredParts<'_, R> {
     pub(super) async fn prepare_writes(
         &self,
         writes: &mut Vec<Entry>,
-        is_slot: fn(&str) -> bool,
-        staged: Option<Manifest>,
+        is_content_key: fn(&str) -> bool,
+        staged_manifest: Option<Manifest>,
     ) -> Result<(), StateResponse> {
-        let mut dropped: Vec<PartSet> = staged.iter().map(|manifest| manifest.parts).collect();
-        let mut more: Vec<Entry> = dropped.iter().map(PartSet::commit).collect();
-        let mut referenced = Vec::new();
+        let mut gc_candidates: Vec<PartSet> = staged_manifest.iter().map(|manifest| manifest.parts).collect();
+        let mut commit_entries: Vec<Entry> = gc_candidates.iter().map(PartSet::commit).collect();
+        let mut referenced_parts = Vec::new();
         for entry in &mut *writes {
-            if !is_slot(&entry.key) {
+            if !is_content_key(&entry.key) {
                 continue;
             }
             // An old version with a missing encryption key must not block new versions.
-            let old = self.get(&entry.key).await.unwrap_or_default();
-            dropped.extend(old.as_deref().and_then(Manifest::decode).map(|manifest| manifest.parts));
+            let old_value = self.get(&entry.key).await.unwrap_or_default();
+            gc_candidates.extend(old_value.as_deref().and_then(Manifest::decode).map(|manifest| manifest.parts));
             let Some(value) = &mut entry.value else { continue };
-            if value.len() > PLAIN_MAX && self.registers.allows_parts().is_ok() {
-                let manifest = if let Some(same) = staged.filter(|it| it.hash == *blake3::hash(value).as_bytes()) {
-                    same
-                } else {
-                    let manifest = upload(self, value).await?;
-                    more.push(manifest.parts.commit());
-                    manifest
-                };
+            if value.len() > PLAIN_MAX && self.registers.require_multipart().is_ok() {
+                let manifest =
+                    if let Some(existing) = staged_manifest.filter(|it| it.hash == *blake3::hash(value).as_bytes()) {
+                        existing
+                    } else {
+                        let manifest = upload(self, value).await?;
+                        commit_entries.push(manifest.parts.commit());
+                        manifest
+                    };
                 *value = manifest.encode();
             }
-            referenced.extend(Manifest::decode(value).map(|manifest| manifest.parts));
+            referenced_parts.extend(Manifest::decode(value).map(|manifest| manifest.parts));
         }
-        writes.extend(more);
-        for parts in dropped.into_iter().filter(|parts| !referenced.contains(parts)) {
+        writes.extend(commit_entries);
+        for parts in gc_candidates.into_iter().filter(|parts| !referenced_parts.contains(parts)) {
             writes.extend(parts.delete());
         }
         Ok(())
     }
 }
 
-impl<R: Registers> StateService for StoredParts<'_, R> {
+impl<R: Registers> StateService for PartStore<'_, R> {
     fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
         Box::pin(async move {
             let response = match call.request {
@@ -203,7 +207,7 @@ impl<R: Registers> StateService for StoredParts<'_, R> {
                 }),
                 other => Err(StateResponse::Invalid(format!("{other:?} is not a part request"))),
             };
-            response.unwrap_or_else(|refusal| refusal)
+            response.unwrap_or_else(|rejection| rejection)
         })
     }
 }

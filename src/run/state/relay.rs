@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use quorate_core::state::{
     CONTENT_MAX, StateCall, StateCredentials, StateRequest, StateResponse, StateResponseFuture, StateService,
 };
-use quorate_peer::control::Contact;
+use quorate_peer::control::ConnectionInfo;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
@@ -26,7 +26,7 @@ pub struct RelaySettings {
     /// The agent that started the runs.
     pub agent: MemberId,
     /// The settings for connecting to other agents.
-    pub contact: Contact,
+    pub connection_info: ConnectionInfo,
     /// The gossip addresses of all agents, including the leader.
     pub members: Vec<SocketAddr>,
     /// The port that the runs connect to.
@@ -37,21 +37,21 @@ pub struct RelaySettings {
 
 /// Forwards state requests from runs to the current leader.
 #[derive(Debug)]
-pub struct StateRelay(Messages);
+pub struct StateRelay(SingleMessageService);
 
 /// Sends requests that fit into one message.
 #[derive(Debug)]
-struct Messages {
+struct SingleMessageService {
     agent: MemberId,
-    contact: Contact,
+    connection_info: ConnectionInfo,
     members: Vec<SocketAddr>,
 }
 
 impl StateRelay {
     /// Creates the relay for an agent's runs.
     pub fn new(settings: &RelaySettings) -> Self {
-        let RelaySettings { agent, contact, members, .. } = settings.clone();
-        Self(Messages { agent, contact, members })
+        let RelaySettings { agent, connection_info, members, .. } = settings.clone();
+        Self(SingleMessageService { agent, connection_info, members })
     }
 }
 
@@ -71,11 +71,15 @@ impl StateService for StateRelay {
     }
 }
 
-impl StateService for Messages {
+impl StateService for SingleMessageService {
     fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
         Box::pin(async move {
-            let routes =
-                Routes { connections: &self.contact, agent: &self.agent, leader: None, members: self.members.clone() };
+            let routes = Routes {
+                connections: &self.connection_info,
+                agent: &self.agent,
+                leader: None,
+                members: self.members.clone(),
+            };
             routes
                 .send(&call)
                 .await

@@ -24,12 +24,12 @@ use super::{ChangeHolds, LocalRegisters, ReplaceState, RunCredentials, StateHand
 /// Serves state requests for all callers on this agent.
 #[derive(Debug)]
 pub struct ClusterState {
-    messages: Messages,
+    inner: SingleMessageService,
 }
 
 /// Handles requests that fit in one message.
 #[derive(Debug)]
-struct Messages {
+struct SingleMessageService {
     handler: StateHandler<LeaseRegisters>,
     views: watch::Receiver<Arc<View>>,
     control: Control,
@@ -38,7 +38,7 @@ struct Messages {
 /// The service for requests that a follower may have forwarded. Responds with a manifest if a state does not fit in one
 /// message.
 #[derive(Debug)]
-pub struct Forwardable<'a>(&'a Messages);
+pub struct ForwardableService<'a>(&'a SingleMessageService);
 
 type LeaseRegisters = LocalRegisters<Box<dyn Fn() -> Option<Leadership> + Send + Sync>>;
 
@@ -49,46 +49,46 @@ impl ClusterState {
         lease: watch::Receiver<Option<Lease>>,
         views: watch::Receiver<Arc<View>>,
         control: Control,
-        holds: ChangeHolds,
-        plans: ReplaceState,
+        on_hold_change: ChangeHolds,
+        on_state_replaced: ReplaceState,
     ) -> Self {
         let (mode, me) = {
             let view = views.borrow();
             (view.mode, view.observer.clone())
         };
-        let own_view = views.clone();
-        let leading: Box<dyn Fn() -> Option<Leadership> + Send + Sync> = Box::new(move || {
+        let view_rx = views.clone();
+        let leadership: Box<dyn Fn() -> Option<Leadership> + Send + Sync> = Box::new(move || {
             let lease = *lease.borrow();
             let lease = lease.filter(|lease| lease.is_live(Duration::ZERO, clock::now()))?;
             // The view is the first to show a loss of leadership, which can leave writes with an unknown outcome.
-            let view = own_view.borrow();
+            let view = view_rx.borrow();
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
             Some(Leadership {
                 leader: me.clone(),
                 epoch: lease.epoch(),
                 cluster,
-                restored: view.restored,
-                lists_orphans: view.version.allows(Feature::OrphanLists),
+                restore_epoch: view.restore_epoch,
+                supports_orphans: view.version.allows(Feature::OrphanLists),
             })
         });
         let handler = StateHandler::new(
-            LocalRegisters { replica, leadership: leading, holds, plans, views: views.clone() },
+            LocalRegisters { replica, leadership, on_hold_change, on_state_replaced, views: views.clone() },
             mode,
         );
-        Self { messages: Messages { handler, views, control } }
+        Self { inner: SingleMessageService { handler, views, control } }
     }
 
-    /// See [`StateHandler::can_be_read`].
-    pub(crate) async fn can_be_read(&self, task: &str) -> Result<(), String> {
-        self.messages.handler.can_be_read(task).await
+    /// See [`StateHandler::check_readable`].
+    pub(crate) async fn check_readable(&self, task: &str) -> Result<(), String> {
+        self.inner.handler.check_readable(task).await
     }
 
     /// Handles another agent's request as the leader. With `passes_on`, a follower forwards it to its leader, which
     /// does not forward it again.
-    pub async fn handle_peer_request(&self, body: &[u8], passes_on: bool) -> ApiResponse {
+    pub async fn handle_peer_request(&self, body: &[u8], may_forward: bool) -> ApiResponse {
         let response = match codec::decode_frame::<StateCall>(body) {
-            Ok(call) if passes_on => self.messages.handle_or_forward(call, false).await,
-            Ok(call) => self.messages.handler.handle(call).await,
+            Ok(call) if may_forward => self.inner.handle_or_forward(call, false).await,
+            Ok(call) => self.inner.handler.handle(call).await,
             Err(error) => StateResponse::Invalid(error.to_string()),
         };
         let body = codec::encode(&response).unwrap_or_default();
@@ -96,29 +96,36 @@ impl ClusterState {
     }
 
     /// Returns the service for requests that a follower may have forwarded.
-    pub fn forwardable(&self) -> Forwardable<'_> {
-        Forwardable(&self.messages)
+    pub fn forwardable(&self) -> ForwardableService<'_> {
+        ForwardableService(&self.inner)
     }
 
     /// Stages a large state or plan. The caller's next request commits the manifest.
     pub async fn upload(&self, value: &[u8]) -> Result<Manifest, StateResponse> {
-        parts::upload(&self.messages, value).await
+        parts::upload(&self.inner, value).await
     }
 
     /// Downloads the state or plan that a manifest describes.
     pub async fn download(&self, manifest: Manifest) -> Result<Vec<u8>, StateResponse> {
-        parts::download(&self.messages, manifest).await
+        parts::download(&self.inner, manifest).await
     }
 
     /// Returns the settings for the relay that serves this agent's runs if it dies or is suspended. `port` is the state
     /// listener's port.
-    pub fn relay(&self, credentials: &RunCredentials, port: u16) -> RelaySettings {
-        let contact = self.messages.control.contact();
-        let view = self.messages.views.borrow().clone();
-        let others = view.members.iter().filter(|member| member.id != view.observer).map(|member| member.gossip_addr);
+    pub fn relay_settings(&self, credentials: &RunCredentials, port: u16) -> RelaySettings {
+        let connection_info = self.inner.control.connection_info();
+        let view = self.inner.views.borrow().clone();
+        let peer_addrs =
+            view.members.iter().filter(|member| member.id != view.observer).map(|member| member.gossip_addr);
         // This agent may become the leader again after a restart.
-        let members = others.chain([contact.agent_addr]).collect();
-        RelaySettings { agent: view.observer.clone(), contact, members, port, credentials: credentials.all() }
+        let members = peer_addrs.chain([connection_info.agent_addr]).collect();
+        RelaySettings {
+            agent: view.observer.clone(),
+            connection_info,
+            members,
+            port,
+            credentials: credentials.snapshot(),
+        }
     }
 }
 
@@ -128,31 +135,31 @@ impl StateService for ClusterState {
     }
 
     fn handle_borrowed<'a>(&'a self, call: &'a StateCall) -> StateResponseFuture<'a> {
-        Box::pin(parts::call(&self.messages, call, CONTENT_MAX))
+        Box::pin(parts::call(&self.inner, call, CONTENT_MAX))
     }
 }
 
-impl StateService for Forwardable<'_> {
+impl StateService for ForwardableService<'_> {
     fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
         Box::pin(async move { parts::call(self.0, &call, UNSPLIT_MAX).await })
     }
 }
 
-impl Messages {
+impl SingleMessageService {
     /// Handles a call locally or forwards it. With `searches`, tries all members, even those that appear down. An agent
     /// that is partitioned from the leader, or is stopping after a failed write, does not know the leader, but its runs
     /// must still save their state.
-    async fn handle_or_forward(&self, call: StateCall, searches: bool) -> StateResponse {
-        let own = self.handler.handle(call.clone()).await;
-        if !matches!(own, StateResponse::NoLeader(_)) {
-            return own;
+    async fn handle_or_forward(&self, call: StateCall, try_all_members: bool) -> StateResponse {
+        let local_response = self.handler.handle(call.clone()).await;
+        if !matches!(local_response, StateResponse::NoLeader(_)) {
+            return local_response;
         }
         let view = self.views.borrow().clone();
         let (mut leader, mut members) = (None, Vec::new());
         for member in view.members.iter().filter(|it| it.id != view.observer && it.gossip_addr.port() != 0) {
             if member.leader {
                 leader = Some(member.gossip_addr);
-            } else if searches && member.state != MemberState::Left {
+            } else if try_all_members && member.state != MemberState::Left {
                 members.push(member.gossip_addr);
             }
         }
@@ -165,7 +172,7 @@ impl Messages {
     }
 }
 
-impl StateService for Messages {
+impl StateService for SingleMessageService {
     fn handle(&self, call: StateCall) -> StateResponseFuture<'_> {
         Box::pin(self.handle_or_forward(call, true))
     }

@@ -20,7 +20,7 @@ use super::now_ms;
 use crate::delegation::PendingDelivery;
 
 /// Delay between attempts. Short, so that the next run finds the state.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An unsaved state file that no leader has accepted or rejected yet.
 pub(crate) struct UnsavedState {
@@ -42,7 +42,7 @@ pub(crate) enum Delivery {
     /// The task is on hold, and the state may be accepted once another run has finished.
     Postponed,
     /// No leader responded.
-    Unanswered,
+    NoResponse,
 }
 
 impl UnsavedState {
@@ -54,19 +54,19 @@ impl UnsavedState {
         dir: PathBuf,
     ) -> Vec<Self> {
         let find = move || {
-            let unknown = || Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into() };
-            let token = backend_http::last_run(&dir).unwrap_or_else(unknown);
+            let placeholder_token = || Token { epoch: Epoch(0), run: uuid::Uuid::new_v4().into() };
+            let token = backend_http::last_run(&dir).unwrap_or_else(placeholder_token);
             let (run, note) = (hex(&token.run.into_bytes()), token.epoch.to_string());
-            let picked_up = backend_http::collect_errored(&dir, &run, &note, |content| {
+            let collect_result = backend_http::collect_errored(&dir, &run, &note, |content| {
                 StateMetadata::parse_unbounded(content).is_ok()
             });
-            let unreadable =
+            let warn_unreadable =
                 |error: &std::io::Error| warn!(task = task.as_str(), %error, "failed to read unsaved state");
             // A run leaves at most one file. A second file would be of unknown age, so no apply is known to be later.
-            if picked_up.inspect_err(unreadable).unwrap_or_default() {
+            if collect_result.inspect_err(warn_unreadable).unwrap_or_default() {
                 drop(backend_http::record_run(&dir, None));
             }
-            let files = backend_http::unreported(&dir).inspect_err(unreadable).unwrap_or_default();
+            let files = backend_http::unreported_states(&dir).inspect_err(warn_unreadable).unwrap_or_default();
             files.into_iter().filter_map(|file| Self::new(&service, &agent, &task, file, token)).collect()
         };
         spawn_blocking(find).await.unwrap_or_default()
@@ -77,26 +77,26 @@ impl UnsavedState {
         agent: &MemberId,
         task: &str,
         mut file: ErroredState,
-        found_by: Token,
+        last_run: Token,
     ) -> Option<Self> {
         let (path, content) = (file.path.display().to_string(), std::mem::take(&mut file.content));
-        let head = StateMetadata::parse_unbounded(&content);
-        let head = head.inspect_err(|error| warn!(task, path, %error, "unsaved state is invalid")).ok()?;
-        let run = run_in_name(&file.path).unwrap_or(found_by.run);
+        let metadata = StateMetadata::parse_unbounded(&content);
+        let metadata = metadata.inspect_err(|error| warn!(task, path, %error, "unsaved state is invalid")).ok()?;
+        let run = parse_run_id(&file.path).unwrap_or(last_run.run);
         let token = Token { epoch: Epoch(file.note.parse().unwrap_or_default()), run };
-        let aside = UnsavedStateRecord::new(&head, token, agent.clone(), path.clone(), now_ms());
-        warn!(task, path, "a run could not write its state: {}", aside.text(task));
+        let record = UnsavedStateRecord::new(&metadata, token, agent.clone(), path.clone(), now_ms());
+        warn!(task, path, "a run could not write its state: {}", record.describe_with_advice(task));
         let content = if content.len() > CONTENT_MAX { Vec::new() } else { content };
-        let request = StateRequest::Rescue { aside: aside.clone(), content };
-        let rescue = StateCall { task: task.into(), caller: StateCaller::Agent(agent.clone()), request };
-        Some(Self { service: service.clone(), file, upload_call: rescue, record: aside, is_reported: false })
+        let request = StateRequest::UploadUnsaved { record: record.clone(), content };
+        let upload_call = StateCall { task: task.into(), caller: StateCaller::Agent(agent.clone()), request };
+        Some(Self { service: service.clone(), file, upload_call, record, is_reported: false })
     }
 
     /// Makes one delivery attempt.
     pub(crate) async fn deliver(&mut self) -> Delivery {
         let (task, path) = (self.upload_call.task.clone(), self.record.path.clone());
         let delivery = match self.service.handle_borrowed(&self.upload_call).await {
-            StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::Unanswered,
+            StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::NoResponse,
             StateResponse::Done => {
                 info!(
                     task = task.as_str(),
@@ -115,17 +115,17 @@ impl UnsavedState {
             return delivery;
         }
         if delivery != Delivery::Stored {
-            let request = StateRequest::SetAside(self.record.clone());
+            let request = StateRequest::ReportUnsaved(self.record.clone());
             match self
                 .service
                 .handle(StateCall { task: task.clone(), caller: self.upload_call.caller.clone(), request })
                 .await
             {
                 StateResponse::Done => {}
-                StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::Unanswered,
-                answer => {
+                StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::NoResponse,
+                response => {
                     // The next run on this agent reports it again.
-                    warn!(task = task.as_str(), path, ?answer, "failed to report the unsaved state to the cluster");
+                    warn!(task = task.as_str(), path, answer = ?response, "failed to report the unsaved state to the cluster");
                     return Delivery::Reported;
                 }
             }
@@ -139,19 +139,19 @@ impl UnsavedState {
     }
 
     /// Retries in the background until a leader has decided. `pending` is dropped on the first response.
-    pub(crate) fn deliver_later(mut self, mut pending: Option<PendingDelivery>) {
+    pub(crate) fn deliver_later(mut self, mut delivery_guard: Option<PendingDelivery>) {
         runtime::spawn(async move {
-            while let delivery @ (Delivery::Postponed | Delivery::Unanswered) = self.deliver().await {
-                pending.take_if(|_| delivery == Delivery::Postponed);
+            while let delivery @ (Delivery::Postponed | Delivery::NoResponse) = self.deliver().await {
+                delivery_guard.take_if(|_| delivery == Delivery::Postponed);
                 // Each attempt sends the whole state, so wait an extra second per 4 MiB.
-                tokio::time::sleep(RETRY_PAUSE + Duration::from_secs(self.record.size >> 22)).await;
+                tokio::time::sleep(RETRY_DELAY + Duration::from_secs(self.record.size >> 22)).await;
             }
         });
     }
 }
 
 /// Parses the run ID from `errored-<run>.tfstate`.
-fn run_in_name(path: &Path) -> Option<RunId> {
+fn parse_run_id(path: &Path) -> Option<RunId> {
     let run = path.file_name()?.to_str()?.strip_prefix("errored-")?.get(..32)?;
     run.parse().ok()
 }

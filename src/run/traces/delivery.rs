@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_base::runtime;
-use quorate_report::metrics::{Metrics, Spans};
+use quorate_report::metrics::{Metrics, SpanOutcome};
 use quorate_report::telemetry::{Exporter, SendError, SpanRecord};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// Maximum number of queued spans: about 1,000 runs, or at most 2 MiB.
-const QUEUE: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// Maximum number of spans per request.
-const BATCH: usize = 512;
+const BATCH_MAX: usize = 512;
 /// How long to wait for more spans, so that a run's spans are sent together.
 const LINGER: Duration = Duration::from_secs(1);
 /// The initial and maximum retry backoff.
@@ -31,7 +31,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Queue {
     spans: mpsc::Sender<SpanRecord>,
-    closing: CancellationToken,
+    shutdown: CancellationToken,
     /// Becomes `true` when the delivery task has exited.
     closed: watch::Receiver<bool>,
     pub(super) metrics: Arc<Metrics>,
@@ -40,35 +40,35 @@ pub(super) struct Queue {
 impl Queue {
     /// Starts the delivery task.
     pub(super) fn start(exporter: Exporter, metrics: Arc<Metrics>) -> Self {
-        let (spans, queue) = mpsc::channel(QUEUE);
-        let (done, closed) = watch::channel(false);
-        let closing = CancellationToken::new();
+        let (spans, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let (closed_tx, closed) = watch::channel(false);
+        let shutdown = CancellationToken::new();
         let delivery =
-            Delivery { exporter, queue, closing: closing.clone(), metrics: metrics.clone(), is_unavailable: false };
+            Delivery { exporter, queue, shutdown: shutdown.clone(), metrics: metrics.clone(), is_unavailable: false };
         runtime::spawn(async move {
             delivery.run().await;
-            done.send_replace(true);
+            closed_tx.send_replace(true);
         });
-        Self { spans, closing, closed, metrics }
+        Self { spans, shutdown, closed, metrics }
     }
 
     /// Creates a queue without a delivery task, for tests.
     #[cfg(test)]
-    pub(super) fn for_tests(room: usize) -> (Self, mpsc::Receiver<SpanRecord>) {
-        let (spans, queue) = mpsc::channel(room);
-        let (closing, closed) = (CancellationToken::new(), watch::channel(true).1);
-        (Self { spans, closing, closed, metrics: Arc::default() }, queue)
+    pub(super) fn for_tests(capacity: usize) -> (Self, mpsc::Receiver<SpanRecord>) {
+        let (spans, queue) = mpsc::channel(capacity);
+        let (shutdown, closed) = (CancellationToken::new(), watch::channel(true).1);
+        (Self { spans, shutdown, closed, metrics: Arc::default() }, queue)
     }
 
     /// Adds a span without waiting. If the queue is full, the span is dropped.
     pub(super) fn push(&self, span: SpanRecord) {
         if self.spans.try_send(span).is_err() {
-            self.metrics.trace_spans(Spans::Dropped, 1);
+            self.metrics.record_spans(SpanOutcome::Dropped, 1);
         }
     }
 
     pub(super) async fn flush(&self) {
-        self.closing.cancel();
+        self.shutdown.cancel();
         let mut closed = self.closed.clone();
         drop(tokio::time::timeout(FLUSH_TIMEOUT, closed.wait_for(|closed| *closed)).await);
     }
@@ -77,7 +77,7 @@ impl Queue {
 struct Delivery {
     exporter: Exporter,
     queue: mpsc::Receiver<SpanRecord>,
-    closing: CancellationToken,
+    shutdown: CancellationToken,
     metrics: Arc<Metrics>,
     /// Whether a warning was already logged for the current collector outage.
     is_unavailable: bool,
@@ -88,23 +88,23 @@ impl Delivery {
         loop {
             let mut batch = Vec::new();
             tokio::select! {
-                taken = self.queue.recv_many(&mut batch, BATCH) => if taken == 0 { return },
-                () = self.closing.cancelled() => break,
+                count = self.queue.recv_many(&mut batch, BATCH_MAX) => if count == 0 { return },
+                () = self.shutdown.cancelled() => break,
             }
-            let mut is_late = std::pin::pin!(tokio::time::sleep(LINGER));
-            while batch.len() < BATCH {
-                let room = BATCH - batch.len();
+            let mut linger = std::pin::pin!(tokio::time::sleep(LINGER));
+            while batch.len() < BATCH_MAX {
+                let capacity = BATCH_MAX - batch.len();
                 tokio::select! {
-                    taken = self.queue.recv_many(&mut batch, room) => if taken == 0 { break },
-                    () = &mut is_late => break,
-                    () = self.closing.cancelled() => break,
+                    count = self.queue.recv_many(&mut batch, capacity) => if count == 0 { break },
+                    () = &mut linger => break,
+                    () = self.shutdown.cancelled() => break,
                 }
             }
             self.deliver(batch).await;
         }
         self.queue.close();
         let mut batch = Vec::new();
-        while self.queue.recv_many(&mut batch, BATCH).await > 0 {
+        while self.queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
             self.deliver(std::mem::take(&mut batch)).await;
         }
     }
@@ -112,42 +112,42 @@ impl Delivery {
     /// Tries to deliver a batch until that succeeds or takes too long.
     async fn deliver(&mut self, batch: Vec<SpanRecord>) {
         let count = batch.len() as u64;
-        let (begun, mut pause) = (clock::now().mono, BACKOFF.0);
-        let why = loop {
-            let (why, wait) = match self.exporter.send(batch.clone()).await {
-                Ok(refused) => return self.record_accepted(count, refused),
-                Err(SendError::Permanent(why)) => break why,
-                Err(SendError::Retryable(why, wait)) => (why, wait),
+        let (started_at, mut backoff) = (clock::now().mono, BACKOFF.0);
+        let reason = loop {
+            let (reason, retry_after) = match self.exporter.send(batch.clone()).await {
+                Ok(rejected_count) => return self.record_accepted(count, rejected_count),
+                Err(SendError::Permanent(reason)) => break reason,
+                Err(SendError::Retryable(reason, retry_after)) => (reason, retry_after),
             };
-            self.warn_unavailable(&why);
-            let is_over = clock::now().mono.saturating_sub(begun) >= DELIVERY_TIMEOUT;
-            if is_over || self.closing.is_cancelled() {
-                break why;
+            self.warn_unavailable(&reason);
+            let has_timed_out = clock::now().mono.saturating_sub(started_at) >= DELIVERY_TIMEOUT;
+            if has_timed_out || self.shutdown.is_cancelled() {
+                break reason;
             }
             tokio::select! {
-                () = tokio::time::sleep(wait.unwrap_or(pause)) => {}
-                () = self.closing.cancelled() => {}
+                () = tokio::time::sleep(retry_after.unwrap_or(backoff)) => {}
+                () = self.shutdown.cancelled() => {}
             }
-            pause = (pause * 2).min(BACKOFF.1);
+            backoff = (backoff * 2).min(BACKOFF.1);
         };
-        self.warn_unavailable(&why);
-        self.metrics.trace_spans(Spans::Dropped, count);
+        self.warn_unavailable(&reason);
+        self.metrics.record_spans(SpanOutcome::Dropped, count);
     }
 
-    fn record_accepted(&mut self, count: u64, refused: u64) {
-        let refused = refused.min(count);
-        self.metrics.trace_spans(Spans::Sent, count - refused);
-        if refused > 0 {
-            self.metrics.trace_spans(Spans::Dropped, refused);
+    fn record_accepted(&mut self, count: u64, rejected_count: u64) {
+        let rejected_count = rejected_count.min(count);
+        self.metrics.record_spans(SpanOutcome::Sent, count - rejected_count);
+        if rejected_count > 0 {
+            self.metrics.record_spans(SpanOutcome::Dropped, rejected_count);
             self.warn_unavailable("the collector rejected some spans");
         } else if std::mem::take(&mut self.is_unavailable) {
             info!("the collector accepts traces again");
         }
     }
 
-    fn warn_unavailable(&mut self, why: &str) {
+    fn warn_unavailable(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.is_unavailable, true) {
-            warn!(reason = why, "traces cannot be delivered; when the queue is full, spans are dropped and counted");
+            warn!(reason = reason, "traces cannot be delivered; when the queue is full, spans are dropped and counted");
         }
     }
 }

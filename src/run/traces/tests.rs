@@ -12,11 +12,11 @@ fn kept(room: usize) -> (Traces, tokio::sync::mpsc::Receiver<SpanRecord>) {
     (Traces(Some(Arc::new(inner))), spans)
 }
 
-fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
-    Start {
+fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> StartAttempt {
+    StartAttempt {
         executor: None,
         task: "edge".into(),
-        slot: "edge".into(),
+        run_name: "edge".into(),
         run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,
@@ -45,7 +45,7 @@ fn ago(millis: u64) -> Duration {
 #[test]
 fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
     let (traces, mut spans) = kept(16);
-    let asked = TriggerTimes { first: ago(900), buffered: ago(400) };
+    let asked = TriggerTimes { first_fired_at: ago(900), buffer_expired_at: ago(400) };
     let start = start(Trigger::Services, 0, Some(asked));
     traces.open(&start, ago(100));
     let step = traces.span(start.run, "plan");
@@ -58,7 +58,7 @@ fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
     let root = all(&mut spans).remove(0);
     assert_eq!((root.name.as_str(), root.parent), ("run edge", None));
     assert!(root.error.is_some_and(|error| !error.contains("printed")), "it may have printed a secret");
-    let millis = (root.end - root.begin) / 1_000_000;
+    let millis = (root.end - root.start) / 1_000_000;
     assert!((900..60_000).contains(&millis), "{millis}");
     assert!(root.fields.contains(&("quorate.result", Field::Text("failure".to_owned()))));
 }
@@ -87,14 +87,14 @@ fn a_run_is_linked_to_its_take_over_and_to_the_run_that_it_follows() {
     let before = RunId::from_u128(6);
     traces.record_interrupted(&"edge".into(), before, &MemberId::new("a0").unwrap(), Epoch(3));
     traces.record_failover("lab", Epoch(3), ago(5), 2, 1);
-    let start = start(Trigger::TakeOver, 0, None);
+    let start = start(Trigger::Failover, 0, None);
     traces.open(&start, ago(0));
     traces.record_outcome(start.run, &Outcome::Success);
     traces.close(|_| false);
     let spans = all(&mut spans);
     let [interrupted, take_over, _, root] = &spans[..] else { panic!("{spans:#?}") };
-    assert_eq!((interrupted.id.trace, interrupted.parent), (trace_of(before), Some(root_of(before).span)));
-    assert_eq!(root.links, [root_of(before), take_over.id]);
+    assert_eq!((interrupted.id.trace, interrupted.parent), (trace_id(before), Some(root_span(before).span)));
+    assert_eq!(root.links, [root_span(before), take_over.id]);
 }
 
 #[test]

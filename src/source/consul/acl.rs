@@ -17,9 +17,9 @@ use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 
 /// The endpoint that Consul's UI uses to query its permissions. Requires no permissions itself.
-const AUTHORIZE: [&str; 4] = ["v1", "internal", "acl", "authorize"];
+const AUTHORIZE_PATH: [&str; 4] = ["v1", "internal", "acl", "authorize"];
 /// Maximum number of permissions that Consul checks per request.
-pub(super) const BATCH: usize = 64;
+pub(super) const BATCH_MAX: usize = 64;
 /// Maximum number of missing permissions listed in an error.
 const LISTED_MAX: usize = 3;
 
@@ -54,7 +54,7 @@ pub(super) struct MissingPermissions {
     pub(super) denied: Vec<Permission>,
     pub(super) unknown: Vec<Permission>,
     /// The error from the permission check, if the request was rejected.
-    pub(super) refusal: Option<ConsulError>,
+    pub(super) rejection: Option<ConsulError>,
 }
 
 impl MissingPermissions {
@@ -71,10 +71,10 @@ impl MissingPermissions {
     }
 
     pub(super) fn require_all_known(&self) -> Result<(), ConsulError> {
-        match self.refusal.as_ref().filter(|_| !self.unknown.is_empty()) {
-            Some(refusal) => Err(ConsulError::Unproven {
+        match self.rejection.as_ref().filter(|_| !self.unknown.is_empty()) {
+            Some(rejection) => Err(ConsulError::UnverifiedPermissions {
                 rights: format_permissions(&self.unknown),
-                refusal: Box::new(refusal.clone()),
+                refusal: Box::new(rejection.clone()),
             }),
             None => Ok(()),
         }
@@ -94,66 +94,68 @@ pub(super) async fn check_permissions(
     struct Decision {
         allow: bool,
     }
-    if client.has_no_acls() {
+    if client.acls_disabled() {
         return Ok(None);
     }
-    let mut url = client.url(&AUTHORIZE);
+    let mut url = client.url(&AUTHORIZE_PATH);
     if !scope.datacenter.is_empty() {
         url.query_pairs_mut().append_pair("dc", &scope.datacenter);
     }
     let mut denied = Vec::new();
-    for batch in permissions.chunks(BATCH) {
-        let questions: Vec<Value> = batch.iter().map(|right| authorize_request(client, scope, right)).collect();
-        let request = client.request(Method::POST, url.clone()).timeout(READ_TIMEOUT).json(&questions);
+    for batch in permissions.chunks(BATCH_MAX) {
+        let checks: Vec<Value> = batch.iter().map(|permission| authorize_request(client, scope, permission)).collect();
+        let request = client.request(Method::POST, url.clone()).timeout(READ_TIMEOUT).json(&checks);
         let (status, body) = client.exchange(request, &Endpoint::LOCAL_LEADER).await?;
         if !status.is_success() {
-            if reports_acls_disabled(status, &body) || is_without_acls(client).await {
+            if reports_acls_disabled(status, &body) || are_acls_disabled(client).await {
                 client.record_acls_disabled();
                 return Ok(None);
             }
-            let refusal = client.response_error(status, &body);
-            if !is_refusal(status) || String::from_utf8_lossy(&body).contains("ACL not found") {
-                return Err(ConsulError::Rights(Box::new(refusal)));
+            let rejection = client.response_error(status, &body);
+            if !is_rejection(status) || String::from_utf8_lossy(&body).contains("ACL not found") {
+                return Err(ConsulError::PermissionCheck(Box::new(rejection)));
             }
             if client.requires_acl_check {
-                return Err(ConsulError::Unproven {
+                return Err(ConsulError::UnverifiedPermissions {
                     rights: format_permissions(permissions),
-                    refusal: Box::new(refusal),
+                    refusal: Box::new(rejection),
                 });
             }
             let missing = evidence::infer_permissions(client, scope, permissions, keys_max).await?;
-            return Ok(Some(MissingPermissions { refusal: Some(refusal), ..missing }));
+            return Ok(Some(MissingPermissions { rejection: Some(rejection), ..missing }));
         }
-        let decisions = serde_json::from_slice::<Vec<Decision>>(&body).ok().filter(|all| all.len() == batch.len());
-        let decisions = decisions.ok_or_else(|| ConsulError::Answer {
-            path: format!("/{}", AUTHORIZE.join("/")),
+        let decisions =
+            serde_json::from_slice::<Vec<Decision>>(&body).ok().filter(|parsed| parsed.len() == batch.len());
+        let decisions = decisions.ok_or_else(|| ConsulError::InvalidResponse {
+            path: format!("/{}", AUTHORIZE_PATH.join("/")),
             why: "expected one decision per permission".to_owned(),
         })?;
-        denied.extend(batch.iter().zip(decisions).filter(|(_, it)| !it.allow).map(|(right, _)| right.clone()));
+        denied
+            .extend(batch.iter().zip(decisions).filter(|(_, it)| !it.allow).map(|(permission, _)| permission.clone()));
     }
     Ok(Some(MissingPermissions { denied, ..MissingPermissions::default() }))
 }
 
 /// Whether the request is not allowed, as opposed to an overload or timeout, where a retry may succeed.
-fn is_refusal(status: StatusCode) -> bool {
+fn is_rejection(status: StatusCode) -> bool {
     let is_temporary = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
     status.is_client_error() && !is_temporary || status == StatusCode::NOT_IMPLEMENTED
 }
 
 fn authorize_request(client: &Client, scope: &Scope, permission: &Permission) -> Value {
     let (resource, name) = permission.parts();
-    let mut question = json!({"Resource": resource, "Segment": name, "Access": "read"});
+    let mut check = json!({"Resource": resource, "Segment": name, "Access": "read"});
     for (parameter, value) in client.key_scope() {
-        question[if parameter == "ns" { "Namespace" } else { "Partition" }] = value.into();
+        check[if parameter == "ns" { "Namespace" } else { "Partition" }] = value.into();
     }
     if !scope.namespace.is_empty() {
-        question["Namespace"] = scope.namespace.as_str().into();
+        check["Namespace"] = scope.namespace.as_str().into();
     }
-    question
+    check
 }
 
 /// Whether ACLs are disabled. Works behind a gateway that allows only documented endpoints, or only `GET`.
-async fn is_without_acls(client: &Client) -> bool {
+async fn are_acls_disabled(client: &Client) -> bool {
     let request = client.request(Method::GET, client.url(&["v1", "acl", "token", "self"])).timeout(READ_TIMEOUT);
     client
         .exchange(request, &Endpoint::LOCAL_LEADER)
@@ -166,9 +168,9 @@ fn reports_acls_disabled(status: StatusCode, body: &[u8]) -> bool {
 }
 
 pub(super) fn format_permissions(permissions: &[Permission]) -> String {
-    let mut named: Vec<String> = permissions.iter().take(LISTED_MAX).map(ToString::to_string).collect();
+    let mut names: Vec<String> = permissions.iter().take(LISTED_MAX).map(ToString::to_string).collect();
     if permissions.len() > LISTED_MAX {
-        named.push(format!("and {} more", permissions.len() - LISTED_MAX));
+        names.push(format!("and {} more", permissions.len() - LISTED_MAX));
     }
-    named.join(", ")
+    names.join(", ")
 }

@@ -14,26 +14,26 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::Settings;
-use super::answer::{Content, parse};
 use super::error::ConsulError;
 use super::request::{Blocking, Endpoint};
+use super::response::{Content, parse};
 use super::settings::{Credentials, LeasedCredentials};
-use crate::http::{self, Http, HttpError, ServerAddress, causes, unix_socket_path};
+use crate::http::{self, Http, HttpError, ServerAddress, format_causes, unix_socket_path};
 
 /// Maximum response size. A KV prefix may be large, and 5,000 instances of 500 services take about 10 MiB.
 const RESPONSE_MAX: usize = 128 * 1024 * 1024;
 /// What must be escaped in a segment before `Url` gets the path.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'\\').add(b'%').add(b'?').add(b'#');
+const SEGMENT_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'\\').add(b'%').add(b'?').add(b'#');
 /// Maximum number of bytes retained from an error response.
 const ERROR_MAX: usize = 4 * 1024;
 /// Timeout for blocking queries. Consul responds after the wait time plus up to 1/16 of it, so a much slower request
 /// was lost.
-const BLOCKING_MAX: Duration = Duration::from_mins(1);
+const BLOCKING_TIMEOUT: Duration = Duration::from_mins(1);
 /// Timeout for non-blocking requests.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to cache that ACLs are disabled, because Consul then logs each ACL request as an error. Enabling ACLs
 /// requires a restart, and a lost connection clears the cache immediately.
-const NO_ACLS_TIME: Duration = Duration::from_mins(10);
+const ACLS_DISABLED_TTL: Duration = Duration::from_mins(10);
 
 /// A response and its index.
 #[derive(Debug, Clone, Default)]
@@ -56,7 +56,7 @@ pub struct Client {
     base: Url,
     address: String,
     credentials: Credentials,
-    leased: LeasedCredentials,
+    leased_credentials: LeasedCredentials,
     namespace: String,
     partition: String,
     /// See [`Settings::require_acl_check`].
@@ -86,7 +86,7 @@ impl Client {
             base: server.base,
             address: without_credentials(&settings.address),
             credentials: Credentials { token: settings.token.clone(), auth: settings.auth.clone() },
-            leased: settings.leased.clone(),
+            leased_credentials: settings.leased_credentials.clone(),
             namespace: settings.namespace.clone(),
             partition: settings.partition.clone(),
             requires_acl_check: settings.require_acl_check,
@@ -112,12 +112,12 @@ impl Client {
         &self,
         endpoint: &Endpoint,
         blocking: Option<Blocking>,
-        known: Option<u64>,
+        last_index: Option<u64>,
     ) -> Result<Reply, ConsulError> {
-        let credentials = self.leased.get();
+        let credentials = self.leased_credentials.get();
         let mut response = self.send(self.get(endpoint, blocking)).await?;
         // The token expired during the blocking query, and Vault has issued a new one.
-        if response.status() == StatusCode::FORBIDDEN && self.leased.get() != credentials {
+        if response.status() == StatusCode::FORBIDDEN && self.leased_credentials.get() != credentials {
             response = self.send(self.get(endpoint, blocking)).await?;
         }
         self.has_responded.store(true, Ordering::Relaxed);
@@ -127,24 +127,26 @@ impl Client {
         let is_streamed = header("X-Consul-Query-Backend") == Some("streaming");
         let is_filtered = header("X-Consul-Results-Filtered-By-ACLs") == Some("true");
         let leaderless = header("X-Consul-KnownLeader") == Some("false") && !is_streamed;
-        let is_absent = status == StatusCode::NOT_FOUND && matches!(endpoint, Endpoint::Kv(_));
+        let is_missing_key = status == StatusCode::NOT_FOUND && matches!(endpoint, Endpoint::Kv(_));
         let body = self.body(response, endpoint).await?;
-        let is_good = status.is_success() || is_absent && body.is_empty();
+        let is_success = status.is_success() || is_missing_key && body.is_empty();
         // Behind a gateway, a restart of Consul shows only as an error.
-        if is_filtered || !is_good {
+        if is_filtered || !is_success {
             self.clear_acl_cache();
         }
-        if !is_good {
+        if !is_success {
             return Err(self.response_error(status, &body));
         }
         if leaderless {
             return Err(ConsulError::Leaderless);
         }
-        if known == Some(index) {
+        if last_index == Some(index) {
             return Ok(Reply { index, content: None, is_filtered, is_streamed });
         }
-        let content = parse(endpoint, status.as_u16(), &body)
-            .map_err(|why| ConsulError::Answer { path: format!("/{}", endpoint.path().join("/")), why })?;
+        let content = parse(endpoint, status.as_u16(), &body).map_err(|message| ConsulError::InvalidResponse {
+            path: format!("/{}", endpoint.path().join("/")),
+            why: message,
+        })?;
         Ok(Reply { index, content: Some(content), is_filtered, is_streamed })
     }
 
@@ -155,7 +157,7 @@ impl Client {
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
-        self.request(Method::GET, url).timeout(if blocking.is_some() { BLOCKING_MAX } else { READ_TIMEOUT })
+        self.request(Method::GET, url).timeout(if blocking.is_some() { BLOCKING_TIMEOUT } else { READ_TIMEOUT })
     }
 
     /// Sends a request, and returns the response status and body.
@@ -169,11 +171,11 @@ impl Client {
     }
 
     /// Whether Consul recently reported that ACLs are disabled.
-    pub(super) fn has_no_acls(&self) -> bool {
+    pub(super) fn acls_disabled(&self) -> bool {
         self.acls_disabled_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|reported_at| reported_at.elapsed() < NO_ACLS_TIME)
+            .is_some_and(|reported_at| reported_at.elapsed() < ACLS_DISABLED_TTL)
     }
 
     pub(super) fn record_acls_disabled(&self) {
@@ -186,12 +188,12 @@ impl Client {
 
     /// Returns the error for missing token permissions.
     pub(super) fn missing_permissions_error(&self, missing: String) -> ConsulError {
-        ConsulError::Hidden { missing, has_token: !self.credentials.token.is_empty() }
+        ConsulError::HiddenByAcl { missing, has_token: !self.credentials.token.is_empty() }
     }
 
     /// Returns the error for an unsuccessful response.
     pub(super) fn response_error(&self, status: StatusCode, body: &[u8]) -> ConsulError {
-        refusal(status, body, &self.http.proxy_suffix())
+        status_error(status, body, &self.http.proxy_suffix())
     }
 
     /// Sends a `PUT` request to the Consul agent. `path` lists the path segments.
@@ -215,23 +217,24 @@ impl Client {
 
     /// Returns the namespace and partition parameters for KV requests.
     pub(super) fn key_scope(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let server = [("ns", self.namespace.as_str()), ("partition", self.partition.as_str())];
-        server.into_iter().filter(|(_, name)| !name.is_empty())
+        let parameters = [("ns", self.namespace.as_str()), ("partition", self.partition.as_str())];
+        parameters.into_iter().filter(|(_, name)| !name.is_empty())
     }
 
     pub(super) fn url(&self, path: &[&str]) -> Url {
         let mut url = self.base.clone();
         // `Url` would strip a tab or line break from a name, and so request a different service or key.
         let segments = path.iter().filter(|segment| !matches!(**segment, "." | ".."));
-        let segments: Vec<String> = segments.map(|segment| utf8_percent_encode(segment, ESCAPED).to_string()).collect();
+        let segments: Vec<String> =
+            segments.map(|segment| utf8_percent_encode(segment, SEGMENT_ESCAPES).to_string()).collect();
         url.set_path(&format!("{}/{}", self.base.path().trim_end_matches('/'), segments.join("/")));
         url
     }
 
     pub(super) fn request(&self, method: Method, url: Url) -> reqwest::RequestBuilder {
         let mut request = self.http.client.request(method, url);
-        let leased = self.leased.get();
-        let Credentials { token, auth } = leased.as_ref().unwrap_or(&self.credentials);
+        let leased_credentials = self.leased_credentials.get();
+        let Credentials { token, auth } = leased_credentials.as_ref().unwrap_or(&self.credentials);
         if !token.is_empty() {
             request = request.header("X-Consul-Token", token.expose());
         }
@@ -247,10 +250,10 @@ impl Client {
         endpoint: &Endpoint,
     ) -> Result<Vec<u8>, ConsulError> {
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| self.unreachable(&error))? {
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.unreachable_error(&error))? {
             if body.len() + chunk.len() > RESPONSE_MAX {
                 let path = format!("/{}", endpoint.path().join("/"));
-                return Err(ConsulError::Answer { path, why: "the body exceeds 128 MiB".to_owned() });
+                return Err(ConsulError::InvalidResponse { path, why: "the body exceeds 128 MiB".to_owned() });
             }
             body.extend_from_slice(&chunk);
         }
@@ -263,23 +266,26 @@ impl Client {
             Err(error) => {
                 // A server that has responded before uses the right protocol, so it need not be probed.
                 let reason = self.http.diagnose_tls(&error, !self.has_responded.load(Ordering::Relaxed)).await;
-                Err(self.unreachable_for(&error, reason))
+                Err(self.unreachable_error_with(&error, reason))
             }
         }
     }
 
-    fn unreachable(&self, error: &reqwest::Error) -> ConsulError {
-        self.unreachable_for(error, quorate_base::tls::tls_problem(error, !self.http.is_missing_client_certificate()))
+    fn unreachable_error(&self, error: &reqwest::Error) -> ConsulError {
+        self.unreachable_error_with(
+            error,
+            quorate_base::tls::tls_problem(error, !self.http.is_missing_client_certificate()),
+        )
     }
 
-    fn unreachable_for(&self, error: &reqwest::Error, reason: Option<TlsProblem>) -> ConsulError {
-        let mut why = reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string());
+    fn unreachable_error_with(&self, error: &reqwest::Error, reason: Option<TlsProblem>) -> ConsulError {
+        let mut message = reason.map_or_else(|| format_causes(error), |tls_problem| tls_problem.to_string());
         if self.http.is_missing_client_certificate() && reason == Some(TlsProblem::ClientCertificateRequired) {
-            why.push_str("; no client certificate is configured (`cert` and `key` in the `tls` block)");
+            message.push_str("; no client certificate is configured (`cert` and `key` in the `tls` block)");
         }
         self.clear_acl_cache();
-        why.push_str(&self.http.proxy_suffix());
-        ConsulError::Unreachable { address: self.address.clone(), why, is_closed: is_closed(error) }
+        message.push_str(&self.http.proxy_suffix());
+        ConsulError::Unreachable { address: self.address.clone(), why: message, is_closed: is_closed(error) }
     }
 }
 
@@ -295,7 +301,7 @@ fn is_closed(error: &reqwest::Error) -> bool {
 
 fn settings_error(error: HttpError) -> ConsulError {
     match error {
-        HttpError::Settings(why) => ConsulError::Settings(why),
+        HttpError::Settings(message) => ConsulError::Settings(message),
         HttpError::File(file) => ConsulError::File { path: file.path, why: file.why },
     }
 }
@@ -303,31 +309,32 @@ fn settings_error(error: HttpError) -> ConsulError {
 /// The address of the server. Without a scheme, the TLS settings choose one, as in CTS. TLS also works over a socket.
 fn server_address(settings: &Settings) -> Result<ServerAddress, ConsulError> {
     let address = settings.address.trim_end_matches('/');
-    let wrong = |why: String| ConsulError::Settings(format!("address {:?}: {why}", without_credentials(address)));
+    let invalid_address =
+        |message: String| ConsulError::Settings(format!("address {:?}: {message}", without_credentials(address)));
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
     let socket = unix_socket_path(&settings.address);
     if socket.is_some_and(|path| path.as_os_str().is_empty()) {
-        return Err(wrong("the socket path is missing; for example, use unix:///run/consul.sock".to_owned()));
+        return Err(invalid_address("the socket path is missing; for example, use unix:///run/consul.sock".to_owned()));
     }
     let text = match socket {
         Some(_) => format!("{scheme}://localhost"),
         None if address.contains("://") => address.to_owned(),
         None => format!("{scheme}://{address}"),
     };
-    let mut base = Url::parse(&text).map_err(|why| wrong(why.to_string()))?;
+    let mut base = Url::parse(&text).map_err(|message| invalid_address(message.to_string()))?;
     match base.scheme() {
         "http" if settings.tls.is_some() => {
-            base.set_scheme("https").map_err(|()| wrong("cannot be used with TLS".to_owned()))?;
+            base.set_scheme("https").map_err(|()| invalid_address("cannot be used with TLS".to_owned()))?;
         }
         "http" | "https" => {}
-        other => return Err(wrong(format!("the scheme {other:?} is unknown; use http, https or unix"))),
+        other => return Err(invalid_address(format!("the scheme {other:?} is unknown; use http, https or unix"))),
     }
     Ok(ServerAddress { base, socket: socket.map(ToOwned::to_owned) })
 }
 
-fn refusal(status: StatusCode, body: &[u8], via: &str) -> ConsulError {
+fn status_error(status: StatusCode, body: &[u8], proxy_suffix: &str) -> ConsulError {
     let text = String::from_utf8_lossy(body.get(..ERROR_MAX).unwrap_or(body));
-    ConsulError::Response { status: status.as_u16(), body: format!("{}{via}", text.trim()) }
+    ConsulError::Response { status: status.as_u16(), body: format!("{}{proxy_suffix}", text.trim()) }
 }
 
 #[cfg(test)]
@@ -356,7 +363,7 @@ mod tests {
 
     #[test]
     fn errors_have_the_words_of_the_go_client() {
-        let error = refusal(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n", "");
+        let error = status_error(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n", "");
         assert_eq!(error.to_string(), "Unexpected response code: 500 (No path to datacenter)");
     }
 
@@ -367,7 +374,7 @@ mod tests {
         let client = Client::new(&settings).await.unwrap();
         let error = client.query(&Endpoint::LOCAL_LEADER).await.unwrap_err();
         assert!(error.to_string().starts_with("cannot reach Consul at 127.0.0.1:1: "), "{error}");
-        assert!(!error.is_refused_connection(), "{error:?}");
+        assert!(!error.is_connection_limit(), "{error:?}");
         assert!(!format!("{error:?} {client:?}").contains("secret"));
     }
 }

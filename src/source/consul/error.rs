@@ -36,7 +36,7 @@ pub enum ConsulError {
     },
     /// The response is malformed.
     #[error("invalid response from Consul for {path}: {why}")]
-    Answer {
+    InvalidResponse {
         /// The path of the request.
         path: String,
         /// A description of the problem.
@@ -59,7 +59,7 @@ pub enum ConsulError {
         if *.has_token { "its token" } else { "it has no token, and the anonymous token" },
         if *.has_token { "add that to the token's policy, or see `quorate task accept-hidden -help`" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
     )]
-    Hidden {
+    HiddenByAcl {
         /// A human-readable list of the missing permissions.
         missing: String,
         /// Whether the agent sends a token.
@@ -67,17 +67,17 @@ pub enum ConsulError {
     },
     /// The response shrank as if permissions were revoked, and Consul may not report the revocation yet.
     #[error("Consul may have started hiding data from this agent; waiting for its ACL cache to expire")]
-    Suspect,
+    AclFilteringSuspected,
     /// The token's permissions could not be checked.
     #[error("ignoring an empty or smaller response, because POST /v1/internal/acl/authorize failed: {0}")]
-    Rights(Box<ConsulError>),
+    PermissionCheck(Box<ConsulError>),
     /// The permission check is blocked, and there is no other evidence of the permissions.
     #[error(
         "Consul may be hiding data from this agent: cannot verify {rights}, because POST \
          /v1/internal/acl/authorize was rejected: {refusal}; allow that request, or see `quorate task \
          accept-hidden -help`"
     )]
-    Unproven {
+    UnverifiedPermissions {
         /// A human-readable list of the unverified permissions.
         rights: String,
         /// The error from the permission check.
@@ -91,7 +91,7 @@ pub enum ConsulError {
     Timeout(std::time::Duration),
     /// The request was not sent, because the watches have used their share of this open-file limit.
     #[error("the Consul watches need too many open files for this agent's limit of {0}")]
-    OpenFiles(u64),
+    OpenFileLimit(u64),
     /// The query itself is invalid.
     #[error("invalid query: {0}")]
     Query(String),
@@ -99,23 +99,29 @@ pub enum ConsulError {
 
 impl ConsulError {
     /// Whether Consul responded, and the response is withheld only because the token's permissions are in doubt.
-    pub fn is_hidden(&self) -> bool {
-        matches!(self, Self::Hidden { .. } | Self::Suspect | Self::Rights(_) | Self::Unproven { .. })
+    pub fn is_withheld_by_acl(&self) -> bool {
+        matches!(
+            self,
+            Self::HiddenByAcl { .. }
+                | Self::AclFilteringSuspected
+                | Self::PermissionCheck(_)
+                | Self::UnverifiedPermissions { .. }
+        )
     }
 
     /// Whether retries will keep failing until an operator intervenes.
     pub fn is_permanent(&self) -> bool {
-        matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_) | Self::OpenFiles(_))
+        matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_) | Self::OpenFileLimit(_))
     }
 
     /// Whether this machine may have hit Consul's connection limit. Consul then closes the connection, often after
     /// a 429. Its rate limit uses the same status with a different message. The agent's own open-file limit is
     /// included, because the remedy is the same.
-    pub(super) fn is_refused_connection(&self) -> bool {
+    pub(super) fn is_connection_limit(&self) -> bool {
         match self {
             Self::Unreachable { is_closed, .. } => *is_closed,
             Self::Response { status: 429, body } => !body.contains("rate limit exceeded"),
-            Self::OpenFiles(_) => true,
+            Self::OpenFileLimit(_) => true,
             _ => false,
         }
     }

@@ -57,18 +57,23 @@ struct Check<'a> {
 impl NodeDump {
     /// Parses a response body.
     pub(super) fn parse(body: &[u8]) -> Result<Self, String> {
-        let text = str::from_utf8(body).map_err(|why| why.to_string())?;
-        let nodes: Vec<Node<'_>> = serde_json::from_str(text).map_err(|why| why.to_string())?;
+        let text = str::from_utf8(body).map_err(|error| error.to_string())?;
+        let nodes: Vec<Node<'_>> = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let mut services: BTreeMap<&str, u64> = BTreeMap::new();
         for node in &nodes {
-            let mut of_node = DefaultHasher::new();
-            [node.id, node.name, node.address, node.tagged_addresses, node.meta].map(RawValue::get).hash(&mut of_node);
-            node.checks.iter().filter(|check| check.service_name.is_empty()).for_each(|check| check.hash(&mut of_node));
+            let mut node_hasher = DefaultHasher::new();
+            [node.id, node.name, node.address, node.tagged_addresses, node.meta]
+                .map(RawValue::get)
+                .hash(&mut node_hasher);
+            node.checks
+                .iter()
+                .filter(|check| check.service_name.is_empty())
+                .for_each(|check| check.hash(&mut node_hasher));
             for service in &node.services {
                 if service.modify_index == 0 {
                     return Err(format!("the instance {:?} has no index", service.id));
                 }
-                let mut hasher = of_node.clone();
+                let mut hasher = node_hasher.clone();
                 service.hash(&mut hasher);
                 // A sum does not depend on the order of the instances.
                 let sum = services.entry(&service.name).or_default();
@@ -87,7 +92,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::consul::answer::changed_names;
+    use crate::consul::response::changed_names;
 
     /// The dump of two nodes, with one value replaced.
     fn parse(pointer: &str, value: Value) -> Result<NodeDump, String> {

@@ -14,14 +14,14 @@ use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 use regex::Regex;
 
-use super::answer::Content;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
+use super::response::Content;
 
 /// Up to this many services are cheaper to read than the node dump.
-const DUMP_ABOVE: usize = 32;
+const DUMP_SERVICE_THRESHOLD: usize = 32;
 /// The node dump lists all services, so it is used only up to this ratio of catalog services to watched services.
-const DUMP_SHARE: usize = 4;
+const DUMP_CATALOG_RATIO_MAX: usize = 4;
 
 /// How an endpoint is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl CompiledQuery {
             ConsulQuery::Service(_) | ConsulQuery::Kv(_) => return Ok(Self { regexp: None }),
         };
         let compiled =
-            crate::regexp::compile(text).map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
+            crate::regexp::compile(text).map_err(|error| ConsulError::Query(format!("regexp {text:?}: {error}")))?;
         Ok(Self { regexp: Some(compiled) })
     }
 
@@ -68,13 +68,13 @@ pub(super) fn sentinels(scope: &Scope) -> [Endpoint; 3] {
 pub(super) fn data_endpoints<'a>(
     query: &ConsulQuery,
     compiled: &CompiledQuery,
-    get: impl Fn(&Endpoint) -> Option<&'a Content>,
+    cached_content: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> Vec<Endpoint> {
     match query {
         ConsulQuery::Service(query) => vec![Endpoint::for_service(query)],
         ConsulQuery::Kv(query) => vec![Endpoint::Kv(query.clone())],
         ConsulQuery::Catalog(_) => vec![catalog(query)],
-        ConsulQuery::Services(regexp) => match get(&catalog(query)) {
+        ConsulQuery::Services(regexp) => match cached_content(&catalog(query)) {
             Some(Content::Catalog(names)) => names
                 .keys()
                 .filter(|name| compiled.matches(name))
@@ -119,31 +119,31 @@ fn scope(datacenter: &str, namespace: &str) -> Scope {
 /// individually watched services per datacenter and namespace.
 pub(super) fn endpoints<'a>(
     queries: &BTreeMap<ConsulQuery, CompiledQuery>,
-    single_max: usize,
-    get: impl Fn(&Endpoint) -> Option<&'a Content>,
+    individual_watches_max: usize,
+    cached_content: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> BTreeMap<Endpoint, Kind> {
     let mut plan = BTreeMap::new();
     let mut services: BTreeMap<Scope, BTreeSet<Endpoint>> = BTreeMap::new();
     for (query, compiled) in queries {
         plan.insert(leader(query), Kind::Read);
-        let needed = data_endpoints(query, compiled, &get);
+        let query_endpoints = data_endpoints(query, compiled, &cached_content);
         match query {
             ConsulQuery::Kv(_) | ConsulQuery::Catalog(_) => {
-                plan.extend(needed.into_iter().map(|endpoint| (endpoint, Kind::Watch)));
+                plan.extend(query_endpoints.into_iter().map(|endpoint| (endpoint, Kind::Watch)));
             }
             ConsulQuery::Services(_) | ConsulQuery::Service(_) => {
-                let names = catalog(query);
-                services.entry(names.scope()).or_default().extend(needed);
+                let catalog_endpoint = catalog(query);
+                services.entry(catalog_endpoint.scope()).or_default().extend(query_endpoints);
                 if matches!(query, ConsulQuery::Services(_)) {
-                    plan.insert(names, Kind::Watch);
+                    plan.insert(catalog_endpoint, Kind::Watch);
                 }
             }
         }
     }
     for (scope, endpoints) in services {
-        let shares_watches = endpoints.len() > single_max;
+        let shares_watches = endpoints.len() > individual_watches_max;
         let kind = if shares_watches { Kind::Read } else { Kind::Watch };
-        if shares_watches && is_dump_useful(&scope, endpoints.len(), &get) {
+        if shares_watches && is_dump_useful(&scope, endpoints.len(), &cached_content) {
             plan.insert(Endpoint::NodeDump(scope.clone()), Kind::Read);
         }
         plan.extend(endpoints.into_iter().map(|endpoint| (endpoint, kind)));
@@ -157,34 +157,35 @@ pub(super) fn endpoints<'a>(
 /// Whether finding changed services in Consul's node dump is cheaper than rereading all watched services.
 pub(super) fn is_dump_useful<'a>(
     scope: &Scope,
-    watched: usize,
-    get: impl Fn(&Endpoint) -> Option<&'a Content>,
+    watched_count: usize,
+    cached_content: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> bool {
     let [catalog, ..] = sentinels(scope);
-    watched > DUMP_ABOVE && matches!(get(&catalog), Some(Content::Catalog(all)) if all.len() <= watched * DUMP_SHARE)
+    watched_count > DUMP_SERVICE_THRESHOLD
+        && matches!(cached_content(&catalog), Some(Content::Catalog(services)) if services.len() <= watched_count * DUMP_CATALOG_RATIO_MAX)
 }
 
 /// Builds a query's result, once all of its endpoints have responded.
 pub(super) fn build_result<'a>(
     query: &ConsulQuery,
     compiled: &CompiledQuery,
-    get: impl Fn(&Endpoint) -> Option<&'a Content>,
+    cached_content: impl Fn(&Endpoint) -> Option<&'a Content>,
 ) -> Option<Data> {
-    let content = |endpoint: &Endpoint| get(endpoint);
+    let content = |endpoint: &Endpoint| cached_content(endpoint);
     match query {
         ConsulQuery::Service(query) => match content(&Endpoint::for_service(query))? {
-            Content::Service(found) => Some(Data::Services(Arc::clone(found))),
+            Content::Service(instances) => Some(Data::Services(Arc::clone(instances))),
             _ => None,
         },
         ConsulQuery::Services(_) => {
             content(&catalog(query))?;
-            let mut all = Vec::new();
-            for endpoint in data_endpoints(query, compiled, &get) {
-                let Content::Service(found) = content(&endpoint)? else { return None };
-                all.extend(found.iter().cloned());
+            let mut all_instances = Vec::new();
+            for endpoint in data_endpoints(query, compiled, &cached_content) {
+                let Content::Service(instances) = content(&endpoint)? else { return None };
+                all_instances.extend(instances.iter().cloned());
             }
-            all.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
-            Some(Data::Services(all.into()))
+            all_instances.sort_by(|a, b| (&a.node, &a.id).cmp(&(&b.node, &b.id)));
+            Some(Data::Services(all_instances.into()))
         }
         ConsulQuery::Catalog(_) => match content(&catalog(query))? {
             Content::Catalog(names) => {

@@ -7,22 +7,22 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Query;
 use quorate_core::definition::consul_query::ConsulQuery;
-use quorate_core::task::Seen;
+use quorate_core::task::SeenNames;
 use tokio::time::{Instant, timeout};
 
 use super::acl::{self, Permission};
 use super::client::Client;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
-use super::{plan, rights};
+use super::{permissions, plan};
 
 /// The response timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The check interval grows by this much per request, so that large permission sets are checked less often.
-const PAUSE_PER_REQUEST: Duration = Duration::from_secs(1);
+const INTERVAL_PER_REQUEST: Duration = Duration::from_secs(1);
 /// The extra delay if Consul rejects the permission check, because inferring permissions from other requests is more
 /// expensive.
-const PAUSE_AFTER_EVIDENCE: Duration = Duration::from_secs(30);
+const INFERENCE_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of KV keys to read in order to infer permissions.
 const KEYS_MAX: usize = 8;
 
@@ -46,21 +46,21 @@ impl Probe {
         &mut self,
         client: &Client,
         mut queries: BTreeSet<ConsulQuery>,
-        seen: BoxFuture<'_, BTreeMap<Query, Seen>>,
+        last_inputs: BoxFuture<'_, BTreeMap<Query, SeenNames>>,
     ) -> Failures {
         let datacenters: BTreeSet<String> = queries.iter().map(|query| scope(query).datacenter).collect_set();
         let responses = join_all(datacenters.iter().map(|datacenter| ping(client, datacenter, TIMEOUT))).await;
         let mut failures = Failures::new();
         for (datacenter, response) in datacenters.iter().zip(responses) {
             let Err(error) = response else { continue };
-            let there = queries.iter().filter(|query| scope(query).datacenter == *datacenter);
-            failures.extend(there.map(|query| (query.clone(), error.clone())));
+            let affected_queries = queries.iter().filter(|query| scope(query).datacenter == *datacenter);
+            failures.extend(affected_queries.map(|query| (query.clone(), error.clone())));
         }
         queries.retain(|query| !failures.contains_key(query));
         let permissions = match self.0.take() {
             _ if queries.is_empty() => return failures,
-            Some(known) if known.queries == queries && Instant::now() < known.valid_until => known,
-            _ => check_permissions(client, queries, &seen.await).await,
+            Some(cached) if cached.queries == queries && Instant::now() < cached.valid_until => cached,
+            _ => check_permissions(client, queries, &last_inputs.await).await,
         };
         failures.extend(self.0.insert(permissions).failures.clone());
         failures
@@ -70,35 +70,37 @@ impl Probe {
 async fn check_permissions(
     client: &Client,
     queries: BTreeSet<ConsulQuery>,
-    seen: &BTreeMap<Query, Seen>,
+    last_inputs: &BTreeMap<Query, SeenNames>,
 ) -> CheckedPermissions {
     let mut scopes = BTreeMap::<Scope, BTreeSet<Permission>>::new();
     for query in &queries {
-        scopes.entry(scope(query)).or_default().extend(required_permissions(query, seen));
+        scopes.entry(scope(query)).or_default().extend(required_permissions(query, last_inputs));
     }
-    let requests: usize = scopes.values().map(|permissions| permissions.len().div_ceil(acl::BATCH)).sum();
-    let pause = PAUSE_PER_REQUEST * u32::try_from(requests).unwrap_or(u32::MAX);
-    let mut valid_until = Instant::now() + pause;
+    let requests: usize = scopes.values().map(|permissions| permissions.len().div_ceil(acl::BATCH_MAX)).sum();
+    let interval = INTERVAL_PER_REQUEST * u32::try_from(requests).unwrap_or(u32::MAX);
+    let mut valid_until = Instant::now() + interval;
     let mut failures = Failures::new();
     for (checked_scope, permissions) in scopes {
         let permissions = Vec::from_iter(permissions);
-        let response =
-            with_timeout(TIMEOUT + pause / 20, acl::check_permissions(client, &checked_scope, &permissions, KEYS_MAX))
-                .await;
+        let response = with_timeout(
+            TIMEOUT + interval / 20,
+            acl::check_permissions(client, &checked_scope, &permissions, KEYS_MAX),
+        )
+        .await;
         let mut affected: Vec<&ConsulQuery> = queries.iter().filter(|query| scope(query) == checked_scope).collect();
-        let result = response.and_then(|found| {
-            let Some(found) = found else { return Ok(()) };
-            if found.refusal.is_some() {
-                valid_until += PAUSE_AFTER_EVIDENCE;
+        let result = response.and_then(|missing| {
+            let Some(missing) = missing else { return Ok(()) };
+            if missing.rejection.is_some() {
+                valid_until += INFERENCE_DELAY;
             }
-            if !found.denied.is_empty() {
-                let denied = found.denied.iter().cloned().collect_set();
-                affected.retain(|query| !required_permissions(query, seen).is_disjoint(&denied));
+            if !missing.denied.is_empty() {
+                let denied = missing.denied.iter().cloned().collect_set();
+                affected.retain(|query| !required_permissions(query, last_inputs).is_disjoint(&denied));
             }
-            found.require_none_denied(client)?;
+            missing.require_none_denied(client)?;
             // If the token sees none of the last runs' inputs, its responses would only be withheld.
             let has_run = permissions.iter().any(|permission| matches!(permission, Permission::Node(_)));
-            if has_run && found.unknown.len() == permissions.len() { found.require_all_known() } else { Ok(()) }
+            if has_run && missing.unknown.len() == permissions.len() { missing.require_all_known() } else { Ok(()) }
         });
         if let Err(error) = result {
             failures.extend(affected.into_iter().map(|query| (query.clone(), error.clone())));
@@ -108,16 +110,16 @@ async fn check_permissions(
 }
 
 async fn with_timeout<T>(
-    limit: Duration,
+    time_limit: Duration,
     check: impl Future<Output = Result<T, ConsulError>>,
 ) -> Result<T, ConsulError> {
-    timeout(limit, check).await.unwrap_or(Err(ConsulError::Timeout(limit)))
+    timeout(time_limit, check).await.unwrap_or(Err(ConsulError::Timeout(time_limit)))
 }
 
 /// Checks that a datacenter responds within `limit` and has a leader.
-pub(super) async fn ping(client: &Client, datacenter: &str, limit: Duration) -> Result<(), ConsulError> {
+pub(super) async fn ping(client: &Client, datacenter: &str, time_limit: Duration) -> Result<(), ConsulError> {
     let leader = Endpoint::Leader(datacenter.to_owned());
-    let (status, body) = with_timeout(limit, client.exchange(client.get(&leader, None), &leader)).await?;
+    let (status, body) = with_timeout(time_limit, client.exchange(client.get(&leader, None), &leader)).await?;
     if !status.is_success() {
         return Err(client.response_error(status, &body));
     }
@@ -130,11 +132,16 @@ fn scope(query: &ConsulQuery) -> Scope {
 
 /// Returns the permissions for the last runs' inputs, and for the service or key that the query specifies. A token may
 /// intentionally cover only part of a regexp or prefix.
-fn required_permissions(query: &ConsulQuery, seen: &BTreeMap<Query, Seen>) -> BTreeSet<Permission> {
-    let named = match query {
+fn required_permissions(query: &ConsulQuery, last_inputs: &BTreeMap<Query, SeenNames>) -> BTreeSet<Permission> {
+    let explicit_permission = match query {
         ConsulQuery::Service(query) => Some(Permission::Service(query.name.clone())),
         ConsulQuery::Kv(query) if !query.recurse => Some(Permission::Key(query.path.clone())),
         _ => None,
     };
-    seen.get(&Query::Consul(query.clone())).into_iter().flat_map(rights::read_permissions).chain(named).collect_set()
+    last_inputs
+        .get(&Query::Consul(query.clone()))
+        .into_iter()
+        .flat_map(permissions::read_permissions)
+        .chain(explicit_permission)
+        .collect_set()
 }

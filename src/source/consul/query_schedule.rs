@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::answer::Content;
 use super::error::ConsulError;
 use super::plan::Kind;
 use super::request::Endpoint;
+use super::response::Content;
 
 /// The priority of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +43,8 @@ pub(super) struct EndpointState {
 #[derive(Debug)]
 pub(super) struct RequestState {
     /// The ID of the request in flight, if any.
-    pub(super) ticket: Option<u64>,
-    pub(super) started: Duration,
+    pub(super) request_id: Option<u64>,
+    pub(super) started_at: Duration,
     /// Set if the data may have changed during the current request. Another request must follow this long after its
     /// start.
     pub(super) repeat_after: Option<Duration>,
@@ -56,8 +56,9 @@ pub(super) struct RequestState {
 
 impl RequestState {
     /// Records the start of a request.
-    pub(super) fn start(&mut self, ticket: u64, is_blocking: bool, now: Duration) {
-        (self.ticket, self.started, self.omit_index, self.was_blocking) = (Some(ticket), now, false, is_blocking);
+    pub(super) fn start(&mut self, request_id: u64, is_blocking: bool, now: Duration) {
+        (self.request_id, self.started_at, self.omit_index, self.was_blocking) =
+            (Some(request_id), now, false, is_blocking);
     }
 }
 
@@ -110,8 +111,8 @@ impl EndpointState {
                 acl_suspected_at: None,
             },
             request: RequestState {
-                ticket: None,
-                started: now,
+                request_id: None,
+                started_at: now,
                 repeat_after: None,
                 omit_index: false,
                 was_blocking: false,
@@ -129,7 +130,7 @@ impl EndpointState {
         self.due
     }
 
-    fn class(&self, endpoint: &Endpoint) -> Priority {
+    fn effective_priority(&self, endpoint: &Endpoint) -> Priority {
         match self.kind {
             Kind::Watch => Priority::Watch,
             Kind::Read if matches!(endpoint, Endpoint::Leader(_)) => Priority::Leader,
@@ -148,9 +149,12 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Returns the pending requests with this priority, sorted by due time.
-    pub(super) fn with_priority(&self, class: Priority) -> impl Iterator<Item = (Duration, &Endpoint)> {
-        let from = (class, Duration::ZERO, Endpoint::FIRST);
-        self.requests.range(from..).take_while(move |entry| entry.0 == class).map(|(_, due, endpoint)| (*due, endpoint))
+    pub(super) fn with_priority(&self, priority: Priority) -> impl Iterator<Item = (Duration, &Endpoint)> {
+        let range_start = (priority, Duration::ZERO, Endpoint::FIRST);
+        self.requests
+            .range(range_start..)
+            .take_while(move |entry| entry.0 == priority)
+            .map(|(_, due, endpoint)| (*due, endpoint))
     }
 }
 
@@ -164,7 +168,11 @@ impl QuerySchedule {
         self.remove(endpoint, endpoint_state);
         endpoint_state.due = due;
         if let Some(due) = due {
-            self.queue_for(endpoint).requests.insert((endpoint_state.class(endpoint), due, endpoint.clone()));
+            self.queue_for(endpoint).requests.insert((
+                endpoint_state.effective_priority(endpoint),
+                due,
+                endpoint.clone(),
+            ));
         }
     }
 
@@ -174,27 +182,27 @@ impl QuerySchedule {
         &mut self,
         endpoint: &Endpoint,
         endpoint_state: &mut EndpointState,
-        pause: Duration,
+        min_interval: Duration,
         now: Duration,
     ) {
-        if endpoint_state.request.ticket.is_some() {
+        if endpoint_state.request.request_id.is_some() {
             endpoint_state.request.repeat_after =
-                Some(endpoint_state.request.repeat_after.map_or(pause, |other| other.min(pause)));
+                Some(endpoint_state.request.repeat_after.map_or(min_interval, |other| other.min(min_interval)));
             return;
         }
-        let due = endpoint_state.response.requested_at.map_or(now, |requested_at| now.max(requested_at + pause));
+        let due = endpoint_state.response.requested_at.map_or(now, |requested_at| now.max(requested_at + min_interval));
         let due = endpoint_state
             .due
             .filter(|_| endpoint_state.failures.error.is_none())
-            .map_or(due, |earlier| earlier.min(due));
+            .map_or(due, |current_due| current_due.min(due));
         self.set_due(endpoint, endpoint_state, Some(due));
     }
 
     /// Changes the priority of a read.
-    pub(super) fn set_priority(&mut self, endpoint: &Endpoint, endpoint_state: &mut EndpointState, rank: Priority) {
-        if endpoint_state.priority != rank {
+    pub(super) fn set_priority(&mut self, endpoint: &Endpoint, endpoint_state: &mut EndpointState, priority: Priority) {
+        if endpoint_state.priority != priority {
             self.remove(endpoint, endpoint_state);
-            endpoint_state.priority = rank;
+            endpoint_state.priority = priority;
             self.set_due(endpoint, endpoint_state, endpoint_state.due);
         }
     }
@@ -202,7 +210,11 @@ impl QuerySchedule {
     /// Removes an endpoint, so that there are no more requests to it.
     pub(super) fn remove(&mut self, endpoint: &Endpoint, endpoint_state: &EndpointState) {
         if let Some(due) = endpoint_state.due {
-            self.queue_for(endpoint).requests.remove(&(endpoint_state.class(endpoint), due, endpoint.clone()));
+            self.queue_for(endpoint).requests.remove(&(
+                endpoint_state.effective_priority(endpoint),
+                due,
+                endpoint.clone(),
+            ));
             self.0.retain(|queue| !queue.requests.is_empty());
         }
     }

@@ -30,11 +30,11 @@ struct Pair {
 impl Client {
     /// Reads the key with `?consistent`, so that Consul's leader first confirms its leadership with a quorum. Returns
     /// `None` if the key does not exist.
-    pub async fn read_key(&self, path: &str, limit: Duration) -> Result<Option<KvEntry>, ConsulError> {
+    pub async fn read_key(&self, path: &str, timeout: Duration) -> Result<Option<KvEntry>, ConsulError> {
         let endpoint = kv_endpoint(path);
         let mut url = self.url(&endpoint.path());
         url.query_pairs_mut().append_pair("consistent", "").extend_pairs(self.key_scope());
-        let response = self.send(self.request(Method::GET, url).timeout(limit)).await?;
+        let response = self.send(self.request(Method::GET, url).timeout(timeout)).await?;
         let status = response.status();
         let body = self.body(response, &endpoint).await?;
         if status == StatusCode::NOT_FOUND && body.is_empty() {
@@ -43,16 +43,23 @@ impl Client {
         if !status.is_success() {
             return Err(self.response_error(status, &body));
         }
-        let entry = parse_entry(&body).map_err(|why| ConsulError::Answer { path: format!("/v1/kv/{path}"), why })?;
+        let entry = parse_entry(&body)
+            .map_err(|error| ConsulError::InvalidResponse { path: format!("/v1/kv/{path}"), why: error })?;
         Ok(Some(entry))
     }
 
     /// Writes the key if its index is still this one (0: if the key does not exist). Returns whether it was written.
-    pub async fn swap_key(&self, path: &str, index: u64, value: Vec<u8>, limit: Duration) -> Result<bool, ConsulError> {
+    pub async fn cas_key(
+        &self,
+        path: &str,
+        index: u64,
+        value: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<bool, ConsulError> {
         let endpoint = kv_endpoint(path);
         let mut url = self.url(&endpoint.path());
         url.query_pairs_mut().append_pair("cas", &index.to_string()).extend_pairs(self.key_scope());
-        let response = self.send(self.request(Method::PUT, url).timeout(limit).body(value)).await?;
+        let response = self.send(self.request(Method::PUT, url).timeout(timeout).body(value)).await?;
         let status = response.status();
         let body = self.body(response, &endpoint).await?;
         if !status.is_success() {
@@ -61,7 +68,10 @@ impl Client {
         match body.trim_ascii() {
             b"true" => Ok(true),
             b"false" => Ok(false),
-            _ => Err(ConsulError::Answer { path: format!("/v1/kv/{path}"), why: "neither true nor false".to_owned() }),
+            _ => Err(ConsulError::InvalidResponse {
+                path: format!("/v1/kv/{path}"),
+                why: "neither true nor false".to_owned(),
+            }),
         }
     }
 }
@@ -71,10 +81,10 @@ fn kv_endpoint(path: &str) -> Endpoint {
 }
 
 fn parse_entry(body: &[u8]) -> Result<KvEntry, String> {
-    let pairs: Vec<Pair> = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+    let pairs: Vec<Pair> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     let pair = pairs.into_iter().next().ok_or("the response has no key")?;
     let value = base64::engine::general_purpose::STANDARD.decode(pair.value.unwrap_or_default());
-    Ok(KvEntry { index: pair.modify_index, value: value.map_err(|why| why.to_string())? })
+    Ok(KvEntry { index: pair.modify_index, value: value.map_err(|error| error.to_string())? })
 }
 
 #[cfg(test)]

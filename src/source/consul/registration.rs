@@ -16,7 +16,7 @@ use super::request::Endpoint;
 use super::settings::Registration;
 
 /// The path of the request that registers a service.
-const REGISTER: [&str; 4] = ["v1", "agent", "service", "register"];
+const REGISTER_PATH: [&str; 4] = ["v1", "agent", "service", "register"];
 /// Interval for checking that the registration still exists. Matches the health check interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for checking the registration.
@@ -49,26 +49,26 @@ impl Registrar {
     pub async fn register(&self, rng: &mut StdRng) -> Result<(), ConsulError> {
         tracing::info!(service = self.settings.service_name, id = self.id, "registering as a service with Consul");
         let body = self.body();
-        self.put(&REGISTER, Some(&body), rng).await
+        self.put(&REGISTER_PATH, Some(&body), rng).await
     }
 
     /// Re-registers the service whenever it is missing from Consul, and calls `registered` after each success. Never
     /// returns.
-    pub async fn keep_registered(&self, registered: impl Fn()) {
-        let mut known_error = None;
+    pub async fn keep_registered(&self, on_registered: impl Fn()) {
+        let mut last_error = None;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            match self.restore().await {
-                Ok(false) => known_error = None,
+            match self.register_if_missing().await {
+                Ok(false) => last_error = None,
                 Ok(true) => {
                     tracing::info!(id = self.id, "this agent's service was missing from Consul; re-registered it");
-                    known_error = None;
-                    registered();
+                    last_error = None;
+                    on_registered();
                 }
-                Err(error) if known_error.as_ref() == Some(&error) => {}
+                Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "failed to check or renew the Consul service registration; retrying");
-                    known_error = Some(error);
+                    last_error = Some(error);
                 }
             }
         }
@@ -76,12 +76,12 @@ impl Registrar {
 
     /// Registers the service if it is missing, and returns whether it did. An existing service is left alone, because
     /// re-registering would briefly make its check critical.
-    async fn restore(&self) -> Result<bool, ConsulError> {
-        if self.is_known().await? {
+    async fn register_if_missing(&self) -> Result<bool, ConsulError> {
+        if self.is_registered().await? {
             return Ok(false);
         }
         self.client
-            .put(&REGISTER, &self.parameters(), Some(&self.body()))
+            .put(&REGISTER_PATH, &self.parameters(), Some(&self.body()))
             .await
             .map_err(|error| self.explain_denial(error))?;
         Ok(true)
@@ -94,8 +94,8 @@ impl Registrar {
         let body = self.client.body(response, &Endpoint::LOCAL_LEADER).await?;
         let service: Value = serde_json::from_slice(&body).unwrap_or_default();
         let mut checks = service["Checks"].as_array().into_iter().flatten();
-        let failed = checks.find(|check| check["CheckID"] == self.check_id() && check["Status"] == "critical");
-        let output = failed.and_then(|check| check["Output"].as_str()?.lines().next());
+        let critical_check = checks.find(|check| check["CheckID"] == self.check_id() && check["Status"] == "critical");
+        let output = critical_check.and_then(|check| check["Output"].as_str()?.lines().next());
         Ok(output.map(|line| line.chars().take(OUTPUT_MAX).collect()))
     }
 
@@ -111,7 +111,7 @@ impl Registrar {
         self.client.send(self.client.request(Method::GET, url).timeout(CHECK_TIMEOUT)).await
     }
 
-    async fn is_known(&self) -> Result<bool, ConsulError> {
+    async fn is_registered(&self) -> Result<bool, ConsulError> {
         let response = self.get(&["v1", "agent", "service", &self.id]).await?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
@@ -144,7 +144,7 @@ impl Registrar {
 
     async fn put(&self, path: &[&str], body: Option<&Value>, rng: &mut StdRng) -> Result<(), ConsulError> {
         let parameters = self.parameters();
-        let mut tried = 0;
+        let mut retries = 0;
         loop {
             let error = match self.client.put(path, &parameters, body).await {
                 Ok(()) => return Ok(()),
@@ -152,13 +152,13 @@ impl Registrar {
                 Err(error @ ConsulError::Response { status: 400..=428 | 430..=499, .. }) => return Err(error),
                 Err(error) => error,
             };
-            if tried == RETRIES {
+            if retries == RETRIES {
                 return Err(error);
             }
-            let wait = Duration::from_secs(1 << tried).mul_f64(1.0 + rng.random::<f64>() / 2.0);
-            tracing::warn!(%error, ?wait, "Consul service registration request failed; retrying");
-            tokio::time::sleep(wait).await;
-            tried += 1;
+            let backoff = Duration::from_secs(1 << retries).mul_f64(1.0 + rng.random::<f64>() / 2.0);
+            tracing::warn!(%error, wait = ?backoff, "Consul service registration request failed; retrying");
+            tokio::time::sleep(backoff).await;
+            retries += 1;
         }
     }
 
@@ -178,9 +178,9 @@ impl Registrar {
             body["Namespace"] = json!(settings.namespace);
         }
         let scheme = if self.is_tls { "https" } else { "http" };
-        let own = self.port.map(|port| format!("{scheme}://localhost:{port}"));
-        let configured = Some(settings.check_address.clone()).filter(|address| !address.is_empty());
-        if let Some(base) = configured.or(own).filter(|_| settings.default_check) {
+        let default_address = self.port.map(|port| format!("{scheme}://localhost:{port}"));
+        let configured_address = Some(settings.check_address.clone()).filter(|address| !address.is_empty());
+        if let Some(base) = configured_address.or(default_address).filter(|_| settings.default_check) {
             body["Check"] = json!({
                 "CheckID": self.check_id(),
                 "Name": "CTS Health Status",

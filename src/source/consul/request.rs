@@ -130,16 +130,16 @@ impl Endpoint {
         partition: &str,
     ) -> Vec<(&str, String)> {
         let scope = self.scope();
-        let mut found = Vec::new();
+        let mut parameters = Vec::new();
         let mut add = |key, value: &str| {
             if !value.is_empty() {
-                found.push((key, value.to_owned()));
+                parameters.push((key, value.to_owned()));
             }
         };
         match self {
             Self::Leader(datacenter) => {
                 add("dc", datacenter);
-                return found;
+                return parameters;
             }
             Self::Service { filter, passing, .. } => {
                 add("passing", if *passing { "1" } else { "" });
@@ -160,7 +160,7 @@ impl Endpoint {
             add("index", &index.to_string());
             add("wait", &format!("{}s", wait.as_secs()));
         }
-        found
+        parameters
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Settings {
     /// Basic authentication: user and password.
     pub auth: Option<(String, SecretString)>,
     /// Replaces `token` and `auth`, if they come from Vault with a lease.
-    pub leased: LeasedCredentials,
+    pub leased_credentials: LeasedCredentials,
     /// Namespace of the agent's own service; also the default of `CONSUL_NAMESPACE`. Empty: none.
     pub namespace: String,
     /// The admin partition, or empty for none.
@@ -150,7 +150,7 @@ impl Default for Settings {
             token: SecretString::default(),
             kv_path: "consul-terraform-sync/".to_owned(),
             auth: None,
-            leased: LeasedCredentials::default(),
+            leased_credentials: LeasedCredentials::default(),
             namespace: String::new(),
             partition: String::new(),
             tls: None,

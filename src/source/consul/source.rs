@@ -8,8 +8,8 @@ use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::ConsulQuery;
-use quorate_core::definition::{Fault, Query};
-use quorate_core::task::Seen;
+use quorate_core::definition::{Query, QueryFault};
+use quorate_core::task::SeenNames;
 use tokio::sync::{Mutex, mpsc};
 
 use super::probe::Probe;
@@ -33,11 +33,11 @@ impl Consul {
     ) -> Result<Self, ConsulError> {
         let (watcher, mut receiver) = Watcher::new(settings, seed).await?;
         runtime::spawn(async move {
-            while let Some(super::Update { query, data, received_at: answered, refresh }) = receiver.recv().await {
+            while let Some(super::Update { query, data, received_at, refresh }) = receiver.recv().await {
                 let query = Query::Consul(query);
                 drop(updates.send(match (data, refresh) {
-                    (Ok(_), Some(asked)) => Update::Fresh { query, asked },
-                    (Ok(data), None) => Update::Data { query, data, answered },
+                    (Ok(_), Some(requested_at)) => Update::Refreshed { query, requested_at },
+                    (Ok(data), None) => Update::Data { query, data, received_at },
                     (Err(_), _) => Update::Health,
                 }));
             }
@@ -57,13 +57,13 @@ impl Source for Consul {
         self.watcher.set_queries(queries.iter().filter_map(as_consul_query).collect_set());
     }
 
-    fn watch_also(&self, added: &BTreeSet<Query>, _: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
+    fn add_watches(&self, added: &BTreeSet<Query>, _: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
         self.watcher.set_resources(Arc::clone(resources));
         self.watcher.add_queries(added.iter().filter_map(as_consul_query).collect_set());
     }
 
-    fn expect(&self, query: &Query, seen: Seen) {
-        self.watcher.set_baselines(as_consul_query(query).map(|query| (query, seen)).into_iter().collect_map());
+    fn set_baseline(&self, query: &Query, baseline: SeenNames) {
+        self.watcher.set_baselines(as_consul_query(query).map(|query| (query, baseline)).into_iter().collect_map());
     }
 
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, requested_at: std::time::Duration) {
@@ -71,9 +71,12 @@ impl Source for Consul {
     }
 
     fn health(&self) -> Health {
-        let super::Health { faults, waiting, skipped: left_out } = self.watcher.health();
+        let super::Health { faults, waiting, skipped: skipped_services } = self.watcher.health();
         let fault = |(query, error): (_, ConsulError)| {
-            (Query::Consul(query), Fault { is_hidden: error.is_hidden(), text: error.to_string() })
+            (
+                Query::Consul(query),
+                QueryFault { may_be_filtered: error.is_withheld_by_acl(), message: error.to_string() },
+            )
         };
         let warning = |name| {
             format!(
@@ -82,35 +85,35 @@ impl Source for Consul {
             )
         };
         Health {
-            quote: String::new(),
+            excerpt: String::new(),
             address: self.address.clone(),
             faults: faults.into_iter().map(fault).collect_map(),
             waiting,
-            warnings: left_out.into_iter().map(warning).collect(),
+            warnings: skipped_services.into_iter().map(warning).collect(),
         }
     }
 
     fn probe<'a>(
         &'a self,
         queries: &'a BTreeSet<Query>,
-        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
-    ) -> BoxFuture<'a, Result<(), Fault>> {
-        Box::pin(async move { self.probe_each(queries, seen).await.map_err(|failure| failure.fault) })
+        last_inputs: BoxFuture<'a, BTreeMap<Query, SeenNames>>,
+    ) -> BoxFuture<'a, Result<(), QueryFault>> {
+        Box::pin(async move { self.probe_each(queries, last_inputs).await.map_err(|failure| failure.fault) })
     }
 
     fn probe_each<'a>(
         &'a self,
         queries: &'a BTreeSet<Query>,
-        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
+        last_inputs: BoxFuture<'a, BTreeMap<Query, SeenNames>>,
     ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
             let queries = queries.iter().filter_map(as_consul_query).collect_set();
-            let mut failed = self.probe.lock().await.check(self.client(), queries, seen).await;
+            let mut failures = self.probe.lock().await.check(self.client(), queries, last_inputs).await;
             // The probe uses reserved file descriptors, so it does not hit the watches' limit itself.
             let faults = self.watcher.health().faults.into_iter();
-            failed.extend(faults.filter(|(_, error)| matches!(error, ConsulError::OpenFiles(_))));
-            let Some(fault) = failed.values().next().cloned().map(Fault::new) else { return Ok(()) };
-            Err(ProbeFailure { fault, queries: failed.into_keys().map(Query::Consul).collect_set() })
+            failures.extend(faults.filter(|(_, error)| matches!(error, ConsulError::OpenFileLimit(_))));
+            let Some(fault) = failures.values().next().cloned().map(QueryFault::new) else { return Ok(()) };
+            Err(ProbeFailure { fault, queries: failures.into_keys().map(Query::Consul).collect_set() })
         })
     }
 }

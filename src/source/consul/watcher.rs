@@ -7,18 +7,18 @@ use std::time::Duration;
 use quorate_base::runtime;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
-use quorate_core::task::Seen;
+use quorate_core::task::SeenNames;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use super::Settings;
-use super::answer::Content;
 use super::client::{Client, Reply};
 use super::error::ConsulError;
+use super::permissions::{self, AclCheckOutcome};
 use super::probe::ping;
 use super::request::Endpoint;
-use super::rights::{self, AclCheckOutcome};
+use super::response::Content;
 use super::socket_budget::SocketBudget;
 use super::watches::{Output, Watches};
 use crate::Resources;
@@ -73,7 +73,7 @@ impl Watcher {
     /// [`Arc`].
     pub async fn new(settings: &Settings, seed: u64) -> Result<(Self, mpsc::UnboundedReceiver<Update>), ConsulError> {
         let client = Client::new(settings).await?;
-        let (commands, asked) = mpsc::unbounded_channel();
+        let (commands, command_receiver) = mpsc::unbounded_channel();
         let (updates, receiver) = mpsc::unbounded_channel();
         let health = Arc::new(Mutex::new(Health::default()));
         let driver = Driver {
@@ -89,36 +89,36 @@ impl Watcher {
             started_at: Instant::now(),
             received_at: Instant::now(),
         };
-        let driver = runtime::spawn(driver.run(asked)).abort_handle();
+        let driver = runtime::spawn(driver.run(command_receiver)).abort_handle();
         Ok((Self { client, commands, health, driver }, receiver))
     }
 
     /// Watches exactly these queries. New ones are reported as soon as Consul responds, and existing ones continue.
     pub fn set_queries(&self, queries: BTreeSet<ConsulQuery>) {
         // This fails only during runtime shutdown.
-        drop(self.commands.send(Command::Watch(queries)));
+        drop(self.commands.send(Command::SetQueries(queries)));
     }
 
     /// Watches these queries in addition to the others.
     pub fn add_queries(&self, queries: BTreeSet<ConsulQuery>) {
-        drop(self.commands.send(Command::WatchAlso(queries)));
+        drop(self.commands.send(Command::AddQueries(queries)));
     }
 
     /// Reads these queries again, and reports each even if it has not changed.
-    pub fn refresh(&self, queries: BTreeSet<ConsulQuery>, asked: Duration) {
-        drop(self.commands.send(Command::Refresh(queries, asked)));
+    pub fn refresh(&self, queries: BTreeSet<ConsulQuery>, requested_at: Duration) {
+        drop(self.commands.send(Command::Refresh(queries, requested_at)));
     }
 
     /// Sets the check for whether an empty first response could remove resources. Call this before watching the
     /// queries.
     pub fn set_resources(&self, resources: Arc<dyn Resources>) {
-        drop(self.commands.send(Command::Resources(resources)));
+        drop(self.commands.send(Command::SetResources(resources)));
     }
 
     /// Sets each query's baseline for detecting lost entries: the service, node and key names that its next response is
     /// compared with. Call this before watching the queries.
-    pub fn set_baselines(&self, expected: BTreeMap<ConsulQuery, Seen>) {
-        drop(self.commands.send(Command::Expect(expected)));
+    pub fn set_baselines(&self, baselines: BTreeMap<ConsulQuery, SeenNames>) {
+        drop(self.commands.send(Command::SetBaselines(baselines)));
     }
 
     /// The state of the watches.
@@ -140,13 +140,13 @@ impl Watcher {
 /// Waits until Consul has a leader, with a backoff of 2, 4, 8, 16 and 32 s, as CTS does at startup. Fails immediately
 /// if Consul is unreachable.
 pub async fn wait_for_leader(client: &Client) -> Result<(), ConsulError> {
-    for tried in 1..=5 {
+    for attempt in 1..=5 {
         match client.query(&Endpoint::LOCAL_LEADER).await {
             Ok(Content::Leader(true)) => return Ok(()),
             Ok(_) | Err(ConsulError::Leaderless | ConsulError::Response { status: 500..=599, .. }) => {}
             Err(error) => return Err(error),
         }
-        let wait = Duration::from_secs(1 << tried);
+        let wait = Duration::from_secs(1 << attempt);
         tracing::warn!(?wait, "Consul has no leader yet; retrying");
         tokio::time::sleep(wait).await;
     }
@@ -169,17 +169,17 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
 
 #[derive(Debug)]
 enum Command {
-    Resources(Arc<dyn Resources>),
-    Watch(BTreeSet<ConsulQuery>),
-    WatchAlso(BTreeSet<ConsulQuery>),
+    SetResources(Arc<dyn Resources>),
+    SetQueries(BTreeSet<ConsulQuery>),
+    AddQueries(BTreeSet<ConsulQuery>),
     Refresh(BTreeSet<ConsulQuery>, Duration),
-    Expect(BTreeMap<ConsulQuery, Seen>),
+    SetBaselines(BTreeMap<ConsulQuery, SeenNames>),
 }
 
 /// The result of a request.
 enum Outcome {
     Reply(Result<Reply, ConsulError>),
-    Clearance(Result<AclCheckOutcome, ConsulError>),
+    PermissionCheck(Result<AclCheckOutcome, ConsulError>),
 }
 
 struct Driver {
@@ -199,32 +199,32 @@ struct Driver {
 }
 
 impl Driver {
-    async fn run(mut self, mut asked: mpsc::UnboundedReceiver<Command>) {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         loop {
             let due = self.watches.poll_timeout();
             // With no timer pending, sleep for an hour.
             let due = self.started_at + due.unwrap_or_else(|| self.now() + Duration::from_hours(1));
             tokio::select! {
-                command = asked.recv() => {
+                command = commands.recv() => {
                     let now = self.now();
                     match command {
-                        Some(Command::Watch(queries)) => self.watches.set_queries(&queries, now),
-                        Some(Command::WatchAlso(queries)) => self.watches.add_queries(&queries, now),
-                        Some(Command::Refresh(queries, asked)) => self.watches.refresh(queries, asked, now),
-                        Some(Command::Expect(expected)) => self.watches.set_baselines(expected, now),
-                        Some(Command::Resources(resources)) => self.resources = Some(resources),
+                        Some(Command::SetQueries(queries)) => self.watches.set_queries(&queries, now),
+                        Some(Command::AddQueries(queries)) => self.watches.add_queries(&queries, now),
+                        Some(Command::Refresh(queries, requested_at)) => self.watches.refresh(queries, requested_at, now),
+                        Some(Command::SetBaselines(baselines)) => self.watches.set_baselines(baselines, now),
+                        Some(Command::SetResources(resources)) => self.resources = Some(resources),
                         None => return,
                     }
                 }
-                Some(ended) = self.requests.join_next() => {
+                Some(join_result) = self.requests.join_next() => {
                     // A canceled request has no result.
-                    let Ok((ticket, outcome)) = ended else { continue };
+                    let Ok((ticket, outcome)) = join_result else { continue };
                     self.tickets.remove(&ticket);
                     self.received_at = Instant::now();
                     let now = self.now();
                     match outcome {
                         Outcome::Reply(reply) => self.watches.handle_reply(ticket, reply, now),
-                        Outcome::Clearance(result) => self.watches.handle_permission_check(ticket, result, now),
+                        Outcome::PermissionCheck(result) => self.watches.handle_permission_check(ticket, result, now),
                     }
                 }
                 Some(Ok((datacenter, has_responded))) = self.pings.join_next() => {
@@ -247,28 +247,31 @@ impl Driver {
     fn process_outputs(&mut self) {
         // Update the health first, because the receiver of an error reads it.
         if self.watches.take_faults_changed() {
-            let ((faults, waiting), left_out) = (self.watches.faults(), self.watches.skipped_services());
-            *self.health.lock().unwrap_or_else(PoisonError::into_inner) = Health { faults, waiting, skipped: left_out };
+            let ((faults, waiting), skipped) = (self.watches.faults(), self.watches.skipped_services());
+            *self.health.lock().unwrap_or_else(PoisonError::into_inner) = Health { faults, waiting, skipped };
         }
         while let Some(output) = self.watches.poll_output() {
             match output {
-                Output::Request { ticket, endpoint, blocking, known } => {
+                Output::Request { ticket, endpoint, blocking, known_index } => {
                     let (client, permit) = (self.client.clone(), self.sockets.acquire());
-                    let asked = async move {
+                    let request = async move {
                         let reply = match permit {
-                            Ok(_permit) => client.query_with_index(&endpoint, blocking, known).await,
+                            Ok(_permit) => client.query_with_index(&endpoint, blocking, known_index).await,
                             Err(error) => Err(error),
                         };
                         (ticket, Outcome::Reply(reply))
                     };
-                    self.tickets.insert(ticket, self.requests.spawn(asked));
+                    self.tickets.insert(ticket, self.requests.spawn(request));
                 }
-                Output::Verify { ticket, inquiry } => {
+                Output::CheckPermissions { ticket, check } => {
                     let (client, resources) = (self.client.clone(), self.resources.clone());
-                    let asked = async move {
-                        (ticket, Outcome::Clearance(rights::verify(&client, &inquiry, resources.as_deref()).await))
+                    let request = async move {
+                        (
+                            ticket,
+                            Outcome::PermissionCheck(permissions::verify(&client, &check, resources.as_deref()).await),
+                        )
                     };
-                    self.tickets.insert(ticket, self.requests.spawn(asked));
+                    self.tickets.insert(ticket, self.requests.spawn(request));
                 }
                 Output::Ping(datacenter) => {
                     let client = self.client.clone();
@@ -286,8 +289,9 @@ impl Driver {
                 Output::Notification(query, data) => {
                     drop(self.updates.send(Update { query, data, received_at: self.received_at, refresh: None }));
                 }
-                Output::Fresh { query, data, asked } => {
-                    let update = Update { query, data: Ok(data), received_at: self.received_at, refresh: Some(asked) };
+                Output::Refreshed { query, data, requested_at } => {
+                    let update =
+                        Update { query, data: Ok(data), received_at: self.received_at, refresh: Some(requested_at) };
                     drop(self.updates.send(update));
                 }
             }

@@ -13,18 +13,18 @@
 //!
 //! # Suspicious responses are withheld
 //!
-//! A response that lost entries needs [`confirmation`], and then [`clearance`].
+//! A response that lost entries needs [`confirmation`], and then [`permission_check`].
 //!
 //! # Datacenters fail independently
 //!
 //! Request limits, the leader check and the longer confirmation after a failure all apply per datacenter, so one that
 //! fails or hangs does not delay the others.
 
-mod clearance;
 mod confirmation;
 mod connection_limit;
 mod invalidation;
 mod outage;
+mod permission_check;
 mod read_gate;
 mod refresh;
 mod unreadable;
@@ -36,23 +36,23 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
-use quorate_core::task::Seen;
+use quorate_core::task::SeenNames;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use self::clearance::WithheldResponses;
 use self::confirmation::{Confirmation, ConfirmationPeriod};
 use self::connection_limit::ConnectionLimit;
 use self::invalidation::PreviousResponse;
 use self::outage::Outages;
+use self::permission_check::WithheldResponses;
 use self::read_gate::ReadGate;
-use super::answer::Content;
 use super::client::Reply;
 use super::error::ConsulError;
+use super::permissions::{Baseline, PermissionCheck};
 use super::plan::{self, CompiledQuery, Kind};
 use super::query_schedule::{EndpointState, Failures, Priority, QuerySchedule, Queue};
 use super::request::{Blocking, Endpoint, Scope};
-use super::rights::{Baseline, PermissionCheck};
+use super::response::Content;
 use crate::UNSTABLE_WINDOW;
 
 /// Minimum interval between requests to one endpoint, plus up to 20% jitter.
@@ -62,10 +62,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait time of blocking queries. CTS uses Consul's default of 5 min. But if Consul restarts without its data
 /// between two requests, its index is lower than ours, and the query would block for that whole time. Also, some Consul
 /// 1.22 releases terminate every request after 30 s.
-const WAIT: Duration = Duration::from_secs(25);
+const BLOCKING_WAIT: Duration = Duration::from_secs(25);
 /// The wait time of a watch's first blocking query. If Consul refuses connections, watches are closed immediately, but
 /// Consul counts their connections until the wait time expires.
-const WAIT_FIRST: Duration = Duration::from_secs(2);
+const FIRST_BLOCKING_WAIT: Duration = Duration::from_secs(2);
 /// Concurrent reads per datacenter. Each has its own connection.
 const READS_MAX: usize = 3;
 /// The initial backoff after a failure. Doubles up to `BACKOFF_MAX`, plus up to 50% jitter.
@@ -78,9 +78,9 @@ const WATCH_BACKOFF_MAX: Duration = Duration::from_secs(4);
 #[derive(Debug)]
 pub(super) enum Output {
     /// Send a request, and return the response with the ticket. A response with an already known index is not parsed.
-    Request { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known: Option<u64> },
+    Request { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known_index: Option<u64> },
     /// Check whether the token may read the entries missing from a response, and return the result with the ticket.
-    Verify { ticket: u64, inquiry: PermissionCheck },
+    CheckPermissions { ticket: u64, check: PermissionCheck },
     /// Check whether this datacenter responds and has a leader.
     Ping(String),
     /// The request is no longer needed.
@@ -88,7 +88,7 @@ pub(super) enum Output {
     /// A new result, or an error.
     Notification(ConsulQuery, Result<Arc<Data>, ConsulError>),
     /// The last result is no older than the refresh request.
-    Fresh { query: ConsulQuery, data: Arc<Data>, asked: Duration },
+    Refreshed { query: ConsulQuery, data: Arc<Data>, requested_at: Duration },
 }
 
 #[derive(Debug, Default)]
@@ -108,7 +108,7 @@ struct Queries {
     compiled: BTreeMap<ConsulQuery, CompiledQuery>,
     states: BTreeMap<ConsulQuery, QueryState>,
     /// The service, node and key names in the last runs' inputs, for queries that have no result yet.
-    expected: BTreeMap<ConsulQuery, Arc<Seen>>,
+    baselines: BTreeMap<ConsulQuery, Arc<SeenNames>>,
     /// The queries that use each endpoint.
     readers: BTreeMap<Endpoint, Vec<ConsulQuery>>,
     /// Queries whose result awaits confirmation.
@@ -126,8 +126,8 @@ struct Queries {
 impl Queries {
     fn baseline(&self, query: &ConsulQuery) -> Baseline {
         match self.states.get(query).and_then(|query_state| query_state.published.clone()) {
-            Some(data) => Baseline::Answer(data),
-            None => self.expected.get(query).cloned().map(Baseline::Run).unwrap_or_default(),
+            Some(data) => Baseline::LastResponse(data),
+            None => self.baselines.get(query).cloned().map(Baseline::LastRun).unwrap_or_default(),
         }
     }
 }
@@ -148,9 +148,9 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn new(single_max: usize, seed: u64) -> Self {
+    pub(super) fn new(max_individual_watches: usize, seed: u64) -> Self {
         Self {
-            limit: ConnectionLimit::new(single_max),
+            limit: ConnectionLimit::new(max_individual_watches),
             outages: Outages::default(),
             queries: Queries::default(),
             endpoints: BTreeMap::new(),
@@ -165,10 +165,10 @@ impl Watches {
 
     /// Sets each query's baseline for detecting lost entries: the service, node and key names that its next response is
     /// compared with, instead of any earlier response.
-    pub(super) fn set_baselines(&mut self, expected: BTreeMap<ConsulQuery, Seen>, now: Duration) {
-        for (query, seen) in expected {
+    pub(super) fn set_baselines(&mut self, baselines: BTreeMap<ConsulQuery, SeenNames>, now: Duration) {
+        for (query, baseline) in baselines {
             self.discard_withheld(&query);
-            self.queries.expected.insert(query.clone(), Arc::new(seen));
+            self.queries.baselines.insert(query.clone(), Arc::new(baseline));
             let Some(query_state) = self.queries.states.get_mut(&query) else { continue };
             self.queries.waiting += usize::from(std::mem::take(query_state).published.is_some());
             self.queries.faults_changed = true;
@@ -182,34 +182,35 @@ impl Watches {
         if self.queries.compiled.keys().eq(queries) {
             return;
         }
-        let gone: Vec<_> = self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
-        for query in &gone {
+        let removed_queries: Vec<_> =
+            self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
+        for query in &removed_queries {
             self.discard_withheld(query);
         }
         self.queries.compiled.retain(|query, _| queries.contains(query));
         self.queries.states.retain(|query, _| queries.contains(query));
-        self.queries.expected.retain(|query, _| queries.contains(query));
+        self.queries.baselines.retain(|query, _| queries.contains(query));
         self.queries.unconfirmed.retain(|query| queries.contains(query));
         self.queries.faults_changed = true;
         self.queries.waiting =
             self.queries.states.values().filter(|query_state| query_state.published.is_none()).count();
-        let new = self.compile(queries);
+        let new_queries = self.compile(queries);
         self.replan(now);
-        self.start_queries(&new, now);
+        self.start_queries(&new_queries, now);
     }
 
     /// Watches these queries in addition to the others.
     pub(super) fn add_queries(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
-        let new = self.compile(queries);
-        if !new.iter().all(|query| self.extend_plan(query, now)) {
+        let new_queries = self.compile(queries);
+        if !new_queries.iter().all(|query| self.extend_plan(query, now)) {
             self.replan(now);
         }
-        self.start_queries(&new, now);
+        self.start_queries(&new_queries, now);
     }
 
     /// Registers the queries that are not watched yet, and returns the valid ones.
     fn compile(&mut self, queries: &BTreeSet<ConsulQuery>) -> Vec<ConsulQuery> {
-        let mut new = Vec::new();
+        let mut new_queries = Vec::new();
         for query in
             queries.iter().filter(|query| !self.queries.compiled.contains_key(query)).cloned().collect::<Vec<_>>()
         {
@@ -217,18 +218,18 @@ impl Watches {
                 Ok(compiled) => {
                     self.queries.compiled.insert(query.clone(), compiled);
                     self.queries.states.insert(query.clone(), QueryState::default());
-                    new.push(query);
+                    new_queries.push(query);
                 }
                 Err(error) => self.outputs.push_back(Output::Notification(query, Err(error))),
             }
         }
-        self.queries.waiting += new.len();
-        self.queries.faults_changed |= !new.is_empty();
-        new
+        self.queries.waiting += new_queries.len();
+        self.queries.faults_changed |= !new_queries.is_empty();
+        new_queries
     }
 
-    fn start_queries(&mut self, new: &[ConsulQuery], now: Duration) {
-        for query in new {
+    fn start_queries(&mut self, new_queries: &[ConsulQuery], now: Duration) {
+        for query in new_queries {
             self.evaluate(query, now);
         }
         self.handle_timeout(now);
@@ -255,9 +256,9 @@ impl Watches {
         self.advance_refreshes(now);
         self.start_permission_checks(now);
         self.start_pings(now);
-        let requested: Vec<Endpoint> =
+        let due_endpoints: Vec<Endpoint> =
             self.schedule.queues().iter().flat_map(|queue| self.due_requests(queue, now)).collect();
-        for endpoint in requested {
+        for endpoint in due_endpoints {
             let is_stable = !self.is_unstable(endpoint.datacenter(), now);
             let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { continue };
             let ticket = self.next_ticket;
@@ -265,28 +266,28 @@ impl Watches {
             let is_blocking = endpoint_state.kind == Kind::Watch
                 && !endpoint_state.request.omit_index
                 && endpoint_state.response.index > 0;
-            let wait = if endpoint_state.request.was_blocking { WAIT } else { WAIT_FIRST };
+            let wait = if endpoint_state.request.was_blocking { BLOCKING_WAIT } else { FIRST_BLOCKING_WAIT };
             let blocking = is_blocking.then_some(Blocking { index: endpoint_state.response.index, wait });
-            let knows = endpoint_state.response.content.is_some()
+            let has_valid_response = endpoint_state.response.content.is_some()
                 && endpoint_state.response.index > 0
                 && endpoint_state.failures.attempts == 0
                 && !endpoint_state.request.omit_index
                 && is_stable;
             let is_service = matches!(endpoint, Endpoint::Service { .. });
-            let known =
-                (endpoint_state.kind == Kind::Read && is_service && knows).then_some(endpoint_state.response.index);
+            let known_index = (endpoint_state.kind == Kind::Read && is_service && has_valid_response)
+                .then_some(endpoint_state.response.index);
             self.schedule.set_due(&endpoint, endpoint_state, None);
             self.schedule.set_priority(&endpoint, endpoint_state, Priority::Sweep);
             endpoint_state.request.start(ticket, is_blocking, now);
             self.tickets.insert(ticket, (endpoint.clone(), endpoint_state.kind));
-            self.outputs.push_back(Output::Request { ticket, endpoint, blocking, known });
+            self.outputs.push_back(Output::Request { ticket, endpoint, blocking, known_index });
         }
     }
 
     /// Returns when [`Self::handle_timeout`] must next be called.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let requests = self.schedule.queues().iter().filter_map(|queue| self.next_request(queue));
-        let permission_check = self.queries.withheld.next().map(|(due, _)| due);
+        let permission_check = self.queries.withheld.next_check().map(|(due, _)| due);
         requests.chain(permission_check).chain(self.limit.poll_timeout()).chain(self.outages.poll_timeout()).min()
     }
 
@@ -306,19 +307,21 @@ impl Watches {
             .iter()
             .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)))
             .collect();
-        let mut faults = self.queries.withheld.errors().map(|(it, why)| (it.clone(), why.clone())).collect_map();
+        let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
         for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
-            let why = failing.iter().find(|(endpoint, _)| self.depends_on(query, endpoint));
-            faults
-                .extend(why.map(|(endpoint, error)| (query.clone(), unreadable::query_error(query, endpoint, error))));
+            let failure = failing.iter().find(|(endpoint, _)| self.depends_on(query, endpoint));
+            faults.extend(
+                failure.map(|(endpoint, error)| (query.clone(), unreadable::query_error(query, endpoint, error))),
+            );
         }
         (faults, self.queries.waiting)
     }
 
     /// The requests of a queue that can start now.
     fn due_requests(&self, queue: &Queue, now: Duration) -> Vec<Endpoint> {
-        let due =
-            |class| queue.with_priority(class).take_while(move |(due, _)| *due <= now).map(|(_, endpoint)| endpoint);
+        let due = |priority| {
+            queue.with_priority(priority).take_while(move |(due, _)| *due <= now).map(|(_, endpoint)| endpoint)
+        };
         let mut gate = ReadGate::new(self);
         let reads = Priority::READS.into_iter().flat_map(due).filter(|endpoint| gate.allow(endpoint));
         due(Priority::Watch).chain(reads.take(self.free_reads(&queue.datacenter))).cloned().collect()
@@ -328,8 +331,9 @@ impl Watches {
     fn next_request(&self, queue: &Queue) -> Option<Duration> {
         let mut gate = ReadGate::new(self);
         let has_capacity = self.free_reads(&queue.datacenter) > 0;
-        let classes = Priority::READS.into_iter().filter(|_| has_capacity);
-        let reads = classes.filter_map(|class| queue.with_priority(class).find(|(_, endpoint)| gate.allow(endpoint)));
+        let priorities = Priority::READS.into_iter().filter(|_| has_capacity);
+        let reads =
+            priorities.filter_map(|priority| queue.with_priority(priority).find(|(_, endpoint)| gate.allow(endpoint)));
         reads.chain(queue.with_priority(Priority::Watch).next()).map(|(due, _)| due).min()
     }
 
@@ -388,8 +392,8 @@ impl Watches {
         let plan = plan::endpoints(&self.queries.compiled, self.limit.max_individual_watches(), |endpoint| {
             self.content(endpoint)
         });
-        let gone: Vec<_> = self.endpoints.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
-        for endpoint in gone {
+        let unused_endpoints: Vec<_> = self.endpoints.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
+        for endpoint in unused_endpoints {
             self.remove(&endpoint);
             // A change may have been waiting for this node dump to identify its service, so reread all services.
             if let Endpoint::NodeDump(scope) = &endpoint {
@@ -406,8 +410,8 @@ impl Watches {
         let mut readers: BTreeMap<Endpoint, Vec<ConsulQuery>> = BTreeMap::new();
         for (query, compiled) in &self.queries.compiled {
             let data_sources = plan::data_endpoints(query, compiled, |endpoint| self.content(endpoint));
-            let names = matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query));
-            for endpoint in data_sources.into_iter().chain(names) {
+            let catalog = matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query));
+            for endpoint in data_sources.into_iter().chain(catalog) {
                 readers.entry(endpoint).or_default().push(query.clone());
             }
         }
@@ -424,7 +428,7 @@ impl Watches {
 
     fn cancel(&mut self, endpoint: &Endpoint) {
         if let Some(ticket) =
-            self.endpoints.get_mut(endpoint).and_then(|endpoint_state| endpoint_state.request.ticket.take())
+            self.endpoints.get_mut(endpoint).and_then(|endpoint_state| endpoint_state.request.request_id.take())
         {
             self.tickets.remove(&ticket);
             self.outputs.push_back(Output::Cancel(ticket));
@@ -432,7 +436,7 @@ impl Watches {
     }
 
     fn handle_response(&mut self, endpoint: &Endpoint, mut reply: Reply, now: Duration) {
-        let gap = self.jitter(INTERVAL_MIN, 5);
+        let min_interval = self.jitter(INTERVAL_MIN, 5);
         self.limit.handle_response(now);
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         let is_recovered = endpoint_state.failures.attempts > 0;
@@ -445,7 +449,7 @@ impl Watches {
             }
             endpoint_state.response.index = reply.index;
         }
-        let went_back = reply.index < endpoint_state.response.index;
+        let index_regressed = reply.index < endpoint_state.response.index;
         let index = endpoint_state.response.index;
         let old = endpoint_state.response.content.clone();
         let new = reply.content.clone().or_else(|| old.clone());
@@ -455,10 +459,10 @@ impl Watches {
         }
         // Only a permission change alters a response without changing its index.
         let is_refiltered = has_changed && index > 0 && index == reply.index;
-        let [had, has] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entry_count));
-        if has < had && (is_refiltered || reply.is_filtered && !endpoint_state.response.is_filtered) {
+        let [old_count, new_count] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entry_count));
+        if new_count < old_count && (is_refiltered || reply.is_filtered && !endpoint_state.response.is_filtered) {
             endpoint_state.response.acl_suspected_at = Some(now);
-        } else if has > had && is_refiltered {
+        } else if new_count > old_count && is_refiltered {
             endpoint_state.response.acl_suspected_at = None;
         }
         if !reply.is_streamed {
@@ -467,29 +471,32 @@ impl Watches {
         let is_leaderless = new == Some(Content::Leader(false));
         endpoint_state.response.content = new;
         self.queries.faults_changed |= endpoint_state.failures.error.is_some() || endpoint_state.failures.is_skipped;
-        endpoint_state.response.index = if went_back { 0 } else { reply.index };
-        (endpoint_state.request.ticket, endpoint_state.failures) = (None, Failures::default());
-        endpoint_state.response.requested_at = Some(endpoint_state.request.started);
-        let pause = if reply.index == 0 { POLL_INTERVAL } else { gap };
-        let again = endpoint_state
+        endpoint_state.response.index = if index_regressed { 0 } else { reply.index };
+        (endpoint_state.request.request_id, endpoint_state.failures) = (None, Failures::default());
+        endpoint_state.response.requested_at = Some(endpoint_state.request.started_at);
+        let delay = if reply.index == 0 { POLL_INTERVAL } else { min_interval };
+        let repeat_at = endpoint_state
             .request
             .repeat_after
             .take()
-            .map(|after| (endpoint_state.request.started + after).max(now + pause));
-        let due = if endpoint_state.kind == Kind::Watch { Some(now + pause) } else { again };
+            .map(|interval| (endpoint_state.request.started_at + interval).max(now + delay));
+        let due = if endpoint_state.kind == Kind::Watch { Some(now + delay) } else { repeat_at };
         self.schedule.set_due(endpoint, endpoint_state, due);
-        let is_all_unknown = is_refiltered && !plan::is_query_specific(endpoint);
-        if was_unavailable || is_leaderless || (went_back || is_all_unknown) && endpoint_state.kind == Kind::Watch {
+        let invalidates_scope = is_refiltered && !plan::is_query_specific(endpoint);
+        if was_unavailable
+            || is_leaderless
+            || (index_regressed || invalidates_scope) && endpoint_state.kind == Kind::Watch
+        {
             self.unstable_at.insert(endpoint.datacenter().to_owned(), now);
         }
-        if went_back {
+        if index_regressed {
             self.mark_inconsistent(endpoint, now);
         }
         if is_recovered {
             self.reset_backoff(endpoint, now);
         }
         let previous = old
-            .filter(|_| !is_recovered && !went_back && !is_all_unknown)
+            .filter(|_| !is_recovered && !index_regressed && !invalidates_scope)
             .map(|content| PreviousResponse { content, index });
         self.invalidate(endpoint, previous, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
@@ -508,14 +515,14 @@ impl Watches {
             return;
         };
         let is_watch = self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.kind == Kind::Watch);
-        let is_refused = matches!(error, ConsulError::Response { status, .. } if *status != 429);
+        let is_rejected = matches!(error, ConsulError::Response { status, .. } if *status != 429);
         let datacenter = endpoint.scope().datacenter;
-        let fails_alone = is_watch && is_refused && !self.outages.is_confirmed(&datacenter);
-        let longest = if fails_alone { WATCH_BACKOFF_MAX } else { BACKOFF_MAX };
-        let doubled = BACKOFF.saturating_mul(1 << attempts.min(6)).min(longest);
-        let wait = self.jitter(if error.is_permanent() { BACKOFF_MAX } else { doubled }, 2);
+        let is_isolated_failure = is_watch && is_rejected && !self.outages.is_confirmed(&datacenter);
+        let max_backoff = if is_isolated_failure { WATCH_BACKOFF_MAX } else { BACKOFF_MAX };
+        let backoff = BACKOFF.saturating_mul(1 << attempts.min(6)).min(max_backoff);
+        let wait = self.jitter(if error.is_permanent() { BACKOFF_MAX } else { backoff }, 2);
         if !error.is_permanent() {
-            self.outages.suspect(datacenter, now);
+            self.outages.start_pinging(datacenter, now);
             self.mark_inconsistent(endpoint, now);
         }
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
@@ -523,7 +530,7 @@ impl Watches {
         if !error.is_permanent() && !endpoint_state.failures.is_transient() {
             self.unstable_at.insert(endpoint.datacenter().to_owned(), now);
         }
-        (endpoint_state.request.ticket, endpoint_state.response.index, endpoint_state.request.repeat_after) =
+        (endpoint_state.request.request_id, endpoint_state.response.index, endpoint_state.request.repeat_after) =
             (None, 0, None);
         self.schedule.set_due(endpoint, endpoint_state, Some(now + wait));
         endpoint_state.failures.attempts = endpoint_state.failures.attempts.saturating_add(1);
@@ -536,8 +543,8 @@ impl Watches {
                 self.outputs.push_back(Output::Notification(query, Err(error)));
             }
         }
-        if error.is_refused_connection() {
-            self.handle_refusal(endpoint, now);
+        if error.is_connection_limit() {
+            self.handle_refused_connection(endpoint, now);
         }
     }
 
@@ -545,7 +552,7 @@ impl Watches {
     fn reset_backoff(&mut self, endpoint: &Endpoint, now: Duration) {
         for (other, endpoint_state) in &mut self.endpoints {
             if endpoint_state.failures.is_transient()
-                && endpoint_state.request.ticket.is_none()
+                && endpoint_state.request.request_id.is_none()
                 && other.is_in_datacenter(endpoint.datacenter())
             {
                 let due = endpoint_state.due().map(|due| due.min(now + INTERVAL_MIN));
@@ -557,20 +564,20 @@ impl Watches {
     /// Returns the queries that a response may affect: those that use it, and those in its datacenter that await
     /// confirmation.
     fn affected_queries(&self, endpoint: &Endpoint, has_changed: bool) -> BTreeSet<ConsulQuery> {
-        let is_unanswered = |query: &ConsulQuery| {
+        let is_unpublished = |query: &ConsulQuery| {
             self.queries.states.get(query).is_some_and(|query_state| query_state.published.is_none())
         };
         let readers = self.queries.readers.get(endpoint).into_iter().flatten();
-        let concerned = readers.filter(|query| has_changed || is_unanswered(query));
+        let affected_readers = readers.filter(|query| has_changed || is_unpublished(query));
         let unconfirmed =
             self.queries.unconfirmed.iter().filter(|query| endpoint.is_in_datacenter(plan::datacenter(query)));
-        concerned.chain(unconfirmed).cloned().collect_set()
+        affected_readers.chain(unconfirmed).cloned().collect_set()
     }
 
     /// Whether the endpoint's response or failure affects the query.
     fn depends_on(&self, query: &ConsulQuery, endpoint: &Endpoint) -> bool {
         match (query, endpoint) {
-            (ConsulQuery::Kv(query), Endpoint::Kv(requested)) => query == requested,
+            (ConsulQuery::Kv(query), Endpoint::Kv(endpoint_query)) => query == endpoint_query,
             (ConsulQuery::Service(query), Endpoint::Service { .. }) => Endpoint::for_service(query) == *endpoint,
             (ConsulQuery::Services(_), Endpoint::Service { .. }) => {
                 self.queries.readers.get(endpoint).is_some_and(|readers| readers.contains(query))
@@ -606,15 +613,15 @@ impl Watches {
     }
 
     /// Publishes a query's result. `current_at` is when the data was known to be current.
-    fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current: Duration) {
+    fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current_at: Duration) {
         self.discard_withheld(query);
         if let Some(query_state) = self.queries.states.get_mut(query) {
             let is_first = query_state.published.is_none();
             (query_state.published, query_state.confirmation, query_state.current_at) =
-                (Some(Arc::clone(&data)), None, current);
+                (Some(Arc::clone(&data)), None, current_at);
             self.queries.unconfirmed.remove(query);
             if is_first {
-                self.queries.expected.remove(query);
+                self.queries.baselines.remove(query);
                 self.queries.waiting = self.queries.waiting.saturating_sub(1);
                 self.queries.faults_changed = true;
             }
@@ -623,8 +630,8 @@ impl Watches {
     }
 
     /// Returns `time` plus a jitter of up to `1 / divisor` of it.
-    fn jitter(&mut self, time: Duration, part: u32) -> Duration {
-        time + (time / part).mul_f64(self.random.random::<f64>())
+    fn jitter(&mut self, time: Duration, divisor: u32) -> Duration {
+        time + (time / divisor).mul_f64(self.random.random::<f64>())
     }
 }
 

@@ -57,8 +57,8 @@ impl Field {
                 .span
                 .error(format!("an inventory does not support the selector `{}`", selector.span.text()), advice)
         };
-        let found = FIELDS.into_iter().find(|(name, _)| name.split('.').eq(head));
-        let (name, reader) = found.ok_or_else(|| unsupported(suggestion(&head.join("."))))?;
+        let entry = FIELDS.into_iter().find(|(name, _)| name.split('.').eq(head));
+        let (name, reader) = entry.ok_or_else(|| unsupported(suggestion(&head.join("."))))?;
         match (reader(&Instance::default()), keys) {
             (_, []) | (Value::Map(_), [_]) => Ok(Self { name, key: keys.first().cloned(), reader }),
             (Value::Map(_), _) => Err(unsupported(format!("for a key with dots, write {name}[{:?}]", keys.join(".")))),
@@ -76,10 +76,10 @@ impl Field {
 }
 
 /// Suggests a correction for a misspelled selector, or else lists all selectors.
-fn suggestion(unknown: &str) -> String {
+fn suggestion(selector: &str) -> String {
     let names = FIELDS.map(|(name, _)| name);
-    let unknown = unknown.to_lowercase();
-    match names.iter().find(|name| strsim::osa_distance(&unknown, &name.to_lowercase()) <= 1) {
+    let selector = selector.to_lowercase();
+    match names.iter().find(|name| strsim::osa_distance(&selector, &name.to_lowercase()) <= 1) {
         Some(name) => format!("did you mean `{name}`?"),
         None => format!("the supported selectors are {}", names.join(", ")),
     }

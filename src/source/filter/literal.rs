@@ -13,16 +13,16 @@ pub(super) fn path(term: &Term<'_>) -> Result<Vec<String>, FilterError> {
 
 /// Returns the text of a value. An unquoted word is a string too, and never refers to a field.
 pub(super) fn text(term: &Term<'_>) -> Result<String, FilterError> {
-    let written = term.span.text();
+    let raw = term.span.text();
     match term.kind {
         TermKind::Path(_) => Ok(path(term)?.join(".")),
         TermKind::Quoted => unquote(term.span),
-        TermKind::Number => match written.trim_start_matches('-').as_bytes() {
+        TermKind::Number => match raw.trim_start_matches('-').as_bytes() {
             [b'.', ..] | [.., b'.'] | [b'0', b'0'..=b'9', ..] => Err(term.span.error(
-                format!("`{written}` is not a valid number"),
+                format!("`{raw}` is not a valid number"),
                 "write a number like 80 or 0.5, without leading zeros, or quote it if it is a string",
             )),
-            _ => Ok(written.to_owned()),
+            _ => Ok(raw.to_owned()),
         },
         TermKind::List => Err(term
             .span
@@ -49,11 +49,11 @@ pub(super) fn integer(text: &str) -> Option<i64> {
 
 /// Decodes a quoted string, and returns an unquoted name unchanged.
 fn unquote(span: Span<'_>) -> Result<String, FilterError> {
-    let inside = |quote: char| span.text().strip_prefix(quote)?.strip_suffix(quote);
-    if let Some(raw) = inside('`') {
+    let strip_quotes = |quote: char| span.text().strip_prefix(quote)?.strip_suffix(quote);
+    if let Some(raw) = strip_quotes('`') {
         return Ok(raw.replace('\r', ""));
     }
-    unescape(inside('"').unwrap_or(span.text())).ok_or_else(|| {
+    unescape(strip_quotes('"').unwrap_or(span.text())).ok_or_else(|| {
         let problem = format!("the string {} contains an invalid escape sequence or a line break", span.text());
         span.error(problem, "put the string in backticks, which keep backslashes and double quotes as they are")
     })
@@ -61,18 +61,18 @@ fn unquote(span: Span<'_>) -> Result<String, FilterError> {
 
 fn unescape(text: &str) -> Option<String> {
     let mut decoded = Vec::new();
-    let mut rest = text;
-    while let Some((plain, escape)) = rest.split_once('\\') {
+    let mut remaining = text;
+    while let Some((plain, escape)) = remaining.split_once('\\') {
         decoded.extend(plain.bytes());
-        let code = |start: usize, end: usize, radix: u32| {
+        let parse_code = |start: usize, end: usize, radix: u32| {
             escape.get(start..end)?.chars().try_fold(0, |code, digit: char| Some(code * radix + digit.to_digit(radix)?))
         };
         let letter = escape.chars().next()?;
         let (code, length) = match letter {
-            '0'..='7' => (code(0, 3, 8)?, 3),
-            'x' => (code(1, 3, 16)?, 3),
-            'u' => (code(1, 5, 16)?, 5),
-            'U' => (code(1, 9, 16)?, 9),
+            '0'..='7' => (parse_code(0, 3, 8)?, 3),
+            'x' => (parse_code(1, 3, 16)?, 3),
+            'u' => (parse_code(1, 5, 16)?, 5),
+            'U' => (parse_code(1, 9, 16)?, 9),
             _ => (u32::from(b"\x07\x08\x0c\n\r\t\x0b\\"["abfnrtv\\".find(letter)?]), 1),
         };
         if matches!(letter, 'u' | 'U') {
@@ -80,8 +80,8 @@ fn unescape(text: &str) -> Option<String> {
         } else {
             decoded.push(u8::try_from(code).ok()?);
         }
-        rest = &escape[length..];
+        remaining = &escape[length..];
     }
-    decoded.extend(rest.bytes());
+    decoded.extend(remaining.bytes());
     String::from_utf8(decoded).ok().filter(|_| !text.contains('\n'))
 }

@@ -31,10 +31,10 @@ impl<T> Expression<T> {
     }
 
     pub(super) fn try_map<U, E>(&self, convert: fn(&T) -> Result<U, E>) -> Result<Expression<U>, E> {
-        let each = |operands: &[Self]| operands.iter().map(|it| it.try_map(convert)).collect::<Result<_, _>>();
+        let map_operands = |operands: &[Self]| operands.iter().map(|it| it.try_map(convert)).collect::<Result<_, _>>();
         Ok(match self {
-            Self::Or(operands) => Expression::Or(each(operands)?),
-            Self::And(operands) => Expression::And(each(operands)?),
+            Self::Or(operands) => Expression::Or(map_operands(operands)?),
+            Self::And(operands) => Expression::And(map_operands(operands)?),
             Self::Not(operand) => Expression::Not(Box::new(operand.try_map(convert)?)),
             Self::Leaf(leaf) => Expression::Leaf(convert(leaf)?),
         })
@@ -112,13 +112,14 @@ pub(super) enum SyntaxError<'a> {
 impl From<SyntaxError<'_>> for FilterError {
     fn from(error: SyntaxError<'_>) -> Self {
         match error {
-            SyntaxError::Expected(what, rest) => {
-                let place = if rest.text().is_empty() { "at the end" } else { &format!("before `{}`", rest.text()) };
+            SyntaxError::Expected(expected, remaining) => {
+                let location =
+                    if remaining.text().is_empty() { "at the end" } else { &format!("before `{}`", remaining.text()) };
                 let advice = "quote values and keys that are not plain words, as in \
                               \"web-1\" in Service.Tags and Service.Meta[\"a-b\"] != \"1.2.3\"";
-                rest.error(format!("expected {what} {place}"), advice)
+                remaining.error(format!("expected {expected} {location}"), advice)
             }
-            SyntaxError::TooDeep(rest) => rest.error(
+            SyntaxError::TooDeep(remaining) => remaining.error(
                 format!("the expression has more than {DEPTH_MAX} levels of nesting"),
                 "remove parentheses: `a or b or c` needs none",
             ),
@@ -129,17 +130,17 @@ impl From<SyntaxError<'_>> for FilterError {
 type Tree<'a> = Expression<RawComparison<'a>>;
 
 pub(super) fn parse(text: &str) -> Result<Tree<'_>, SyntaxError<'_>> {
-    let mut parser = Parser { text, furthest: 0, expected: COMPARISON, depth: 0, too_deep: None };
+    let mut parser = Parser { text, furthest_offset: 0, expected: COMPARISON, depth: 0, too_deep_at: None };
     if let Some((tree, end)) = parser.disjunction(parser.skip_whitespace(0)) {
         let end = parser.skip_whitespace(end);
         if end == text.len() {
             return Ok(tree);
         }
-        parser.expect(end, "`and` or `or`");
+        parser.record_expected(end, "`and` or `or`");
     }
-    Err(match parser.too_deep {
-        Some(at) => SyntaxError::TooDeep(parser.span(at, text.len())),
-        None => SyntaxError::Expected(parser.expected, parser.span(parser.furthest, text.len())),
+    Err(match parser.too_deep_at {
+        Some(offset) => SyntaxError::TooDeep(parser.span(offset, text.len())),
+        None => SyntaxError::Expected(parser.expected, parser.span(parser.furthest_offset, text.len())),
     })
 }
 
@@ -147,29 +148,29 @@ pub(super) fn parse(text: &str) -> Result<Tree<'_>, SyntaxError<'_>> {
 struct Parser<'a> {
     text: &'a str,
     /// The furthest offset at which something was missing.
-    furthest: usize,
+    furthest_offset: usize,
     expected: &'static str,
     depth: usize,
     /// The offset at which the nesting exceeded the limit.
-    too_deep: Option<usize>,
+    too_deep_at: Option<usize>,
 }
 
 impl<'a> Parser<'a> {
-    fn disjunction(&mut self, at: usize) -> Option<(Tree<'a>, usize)> {
-        self.operands(at, "or", Self::conjunction).map(|(operands, end)| (Expression::Or(operands), end))
+    fn disjunction(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
+        self.operands(offset, "or", Self::conjunction).map(|(operands, end)| (Expression::Or(operands), end))
     }
 
-    fn conjunction(&mut self, at: usize) -> Option<(Tree<'a>, usize)> {
-        self.operands(at, "and", Self::operand).map(|(operands, end)| (Expression::And(operands), end))
+    fn conjunction(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
+        self.operands(offset, "and", Self::operand).map(|(operands, end)| (Expression::And(operands), end))
     }
 
     fn operands(
         &mut self,
-        at: usize,
+        offset: usize,
         separator: &str,
         rule: fn(&mut Self, usize) -> Option<(Tree<'a>, usize)>,
     ) -> Option<(Vec<Tree<'a>>, usize)> {
-        let (first, mut end) = rule(self, at)?;
+        let (first, mut end) = rule(self, offset)?;
         let mut operands = vec![first];
         while let Some((next, next_end)) = self.infix(end, separator, COMPARISON).and_then(|next| rule(self, next)) {
             operands.push(next);
@@ -178,171 +179,172 @@ impl<'a> Parser<'a> {
         Some((operands, end))
     }
 
-    fn operand(&mut self, at: usize) -> Option<(Tree<'a>, usize)> {
+    fn operand(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
         if self.depth > DEPTH_MAX {
-            self.too_deep = Some(at);
+            self.too_deep_at = Some(offset);
             return None;
         }
         self.depth += 1;
-        let nested = self.negation(at).or_else(|| self.group(at));
+        let nested = self.negation(offset).or_else(|| self.group(offset));
         self.depth -= 1;
         nested.or_else(|| {
-            let (comparison, end) = self.selector_first(at).or_else(|| self.value_first(at))?;
+            let (comparison, end) = self.selector_first(offset).or_else(|| self.value_first(offset))?;
             Some((Expression::Leaf(comparison), end))
         })
     }
 
-    fn negation(&mut self, at: usize) -> Option<(Tree<'a>, usize)> {
-        let start = self.symbol(at, "not").filter(|end| self.skip_whitespace(*end) > *end)?;
+    fn negation(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
+        let start = self.symbol(offset, "not").filter(|end| self.skip_whitespace(*end) > *end)?;
         self.operand(self.skip_whitespace(start)).map(|(operand, end)| (Expression::Not(Box::new(operand)), end))
     }
 
-    fn group(&mut self, at: usize) -> Option<(Tree<'a>, usize)> {
-        let (tree, end) = self.disjunction(self.skip_whitespace(self.symbol(at, "(")?))?;
+    fn group(&mut self, offset: usize) -> Option<(Tree<'a>, usize)> {
+        let (tree, end) = self.disjunction(self.skip_whitespace(self.symbol(offset, "(")?))?;
         let end = self.skip_whitespace(end);
-        self.expect(end, "`)`");
+        self.record_expected(end, "`)`");
         Some((tree, self.symbol(end, ")")?))
     }
 
     /// Parses a comparison with any operator except `in`.
-    fn selector_first(&mut self, at: usize) -> Option<(RawComparison<'a>, usize)> {
-        let selector = self.selector(at)?;
-        let left = selector.span.end;
-        for (words, is_negated) in [("is empty", false), ("is not empty", true)] {
-            if let Some(end) = self.words(left, words) {
+    fn selector_first(&mut self, offset: usize) -> Option<(RawComparison<'a>, usize)> {
+        let selector = self.selector(offset)?;
+        let left_end = selector.span.end;
+        for (keywords, is_negated) in [("is empty", false), ("is not empty", true)] {
+            if let Some(end) = self.keywords(left_end, keywords) {
                 return Some((RawComparison { selector, operator: Operator::IsEmpty, is_negated }, end));
             }
         }
-        self.expect(self.skip_whitespace(left), OPERATOR);
-        let symbol = |symbol| self.symbol(self.skip_whitespace(left), symbol).map(|end| self.skip_whitespace(end));
+        self.record_expected(self.skip_whitespace(left_end), OPERATOR);
+        let symbol = |symbol| self.symbol(self.skip_whitespace(left_end), symbol).map(|end| self.skip_whitespace(end));
         let candidates = [
             (symbol("=="), Operator::Equals as fn(_) -> _, false),
             (symbol("!="), Operator::Equals, true),
-            (self.infix(left, "contains", VALUE), Operator::Contains, false),
-            (self.infix(left, "not contains", VALUE), Operator::Contains, true),
-            (self.infix(left, "matches", VALUE), Operator::Matches, false),
-            (self.infix(left, "not matches", VALUE), Operator::Matches, true),
+            (self.infix(left_end, "contains", VALUE), Operator::Contains, false),
+            (self.infix(left_end, "not contains", VALUE), Operator::Contains, true),
+            (self.infix(left_end, "matches", VALUE), Operator::Matches, false),
+            (self.infix(left_end, "not matches", VALUE), Operator::Matches, true),
         ];
-        let (right, operator, is_negated) = candidates.into_iter().find(|(right, ..)| right.is_some())?;
-        self.expect(right?, VALUE);
-        let value = self.value(right?)?;
+        let (right_start, operator, is_negated) =
+            candidates.into_iter().find(|(right_start, ..)| right_start.is_some())?;
+        self.record_expected(right_start?, VALUE);
+        let value = self.value(right_start?)?;
         let end = value.span.end;
         Some((RawComparison { selector, operator: operator(value), is_negated }, end))
     }
 
     /// Parses a comparison with `in` or `not in`.
-    fn value_first(&mut self, at: usize) -> Option<(RawComparison<'a>, usize)> {
-        self.expect(at, COMPARISON);
-        let value = self.value(at)?;
-        let left = value.span.end;
-        self.expect(self.skip_whitespace(left), "`in` or `not in`");
-        let negated = self.infix(left, "not in", FIELD);
-        let right = negated.or_else(|| self.infix(left, "in", FIELD))?;
-        self.expect(right, FIELD);
-        let selector = self.selector(right)?;
+    fn value_first(&mut self, offset: usize) -> Option<(RawComparison<'a>, usize)> {
+        self.record_expected(offset, COMPARISON);
+        let value = self.value(offset)?;
+        let left_end = value.span.end;
+        self.record_expected(self.skip_whitespace(left_end), "`in` or `not in`");
+        let negated = self.infix(left_end, "not in", FIELD);
+        let right_start = negated.or_else(|| self.infix(left_end, "in", FIELD))?;
+        self.record_expected(right_start, FIELD);
+        let selector = self.selector(right_start)?;
         let end = selector.span.end;
         Some((RawComparison { selector, operator: Operator::Contains(value), is_negated: negated.is_some() }, end))
     }
 
-    fn selector(&self, at: usize) -> Option<Term<'a>> {
-        self.path(at)
-            .or_else(|| Some(self.term(TermKind::Quoted, at, self.pointer(at)?)))
-            .or_else(|| Some(self.term(TermKind::List, at, self.list(at)?)))
+    fn selector(&self, offset: usize) -> Option<Term<'a>> {
+        self.path(offset)
+            .or_else(|| Some(self.term(TermKind::Quoted, offset, self.pointer(offset)?)))
+            .or_else(|| Some(self.term(TermKind::List, offset, self.list(offset)?)))
     }
 
-    fn value(&self, at: usize) -> Option<Term<'a>> {
-        self.selector(at)
-            .or_else(|| Some(self.term(TermKind::Quoted, at, self.string(at)?)))
-            .or_else(|| Some(self.term(TermKind::Number, at, self.number(at)?)))
+    fn value(&self, offset: usize) -> Option<Term<'a>> {
+        self.selector(offset)
+            .or_else(|| Some(self.term(TermKind::Quoted, offset, self.string(offset)?)))
+            .or_else(|| Some(self.term(TermKind::Number, offset, self.number(offset)?)))
     }
 
-    fn path(&self, at: usize) -> Option<Term<'a>> {
-        let mut end = self.name(at)?;
-        let mut segments = vec![self.span(at, end)];
+    fn path(&self, offset: usize) -> Option<Term<'a>> {
+        let mut end = self.name(offset)?;
+        let mut segments = vec![self.span(offset, end)];
         while let Some((segment, next)) = self.segment(end) {
             segments.push(segment);
             end = next;
         }
-        Some(self.term(TermKind::Path(segments), at, end))
+        Some(self.term(TermKind::Path(segments), offset, end))
     }
 
-    fn segment(&self, at: usize) -> Option<(Span<'a>, usize)> {
-        if let Some(start) = self.symbol(at, ".") {
+    fn segment(&self, offset: usize) -> Option<(Span<'a>, usize)> {
+        if let Some(start) = self.symbol(offset, ".") {
             let end = self.name(start).unwrap_or_else(|| self.skip(start, |c| c.is_ascii_digit()));
             return (end > start).then(|| (self.span(start, end), end));
         }
-        let start = self.skip_whitespace(self.symbol(at, "[")?);
+        let start = self.skip_whitespace(self.symbol(offset, "[")?);
         let end = self.string(start)?;
         Some((self.span(start, end), self.symbol(self.skip_whitespace(end), "]")?))
     }
 
-    fn name(&self, at: usize) -> Option<usize> {
-        let is_name = self.text[at..].starts_with(|c: char| c.is_ascii_alphabetic());
-        is_name.then(|| self.skip(at, |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '/')))
+    fn name(&self, offset: usize) -> Option<usize> {
+        let is_name = self.text[offset..].starts_with(|c: char| c.is_ascii_alphabetic());
+        is_name.then(|| self.skip(offset, |c| c.is_ascii_alphanumeric() || matches!(c, '_' | '/')))
     }
 
-    fn pointer(&self, at: usize) -> Option<usize> {
-        let mut end = self.symbol(at, "\"")?;
+    fn pointer(&self, offset: usize) -> Option<usize> {
+        let mut end = self.symbol(offset, "\"")?;
         while let Some(start) = self.symbol(end, "/") {
             end = self.skip(start, |c| c.is_alphanumeric() || "-_.~:|".contains(c));
         }
         self.symbol(end, "\"")
     }
 
-    fn list(&self, at: usize) -> Option<usize> {
-        let mut end = self.string(self.skip_whitespace(self.symbol(at, "[")?))?;
+    fn list(&self, offset: usize) -> Option<usize> {
+        let mut end = self.string(self.skip_whitespace(self.symbol(offset, "[")?))?;
         while let Some(next) = self.symbol(end, ",") {
             end = self.string(self.skip_whitespace(next))?;
         }
         self.symbol(self.skip_whitespace(end), "]")
     }
 
-    fn number(&self, at: usize) -> Option<usize> {
-        let start = self.symbol(at, "-").unwrap_or(at);
+    fn number(&self, offset: usize) -> Option<usize> {
+        let start = self.symbol(offset, "-").unwrap_or(offset);
         let end = self.skip(start, |c| c.is_ascii_digit() || c == '.');
         let is_delimited = end == self.text.len() || self.skip_whitespace(end) > end || self.symbol(end, ")").is_some();
         (is_delimited && self.text[start..end].parse::<f64>().is_ok()).then_some(end)
     }
 
     /// Parses a string. As in Consul, a backslash does not escape the closing quote.
-    fn string(&self, at: usize) -> Option<usize> {
-        let quote = ["\"", "`"].into_iter().find(|quote| self.symbol(at, quote).is_some())?;
-        self.text[at + 1..].find(quote).map(|length| at + 1 + length + 1)
+    fn string(&self, offset: usize) -> Option<usize> {
+        let quote = ["\"", "`"].into_iter().find(|quote| self.symbol(offset, quote).is_some())?;
+        self.text[offset + 1..].find(quote).map(|length| offset + 1 + length + 1)
     }
 
     /// Parses keywords with whitespace on both sides. `expected_next` describes what must follow them.
-    fn infix(&mut self, at: usize, words: &str, next: &'static str) -> Option<usize> {
-        let end = self.words(at, words)?;
+    fn infix(&mut self, offset: usize, keywords: &str, expected_next: &'static str) -> Option<usize> {
+        let end = self.keywords(offset, keywords)?;
         let start = self.skip_whitespace(end);
         if start == self.text.len() {
-            self.expect(start, next);
+            self.record_expected(start, expected_next);
         }
         (start > end).then_some(start)
     }
 
     /// Parses keywords with whitespace before each.
-    fn words(&self, at: usize, words: &str) -> Option<usize> {
-        words.split(' ').try_fold(at, |at, word| {
-            self.symbol(self.skip_whitespace(at), word).filter(|_| self.skip_whitespace(at) > at)
+    fn keywords(&self, offset: usize, keywords: &str) -> Option<usize> {
+        keywords.split(' ').try_fold(offset, |offset, keyword| {
+            self.symbol(self.skip_whitespace(offset), keyword).filter(|_| self.skip_whitespace(offset) > offset)
         })
     }
 
-    fn symbol(&self, at: usize, symbol: &str) -> Option<usize> {
-        self.text[at..].starts_with(symbol).then(|| at + symbol.len())
+    fn symbol(&self, offset: usize, symbol: &str) -> Option<usize> {
+        self.text[offset..].starts_with(symbol).then(|| offset + symbol.len())
     }
 
-    fn skip_whitespace(&self, at: usize) -> usize {
-        self.skip(at, |c| matches!(c, ' ' | '\t' | '\r' | '\n'))
+    fn skip_whitespace(&self, offset: usize) -> usize {
+        self.skip(offset, |c| matches!(c, ' ' | '\t' | '\r' | '\n'))
     }
 
-    fn skip(&self, at: usize, is_skipped: impl Fn(char) -> bool) -> usize {
-        let rest = &self.text[at..];
-        at + rest.find(|c| !is_skipped(c)).unwrap_or(rest.len())
+    fn skip(&self, offset: usize, is_skipped: impl Fn(char) -> bool) -> usize {
+        let remaining = &self.text[offset..];
+        offset + remaining.find(|c| !is_skipped(c)).unwrap_or(remaining.len())
     }
 
-    fn expect(&mut self, at: usize, what: &'static str) {
-        if at > self.furthest {
-            (self.furthest, self.expected) = (at, what);
+    fn record_expected(&mut self, offset: usize, expected: &'static str) {
+        if offset > self.furthest_offset {
+            (self.furthest_offset, self.expected) = (offset, expected);
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) struct Connection {
     /// A redirect to another host drops `Authorization`, but no other header.
     pub(super) follows_redirects: bool,
     /// The maximum number of idle connections; `None`: no limit.
-    pub(super) idle_max: Option<usize>,
+    pub(super) max_idle: Option<usize>,
 }
 
 /// A client for one server.
@@ -64,10 +64,10 @@ impl Client {
         environment: Arc<dyn PollEnvironment>,
     ) -> Result<Self, Failure> {
         let name = format!("{product} at {}", without_credentials(&connection.address));
-        let unusable = |why| Failure::new(format_args!("cannot query {name}: {why}"));
-        let server = parse_address(&connection.address).map_err(|error| unusable(error.to_string()))?;
-        let headers = connection.header_map().map_err(unusable)?;
-        let (http, route) = blocking(move || Ok(connection.http_client(server))).await?.map_err(unusable)?;
+        let setup_failure = |reason| Failure::new(format_args!("cannot query {name}: {reason}"));
+        let server = parse_address(&connection.address).map_err(|error| setup_failure(error.to_string()))?;
+        let headers = connection.header_map().map_err(setup_failure)?;
+        let (http, route) = blocking(move || Ok(connection.http_client(server))).await?.map_err(setup_failure)?;
         Ok(Self { name, http, route, headers, environment })
     }
 
@@ -117,7 +117,7 @@ impl Client {
         let failure = Failure::new(format_args!("{} returned {status}{path_suffix}", self.name))
             .with_retry_after(retry_after::from_response(status, response.headers(), clock::utc()));
         let body = self.body(response).await.unwrap_or_default();
-        Err(Failure { status: Some(status.as_u16()), ..failure }.with_output(&self.redact(&message(&body))))
+        Err(Failure { status: Some(status.as_u16()), ..failure }.with_output(&self.redact(&error_message(&body))))
     }
 
     /// Reads the body of a response.
@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// Appends the next part of a body to `buffer`. Returns false at its end.
-    pub(super) async fn read_more(&self, response: &mut Response, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
+    pub(super) async fn read_chunk(&self, response: &mut Response, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
         let Some(chunk) = response.chunk().await.map_err(|error| self.transport_failure(&error))? else {
             return Ok(false);
         };
@@ -146,18 +146,23 @@ impl Client {
     }
 
     /// Returns the failure for an unusable response.
-    pub(super) fn invalid_response(&self, why: &str) -> Failure {
-        Failure::new(format_args!("{} returned an invalid response", self.name)).with_output(&self.redact(why))
+    pub(super) fn invalid_response(&self, reason: &str) -> Failure {
+        Failure::new(format_args!("{} returned an invalid response", self.name)).with_output(&self.redact(reason))
     }
 
     async fn body(&self, mut response: Response) -> Result<Vec<u8>, Failure> {
         let mut body = Vec::new();
-        while self.read_more(&mut response, &mut body).await? {}
+        while self.read_chunk(&mut response, &mut body).await? {}
         Ok(body)
     }
 
     fn transport_failure(&self, error: &reqwest::Error) -> Failure {
-        Failure::new(format_args!("{} did not respond: {}{}", self.name, tls::causes(error), self.route.via()))
+        Failure::new(format_args!(
+            "{} did not respond: {}{}",
+            self.name,
+            tls::format_causes(error),
+            self.route.proxy_hint()
+        ))
     }
 
     /// Redacts the poll's secrets and the credentials, which a server may echo.
@@ -187,24 +192,25 @@ impl Connection {
         if cert.is_some() != key.is_some() {
             return Err("a client certificate and its key must be configured together".to_owned());
         }
-        let authorities = ca_cert.map(CaSource::File).or(ca_path.map(CaSource::Directory));
-        let trust = tls::Client { verify: verify.unwrap_or(true), authorities, identity: cert.zip(key) };
+        let ca_source = ca_cert.map(CaSource::File).or(ca_path.map(CaSource::Directory));
+        let tls_client = tls::Client { verify: verify.unwrap_or(true), ca_source, identity: cert.zip(key) };
         let mut route = Route::new(server, server_name.as_deref()).map_err(|error| error.to_string())?;
         if let Some(proxy) = &self.proxy {
             route = route.with_proxy(proxy).map_err(|error| error.to_string())?;
         }
-        let config = trust.config_with(&self.inline, route.expected_address()).map_err(|error| error.to_string())?;
+        let config =
+            tls_client.config_with(&self.inline, route.expected_address()).map_err(|error| error.to_string())?;
         let mut builder = route.builder(config);
         if let Some(socket) = unix_socket_path(&self.address) {
             builder = builder.unix_socket(socket);
         }
-        if let Some(count) = self.idle_max {
+        if let Some(count) = self.max_idle {
             builder = builder.pool_max_idle_per_host(count);
         }
         if !self.follows_redirects {
             builder = builder.redirect(reqwest::redirect::Policy::none());
         }
-        Ok((builder.connect_timeout(CONNECT_TIMEOUT).build().map_err(|error| tls::causes(&error))?, route))
+        Ok((builder.connect_timeout(CONNECT_TIMEOUT).build().map_err(|error| tls::format_causes(&error))?, route))
     }
 }
 
@@ -225,7 +231,7 @@ pub fn parse_address(address: &str) -> Result<Url, AddressError> {
     if !["http://", "https://"].iter().any(|scheme| address.to_ascii_lowercase().starts_with(scheme)) {
         return Err(AddressError::Scheme);
     }
-    Url::parse(address).map_err(|why| AddressError::Url(why.to_string()))
+    Url::parse(address).map_err(|error| AddressError::Url(error.to_string()))
 }
 
 /// The retry deadline of a poll that starts now. Half of its timeout is left for reading the list.
@@ -240,12 +246,14 @@ pub(super) fn basic_auth_header(credentials: &str) -> String {
 }
 
 /// Returns the `message` field of an error response, or else the whole body.
-fn message(body: &[u8]) -> String {
+fn error_message(body: &[u8]) -> String {
     let object: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     object["message"].as_str().map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
 }
 
 /// Reads `null` as the default. Go programs write `null` for an empty list or map.
-pub(super) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(reader: D) -> Result<T, D::Error> {
-    Ok(Option::deserialize(reader)?.unwrap_or_default())
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }

@@ -38,8 +38,8 @@ struct Group {
     unknown: BTreeMap<String, Value>,
 }
 
-fn present<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Vec<Option<String>>>, D::Error> {
-    nullable(reader).map(Some)
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Option<String>>>, D::Error> {
+    nullable(deserializer).map(Some)
 }
 
 /// One target with the labels of its group.
@@ -68,8 +68,8 @@ impl Lister for HttpSd {
             };
             let client = Client::new("the server", connection, environment).await?;
             let deadline = retry_deadline(self.timeout);
-            let read = async { client.json(client.send_with_retries(&[], &[], deadline).await?).await };
-            let groups = with_timeout(self.timeout, &client.name, read).await?;
+            let fetch = async { client.json(client.send_with_retries(&[], &[], deadline).await?).await };
+            let groups = with_timeout(self.timeout, &client.name, fetch).await?;
             let settings = self.settings.clone();
             Ok(PollResult { list: blocking(move || to_instance_list(groups, &settings)).await?, watch: None })
         })
@@ -90,32 +90,32 @@ fn to_instance_list(groups: Vec<Group>, settings: &settings::HttpSd) -> Result<I
     if let Some(label) = &settings.address_label {
         require_label(&entries, "address_label", label)?;
     }
-    let mut left_out = Vec::new();
-    let mut complete = Vec::new();
+    let mut skipped = Vec::new();
+    let mut valid_entries = Vec::new();
     let mut addresses = BTreeMap::<String, BTreeSet<String>>::new();
     for entry in entries {
         match entry.instance(settings) {
             Ok(instance) => {
                 addresses.entry(instance.id.clone()).or_default().insert(instance.address.clone());
-                complete.push((entry.target, instance));
+                valid_entries.push((entry.target, instance));
             }
-            Err(reason) => left_out.push(SkippedEntry { entry: entry.target, reason }),
+            Err(reason) => skipped.push(SkippedEntry { entry: entry.target, reason }),
         }
     }
     let mut ids = BTreeSet::new();
     let mut instances = Vec::new();
-    for (target, mut instance) in complete {
+    for (target, mut instance) in valid_entries {
         if addresses[&instance.id].len() > 1 {
             instance.id = format!("{}-{}", instance.id, instance.address);
         }
         if ids.insert(instance.id.clone()) {
             instances.push(instance);
         } else {
-            left_out
+            skipped
                 .push(SkippedEntry { entry: target, reason: "another entry has the same ID and address".to_owned() });
         }
     }
-    Ok(InstanceList { skipped: left_out, ..InstanceList::new(instances)? })
+    Ok(InstanceList { skipped, ..InstanceList::new(instances)? })
 }
 
 /// Returns the distinct entries, in an order that does not depend on the server's.
@@ -136,9 +136,10 @@ fn require_label(entries: &BTreeSet<Entry>, key: &str, label: &str) -> Result<()
         return Ok(());
     }
     let failure = Failure::new(format_args!("no entry in the list has the label {label:?} (set by `{key}`)"));
-    let known: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.labels.keys()).map(String::as_str).collect_set();
-    Err(match super::nearest(label, known.into_iter().filter(|other| *other != label)) {
-        Some(other) => failure.with_output(&format!("the closest match is {other:?}")),
+    let known_labels: BTreeSet<&str> =
+        entries.iter().flat_map(|entry| entry.labels.keys()).map(String::as_str).collect_set();
+    Err(match super::closest_match(label, known_labels.into_iter().filter(|candidate| *candidate != label)) {
+        Some(closest) => failure.with_output(&format!("the closest match is {closest:?}")),
         None => failure,
     })
 }

@@ -23,9 +23,9 @@ use serde::de::IgnoredAny;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
 
-use self::access::Access;
+use self::access::ClientConfig;
 use self::collection::Collection;
-use self::credential::Credentials;
+use self::credential::CredentialCache;
 use self::objects::{Change, Objects, SERVICE_LABEL};
 use super::client::{Client, retry_deadline};
 use super::lister::{Failure, Host, InstanceList, Lister, PollResult, blocking, with_timeout};
@@ -36,7 +36,7 @@ pub(super) struct Kubernetes {
     settings: settings::Kubernetes,
     timeout: Duration,
     host: Arc<dyn Host>,
-    credentials: Credentials,
+    credentials: CredentialCache,
     /// Whether a poll has found slices, which proves that the namespace name is correct.
     has_seen_slices: AtomicBool,
 }
@@ -49,45 +49,45 @@ struct ObjectCache {
     namespace: String,
     objects: Objects,
     /// The services for which `look_up_ports` last ran.
-    looked_up: BTreeSet<String>,
+    checked_services: BTreeSet<String>,
     changes: SelectAll<BoxStream<'static, Result<Change, Failure>>>,
 }
 
 impl Kubernetes {
     pub(super) fn new(settings: settings::Kubernetes, timeout: Duration, host: Arc<dyn Host>) -> Self {
-        Self { settings, timeout, host, credentials: Credentials::default(), has_seen_slices: false.into() }
+        Self { settings, timeout, host, credentials: CredentialCache::default(), has_seen_slices: false.into() }
     }
 
     async fn poll(&self, last_watch: Option<DropGuard>) -> Result<PollResult, Failure> {
         let (client, namespace) = self.connect().await?;
         drop(last_watch);
-        let cache = with_timeout(self.timeout, &client.name, self.read(&client, namespace)).await?;
-        let (answer, cache) = cache.instance_list().await?;
+        let cache = with_timeout(self.timeout, &client.name, self.load_cache(&client, namespace)).await?;
+        let (list, cache) = cache.instance_list().await?;
         let watch = stream::try_unfold(cache, |mut cache| async {
             cache.apply_next_changes().await?;
             let client = Arc::clone(&cache.client);
             with_timeout(cache.timeout, &client.name, cache.look_up_ports(Instant::now())).await?;
             cache.instance_list().await.map(Some)
         });
-        Ok(PollResult { list: answer, watch: Some(watch.boxed()) })
+        Ok(PollResult { list, watch: Some(watch.boxed()) })
     }
 
     /// Returns a client with the current credentials, and the namespace.
     async fn connect(&self) -> Result<(Arc<Client>, String), Failure> {
         let environment = self.host.environment().await?;
         let settings = self.settings.clone();
-        let variables = Arc::clone(&environment);
-        let mut access = blocking(move || Access::find(&settings, &*variables)).await?;
-        if let Some(program) = access.program.take() {
-            self.credentials.get(program, &*environment).await?.add_to(&mut access);
+        let shared_environment = Arc::clone(&environment);
+        let mut config = blocking(move || ClientConfig::discover(&settings, &*shared_environment)).await?;
+        if let Some(plugin) = config.plugin.take() {
+            self.credentials.get(plugin, &*environment).await?.add_to(&mut config);
         }
-        let Access { mut connection, authorization, namespace, .. } = access;
+        let ClientConfig { mut connection, authorization, namespace, .. } = config;
         connection.headers.extend(authorization.map(|value| ("authorization", value)));
         let client = Client::new("Kubernetes", connection, environment).await?;
         Ok((Arc::new(client), namespace.unwrap_or_else(|| "default".to_owned())))
     }
 
-    async fn read(&self, client: &Arc<Client>, namespace: String) -> Result<ObjectCache, Failure> {
+    async fn load_cache(&self, client: &Arc<Client>, namespace: String) -> Result<ObjectCache, Failure> {
         let mut objects = Objects::default();
         let mut changes = SelectAll::new();
         let deadline = retry_deadline(self.timeout);
@@ -114,7 +114,7 @@ impl Kubernetes {
             timeout: self.timeout,
             namespace,
             objects,
-            looked_up: BTreeSet::new(),
+            checked_services: BTreeSet::new(),
             changes,
         };
         cache.look_up_ports(deadline).await?;
@@ -172,11 +172,11 @@ impl ObjectCache {
     /// Lists the Service objects if the endpoint slices do not show whether a service has ports. The RBAC permission
     /// for this is optional.
     async fn look_up_ports(&mut self, retry_deadline: Instant) -> Result<(), Failure> {
-        let unknown = self.objects.services_with_unknown_ports();
-        if self.settings.node_address.is_some() || unknown == self.looked_up {
+        let unresolved_services = self.objects.services_with_unknown_ports();
+        if self.settings.node_address.is_some() || unresolved_services == self.checked_services {
             return Ok(());
         }
-        self.looked_up = unknown;
+        self.checked_services = unresolved_services;
         self.objects.services.clear();
         match services(&self.client, &self.namespace, None).list(&mut self.objects.services, retry_deadline).await {
             Err(failure) if !matches!(failure.status, Some(403 | 404)) => Err(failure),
@@ -186,14 +186,14 @@ impl ObjectCache {
 
     /// Waits for a relevant change, and applies it together with related ones.
     async fn apply_next_changes(&mut self) -> Result<(), Failure> {
-        let mut wait = loop {
-            if let Some(wait) = self.apply_next().await? {
-                break wait;
+        let mut batch_window = loop {
+            if let Some(batch_window) = self.apply_next().await? {
+                break batch_window;
             }
         };
-        let first = Instant::now();
-        while let Ok(next) = timeout_at(first + wait, self.apply_next()).await {
-            wait = wait.max(next?.unwrap_or_default());
+        let first_change_at = Instant::now();
+        while let Ok(next_window) = timeout_at(first_change_at + batch_window, self.apply_next()).await {
+            batch_window = batch_window.max(next_window?.unwrap_or_default());
         }
         Ok(())
     }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_base::runtime;
-use quorate_core::definition::{Fault, Instance, PodEndpoints, duration};
+use quorate_core::definition::{Instance, PodEndpoints, QueryFault, duration};
 use tokio_util::sync::DropGuard;
 
 /// Maximum number of bytes of program or server output quoted in a failure.
-pub(super) const QUOTE_MAX: usize = 512;
+pub(super) const EXCERPT_MAX: usize = 512;
 
 /// The default status. Other instances reach a task only if its filter tests `Checks.Status`.
 pub(super) const PASSING: &str = "passing";
@@ -34,12 +34,12 @@ pub trait Lister: Send + Sync {
     fn list(&self, last_watch: Option<DropGuard>) -> BoxFuture<'_, Result<PollResult, Failure>>;
 
     /// Returns the last known health of each instance, which the lister uses while its source cannot report health.
-    fn verdicts(&self) -> LastKnownHealth {
+    fn last_known_health(&self) -> LastKnownHealth {
         LastKnownHealth::new()
     }
 
     /// Replaces the last known instance health with that from the previous leader, or from the lister before a reload.
-    fn inherit(&self, _verdicts: LastKnownHealth) {}
+    fn inherit_health(&self, _health: LastKnownHealth) {}
 }
 
 /// Whether each instance passed when its health was last known, by [`quorate_core::task::Seen::hash_id`].
@@ -109,10 +109,10 @@ pub(super) fn status(is_passing: bool) -> String {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The agent's own description, which is safe to show to any caller.
-    pub fault: Fault,
+    pub fault: QueryFault,
     /// The output of the program or server. May contain unknown secrets, so reading it requires the same role as
     /// reading the inventory.
-    pub quote: String,
+    pub excerpt: String,
     /// The HTTP status of the error response.
     pub(super) status: Option<u16>,
     /// How long the server wants us to wait before the next request.
@@ -122,17 +122,17 @@ pub struct Failure {
 impl Failure {
     /// Creates a failure without any program or server output.
     pub fn new(text: impl fmt::Display) -> Self {
-        Self { fault: Fault::new(text), quote: String::new(), status: None, retry_after: None }
+        Self { fault: QueryFault::new(text), excerpt: String::new(), status: None, retry_after: None }
     }
 
     /// Appends the start of a program's or server's output, as one line.
     #[must_use]
     pub fn with_output(mut self, text: &str) -> Self {
         let line = one_line(text);
-        if !self.quote.is_empty() && !line.is_empty() {
-            self.quote.push_str(": ");
+        if !self.excerpt.is_empty() && !line.is_empty() {
+            self.excerpt.push_str(": ");
         }
-        self.quote.push_str(&line[..line.floor_char_boundary(QUOTE_MAX)]);
+        self.excerpt.push_str(&line[..line.floor_char_boundary(EXCERPT_MAX)]);
         self
     }
 
@@ -140,7 +140,7 @@ impl Failure {
     #[must_use]
     pub fn with_output_tail(self, text: &str) -> Self {
         let line = one_line(text);
-        self.with_output(&line[line.ceil_char_boundary(line.len().saturating_sub(QUOTE_MAX))..])
+        self.with_output(&line[line.ceil_char_boundary(line.len().saturating_sub(EXCERPT_MAX))..])
     }
 
     /// Adds the delay that the server requested, if any.
@@ -152,15 +152,15 @@ impl Failure {
 
     /// Appends advice on how to fix the failure.
     pub(super) fn with_advice(mut self, advice: &str) -> Self {
-        self.fault.text.extend([" (", advice, ")"]);
+        self.fault.message.extend([" (", advice, ")"]);
         self
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let separator = if self.quote.is_empty() { "" } else { ": " };
-        write!(f, "{}{separator}{}", self.fault, self.quote)
+        let separator = if self.excerpt.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.fault, self.excerpt)
     }
 }
 
@@ -174,10 +174,10 @@ pub(super) async fn with_timeout<T>(
     server: &str,
     requests: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let late = |_| {
+    let timeout_failure = |_| {
         Failure::new(format_args!("{server} did not return a list within the `timeout` of {}", duration::show(timeout)))
     };
-    tokio::time::timeout(timeout, requests).await.map_err(late)?
+    tokio::time::timeout(timeout, requests).await.map_err(timeout_failure)?
 }
 
 /// Runs file I/O or slow work on a blocking thread.
@@ -205,7 +205,7 @@ pub trait PollEnvironment: Send + Sync {
     fn run<'a>(
         &'a self,
         argv: &'a [String],
-        more: &'a [(String, String)],
+        extra_env: &'a [(String, String)],
     ) -> BoxFuture<'a, Result<ProgramOutput, Failure>>;
 }
 

@@ -19,15 +19,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
-use self::api::{Api, Catalog, REQUESTS_MAX, Report};
-use self::health::{ByNode, Health};
+use self::api::{Api, Catalog, ChecksResponse, REQUESTS_MAX};
+use self::health::{AllocationsByNode, Health};
 use super::lister::{Failure, Host, InstanceList, LastKnownHealth, Lister, PollResult, with_timeout};
 use super::settings;
 
 /// Minimum interval between a watch's reads. Changes within the interval are batched.
-const WATCH_PAUSE: Duration = Duration::from_millis(200);
+const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// How often a watch queries the checks of new allocations.
-const STARTING_PERIOD: Duration = Duration::from_millis(500);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time that a client gets to set up the checks of an allocation that it has just started or updated.
 const CHECKS_DELAY: Duration = Duration::from_millis(200);
 
@@ -45,12 +45,13 @@ struct Reader {
     health: Mutex<Health>,
     /// The pending blocking query. The next watch reuses it, because Nomad counts an abandoned query against its
     /// connection limit until the wait time expires.
-    blocking: tokio::sync::Mutex<Option<JoinHandle<Result<u64, Failure>>>>,
+    blocking_query: tokio::sync::Mutex<Option<JoinHandle<Result<u64, Failure>>>>,
 }
 
 impl Nomad {
     pub(super) fn new(settings: settings::Nomad, timeout: Duration, host: Arc<dyn Host>) -> Self {
-        let reader = Reader { timeout, started_at: Instant::now(), health: Mutex::default(), blocking: None.into() };
+        let reader =
+            Reader { timeout, started_at: Instant::now(), health: Mutex::default(), blocking_query: None.into() };
         Self { settings, host, reader: Arc::new(reader) }
     }
 
@@ -60,16 +61,16 @@ impl Nomad {
         with_timeout(reader.timeout, api.name(), api.require_namespace()).await?;
         // This can be slow, so the watch continues meanwhile. Allocations that are not reached come first in the next
         // poll.
-        let known = reader.health().pollable_allocations(reader.now());
-        timeout(reader.timeout, reader.query_clients(&api, known)).await.unwrap_or(Ok(()))?;
+        let allocations = reader.health().pollable_allocations(reader.now());
+        timeout(reader.timeout, reader.query_clients(&api, allocations)).await.unwrap_or(Ok(()))?;
         drop(last_watch);
         let catalog = with_timeout(reader.timeout, api.name(), reader.read(&api)).await?;
-        let answer = reader.instance_list(&api, &catalog)?;
+        let list = reader.instance_list(&api, &catalog)?;
         let watch = stream::try_unfold((Arc::clone(reader), api, catalog), |(reader, api, catalog)| async move {
             let catalog = reader.next_change(&api, catalog).await?;
             Ok(Some((reader.instance_list(&api, &catalog)?, (reader, api, catalog))))
         });
-        Ok(PollResult { list: answer, watch: Some(watch.boxed()) })
+        Ok(PollResult { list, watch: Some(watch.boxed()) })
     }
 }
 
@@ -83,18 +84,18 @@ impl Lister for Nomad {
             let result = self.poll(last_watch).await;
             if result.is_err() {
                 // The blocking query's connection may have died silently.
-                *self.reader.blocking.lock().await = None;
+                *self.reader.blocking_query.lock().await = None;
             }
             result
         })
     }
 
-    fn verdicts(&self) -> LastKnownHealth {
+    fn last_known_health(&self) -> LastKnownHealth {
         self.reader.health().last_known.clone()
     }
 
-    fn inherit(&self, verdicts: LastKnownHealth) {
-        self.reader.health().last_known = verdicts;
+    fn inherit_health(&self, health: LastKnownHealth) {
+        self.reader.health().last_known = health;
     }
 }
 
@@ -102,14 +103,14 @@ impl Reader {
     /// Reads the registrations, and the checks of the allocations that are new.
     async fn read(&self, api: &Api) -> Result<Catalog, Failure> {
         let catalog = api.catalog().await?;
-        let started = self.now();
-        self.health().handle_catalog(&catalog, started);
-        let unqueried = self.health().unqueried(started);
+        let started_at = self.now();
+        self.health().handle_catalog(&catalog, started_at);
+        let unqueried = self.health().unqueried_allocations(started_at);
         self.query_clients(api, unqueried).await?;
-        let early = self.health().queried_early(started);
-        if !early.is_empty() {
+        let unsettled_allocations = self.health().unsettled_allocations(started_at);
+        if !unsettled_allocations.is_empty() {
             sleep(CHECKS_DELAY).await;
-            self.query_clients(api, early).await?;
+            self.query_clients(api, unsettled_allocations).await?;
         }
         Ok(catalog)
     }
@@ -117,25 +118,25 @@ impl Reader {
     /// Waits until the registrations or the known checks have changed.
     async fn next_change(&self, api: &Arc<Api>, catalog: Catalog) -> Result<Catalog, Failure> {
         tokio::select! {
-            changed = self.wait_for_index(api, catalog.index) => changed?,
-            changed = self.wait_for_checks(api) => return changed.map(|()| catalog),
+            result = self.wait_for_index(api, catalog.index) => result?,
+            result = self.wait_for_checks(api) => return result.map(|()| catalog),
         }
         with_timeout(self.timeout, api.name(), self.read(api)).await
     }
 
-    async fn wait_for_index(&self, api: &Arc<Api>, known: u64) -> Result<(), Failure> {
-        let mut open = self.blocking.lock().await;
+    async fn wait_for_index(&self, api: &Arc<Api>, known_index: u64) -> Result<(), Failure> {
+        let mut pending_query = self.blocking_query.lock().await;
         loop {
-            let query = open.get_or_insert_with(|| {
+            let query = pending_query.get_or_insert_with(|| {
                 let api = Arc::clone(api);
                 runtime::spawn(async move {
-                    sleep(WATCH_PAUSE).await;
-                    api.next_index(known).await
+                    sleep(WATCH_INTERVAL_MIN).await;
+                    api.next_index(known_index).await
                 })
             });
             let index = query.await;
-            *open = None;
-            if index.map_err(Failure::new)?? != known {
+            *pending_query = None;
+            if index.map_err(Failure::new)?? != known_index {
                 return Ok(());
             }
         }
@@ -143,18 +144,18 @@ impl Reader {
 
     /// Queries the checks of new allocations, until these requests or a poll detect a change.
     async fn wait_for_checks(&self, api: &Api) -> Result<(), Failure> {
-        let before = self.health().changes();
-        while self.health().changes() == before {
-            sleep(STARTING_PERIOD).await;
-            let starting = self.health().starting(self.now());
-            self.query_clients(api, starting).await?;
+        let initial_count = self.health().change_count();
+        while self.health().change_count() == initial_count {
+            sleep(STARTUP_POLL_INTERVAL).await;
+            let starting_allocations = self.health().starting_allocations(self.now());
+            self.query_clients(api, starting_allocations).await?;
         }
         Ok(())
     }
 
     /// Queries clients concurrently, one allocation at a time per client, so that an unresponsive client does not delay
     /// the others.
-    async fn query_clients(&self, api: &Api, nodes: ByNode) -> Result<(), Failure> {
+    async fn query_clients(&self, api: &Api, nodes: AllocationsByNode) -> Result<(), Failure> {
         let query = |allocations| self.query_client(api, allocations);
         stream::iter(nodes).map(query).buffer_unordered(REQUESTS_MAX).try_collect().await
     }
@@ -163,9 +164,9 @@ impl Reader {
         for allocation in allocations {
             let Some(node) = self.health().node_of(&allocation) else { continue };
             let checks = match api.checks(&node, &allocation, self.timeout / 2).await? {
-                Report::Checks(checks) => Some(checks),
-                Report::Unavailable => None,
-                Report::TimedOut => {
+                ChecksResponse::Checks(checks) => Some(checks),
+                ChecksResponse::Unavailable => None,
+                ChecksResponse::TimedOut => {
                     self.health().handle_timeout(&allocation, self.now());
                     break;
                 }

@@ -31,14 +31,14 @@ pub(super) enum OutputError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// Two instances collide, so one would replace the other.
-    #[error("instances {first} and {second} have the same {what} {value:?}")]
-    Twice {
+    #[error("instances {first} and {second} have the same {field} {value:?}")]
+    Duplicate {
         /// The 1-based position of the first instance.
         first: usize,
         /// The position of the second instance.
         second: usize,
         /// `id`, or the `key` in `services`.
-        what: &'static str,
+        field: &'static str,
         /// The duplicate value.
         value: String,
     },
@@ -57,10 +57,10 @@ enum FieldError {
 /// Reads the whole output.
 pub(super) fn parse(output: Vec<u8>) -> Result<InstanceList, OutputError> {
     let text = text(output)?;
-    let mut reader = serde_json::Deserializer::from_str(&text);
+    let mut deserializer = serde_json::Deserializer::from_str(&text);
     let mut warning = None;
-    let (instances, pods) = reader.deserialize_seq(List { warning: &mut warning })?;
-    reader.end()?;
+    let (instances, pods) = deserializer.deserialize_seq(ListVisitor { warning: &mut warning })?;
+    deserializer.end()?;
     require_unique("id", instances.iter().map(|instance| instance.id.clone()))?;
     require_unique("key", instances.iter().map(Instance::key))?;
     let endpoint =
@@ -93,28 +93,29 @@ pub(super) fn text(bytes: Vec<u8>) -> Result<String, OutputError> {
 
 /// Whether the first lines all contain the same column separator, and none starts like JSON.
 fn is_table(text: &str) -> bool {
-    let separates = |sign| text.lines().take(3).all(|line| line.contains(sign) && !line.starts_with(['[', '{']));
-    [',', ';', '\t'].into_iter().any(separates)
+    let is_separator =
+        |separator| text.lines().take(3).all(|line| line.contains(separator) && !line.starts_with(['[', '{']));
+    [',', ';', '\t'].into_iter().any(is_separator)
 }
 
-fn require_unique(what: &'static str, values: impl Iterator<Item = String>) -> Result<(), OutputError> {
-    let mut numbers = BTreeMap::new();
+fn require_unique(field: &'static str, values: impl Iterator<Item = String>) -> Result<(), OutputError> {
+    let mut positions = BTreeMap::new();
     for (value, second) in values.zip(1..) {
-        if let Some(&first) = numbers.get(&value) {
-            return Err(OutputError::Twice { first, second, what, value });
+        if let Some(&first) = positions.get(&value) {
+            return Err(OutputError::Duplicate { first, second, field, value });
         }
-        numbers.insert(value, second);
+        positions.insert(value, second);
     }
     Ok(())
 }
 
 /// Converts one object at a time: a tree of the whole output would take several times its memory.
-struct List<'a> {
+struct ListVisitor<'a> {
     /// Receives the first warning.
     warning: &'a mut Option<String>,
 }
 
-impl<'de> Visitor<'de> for List<'_> {
+impl<'de> Visitor<'de> for ListVisitor<'_> {
     /// The instances, and the pod name of each.
     type Value = (Vec<Instance>, Vec<Option<String>>);
 
@@ -123,37 +124,37 @@ impl<'de> Visitor<'de> for List<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-        let mut all = Vec::new();
+        let mut instances = Vec::new();
         let mut pods = Vec::new();
         while let Some(mut fields) = list.next_element::<Fields>()? {
-            let number = all.len() + 1;
+            let number = instances.len() + 1;
             if number > INSTANCES_MAX {
                 return Err(A::Error::custom(format_args!("it exceeds the limit of {INSTANCES_MAX} instances")));
             }
-            if let Some(name) = &fields.repeated {
+            if let Some(name) = &fields.duplicate {
                 self.warning.get_or_insert_with(|| {
                     format!("instance {number} has the field {name:?} twice; using the last value")
                 });
             }
-            let invalid = |why| A::Error::custom(format_args!("instance {number}: {why}"));
+            let invalid = |error| A::Error::custom(format_args!("instance {number}: {error}"));
             pods.push(Some(fields.text("pod").map_err(invalid)?).filter(|pod| !pod.is_empty()));
-            all.push(fields.instance().map_err(invalid)?);
+            instances.push(fields.into_instance().map_err(invalid)?);
         }
-        Ok((all, pods))
+        Ok((instances, pods))
     }
 }
 
 /// The fields of an object.
 #[derive(Default)]
 struct Fields {
-    unread: Map<String, Value>,
+    remaining: Map<String, Value>,
     /// The name of a duplicate field.
-    repeated: Option<String>,
+    duplicate: Option<String>,
 }
 
 impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
-        reader.deserialize_map(Self::default())
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
     }
 }
 
@@ -166,23 +167,23 @@ impl<'de> Visitor<'de> for Fields {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
         while let Some((name, value)) = object.next_entry::<String, Value>()? {
-            if self.unread.contains_key(&name) {
-                self.repeated = Some(name.clone());
+            if self.remaining.contains_key(&name) {
+                self.duplicate = Some(name.clone());
             }
-            self.unread.insert(name, value);
+            self.remaining.insert(name, value);
         }
         Ok(self)
     }
 }
 
 impl Fields {
-    fn instance(mut self) -> Result<Instance, FieldError> {
+    fn into_instance(mut self) -> Result<Instance, FieldError> {
         let id = self.required("id")?;
         let name = self.required("name")?;
         let address = self.required("address")?;
         let status = self.take("status", "passing, warning, critical or maintenance", |value| {
-            let given = scalar(value)?;
-            STATUSES.into_iter().find(|status| *status == given.trim()).map(str::to_owned)
+            let text = scalar(value)?;
+            STATUSES.into_iter().find(|status| *status == text.trim()).map(str::to_owned)
         })?;
         let tags: Vec<String> = self.take("tags", "a list of strings", |value| match value {
             Value::Array(tags) => tags.into_iter().map(scalar).collect(),
@@ -210,7 +211,7 @@ impl Fields {
         };
         // This field is part of the `services` schema, but each task sets its own value.
         self.map("cts_user_defined_meta")?;
-        self.unread.into_iter().next().map_or(Ok(instance), |(name, _)| Err(FieldError::Unknown(name)))
+        self.remaining.into_iter().next().map_or(Ok(instance), |(name, _)| Err(FieldError::Unknown(name)))
     }
 
     fn required(&mut self, name: &'static str) -> Result<String, FieldError> {
@@ -236,11 +237,11 @@ impl Fields {
         &mut self,
         name: &'static str,
         expected: &'static str,
-        read: impl FnOnce(Value) -> Option<T>,
+        convert: impl FnOnce(Value) -> Option<T>,
     ) -> Result<T, FieldError> {
-        match self.unread.remove(name) {
+        match self.remaining.remove(name) {
             None | Some(Value::Null) => Ok(T::default()),
-            Some(value) => read(value).ok_or(FieldError::Invalid(name, expected)),
+            Some(value) => convert(value).ok_or(FieldError::Invalid(name, expected)),
         }
     }
 }

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Data, Fault, Instance, InventoryQuery, duration};
+use quorate_core::definition::{Data, Instance, InventoryQuery, QueryFault, duration};
 
 use super::lister::{Failure, InstanceList};
 use super::selection::{Selection, ServiceIndex};
 use super::settings::{Kind, Settings};
-use crate::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW};
+use crate::{SETTLE_DELAY, UNSTABLE_SETTLE_DELAY, UNSTABLE_WINDOW};
 
 /// Maximum retry delay after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -27,8 +27,8 @@ const RECONNECT_FACTOR: u32 = 10;
 const RECONNECT_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_MAX: Duration = Duration::from_secs(5);
 /// The backoff after a failed watch. Doubles while watches fail within `WATCH_STABLE_AFTER`.
-const REWATCH: Duration = Duration::from_millis(250);
-const WATCH_STABLE: Duration = Duration::from_secs(5);
+const WATCH_BACKOFF: Duration = Duration::from_millis(250);
+const WATCH_STABLE_AFTER: Duration = Duration::from_secs(5);
 /// A follower polls once for this many polls of the leader, within these bounds, and never more often than the leader.
 const PROBE_FACTOR: u32 = 10;
 const PROBE_MIN: Duration = Duration::from_secs(30);
@@ -42,81 +42,81 @@ pub(super) type ChangedResults = Vec<(InventoryQuery, Arc<Data>)>;
 /// The settings that decide when to poll.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Schedule {
-    every: Duration,
+    interval: Duration,
     can_watch: bool,
 }
 
 impl Schedule {
     pub(super) fn from_settings(settings: &Settings) -> Self {
-        Self { every: settings.every, can_watch: matches!(settings.kind, Kind::Nomad(_) | Kind::Kubernetes(_)) }
+        Self { interval: settings.every, can_watch: matches!(settings.kind, Kind::Nomad(_) | Kind::Kubernetes(_)) }
     }
 }
 
 /// An inventory's polling state, and the results published for each query.
 #[derive(Debug, Default)]
-pub(super) struct Polls {
+pub(super) struct PollState {
     schedule: Schedule,
     /// When the settings last changed.
     configured_at: Duration,
     queries: BTreeMap<InventoryQuery, PolledQuery>,
     /// The services of the last runs, for queries that are not watched yet.
-    expected: BTreeMap<InventoryQuery, BTreeSet<String>>,
+    baselines: BTreeMap<InventoryQuery, BTreeSet<String>>,
     /// The last valid list.
     list: Arc<InstanceList>,
-    last: Option<Poll>,
+    last_poll: Option<Poll>,
     /// The end of the last poll that failed.
     failed_at: Option<Duration>,
     /// The last outage's fault, and the time by which the leader must also have detected the recovery.
-    recovery: Option<(Fault, Duration)>,
-    broken_watch: Option<BrokenWatch>,
+    recovery: Option<(QueryFault, Duration)>,
+    watch_failure: Option<WatchFailure>,
     /// When the last `Retry-After` delay ends.
     retry_at: Duration,
 }
 
 /// The last failed watch. Retained until another watch lasts from one poll to the next or delivers a change.
 #[derive(Debug)]
-struct BrokenWatch {
-    fault: Fault,
-    at: Duration,
+struct WatchFailure {
+    fault: QueryFault,
+    failed_at: Duration,
     /// The time until the next poll.
-    wait: Duration,
+    backoff: Duration,
 }
 
 #[derive(Debug)]
 struct Poll {
-    started: Duration,
-    ended: Duration,
+    started_at: Duration,
+    finished_at: Duration,
     /// The error, and when the consecutive failures started.
     failure: Option<(Failure, Duration)>,
 }
 
 impl Poll {
     fn duration(&self) -> Duration {
-        self.ended.saturating_sub(self.started)
+        self.finished_at.saturating_sub(self.started_at)
     }
 }
 
 /// A watched query.
 #[derive(Debug)]
 struct PolledQuery {
-    selection: Result<Selection, Fault>,
-    since: Duration,
+    selection: Result<Selection, QueryFault>,
+    watched_since: Duration,
     published: Option<Arc<Data>>,
     /// The start of the last poll whose result was accepted.
     current_at: Duration,
     /// The services that the tasks have instances of.
     services: BTreeSet<String>,
-    loss: Option<Loss>,
+    pending_loss: Option<PendingLoss>,
 }
 
 /// A loss of instances that a second poll must confirm.
 #[derive(Debug, Clone, Copy)]
-struct Loss {
-    until: Duration,
+struct PendingLoss {
+    confirm_at: Duration,
     is_total: bool,
 }
 
-impl Polls {
+impl PollState {
     pub(super) fn new(schedule: Schedule) -> Self {
         Self { schedule, ..Self::default() }
     }
@@ -126,30 +126,30 @@ impl Polls {
         self.configured_at = now;
         self.retry_at = Duration::ZERO;
         self.recovery = None;
-        self.broken_watch = None;
+        self.watch_failure = None;
     }
 
     pub(super) fn set_baseline(&mut self, query: InventoryQuery, services: BTreeSet<String>) {
-        self.expected.insert(query, services);
+        self.baselines.insert(query, services);
     }
 
     pub(super) fn set_queries(&mut self, queries: &BTreeSet<InventoryQuery>, now: Duration) {
         self.queries.retain(|query, _| queries.contains(query));
         for query in queries {
-            let services = self.expected.remove(query).unwrap_or_default();
+            let services = self.baselines.remove(query).unwrap_or_default();
             self.queries.entry(query.clone()).or_insert_with(|| PolledQuery {
                 selection: Selection::new(query),
-                since: now,
+                watched_since: now,
                 published: None,
                 current_at: Duration::ZERO,
                 services,
-                loss: None,
+                pending_loss: None,
             });
         }
     }
 
     /// Whether a query is watched.
-    pub(super) fn is_used(&self) -> bool {
+    pub(super) fn is_watched(&self) -> bool {
         !self.queries.is_empty()
     }
 
@@ -160,81 +160,92 @@ impl Polls {
     }
 
     /// Handles a failed poll.
-    pub(super) fn handle_failure(&mut self, failure: Failure, started: Duration, now: Duration) {
+    pub(super) fn handle_failure(&mut self, failure: Failure, started_at: Duration, now: Duration) {
         // A poll that started before a reload may have queried another server.
-        if let Some(delay) = failure.retry_after.filter(|_| started >= self.configured_at) {
+        if let Some(delay) = failure.retry_after.filter(|_| started_at >= self.configured_at) {
             self.retry_at = now + delay;
         }
-        let since = self.last.take().and_then(|last| last.failure).map_or(now, |(_, since)| since);
-        self.last = Some(Poll { started, ended: now, failure: Some((failure, since)) });
+        let failing_since = self
+            .last_poll
+            .take()
+            .and_then(|last_poll| last_poll.failure)
+            .map_or(now, |(_, failing_since)| failing_since);
+        self.last_poll = Some(Poll { started_at, finished_at: now, failure: Some((failure, failing_since)) });
         self.failed_at = Some(now);
-        self.broken_watch = None;
-        self.queries.values_mut().for_each(|query_state| query_state.loss = None);
+        self.watch_failure = None;
+        self.queries.values_mut().for_each(|query_state| query_state.pending_loss = None);
     }
 
     /// Handles a successful poll.
-    pub(super) fn handle_success(&mut self, list: InstanceList, started: Duration, now: Duration) -> ChangedResults {
+    pub(super) fn handle_success(&mut self, list: InstanceList, started_at: Duration, now: Duration) -> ChangedResults {
         if self.rewatch_due().is_none() {
-            self.broken_watch = None;
+            self.watch_failure = None;
         }
-        if let Some(last) = self.last.as_ref().filter(|last| last.started >= self.configured_at)
-            && let Some((failure, _)) = &last.failure
+        if let Some(last_poll) = self.last_poll.as_ref().filter(|last_poll| last_poll.started_at >= self.configured_at)
+            && let Some((failure, _)) = &last_poll.failure
         {
-            let fault = Fault::new(format_args!("recovering from an outage: {}", failure.fault));
-            self.recovery = Some((fault, now + last.duration() + self.retry_pause(last)));
+            let fault = QueryFault::new(format_args!("recovering from an outage: {}", failure.fault));
+            self.recovery = Some((fault, now + last_poll.duration() + self.retry_delay(last_poll)));
         }
-        self.last = Some(Poll { started, ended: now, failure: None });
-        self.publish(list, started, now)
+        self.last_poll = Some(Poll { started_at, finished_at: now, failure: None });
+        self.publish(list, started_at, now)
     }
 
     /// Handles a list from the watch of the last poll.
     pub(super) fn handle_change(&mut self, list: InstanceList, now: Duration) -> ChangedResults {
-        self.broken_watch = None;
-        let started = self.last.as_ref().map(|last| last.started).unwrap_or_default();
-        self.publish(list, started, now)
+        self.watch_failure = None;
+        let started_at = self.last_poll.as_ref().map(|last_poll| last_poll.started_at).unwrap_or_default();
+        self.publish(list, started_at, now)
     }
 
     /// Handles a failed watch. The next poll shows whether the source failed too.
-    pub(super) fn handle_broken_watch(&mut self, failure: Failure, now: Duration) {
+    pub(super) fn handle_watch_failure(&mut self, failure: Failure, now: Duration) {
         if let Some(delay) = failure.retry_after {
             self.retry_at = now + delay;
         }
-        let was_stable = self.last.as_ref().is_some_and(|last| now >= last.ended + WATCH_STABLE);
-        let wait = match &self.broken_watch {
-            Some(before) if !was_stable => before.wait.saturating_mul(2),
-            _ => REWATCH,
+        let was_stable =
+            self.last_poll.as_ref().is_some_and(|last_poll| now >= last_poll.finished_at + WATCH_STABLE_AFTER);
+        let backoff = match &self.watch_failure {
+            Some(previous) if !was_stable => previous.backoff.saturating_mul(2),
+            _ => WATCH_BACKOFF,
         };
-        self.broken_watch = Some(BrokenWatch { fault: failure.fault, at: now, wait });
+        self.watch_failure = Some(WatchFailure { fault: failure.fault, failed_at: now, backoff });
     }
 
     /// Returns the time of the next poll after a watch failure, or `None` if the watch has not failed.
     fn rewatch_due(&self) -> Option<Duration> {
-        let broken = self.broken_watch.as_ref()?;
-        (broken.at >= self.last.as_ref()?.ended).then(|| broken.at.saturating_add(broken.wait).max(self.retry_at))
+        let failure = self.watch_failure.as_ref()?;
+        (failure.failed_at >= self.last_poll.as_ref()?.finished_at)
+            .then(|| failure.failed_at.saturating_add(failure.backoff).max(self.retry_at))
     }
 
-    fn publish(&mut self, list: InstanceList, started: Duration, now: Duration) -> ChangedResults {
+    fn publish(&mut self, list: InstanceList, started_at: Duration, now: Duration) -> ChangedResults {
         self.list = Arc::new(list);
         let services = ServiceIndex::new(&self.list.instances);
-        let is_unstable = self.failed_at.is_some_and(|failed| now.saturating_sub(failed) < UNSTABLE_WINDOW + RETRY_MAX);
-        let settled = now + if is_unstable { SETTLE_UNSTABLE } else { SETTLE };
-        let topics = self.queries.iter_mut().filter(|(_, query_state)| query_state.since <= started);
-        topics
+        let is_unstable =
+            self.failed_at.is_some_and(|failed_at| now.saturating_sub(failed_at) < UNSTABLE_WINDOW + RETRY_MAX);
+        let confirm_at = now + if is_unstable { UNSTABLE_SETTLE_DELAY } else { SETTLE_DELAY };
+        let queries = self.queries.iter_mut().filter(|(_, query_state)| query_state.watched_since <= started_at);
+        queries
             .filter_map(|(query, query_state)| {
-                let found = query_state.selection.as_ref().ok()?.select(&services);
-                Some((query.clone(), query_state.accept(&found, started, settled)?))
+                let instances = query_state.selection.as_ref().ok()?.select(&services);
+                Some((query.clone(), query_state.accept(&instances, started_at, confirm_at)?))
             })
             .collect()
     }
 
     /// When the watched queries need the next poll.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
-        let newest = self.queries.values().map(|query_state| query_state.since).max()?;
-        let regular = if self.has_polled_since(newest) { self.due(self.schedule.every) } else { newest };
+        let last_added_at = self.queries.values().map(|query_state| query_state.watched_since).max()?;
+        let next_poll_at = if self.has_polled_since(last_added_at) {
+            self.next_poll_due(self.schedule.interval)
+        } else {
+            last_added_at
+        };
         self.queries
             .values()
-            .filter_map(|query_state| Some(query_state.loss?.until))
-            .chain([regular])
+            .filter_map(|query_state| Some(query_state.pending_loss?.confirm_at))
+            .chain([next_poll_at])
             .chain(self.rewatch_due())
             .min()
     }
@@ -242,66 +253,71 @@ impl Polls {
     /// Returns when a poll can update the queries whose result predates the refresh request, or `None` if there are
     /// none.
     pub(super) fn confirmation_due(&self, requested_at: Duration) -> Option<Duration> {
-        let valid = self.queries.values().filter(|query_state| query_state.selection.is_ok());
-        let outdated =
-            valid.filter(|query_state| query_state.since <= requested_at && query_state.current_at < requested_at);
-        outdated.map(|query_state| query_state.loss.map_or(requested_at + SETTLE, |loss| loss.until)).max()
+        let valid_queries = self.queries.values().filter(|query_state| query_state.selection.is_ok());
+        let outdated = valid_queries
+            .filter(|query_state| query_state.watched_since <= requested_at && query_state.current_at < requested_at);
+        outdated
+            .map(|query_state| query_state.pending_loss.map_or(requested_at + SETTLE_DELAY, |loss| loss.confirm_at))
+            .max()
     }
 
     pub(super) fn has_polled_since(&self, time: Duration) -> bool {
-        self.last.as_ref().is_some_and(|last| last.started >= time)
+        self.last_poll.as_ref().is_some_and(|last_poll| last_poll.started_at >= time)
     }
 
     /// Whether no task keeps the list current, and it is older than its interval.
     pub(super) fn is_outdated(&self, now: Duration) -> bool {
-        self.queries.is_empty() && self.due(self.schedule.every) <= now
+        self.queries.is_empty() && self.next_poll_due(self.schedule.interval) <= now
     }
 
     /// Whether this agent must poll to determine its eligibility for leadership.
     pub(super) fn is_probe_due(&self, now: Duration) -> bool {
-        self.due(self.probe_period()) <= now
+        self.next_poll_due(self.probe_period()) <= now
     }
 
     /// Returns why this inventory makes the agent ineligible to be the leader, if it does. An outage that affects all
     /// agents must never make the leader look worse than a follower. So a leader with data reports a failure only when
     /// the followers have had time to notice it, and a follower reports a recovery only when the leader has.
-    pub(super) fn ineligibility(&self, now: Duration) -> Option<&Fault> {
-        let last = self.last.as_ref()?;
-        let Some((failure, since)) = &last.failure else {
+    pub(super) fn ineligibility(&self, now: Duration) -> Option<&QueryFault> {
+        let last_poll = self.last_poll.as_ref()?;
+        let Some((failure, failing_since)) = &last_poll.failure else {
             let (fault, until) = self.recovery.as_ref()?;
-            return (!self.is_used() && now < *until).then_some(fault);
+            return (!self.is_watched() && now < *until).then_some(fault);
         };
-        let noticed = self.probe_period().saturating_add(last.duration() + PROBE_DELAY);
-        let has_data = self.waiting() < self.queries.len();
-        (!has_data || now.saturating_sub(*since) >= noticed).then_some(&failure.fault)
+        let detection_delay = self.probe_period().saturating_add(last_poll.duration() + PROBE_DELAY);
+        let has_data = self.waiting_count() < self.queries.len();
+        (!has_data || now.saturating_sub(*failing_since) >= detection_delay).then_some(&failure.fault)
     }
 
-    pub(super) fn result(&self) -> Arc<InstanceList> {
+    pub(super) fn last_list(&self) -> Arc<InstanceList> {
         Arc::clone(&self.list)
     }
 
     /// Returns the list's warnings, plus one if watches keep failing.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let unwatched = self.broken_watch.iter().filter(|broken| broken.wait > REWATCH).map(|broken| {
-            format!(
-                "polling every {}, because the inventory cannot be watched: {}",
-                duration::show(self.schedule.every),
-                broken.fault
-            )
-        });
-        self.list.warnings.iter().cloned().chain(unwatched).collect()
+        let watch_warning =
+            self.watch_failure.iter().filter(|failure| failure.backoff > WATCH_BACKOFF).map(|failure| {
+                format!(
+                    "polling every {}, because the inventory cannot be watched: {}",
+                    duration::show(self.schedule.interval),
+                    failure.fault
+                )
+            });
+        self.list.warnings.iter().cloned().chain(watch_warning).collect()
     }
 
     /// Returns the error if the last poll failed.
     pub(super) fn failure(&self) -> Option<&Failure> {
-        self.last.as_ref()?.failure.as_ref().map(|(failure, _)| failure)
+        self.last_poll.as_ref()?.failure.as_ref().map(|(failure, _)| failure)
     }
 
     /// The queries that are invalid or whose last poll failed, with the reason.
-    pub(super) fn faults(&self) -> impl Iterator<Item = (&InventoryQuery, &Fault)> {
-        let polled = self.queries.iter().filter(|(_, query_state)| self.has_polled_since(query_state.since));
+    pub(super) fn faults(&self) -> impl Iterator<Item = (&InventoryQuery, &QueryFault)> {
+        let polled_queries =
+            self.queries.iter().filter(|(_, query_state)| self.has_polled_since(query_state.watched_since));
         let failure = self.failure().map(|failure| &failure.fault);
-        polled.filter_map(move |(query, query_state)| Some((query, query_state.selection.as_ref().err().or(failure)?)))
+        polled_queries
+            .filter_map(move |(query, query_state)| Some((query, query_state.selection.as_ref().err().or(failure)?)))
     }
 
     /// Whether a watched query could not be compiled.
@@ -310,55 +326,57 @@ impl Polls {
     }
 
     /// Returns the number of queries that have no result yet.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn waiting_count(&self) -> usize {
         self.queries.values().filter(|query_state| query_state.published.is_none()).count()
     }
 
     /// Returns when the next poll is due, given the interval after a successful one.
-    fn due(&self, period: Duration) -> Duration {
-        let Some(last) = self.last.as_ref().filter(|last| last.started >= self.configured_at) else {
+    fn next_poll_due(&self, period: Duration) -> Duration {
+        let Some(last_poll) = self.last_poll.as_ref().filter(|last_poll| last_poll.started_at >= self.configured_at)
+        else {
             return self.configured_at;
         };
-        let pause = if last.failure.is_none() { period } else { self.retry_pause(last) };
-        last.ended.saturating_add(pause).max(self.retry_at)
+        let delay = if last_poll.failure.is_none() { period } else { self.retry_delay(last_poll) };
+        last_poll.finished_at.saturating_add(delay).max(self.retry_at)
     }
 
-    fn retry_pause(&self, failed: &Poll) -> Duration {
-        let retry = if self.schedule.can_watch {
-            (failed.duration() * RECONNECT_FACTOR).clamp(RECONNECT_MIN, RECONNECT_MAX)
+    fn retry_delay(&self, failed_poll: &Poll) -> Duration {
+        let delay = if self.schedule.can_watch {
+            (failed_poll.duration() * RECONNECT_FACTOR).clamp(RECONNECT_MIN, RECONNECT_MAX)
         } else {
             RETRY_MAX
         };
-        retry.min(self.schedule.every)
+        delay.min(self.schedule.interval)
     }
 
     fn probe_period(&self) -> Duration {
-        self.schedule.every.saturating_mul(PROBE_FACTOR).clamp(PROBE_MIN, PROBE_MAX).max(self.schedule.every)
+        self.schedule.interval.saturating_mul(PROBE_FACTOR).clamp(PROBE_MIN, PROBE_MAX).max(self.schedule.interval)
     }
 }
 
 impl PolledQuery {
     /// Returns the result if it is new and accepted. `confirm_at` is when a later poll may confirm a loss first seen in
     /// this one.
-    fn accept(&mut self, found: &[&Instance], started: Duration, settled: Duration) -> Option<Arc<Data>> {
-        let earlier = self.loss.take();
-        if self.published.as_ref().is_some_and(|data| data.instances().iter().eq(found.iter().copied())) {
-            self.current_at = started;
+    fn accept(&mut self, instances: &[&Instance], started_at: Duration, confirm_at: Duration) -> Option<Arc<Data>> {
+        let previous_loss = self.pending_loss.take();
+        if self.published.as_ref().is_some_and(|data| data.instances().iter().eq(instances.iter().copied())) {
+            self.current_at = started_at;
             return None;
         }
         let services: BTreeSet<String> =
-            found.chunk_by(|a, b| a.name == b.name).map(|all| all[0].name.clone()).collect_set();
-        let is_total = found.is_empty();
+            instances.chunk_by(|a, b| a.name == b.name).map(|group| group[0].name.clone()).collect_set();
+        let is_total = instances.is_empty();
         if is_total || !self.services.is_subset(&services) {
-            let loss = earlier.filter(|loss| loss.is_total || !is_total).unwrap_or(Loss { until: settled, is_total });
-            if started < loss.until {
-                self.loss = Some(loss);
+            let loss =
+                previous_loss.filter(|loss| loss.is_total || !is_total).unwrap_or(PendingLoss { confirm_at, is_total });
+            if started_at < loss.confirm_at {
+                self.pending_loss = Some(loss);
                 return None;
             }
         }
         self.services = services;
-        self.current_at = started;
-        self.published = Some(Arc::new(Data::Services(Arc::new(found.iter().copied().cloned().collect()))));
+        self.current_at = started_at;
+        self.published = Some(Arc::new(Data::Services(Arc::new(instances.iter().copied().cloned().collect()))));
         self.published.clone()
     }
 }
@@ -371,7 +389,7 @@ mod tests {
     use crate::inventory::lister::PASSING;
 
     const EVERY: Duration = Duration::from_secs(30);
-    const POLLED: Schedule = Schedule { every: EVERY, can_watch: false };
+    const POLLED: Schedule = Schedule { interval: EVERY, can_watch: false };
 
     #[test]
     fn only_a_change_is_published_and_a_failure_is_none() {
@@ -397,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_polls_again_and_compares_with_the_last_run() {
-        let mut polls = Polls::new(POLLED);
+        let mut polls = PollState::new(POLLED);
         assert_eq!(polls.poll_timeout(), None);
         polls.set_baseline(query(), ["db".to_owned()].into());
         polls.set_queries(&[query()].into(), EVERY);
@@ -408,7 +426,7 @@ mod tests {
 
     #[test]
     fn followers_notice_an_outage_before_a_leader_with_data_gives_up() {
-        let (mut leader, mut follower) = (leading(), Polls::new(POLLED));
+        let (mut leader, mut follower) = (leading(), PollState::new(POLLED));
         next(&mut leader, Some(&["web"]));
         follower.handle_success(list(&["web"]), EVERY, EVERY);
         next(&mut leader, None);
@@ -421,7 +439,7 @@ mod tests {
     #[test]
     fn the_leader_notices_the_end_of_an_outage_before_a_follower_reports_it() {
         for (can_watch, hang) in [(false, Duration::ZERO), (false, EVERY), (true, EVERY)] {
-            let [mut leader, mut follower] = [leading(), Polls::new(POLLED)].map(|mut polls| {
+            let [mut leader, mut follower] = [leading(), PollState::new(POLLED)].map(|mut polls| {
                 polls.configure(Schedule { can_watch, ..POLLED }, Duration::ZERO);
                 polls.handle_failure(Failure::new("down"), Duration::ZERO, hang);
                 polls
@@ -430,7 +448,7 @@ mod tests {
             leader.handle_failure(Failure::new("down"), end, end + hang);
             follower.handle_success(list(&["web"]), end, end);
             let retry = leader.poll_timeout().unwrap();
-            assert!(follower.ineligibility(retry.saturating_sub(SETTLE)).is_some());
+            assert!(follower.ineligibility(retry.saturating_sub(SETTLE_DELAY)).is_some());
             next(&mut leader, Some(&["web"]));
             assert_eq!((leader.ineligibility(retry), follower.ineligibility(retry)), (None, None));
         }
@@ -444,7 +462,7 @@ mod tests {
         assert_eq!(polls.handle_change(list(&["db", "web"]), second).len(), 1);
         assert_eq!(polls.handle_change(list(&["web"]), second * 2), []);
         assert_eq!(polls.handle_change(list(&["web"]), second * 3), []);
-        assert_eq!(polls.confirmation_due(second * 2), Some(second * 2 + SETTLE));
+        assert_eq!(polls.confirmation_due(second * 2), Some(second * 2 + SETTLE_DELAY));
         assert_eq!(next(&mut polls, Some(&["web"])), (2500, Some(1)));
         assert_eq!(polls.confirmation_due(second * 2), None);
     }
@@ -456,7 +474,7 @@ mod tests {
         for _ in 0..100 {
             let due = polls.poll_timeout().unwrap();
             times.push(next(&mut polls, Some(&["web"])).0);
-            polls.handle_broken_watch(Failure::new("forbidden"), due);
+            polls.handle_watch_failure(Failure::new("forbidden"), due);
         }
         assert_eq!(times[..4], [0, 250, 750, 1750]);
         assert_eq!(times[99] - times[98], EVERY.as_millis());
@@ -476,7 +494,7 @@ mod tests {
         polls.handle_failure(repeated, EVERY, EVERY);
         assert!(!polls.is_probe_due(EVERY * 2) && polls.throttled_failure(EVERY * 3).is_none());
         assert_eq!(next(&mut polls, Some(&["web"])), (90_000, Some(1)));
-        polls.handle_broken_watch(busy(), EVERY * 3);
+        polls.handle_watch_failure(busy(), EVERY * 3);
         assert_eq!(polls.poll_timeout(), Some(EVERY * 6));
         polls.handle_failure(busy(), EVERY * 6, EVERY * 6);
         polls.configure(POLLED, EVERY * 7);
@@ -494,7 +512,7 @@ mod tests {
 
     #[test]
     fn a_list_that_is_empty_after_filtering_needs_two_polls() {
-        let mut polls = Polls::new(POLLED);
+        let mut polls = PollState::new(POLLED);
         let filtered = InventoryQuery { filter: "Service.Service != db".to_owned(), ..query() };
         polls.set_queries(&[filtered].into(), Duration::ZERO);
         assert_eq!(next(&mut polls, Some(&["db", "web"])), (0, Some(1)));
@@ -509,13 +527,13 @@ mod tests {
             InventoryQuery { filter: "Service.Weights.Passing == 1".to_owned(), ..query() },
             InventoryQuery { services: Selector::Regexp("(".to_owned()), ..query() },
         ] {
-            let mut polls = Polls::new(POLLED);
+            let mut polls = PollState::new(POLLED);
             polls.set_queries(&[query(), invalid.clone()].into(), Duration::ZERO);
             assert_eq!(next(&mut polls, Some(&["web"])), (0, Some(1)));
             assert_eq!(next(&mut polls, Some(&["web"])), (30_000, None));
             assert_eq!(polls.faults().map(|(query, _)| query).collect::<Vec<_>>(), [&invalid]);
             assert!(polls.is_invalid(&invalid) && !polls.is_invalid(&query()));
-            assert_eq!((polls.waiting(), polls.confirmation_due(EVERY)), (1, None));
+            assert_eq!((polls.waiting_count(), polls.confirmation_due(EVERY)), (1, None));
         }
     }
 
@@ -527,8 +545,8 @@ mod tests {
         }
     }
 
-    fn leading() -> Polls {
-        let mut polls = Polls::new(POLLED);
+    fn leading() -> PollState {
+        let mut polls = PollState::new(POLLED);
         polls.set_queries(&[query()].into(), Duration::ZERO);
         polls
     }
@@ -539,7 +557,7 @@ mod tests {
     }
 
     /// Completes or fails the next poll. Returns its time in milliseconds, and the size of the published result.
-    fn next(polls: &mut Polls, names: Option<&[&str]>) -> (u128, Option<usize>) {
+    fn next(polls: &mut PollState, names: Option<&[&str]>) -> (u128, Option<usize>) {
         let due = polls.poll_timeout().unwrap();
         let Some(names) = names else {
             polls.handle_failure(Failure::new("down"), due, due);

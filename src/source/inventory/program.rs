@@ -30,12 +30,12 @@ impl Lister for Program {
     fn list(&self, _: Option<DropGuard>) -> BoxFuture<'_, Result<PollResult, Failure>> {
         Box::pin(async {
             let environment = self.host.environment().await?;
-            let failure = match self.result(&*environment).await {
-                Ok(answer) => return Ok(PollResult { list: answer, watch: None }),
+            let failure = match self.run(&*environment).await {
+                Ok(list) => return Ok(PollResult { list, watch: None }),
                 Err(failure) => failure,
             };
             // Health reports omit the program's output.
-            if let Some(limit) = Limit::from_error(&failure.quote) {
+            if let Some(limit) = Limit::from_error(&failure.excerpt) {
                 return Err(failure.with_advice(limit.symptom()));
             }
             let argv = self.argv.clone();
@@ -49,7 +49,7 @@ impl Lister for Program {
 }
 
 impl Program {
-    async fn result(&self, environment: &dyn PollEnvironment) -> Result<InstanceList, Failure> {
+    async fn run(&self, environment: &dyn PollEnvironment) -> Result<InstanceList, Failure> {
         let ProgramOutput { stdout, stderr } = environment.run(&self.argv, &[]).await?;
         blocking(move || Ok(output::parse(stdout))).await?.map_err(|error| {
             let failure = Failure::new(format_args!("{} did not print a valid list", self.address()));
@@ -62,7 +62,7 @@ impl Program {
 fn has_crlf(argv: &[String], path: &str) -> bool {
     let Some((program, arguments)) = argv.split_first() else { return false };
     if SHELLS.iter().any(|shell| Path::new(program).ends_with(shell)) {
-        let script = arguments.iter().find(|word| !word.starts_with('-'));
+        let script = arguments.iter().find(|argument| !argument.starts_with('-'));
         return script.and_then(|script| first_line(Path::new(script))).is_some_and(|line| line.ends_with(b"\r"));
     }
     let directories = if program.contains('/') { vec![PathBuf::new()] } else { std::env::split_paths(path).collect() };

@@ -18,8 +18,8 @@ pub(super) fn from_response(status: StatusCode, headers: &HeaderMap, now: DateTi
     }
     let text = |name| headers.get(name)?.to_str().ok();
     let date = |name| Some(DateTime::parse_from_rfc2822(text(name)?).ok()?.timestamp());
-    let until_date = || u64::try_from(date(RETRY_AFTER)? - date(DATE).unwrap_or(now.timestamp())).ok();
-    text(RETRY_AFTER)?.parse().ok().or_else(until_date).map(clamp_delay)
+    let seconds_until_date = || u64::try_from(date(RETRY_AFTER)? - date(DATE).unwrap_or(now.timestamp())).ok();
+    text(RETRY_AFTER)?.parse().ok().or_else(seconds_until_date).map(clamp_delay)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
-use quorate_core::definition::{Fault, Instance, InventoryQuery, Selector};
+use quorate_core::definition::{Instance, InventoryQuery, QueryFault, Selector};
 use regex::Regex;
 
 use super::lister::PASSING;
@@ -17,7 +17,7 @@ pub struct ServiceIndex<'a>(BTreeMap<&'a str, &'a [Instance]>);
 impl<'a> ServiceIndex<'a> {
     /// Indexes instances that are sorted by service name.
     pub fn new(instances: &'a [Instance]) -> Self {
-        Self(instances.chunk_by(|a, b| a.name == b.name).map(|all| (all[0].name.as_str(), all)).collect_map())
+        Self(instances.chunk_by(|a, b| a.name == b.name).map(|group| (group[0].name.as_str(), group)).collect_map())
     }
 }
 
@@ -36,15 +36,18 @@ enum Services {
 
 impl Selection {
     /// Compiles a query. The configuration rejects invalid ones, but another release may have stored the task.
-    pub fn new(query: &InventoryQuery) -> Result<Self, Fault> {
+    pub fn new(query: &InventoryQuery) -> Result<Self, QueryFault> {
         let services = match &query.services {
             Selector::Names(names) => Services::Named(names.clone()),
             Selector::Regexp(text) => Services::Matching(
-                regexp::compile(text).map_err(|why| Fault::new(format_args!("invalid `regexp`: {why}")))?,
+                regexp::compile(text).map_err(|reason| QueryFault::new(format_args!("invalid `regexp`: {reason}")))?,
             ),
         };
         let filter = (!query.filter.is_empty()).then(|| Filter::compile(&query.filter)).transpose();
-        Ok(Self { services, filter: filter.map_err(|error| Fault::new(format_args!("{error} ({})", error.advice)))? })
+        Ok(Self {
+            services,
+            filter: filter.map_err(|error| QueryFault::new(format_args!("{error} ({})", error.advice)))?,
+        })
     }
 
     /// Returns the matching instances. They must also be passing, unless the filter tests `Checks.Status`.
@@ -52,7 +55,7 @@ impl Selection {
         let services: Vec<&[Instance]> = match &self.services {
             Services::Named(names) => names.iter().filter_map(|name| index.get(name.as_str()).copied()).collect(),
             Services::Matching(regexp) => {
-                index.iter().filter(|(name, _)| regexp.is_match(name)).map(|(_, all)| *all).collect()
+                index.iter().filter(|(name, _)| regexp.is_match(name)).map(|(_, group)| *group).collect()
             }
         };
         let filter = self.filter.as_ref();

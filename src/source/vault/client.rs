@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, Settings, generated, renewal};
-use crate::http::{self, Http, HttpError, ServerAddress, causes, unix_socket_path};
+use crate::http::{self, Http, HttpError, ServerAddress, format_causes, unix_socket_path};
 
 /// Maximum response size.
 const RESPONSE_MAX: usize = 1024 * 1024;
@@ -25,7 +25,7 @@ const PLAIN_TO_TLS: &[u8] = b"Client sent an HTTP request to an HTTPS server";
 /// Maximum attempts per request while Vault is unavailable, and the delay between them. Sealed and standby nodes
 /// recover within seconds.
 const ATTEMPTS_MAX: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// The timeouts for one request, and for revoking leases at shutdown.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,37 +39,37 @@ pub enum VaultError {
     #[error("vault: {0}")]
     Settings(String),
     /// A TLS file or the token file is unreadable.
-    #[error("vault: cannot read {}: {why}", .path.display())]
+    #[error("vault: cannot read {}: {reason}", .path.display())]
     File {
         /// The file.
         path: std::path::PathBuf,
         /// The reason.
-        why: String,
+        reason: String,
     },
     /// The token file is missing. Vault Agent writes it after logging in.
     #[error("vault: the token file {} does not exist yet; has Vault Agent logged in?", text_file::name(.0))]
     NoTokenFile(std::path::PathBuf),
     /// Vault is unreachable. The request can be retried.
-    #[error("cannot reach Vault at {address}: {why}")]
+    #[error("cannot reach Vault at {address}: {reason}")]
     Unreachable {
         /// The configured address.
         address: String,
         /// The causes, joined.
-        why: String,
+        reason: String,
     },
     /// Vault returned an error status. `Limit::from_error` matches on this wording, also in older agents.
-    #[error("Vault answered {status} for {path:?}: {why}")]
-    Refused {
+    #[error("Vault answered {status} for {path:?}: {message}")]
+    Rejected {
         /// The HTTP status.
         status: u16,
         /// The path of the request.
         path: String,
         /// Vault's error message.
-        why: String,
+        message: String,
     },
     /// The token is missing a capability, so Vault would deny the request.
     #[error("the Vault token is missing `{capability}` for {path:?}; add that to the token's policy")]
-    Lacks {
+    MissingCapability {
         /// The capability, as written in a policy.
         capability: &'static str,
         /// The path.
@@ -77,14 +77,14 @@ pub enum VaultError {
     },
     /// There is no such secret.
     #[error("there is no secret at {0:?}")]
-    Absent(String),
+    NotFound(String),
     /// The response is malformed.
-    #[error("invalid response from Vault for {path:?}: {why}")]
-    Answer {
+    #[error("invalid response from Vault for {path:?}: {reason}")]
+    InvalidResponse {
         /// The path of the request.
         path: String,
         /// A description of the problem.
-        why: &'static str,
+        reason: &'static str,
     },
 }
 
@@ -93,7 +93,7 @@ impl VaultError {
     pub(super) fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::NoTokenFile(_) | Self::Unreachable { .. } | Self::Refused { status: 412 | 429 | 500.., .. }
+            Self::NoTokenFile(_) | Self::Unreachable { .. } | Self::Rejected { status: 412 | 429 | 500.., .. }
         )
     }
 }
@@ -133,8 +133,8 @@ struct Shared {
     base: Url,
     settings: Settings,
     /// The last wrapping token, and the token unwrapped from it.
-    unwrapped: Mutex<Option<(SecretString, SecretString)>>,
-    closing: CancellationToken,
+    unwrapped_token: Mutex<Option<(SecretString, SecretString)>>,
+    shutdown: CancellationToken,
     /// Each background task holds a receiver.
     tasks: watch::Sender<()>,
 }
@@ -155,11 +155,13 @@ impl Client {
             http,
             base: server.base,
             settings: settings.clone(),
-            unwrapped: Mutex::default(),
-            closing: CancellationToken::new(),
+            unwrapped_token: Mutex::default(),
+            shutdown: CancellationToken::new(),
             tasks: watch::Sender::new(()),
         }));
-        client.spawn(client.closing().clone().run_until_cancelled_owned(renewal::keep_token_renewed(client.clone())));
+        client.spawn(
+            client.shutdown_token().clone().run_until_cancelled_owned(renewal::keep_token_renewed(client.clone())),
+        );
         Ok(client)
     }
 
@@ -169,21 +171,21 @@ impl Client {
     }
 
     /// Waits up to `timeout` for the token file to exist.
-    pub async fn wait_for_token_file(&self, limit: Duration) {
+    pub async fn wait_for_token_file(&self, timeout: Duration) {
         let wait = async {
             while matches!(self.configured_token().await, Err(VaultError::NoTokenFile(_)))
-                && self.0.unwrapped.lock().await.is_none()
+                && self.0.unwrapped_token.lock().await.is_none()
             {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         // The next request reports a file that is still missing.
-        tokio::time::timeout(limit, wait).await.ok();
+        tokio::time::timeout(timeout, wait).await.ok();
     }
 
     /// Revokes the leases that are not shared, waiting at most a few seconds.
     pub async fn close(&self) {
-        self.0.closing.cancel();
+        self.0.shutdown.cancel();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.0.tasks.closed()).await.is_err() {
             tracing::warn!("Vault did not respond: unrevoked leases remain valid until they expire");
         }
@@ -202,8 +204,8 @@ impl Client {
     async fn fetch(&self, path: &str, values: Option<Value>) -> Result<Secret, VaultError> {
         let (client, target) = (self.clone(), path.to_owned());
         // If the caller stops waiting, the response still arrives, and its lease is revoked.
-        let fetched = self.spawn(async move { client.secret(&target, values).await }).await;
-        fetched.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
+        let join_result = self.spawn(async move { client.secret(&target, values).await }).await;
+        join_result.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
     }
 
     async fn secret(&self, path: &str, values: Option<Value>) -> Result<Secret, VaultError> {
@@ -211,38 +213,38 @@ impl Client {
         let path = path.trim_matches('/');
         let token = self.token().await?;
         let mount = self.mount(&token, path).await?;
-        let versioned = kv_v2_path(&mount, path);
-        let path = versioned.as_deref().unwrap_or(path).to_owned();
-        let body = values.map(|values| if versioned.is_some() { json!({"data": values}) } else { values });
+        let v2_path = kv_v2_path(&mount, path);
+        let path = v2_path.as_deref().unwrap_or(path).to_owned();
+        let body = values.map(|values| if v2_path.is_some() { json!({"data": values}) } else { values });
         let (method, requested_at) = (if body.is_some() { Method::PUT } else { Method::GET }, Instant::now());
         let target = format!("{path}{query}");
         let response = self.send(&token, method, &target, body.as_ref()).await?;
         let lease = Lease::from_response(self, &path, &response, requested_at);
-        let mut answer = response.body;
+        let mut response_body = response.body;
         // KV version 2 returns this for a deleted version.
-        if answer["data"].get("data").is_some_and(Value::is_null) {
-            return Err(VaultError::Absent(path));
+        if response_body["data"].get("data").is_some_and(Value::is_null) {
+            return Err(VaultError::NotFound(path));
         }
-        if !(answer["data"].is_object() || answer["auth"].is_object() || body.is_some()) {
-            return Err(VaultError::Answer { path, why: "`data` is missing" });
+        if !(response_body["data"].is_object() || response_body["auth"].is_object() || body.is_some()) {
+            return Err(VaultError::InvalidResponse { path, reason: "`data` is missing" });
         }
         let mut is_dynamic = lease.is_some() || body.is_some();
-        if !is_dynamic && !generated::is_storage(&mount) {
-            is_dynamic = generated::is_short_lived(&answer["data"]);
-            if !is_dynamic && let Ok(again) = self.request_as(&token, Method::GET, &target, None).await {
-                is_dynamic = generated::differs(&answer["data"], &again["data"]);
+        if !is_dynamic && !generated::is_storage_mount(&mount) {
+            is_dynamic = generated::is_short_lived(&response_body["data"]);
+            if !is_dynamic && let Ok(second_body) = self.request_with_token(&token, Method::GET, &target, None).await {
+                is_dynamic = generated::differs(&response_body["data"], &second_body["data"]);
                 // A new secret may have replaced the first one.
-                answer = again;
+                response_body = second_body;
             }
         }
-        Ok(Secret { body: answer, is_dynamic, lease })
+        Ok(Secret { body: response_body, is_dynamic, lease })
     }
 
     /// Returns the details of a path's mount, or null if the token may not read them.
     pub(super) async fn mount(&self, token: &SecretString, path: &str) -> Result<Value, VaultError> {
-        match self.request_as(token, Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
-            Ok(about) => Ok(about["data"].clone()),
-            Err(error @ (VaultError::Refused { .. } | VaultError::Absent(_))) if !error.is_transient() => {
+        match self.request_with_token(token, Method::GET, &format!("sys/internal/ui/mounts/{path}"), None).await {
+            Ok(response) => Ok(response["data"].clone()),
+            Err(error @ (VaultError::Rejected { .. } | VaultError::NotFound(_))) if !error.is_transient() => {
                 Ok(Value::Null)
             }
             Err(error) => Err(error),
@@ -253,39 +255,46 @@ impl Client {
     pub(super) async fn token(&self) -> Result<SecretString, VaultError> {
         let client = self.clone();
         // Only this response contains the unwrapped token, so the request must not be canceled with its caller.
-        let found = self.spawn(async move { client.find_token().await }).await;
-        found.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
+        let join_result = self.spawn(async move { client.find_token().await }).await;
+        join_result.unwrap_or_else(|error| Err(self.unreachable(error.to_string())))
     }
 
     async fn find_token(&self) -> Result<SecretString, VaultError> {
-        let given = self.configured_token().await;
+        let configured_token = self.configured_token().await;
         if !self.0.settings.unwrap_token {
-            return given;
+            return configured_token;
         }
-        let mut unwrapped = self.0.unwrapped.lock().await;
-        let wrapping = match (given, &*unwrapped) {
-            (Ok(given), Some((used, token))) if given == *used || given.is_empty() => return Ok(token.clone()),
+        let mut unwrapped = self.0.unwrapped_token.lock().await;
+        let wrapping_token = match (configured_token, &*unwrapped) {
+            (Ok(configured_token), Some((used_token, token)))
+                if configured_token == *used_token || configured_token.is_empty() =>
+            {
+                return Ok(token.clone());
+            }
             // A wrapping token's file may be deleted after use.
             (Err(_), Some((_, token))) => return Ok(token.clone()),
-            (given, _) => given?,
+            (configured_token, _) => configured_token?,
         };
         let path = "sys/wrapping/unwrap";
-        let response = self.request_as(&wrapping, Method::PUT, path, Some(&json!({}))).await?;
-        let found = response["auth"]["client_token"].as_str().or_else(|| response["data"]["token"].as_str());
-        let missing = VaultError::Answer { path: path.to_owned(), why: "the token is missing" };
-        let token = found.filter(|token| !token.is_empty()).ok_or(missing)?;
-        *unwrapped = Some((wrapping, token.into()));
+        let response = self.request_with_token(&wrapping_token, Method::PUT, path, Some(&json!({}))).await?;
+        let client_token = response["auth"]["client_token"].as_str().or_else(|| response["data"]["token"].as_str());
+        let missing_error = VaultError::InvalidResponse { path: path.to_owned(), reason: "the token is missing" };
+        let token = client_token.filter(|token| !token.is_empty()).ok_or(missing_error)?;
+        *unwrapped = Some((wrapping_token, token.into()));
         Ok(token.into())
     }
 
     async fn configured_token(&self) -> Result<SecretString, VaultError> {
         let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
         let file = path.clone();
-        let read = runtime::spawn_blocking(move || text_file::read_secret(&file)).await;
-        let text = read.unwrap_or_else(|error| Err(ReadError::Io(error.into()))).map_err(|why| match why {
-            why if why.is_not_found() => VaultError::NoTokenFile(path),
-            why => VaultError::File { path, why: format!("the token file {why}") },
-        })?;
+        let join_result = runtime::spawn_blocking(move || text_file::read_secret(&file)).await;
+        let text =
+            join_result.unwrap_or_else(|error| Err(ReadError::Io(error.into()))).map_err(
+                |read_error| match read_error {
+                    read_error if read_error.is_not_found() => VaultError::NoTokenFile(path),
+                    read_error => VaultError::File { path, reason: format!("the token file {read_error}") },
+                },
+            )?;
         // Vault Agent writes a wrapping token as JSON.
         let wrapped = serde_json::from_str::<Value>(text.expose()).unwrap_or_default();
         Ok(wrapped["token"].as_str().unwrap_or(text.expose()).into())
@@ -296,26 +305,26 @@ impl Client {
     }
 
     /// Returns the cancellation token that [`Self::close`] triggers.
-    pub(super) fn closing(&self) -> &CancellationToken {
-        &self.0.closing
+    pub(super) fn shutdown_token(&self) -> &CancellationToken {
+        &self.0.shutdown
     }
 
     /// Starts a task that [`Self::close`] waits for.
     pub(super) fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        let counted = self.0.tasks.subscribe();
+        let task_guard = self.0.tasks.subscribe();
         runtime::spawn(async move {
-            let _counted = counted;
+            let _task_guard = task_guard;
             task.await
         })
     }
 
     pub(super) async fn put(&self, path: &str, body: &Value) -> Result<Value, VaultError> {
-        self.request_as(&self.token().await?, Method::PUT, path, Some(body)).await
+        self.request_with_token(&self.token().await?, Method::PUT, path, Some(body)).await
     }
 
     /// Sends a request with this token. `target` is the path below `/v1/`, with its query. Returns null for a response
     /// without a body.
-    pub(super) async fn request_as(
+    pub(super) async fn request_with_token(
         &self,
         token: &SecretString,
         method: Method,
@@ -341,14 +350,20 @@ impl Client {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match self.send_once(self.request(token, method.clone(), url.clone(), body), path).await {
-                Err(error) if error.is_transient() && attempts < ATTEMPTS_MAX => tokio::time::sleep(RETRY_PAUSE).await,
+            match self.send_once(self.build_request(token, method.clone(), url.clone(), body), path).await {
+                Err(error) if error.is_transient() && attempts < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
                 result => return result,
             }
         }
     }
 
-    fn request(&self, token: &SecretString, method: Method, url: Url, body: Option<&Value>) -> reqwest::RequestBuilder {
+    fn build_request(
+        &self,
+        token: &SecretString,
+        method: Method,
+        url: Url,
+        body: Option<&Value>,
+    ) -> reqwest::RequestBuilder {
         let mut request = self.0.http.client.request(method, url).timeout(TIMEOUT).header("X-Vault-Request", "true");
         if !token.is_empty() {
             request = request.header("X-Vault-Token", token.expose());
@@ -362,16 +377,16 @@ impl Client {
         }
     }
 
-    fn unreachable(&self, why: String) -> VaultError {
+    fn unreachable(&self, reason: String) -> VaultError {
         VaultError::Unreachable {
             address: without_credentials(&self.0.settings.address),
-            why: why + &self.0.http.proxy_suffix(),
+            reason: reason + &self.0.http.proxy_suffix(),
         }
     }
 
     async fn send_once(&self, request: reqwest::RequestBuilder, path: &str) -> Result<Response, VaultError> {
         let unreachable = |error: &reqwest::Error, reason: Option<TlsProblem>| {
-            self.unreachable(reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string()))
+            self.unreachable(reason.map_or_else(|| format_causes(error), |tls_problem| tls_problem.to_string()))
         };
         let mut response = match self.0.http.send(request).await {
             Ok(response) => response,
@@ -382,61 +397,64 @@ impl Client {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| unreachable(&error, None))? {
             if body.len() + chunk.len() > RESPONSE_MAX {
-                return Err(VaultError::Answer { path: path.to_owned(), why: "the body exceeds 1 MiB" });
+                return Err(VaultError::InvalidResponse { path: path.to_owned(), reason: "the body exceeds 1 MiB" });
             }
             body.extend_from_slice(&chunk);
         }
-        let answer: Option<Value> = serde_json::from_slice(&body).ok();
+        let parsed: Option<Value> = serde_json::from_slice(&body).ok();
         if status == StatusCode::NOT_FOUND {
-            return Err(VaultError::Absent(path.to_owned()));
+            return Err(VaultError::NotFound(path.to_owned()));
         }
         if !status.is_success() {
-            let errors = answer.as_ref().and_then(|answer| answer["errors"].as_array());
+            let errors = parsed.as_ref().and_then(|parsed| parsed["errors"].as_array());
             let errors = errors.into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join("; ");
-            let why = if body.starts_with(PLAIN_TO_TLS) {
+            let message = if body.starts_with(PLAIN_TO_TLS) {
                 TlsProblem::ServerNeedsTls.to_string()
             } else if errors.is_empty() {
                 "no error message".to_owned()
             } else {
                 errors
             };
-            let why = why + &self.0.http.proxy_suffix();
-            return Err(VaultError::Refused { status: status.as_u16(), path: path.to_owned(), why });
+            let message = message + &self.0.http.proxy_suffix();
+            return Err(VaultError::Rejected { status: status.as_u16(), path: path.to_owned(), message });
         }
-        let answer = answer.or((status == StatusCode::NO_CONTENT).then_some(Value::Null));
-        let body = answer.ok_or(VaultError::Answer { path: path.to_owned(), why: "the body is not JSON" })?;
+        let parsed = parsed.or((status == StatusCode::NO_CONTENT).then_some(Value::Null));
+        let body =
+            parsed.ok_or(VaultError::InvalidResponse { path: path.to_owned(), reason: "the body is not JSON" })?;
         Ok(Response { body, is_cached })
     }
 }
 
 /// Returns the endpoint path of a KV version 2 secret, or `None` for other mount types.
 pub(super) fn kv_v2_path(mount: &Value, path: &str) -> Option<String> {
-    let front = mount["path"].as_str().filter(|_| mount["options"]["version"] == "2")?;
-    let rest = path.strip_prefix(front).filter(|rest| !rest.is_empty())?;
-    let has_endpoint = rest == "data" || rest.split_once('/').is_some_and(|(first, _)| KV_ENDPOINTS.contains(&first));
-    Some(if has_endpoint { path.to_owned() } else { format!("{front}data/{rest}") })
+    let mount_path = mount["path"].as_str().filter(|_| mount["options"]["version"] == "2")?;
+    let subpath = path.strip_prefix(mount_path).filter(|subpath| !subpath.is_empty())?;
+    let has_endpoint =
+        subpath == "data" || subpath.split_once('/').is_some_and(|(first, _)| KV_ENDPOINTS.contains(&first));
+    Some(if has_endpoint { path.to_owned() } else { format!("{mount_path}data/{subpath}") })
 }
 
 /// The address of the server: a URL, or a Unix socket with plain HTTP.
 fn server_address(settings: &Settings) -> Result<ServerAddress, VaultError> {
     let text = settings.address.trim_end_matches('/');
-    let wrong = |why: String| VaultError::Settings(format!("address {:?}: {why}", without_credentials(text)));
+    let invalid_address =
+        |reason: String| VaultError::Settings(format!("address {:?}: {reason}", without_credentials(text)));
     let socket = unix_socket_path(&settings.address);
     if socket.is_some_and(|path| path.as_os_str().is_empty()) {
-        return Err(wrong("the socket path is missing; for example, use unix:///run/vault.sock".to_owned()));
+        return Err(invalid_address("the socket path is missing; for example, use unix:///run/vault.sock".to_owned()));
     }
     let base = Url::parse(if socket.is_some() { "http://localhost" } else { text });
-    let base = base.map_err(|why| wrong(why.to_string()))?;
+    let base = base.map_err(|error| invalid_address(error.to_string()))?;
     match base.scheme() {
         "http" | "https" => Ok(ServerAddress { base, socket: socket.map(ToOwned::to_owned) }),
-        other => Err(wrong(format!("the scheme {other:?} is unknown; use http, https or unix"))),
+        other => Err(invalid_address(format!("the scheme {other:?} is unknown; use http, https or unix"))),
     }
 }
 
 fn settings_error(error: HttpError) -> VaultError {
     match error {
-        HttpError::Settings(why) => VaultError::Settings(why),
-        HttpError::File(file) => VaultError::File { path: file.path, why: file.why },
+        HttpError::Settings(reason) => VaultError::Settings(reason),
+        HttpError::File(file) => VaultError::File { path: file.path, reason: file.why },
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Whether a mount only returns user-stored data, with arbitrary field names.
-pub(super) fn is_storage(mount: &Value) -> bool {
+pub(super) fn is_storage_mount(mount: &Value) -> bool {
     matches!(mount["type"].as_str(), Some("kv" | "generic" | "cubbyhole"))
 }
 
@@ -16,10 +16,10 @@ pub(super) fn is_short_lived(data: &Value) -> bool {
 }
 
 /// Whether two responses' data differs. Ignores numbers, because the time until a rotation decreases every second.
-pub(super) fn differs(one: &Value, other: &Value) -> bool {
-    match one {
-        Value::Object(fields) => fields.iter().any(|(name, value)| differs(value, &other[name])),
+pub(super) fn differs(first: &Value, second: &Value) -> bool {
+    match first {
+        Value::Object(fields) => fields.iter().any(|(name, value)| differs(value, &second[name])),
         Value::Number(_) => false,
-        _ => one != other,
+        _ => first != second,
     }
 }

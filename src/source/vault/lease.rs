@@ -13,13 +13,13 @@ use tracing::{debug, info, warn};
 use super::client::{Client, Response, VaultError};
 
 /// Minimum renewal interval.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
+const RENEW_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Maximum renewal interval. A lease also expires with the token that created it, which only a renewal detects.
-const PAUSE_MAX: Duration = Duration::from_mins(1);
+const RENEW_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The retry interval for revoking a lease while Vault is unavailable.
-const REVOKE_PAUSE: Duration = Duration::from_secs(5);
+const REVOKE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Holds a lease. Dropping it revokes the lease in the background; [`Client::close`] waits for that.
+/// Holds a lease. Dropping it revokes the lease in the background; [`Client::revoke`] waits for that.
 #[derive(Debug)]
 pub struct Lease {
     _release: DropGuard,
@@ -37,31 +37,32 @@ impl Lease {
         response: &Response,
         requested_at: Instant,
     ) -> Option<Self> {
-        let (answer, is_cached) = (&response.body, response.is_cached);
+        let (body, is_cached) = (&response.body, response.is_cached);
         let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(ToOwned::to_owned);
-        let subject = text(&answer["lease_id"]).map(Subject::Secret);
+        let subject = text(&body["lease_id"]).map(Subject::Secret);
         let subject =
-            subject.or_else(|| text(&answer["auth"]["client_token"]).map(|token| Subject::Token(token.into())))?;
-        let terms = subject.terms(answer);
+            subject.or_else(|| text(&body["auth"]["client_token"]).map(|token| Subject::Token(token.into())))?;
+        let lease_info = subject.lease_info(body);
         // A lease without a duration does not expire.
-        let full = Some(duration(terms)).filter(|full| !full.is_zero()).unwrap_or(Duration::from_hours(24 * 365));
-        let keeper = Renewer {
+        let ttl =
+            Some(lease_duration(lease_info)).filter(|ttl| !ttl.is_zero()).unwrap_or(Duration::from_hours(24 * 365));
+        let renewer = Renewer {
             client: client.clone(),
             path: path.to_owned(),
-            is_renewable: terms["renewable"] == true,
+            is_renewable: lease_info["renewable"] == true,
             subject,
-            initial_ttl: full,
-            expires_at: requested_at + full,
+            initial_ttl: ttl,
+            expires_at: requested_at + ttl,
             expiring: CancellationToken::new(),
         };
-        let (release, expiring) = (client.closing().child_token(), keeper.expiring.clone());
+        let (release, expiring) = (client.shutdown_token().child_token(), renewer.expiring.clone());
         let is_shared = Arc::new(AtomicBool::new(is_cached));
-        let keeper = client.spawn(keeper.run(release.clone(), is_shared.clone()));
-        Some(Self { _release: release.drop_guard(), is_shared, expiring, renewal_task: keeper })
+        let renewal_task = client.spawn(renewer.run(release.clone(), is_shared.clone()));
+        Some(Self { _release: release.drop_guard(), is_shared, expiring, renewal_task })
     }
 
     /// Marks the secret as shared, so that its lease is left to expire instead of being revoked.
-    pub fn share(&self) {
+    pub fn mark_shared(&self) {
         self.is_shared.store(true, Ordering::SeqCst);
     }
 
@@ -85,7 +86,7 @@ enum Subject {
 
 impl Subject {
     /// Returns the part of a response that contains `lease_duration` and `renewable`.
-    fn terms<'a>(&self, response: &'a Value) -> &'a Value {
+    fn lease_info<'a>(&self, response: &'a Value) -> &'a Value {
         match self {
             Self::Secret(_) => response,
             Self::Token(_) => &response["auth"],
@@ -94,13 +95,13 @@ impl Subject {
 }
 
 /// Returns the `lease_duration` of a response or of its `auth`.
-pub(super) fn duration(terms: &Value) -> Duration {
-    Duration::from_secs(terms["lease_duration"].as_u64().unwrap_or(0).min(u32::MAX.into()))
+pub(super) fn lease_duration(lease_info: &Value) -> Duration {
+    Duration::from_secs(lease_info["lease_duration"].as_u64().unwrap_or(0).min(u32::MAX.into()))
 }
 
 /// The wait before the next renewal. Two more attempts fit into the time that is left.
-pub(super) fn renewal_delay(left: Duration) -> Duration {
-    (left / 3).clamp(PAUSE_MIN, PAUSE_MAX)
+pub(super) fn renewal_delay(remaining: Duration) -> Duration {
+    (remaining / 3).clamp(RENEW_INTERVAL_MIN, RENEW_INTERVAL_MAX)
 }
 
 struct Renewer {
@@ -130,14 +131,14 @@ impl Renewer {
                 Ok(()) => return debug!(path = self.path, "Vault lease revoked"),
                 Err(error)
                     if error.is_transient()
-                        && self.remaining() > REVOKE_PAUSE
-                        && !self.client.closing().is_cancelled() =>
+                        && self.remaining() > REVOKE_RETRY_DELAY
+                        && !self.client.shutdown_token().is_cancelled() =>
                 {
-                    self.client.closing().run_until_cancelled(tokio::time::sleep(REVOKE_PAUSE)).await;
+                    self.client.shutdown_token().run_until_cancelled(tokio::time::sleep(REVOKE_RETRY_DELAY)).await;
                 }
                 Err(error) => {
-                    let left = self.remaining();
-                    return warn!(path = self.path, %error, ?left, "failed to revoke Vault lease; it remains valid until it expires");
+                    let remaining = self.remaining();
+                    return warn!(path = self.path, %error, left = ?remaining, "failed to revoke Vault lease; it remains valid until it expires");
                 }
             }
         }
@@ -155,13 +156,13 @@ impl Renewer {
             let requested_at = Instant::now();
             if self.is_renewable && !self.remaining().is_zero() {
                 match self.renew(self.initial_ttl).await {
-                    Ok(granted) => (self.expires_at, has_warned) = (requested_at + granted, false),
+                    Ok(granted_ttl) => (self.expires_at, has_warned) = (requested_at + granted_ttl, false),
                     Err(error) => {
                         if !std::mem::replace(&mut has_warned, true) {
                             warn!(path = self.path, %error, left = ?self.remaining(), "failed to renew Vault lease");
                         }
                         // The lease no longer exists in Vault.
-                        if matches!(error, VaultError::Refused { status: 400, .. }) {
+                        if matches!(error, VaultError::Rejected { status: 400, .. }) {
                             self.expiring.cancel();
                         }
                     }
@@ -174,38 +175,40 @@ impl Renewer {
     }
 
     /// Requests a new TTL for the lease, and returns the TTL that Vault grants.
-    async fn renew(&self, time: Duration) -> Result<Duration, VaultError> {
-        let increment = time.as_secs();
+    async fn renew(&self, ttl: Duration) -> Result<Duration, VaultError> {
+        let increment = ttl.as_secs();
         let response = match &self.subject {
             Subject::Secret(id) => {
                 self.client.put("sys/leases/renew", &json!({"lease_id": id, "increment": increment})).await
             }
             Subject::Token(token) => {
                 let body = json!({"increment": increment});
-                self.client.request_as(token, Method::PUT, "auth/token/renew-self", Some(&body)).await
+                self.client.request_with_token(token, Method::PUT, "auth/token/renew-self", Some(&body)).await
             }
         };
-        Ok(duration(self.subject.terms(&response?)))
+        Ok(lease_duration(self.subject.lease_info(&response?)))
     }
 
     async fn revoke(&self) -> Result<(), VaultError> {
         let id = match &self.subject {
             Subject::Secret(id) => id,
             Subject::Token(token) => {
-                let revoked =
-                    self.client.request_as(token, Method::PUT, "auth/token/revoke-self", Some(&json!({}))).await;
-                return revoked.map(drop);
+                let result = self
+                    .client
+                    .request_with_token(token, Method::PUT, "auth/token/revoke-self", Some(&json!({})))
+                    .await;
+                return result.map(drop);
             }
         };
-        let is_denied = |result: &Result<_, _>| matches!(result, Err(VaultError::Refused { status: 403, .. }));
+        let is_denied = |result: &Result<_, _>| matches!(result, Err(VaultError::Rejected { status: 403, .. }));
         // A policy may allow either form. Vault's default policy allows neither, but it lets a token shorten a lease.
-        let mut revoked = self.client.put(&format!("sys/leases/revoke/{id}"), &json!({})).await;
-        if is_denied(&revoked) {
-            revoked = self.client.put("sys/leases/revoke", &json!({"lease_id": id})).await;
+        let mut result = self.client.put(&format!("sys/leases/revoke/{id}"), &json!({})).await;
+        if is_denied(&result) {
+            result = self.client.put("sys/leases/revoke", &json!({"lease_id": id})).await;
         }
-        if is_denied(&revoked) && self.is_renewable && self.renew(Duration::from_secs(1)).await.is_ok() {
+        if is_denied(&result) && self.is_renewable && self.renew(Duration::from_secs(1)).await.is_ok() {
             return Ok(());
         }
-        revoked.map(drop)
+        result.map(drop)
     }
 }

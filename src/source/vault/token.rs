@@ -17,12 +17,13 @@ pub fn token(
     if let Some(file) = agent_file {
         return text_file::read_secret(file).map(|token| token.expose().to_owned());
     }
-    let given = [configured, env.unwrap_or_default()].into_iter().map(str::trim).find(|token| !token.is_empty());
-    if let Some(token) = given {
+    let explicit_token =
+        [configured, env.unwrap_or_default()].into_iter().map(str::trim).find(|token| !token.is_empty());
+    if let Some(token) = explicit_token {
         return Ok(token.to_owned());
     }
-    let kept = home.and_then(|home| text_file::read_secret(&home.join(".vault-token")).ok());
-    Ok(kept.map(|token| token.expose().to_owned()).unwrap_or_default())
+    let home_token = home.and_then(|home| text_file::read_secret(&home.join(".vault-token")).ok());
+    Ok(home_token.map(|token| token.expose().to_owned()).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -63,6 +63,6 @@ fn every_cut_and_every_changed_byte_is_noticed() {
         assert!(read(&changed, 4096).is_err(), "{at}");
     }
     assert!(read(&[&file[..], b"\n"].concat(), 4096).is_err());
-    assert_eq!(read(b"{}", 1), Err(ReadError::Foreign));
-    assert_eq!(read(&[&MAGIC[..], &[0, 0, 0, 2, 0, 0, 0, 0]].concat(), 1), Err(ReadError::Newer(2)));
+    assert_eq!(read(b"{}", 1), Err(ReadError::NotSnapshot));
+    assert_eq!(read(&[&MAGIC[..], &[0, 0, 0, 2, 0, 0, 0, 0]].concat(), 1), Err(ReadError::NewerFormat(2)));
 }

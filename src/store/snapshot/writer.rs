@@ -16,7 +16,7 @@ use quorate_proto::at_rest::{self, KeyId};
 use quorate_proto::message::Value;
 use quorate_proto::{BlobHash, ClusterId, Epoch, MemberId};
 
-use super::{CHECKSUM, FORMAT, Header, LENGTHS, MAGIC, Source};
+use super::{CHECKSUM_LEN, FORMAT, Header, LENGTH_PREFIX_LEN, MAGIC, Source};
 use crate::{Blobs, FILE};
 
 /// The maximum number of missing registers listed in a header.
@@ -39,22 +39,22 @@ pub struct Origin {
 
 enum Contents {
     Inline(Vec<u8>),
-    File(LargeValue),
+    File(BlobFile),
 }
 
 /// A blob file. A running agent deletes the file when its register changes, so the writer hard-links it.
-struct LargeValue {
+struct BlobFile {
     path: PathBuf,
     hash: BlobHash,
     is_link: bool,
 }
 
-impl LargeValue {
-    fn open(files: &Blobs, hash: BlobHash, len: u32, source: Source) -> io::Result<Self> {
-        let path = files.path(hash);
+impl BlobFile {
+    fn open(blobs: &Blobs, hash: BlobHash, len: u32, source: Source) -> io::Result<Self> {
+        let path = blobs.path(hash);
         if source == Source::DataDir {
             // An agent verifies its blobs at startup, but these have not been verified.
-            return files.read(hash, len).map(|_| Self { path, hash, is_link: false });
+            return blobs.read(hash, len).map(|_| Self { path, hash, is_link: false });
         }
         // Links left by a crash are removed at the next startup. Without hard link support, the only risk is a failed
         // snapshot.
@@ -64,9 +64,9 @@ impl LargeValue {
     }
 
     fn read_prefix(&self) -> io::Result<Vec<u8>> {
-        let mut start = Vec::new();
-        File::open(&self.path)?.take(at_rest::KEY_PREFIX_LEN as u64).read_to_end(&mut start)?;
-        Ok(start)
+        let mut prefix = Vec::new();
+        File::open(&self.path)?.take(at_rest::KEY_PREFIX_LEN as u64).read_to_end(&mut prefix)?;
+        Ok(prefix)
     }
 
     fn read(&self) -> io::Result<Vec<u8>> {
@@ -78,7 +78,7 @@ impl LargeValue {
     }
 }
 
-impl Drop for LargeValue {
+impl Drop for BlobFile {
     fn drop(&mut self) {
         if self.is_link {
             fs::remove_file(&self.path).ok();
@@ -91,7 +91,7 @@ pub struct Writer {
     size: u64,
     registers: VecDeque<(String, Contents)>,
     /// Bytes that have been hashed but not yet returned.
-    ready: Bytes,
+    pending_bytes: Bytes,
     /// `None` once the checksum is finalized.
     hasher: Option<blake3::Hasher>,
 }
@@ -105,43 +105,43 @@ impl std::fmt::Debug for Writer {
 impl Writer {
     /// Creates a snapshot writer for these key-value entries. `blobs` holds their large values. A missing value is an
     /// error only on the leader.
-    pub fn new(origin: Origin, mut registers: Registers, files: &Blobs) -> io::Result<Self> {
+    pub fn new(origin: Origin, mut registers: Registers, blobs: &Blobs) -> io::Result<Self> {
         // A replica may contain a partially applied restore.
         complete(&mut registers);
-        let mut header = describe(origin, &registers, files);
-        let (mut saved, mut keys) = (VecDeque::new(), BTreeSet::new());
+        let mut header = build_header(origin, &registers, blobs);
+        let (mut entries, mut key_ids) = (VecDeque::new(), BTreeSet::new());
         for (key, (_, value)) in registers.into_iter().filter(|(key, _)| restore::is_saved(key)) {
             let Some(value) = value else { continue };
-            let size = LENGTHS + key.len() + value.len();
-            let opened = match value {
+            let size = LENGTH_PREFIX_LEN + key.len() + value.len();
+            let open_result = match value {
                 Value::Inline(bytes) => Ok((KeyId::from_envelope(&bytes), Contents::Inline(bytes))),
-                Value::Blob { hash, len } => LargeValue::open(files, hash, len, header.source)
+                Value::Blob { hash, len } => BlobFile::open(blobs, hash, len, header.source)
                     .and_then(|file| Ok((KeyId::from_envelope(&file.read_prefix()?), Contents::File(file)))),
             };
-            let is_absent = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
-            match opened {
+            let is_missing = |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
+            match open_result {
                 Ok((id, contents)) => {
-                    keys.extend(id.filter(|_| records::is_encrypted(&key)));
+                    key_ids.extend(id.filter(|_| records::is_encrypted(&key)));
                     header.bytes += size as u64;
-                    saved.push_back((key, contents));
+                    entries.push_back((key, contents));
                 }
-                Err(error) if is_absent(error.kind()) && header.source != Source::Leader => header.missing.push(key),
+                Err(error) if is_missing(error.kind()) && header.source != Source::Leader => header.missing.push(key),
                 Err(error) => {
                     return Err(io::Error::new(error.kind(), format!("failed to read the value of {key}: {error}")));
                 }
             }
         }
-        header.registers = saved.len() as u64;
-        header.keys = keys.iter().map(KeyId::to_string).collect();
+        header.registers = entries.len() as u64;
+        header.keys = key_ids.iter().map(KeyId::to_string).collect();
         header.missing.truncate(MISSING_MAX);
-        let text = serde_json::to_vec(&header)?;
-        let length = u32::try_from(text.len()).map_err(io::Error::other)?;
-        let mut start = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &text].concat();
-        start.extend_from_slice(blake3::hash(&start).as_bytes());
+        let header_json = serde_json::to_vec(&header)?;
+        let length = u32::try_from(header_json.len()).map_err(io::Error::other)?;
+        let mut header_bytes = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &header_json].concat();
+        header_bytes.extend_from_slice(blake3::hash(&header_bytes).as_bytes());
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&start);
-        let size = (start.len() + CHECKSUM) as u64 + header.bytes;
-        Ok(Self { size, registers: saved, ready: start.into(), hasher: Some(hasher) })
+        hasher.update(&header_bytes);
+        let size = (header_bytes.len() + CHECKSUM_LEN) as u64 + header.bytes;
+        Ok(Self { size, registers: entries, pending_bytes: header_bytes.into(), hasher: Some(hasher) })
     }
 
     /// The size of the whole file.
@@ -150,14 +150,15 @@ impl Writer {
     }
 
     /// Returns the next chunk of up to `max_bytes` bytes. An empty chunk marks the end.
-    pub fn next_chunk(&mut self, most: usize) -> io::Result<Vec<u8>> {
+    pub fn next_chunk(&mut self, max_bytes: usize) -> io::Result<Vec<u8>> {
         let mut chunk = Vec::new();
-        while chunk.len() < most {
-            if self.ready.is_empty() {
-                let Some(next) = self.next_part()? else { break };
-                self.ready = next.into();
+        while chunk.len() < max_bytes {
+            if self.pending_bytes.is_empty() {
+                let Some(part) = self.next_part()? else { break };
+                self.pending_bytes = part.into();
             }
-            chunk.extend_from_slice(&self.ready.split_to(self.ready.len().min(most - chunk.len())));
+            chunk
+                .extend_from_slice(&self.pending_bytes.split_to(self.pending_bytes.len().min(max_bytes - chunk.len())));
         }
         Ok(chunk)
     }
@@ -179,21 +180,21 @@ impl Writer {
 }
 
 /// Builds the header, leaving the fields that describe the contents empty.
-fn describe(origin: Origin, registers: &Registers, files: &Blobs) -> Header {
+fn build_header(origin: Origin, registers: &Registers, blobs: &Blobs) -> Header {
     let Origin { cluster_name, cluster, epoch, agent, source } = origin;
-    let text = |time: DateTime<Utc>| time.to_rfc3339_opts(SecondsFormat::Secs, true);
-    let version = registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()?.inline()?.first().copied());
-    let written = fs::metadata(files.data_dir().join(FILE)).and_then(|file| file.modified()).ok();
+    let format_time = |time: DateTime<Utc>| time.to_rfc3339_opts(SecondsFormat::Secs, true);
+    let cluster_version = registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()?.inline()?.first().copied());
+    let modified_at = fs::metadata(blobs.data_dir().join(FILE)).and_then(|file| file.modified()).ok();
     Header {
-        time: text(clock::utc()),
+        time: format_time(clock::utc()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_name,
         cluster_id: quorate_proto::hex(&cluster.0),
-        cluster_version: version,
-        epoch: registers.values().map(|(stamp, _)| stamp.epoch).fold(epoch, Epoch::max).0,
+        cluster_version,
+        epoch: registers.values().map(|(write_version, _)| write_version.epoch).fold(epoch, Epoch::max).0,
         agent: agent.to_string(),
         source,
-        last_write: written.filter(|_| source != Source::Leader).map(|time| text(time.into())),
+        last_write: modified_at.filter(|_| source != Source::Leader).map(|time| format_time(time.into())),
         registers: 0,
         bytes: 0,
         keys: Vec::new(),

@@ -64,7 +64,7 @@ impl StorageBackend for Bad {
 fn open_bad(path: &Path) -> (Store, Arc<Disk>) {
     let disk = Arc::new(Disk::default());
     let wrap = |inner| Bad { inner, disk: disk.clone() };
-    let (store, _) = Store::open_on(path, &id("a"), INSTANCE, NOW_MS, wrap).unwrap();
+    let (store, _) = Store::open_with_backend(path, &id("a"), INSTANCE, NOW_MS, wrap).unwrap();
     (store, disk)
 }
 
@@ -78,7 +78,7 @@ fn a_commit_is_one_fsync_also_of_transactions_that_wait_together() {
     assert_eq!(syncs(&disk), 1);
     let (first, second) = (register("run/a", 2, Some(b"over")), register("run/a", 3, Some(b"started")));
     let before = store.commits;
-    store.commit_together(&[vec![first], vec![second.clone(), register("run/b", 4, None)], vec![promise(4)]]).unwrap();
+    store.commit_batch(&[vec![first], vec![second.clone(), register("run/b", 4, None)], vec![promise(4)]]).unwrap();
     assert_eq!((syncs(&disk), store.commits), (1, before + 3), "peers count transactions, not writes");
     drop(store);
     let (_, opened) = open(directory.path()).unwrap();

@@ -40,12 +40,13 @@ impl std::fmt::Debug for Panos {
 impl Panos {
     /// Creates a client from the provider's arguments, falling back to each argument's environment variable.
     pub(super) fn new(args: &Map<String, Value>, env: &BTreeMap<String, String>) -> Result<Self, String> {
-        let text = |name: &str| {
-            let own = args.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned));
+        let setting = |name: &str| {
+            let argument =
+                args.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned));
             let variable = format!("PANOS_{}", name.to_uppercase());
-            own.filter(|text| !text.is_empty()).or_else(|| env.get(&variable).cloned()).unwrap_or_default()
+            argument.filter(|text| !text.is_empty()).or_else(|| env.get(&variable).cloned()).unwrap_or_default()
         };
-        let username = text("username");
+        let username = setting("username");
         if username.is_empty() {
             return Err(
                 "provider \"panos\" has no username: a commit is limited to the changes of one administrator; \
@@ -53,37 +54,41 @@ impl Panos {
                     .to_owned(),
             );
         }
-        let or = |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
-        let (protocol, port) = (or(text("protocol"), "https"), text("port"));
+        let or_default = |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
+        let (protocol, port) = (or_default(setting("protocol"), "https"), setting("port"));
         let port = if port.is_empty() || port == "0" { String::new() } else { format!(":{port}") };
         Ok(Self {
-            url: format!("{protocol}://{}{port}/api/", text("hostname")),
+            url: format!("{protocol}://{}{port}/api/", setting("hostname")),
             username,
-            password: text("password"),
-            api_key: text("api_key"),
+            password: setting("password"),
+            api_key: setting("api_key"),
             // Off by default, as in the provider, because devices ship with self-signed certificates.
-            verify: text("verify_certificate") == "true",
-            timeout: Duration::from_secs(text("timeout").parse().ok().filter(|seconds| *seconds > 0).unwrap_or(10)),
+            verify: setting("verify_certificate") == "true",
+            timeout: Duration::from_secs(setting("timeout").parse().ok().filter(|seconds| *seconds > 0).unwrap_or(10)),
         })
     }
 
     /// Commits and waits until the device reports completion.
-    pub(super) async fn commit(&self, retries: u32, wait: Duration) -> Result<(), String> {
+    pub(super) async fn commit(&self, retries: u32, initial_backoff: Duration) -> Result<(), String> {
         let tls = tls::Client { verify: self.verify, ..tls::Client::default() };
         let tls = tls.config().map_err(|error| format!("panos commit: {error}"))?;
         let builder = http_client::builder(tls).timeout(self.timeout);
         let http = builder.build().map_err(|error| format!("panos commit: {error}"))?;
-        let mut tried = 0;
+        let mut attempt = 0;
         loop {
             match self.try_commit(&http).await {
                 Ok(()) => return Ok(()),
-                Err(error) if tried == retries => {
-                    let via = self.url.parse().map(|url| http_client::via(&url)).unwrap_or_default();
-                    return Err(format!("panos commit at {} failed {} times: {error}{via}", self.url, retries + 1));
+                Err(error) if attempt == retries => {
+                    let proxy_suffix = self.url.parse().map(|url| http_client::proxy_hint(&url)).unwrap_or_default();
+                    return Err(format!(
+                        "panos commit at {} failed {} times: {error}{proxy_suffix}",
+                        self.url,
+                        retries + 1
+                    ));
                 }
-                Err(_) => tokio::time::sleep(wait * 2_u32.saturating_pow(tried)).await,
+                Err(_) => tokio::time::sleep(initial_backoff * 2_u32.saturating_pow(attempt)).await,
             }
-            tried += 1;
+            attempt += 1;
         }
     }
 
@@ -94,21 +99,21 @@ impl Panos {
         } else {
             self.api_key.clone()
         };
-        let admin = escaped(&self.username);
+        let admin = escape_xml(&self.username);
         let command = format!(
             "<commit><description>{COMMENT}</description><partial><admin><member>{admin}</member></admin></partial></commit>"
         );
         let response = self.request(http, &[("type", "commit"), ("cmd", &command), ("key", &key)]).await?;
         let Some(job) = response.element("job") else { return Ok(()) };
-        let command = format!("<show><jobs><id>{}</id></jobs></show>", escaped(&job));
+        let command = format!("<show><jobs><id>{}</id></jobs></show>", escape_xml(&job));
         for _ in 0..POLLS_MAX {
             let response = self.request(http, &[("type", "op"), ("cmd", &command), ("key", &key)]).await?;
             if response.element("status").as_deref() == Some("FIN") {
                 return match response.element("result").as_deref() {
                     Some("OK") => Ok(()),
                     result => {
-                        let why = response.element("line").unwrap_or_default();
-                        Err(format!("job {job} finished with {}: {why}", result.unwrap_or("no result")))
+                        let reason = response.element("line").unwrap_or_default();
+                        Err(format!("job {job} finished with {}: {reason}", result.unwrap_or("no result")))
                     }
                 };
             }
@@ -118,28 +123,28 @@ impl Panos {
     }
 
     async fn request(&self, http: &reqwest::Client, form: &[(&str, &str)]) -> Result<XmlResponse, String> {
-        let failed = |error: reqwest::Error| {
+        let describe_error = |error: reqwest::Error| {
             tls::explain(&error).unwrap_or_else(|| {
                 let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
                 format!("{}{cause}", error.without_url())
             })
         };
-        let mut response = http_client::send(http.post(&self.url).form(form)).await.map_err(failed)?;
+        let mut response = http_client::send(http.post(&self.url).form(form)).await.map_err(describe_error)?;
         let status = response.status();
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
             if body.len() + chunk.len() > RESPONSE_MAX {
                 return Err(format!("the response is larger than {RESPONSE_MAX} bytes"));
             }
             body.extend_from_slice(&chunk);
         }
-        let answer = XmlResponse(String::from_utf8_lossy(&body).into_owned());
-        match (answer.attribute("status").as_deref(), answer.attribute("code").as_deref()) {
-            (Some("success"), _) => Ok(answer),
+        let xml = XmlResponse(String::from_utf8_lossy(&body).into_owned());
+        match (xml.attribute("status").as_deref(), xml.attribute("code").as_deref()) {
+            (Some("success"), _) => Ok(xml),
             (_, Some(NOTHING_TO_COMMIT)) => Ok(XmlResponse(String::new())),
             _ => {
-                let said = answer.element("line").or_else(|| answer.element("msg")).unwrap_or_default();
-                Err(format!("the device returned {status}: {said}"))
+                let message = xml.element("line").or_else(|| xml.element("msg")).unwrap_or_default();
+                Err(format!("the device returned {status}: {message}"))
             }
         }
     }
@@ -152,22 +157,22 @@ impl XmlResponse {
     /// An attribute of `<response ..>`.
     fn attribute(&self, name: &str) -> Option<String> {
         let head = self.0.split_once("<response")?.1.split_once('>')?.0;
-        captured(&format!("\\b{name}\\s*=\\s*[\"']([^\"']*)[\"']"), head)
+        first_capture(&format!("\\b{name}\\s*=\\s*[\"']([^\"']*)[\"']"), head)
     }
 
     /// The text of the first element of this name that holds nothing but text.
     fn element(&self, name: &str) -> Option<String> {
-        captured(&format!("<{name}>\\s*(?:<!\\[CDATA\\[)?([^<\\]\\s][^<\\]]*)"), &self.0)
+        first_capture(&format!("<{name}>\\s*(?:<!\\[CDATA\\[)?([^<\\]\\s][^<\\]]*)"), &self.0)
             .map(|text| text.trim().to_owned())
     }
 }
 
-fn captured(pattern: &str, text: &str) -> Option<String> {
-    let found = Regex::new(pattern).ok()?.captures(text)?;
-    let text = found.get(1)?.as_str();
+fn first_capture(pattern: &str, text: &str) -> Option<String> {
+    let captures = Regex::new(pattern).ok()?.captures(text)?;
+    let text = captures.get(1)?.as_str();
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -10,7 +10,7 @@ mod text;
 
 use std::ops::Range;
 
-pub use number::exact as exact_number;
+pub use number::parse_exact as exact_number;
 use serde_json::{Map, Value};
 
 use super::DEPTH_MAX;
@@ -19,7 +19,7 @@ use super::DEPTH_MAX;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyntaxError {
     /// The byte offset at which the error was detected.
-    pub at: usize,
+    pub offset: usize,
     /// What is wrong.
     pub kind: SyntaxErrorKind,
 }
@@ -46,9 +46,9 @@ pub struct Expression {
     /// The value, if the expression is a literal that JSON can represent exactly.
     pub value: Option<Value>,
     /// Why the expression is not a constant: "a reference" or "a function call".
-    pub not_constant: Option<&'static str>,
+    pub non_constant_reason: Option<&'static str>,
     /// The strings and numbers in the expression.
-    pub leaves: Vec<String>,
+    pub scalars: Vec<String>,
 }
 
 /// An attribute or a block.
@@ -72,26 +72,26 @@ pub enum Content {
 }
 
 /// Parses a whole file.
-pub fn file(text: &str) -> Result<Vec<Item>, SyntaxError> {
-    let read = |is_lenient| {
+pub fn parse_file(text: &str) -> Result<Vec<Item>, SyntaxError> {
+    let parse = |is_lenient| {
         let mut reader = Reader::new(text, is_lenient);
         let items = reader.body(0)?;
-        if reader.rest().is_empty() { Ok(items) } else { Err(reader.expected("a name")) }
+        if reader.remaining().is_empty() { Ok(items) } else { Err(reader.expected("a name")) }
     };
-    read(false).or_else(|error| read(true).or(Err(error)))
+    parse(false).or_else(|error| parse(true).or(Err(error)))
 }
 
 /// Parses a string that contains a single expression.
-pub fn expression(text: &str) -> Result<Expression, SyntaxError> {
-    let read = |is_lenient| {
+pub fn parse_expression(text: &str) -> Result<Expression, SyntaxError> {
+    let parse = |is_lenient| {
         let mut reader = Reader::new(text, is_lenient);
         reader.skip_lines()?;
         let expression = reader.whole_expression()?;
         reader.skip_lines()?;
-        if reader.rest().is_empty() { Ok(expression) } else { Err(reader.expected("the end of the value")) }
+        if reader.remaining().is_empty() { Ok(expression) } else { Err(reader.expected("the end of the value")) }
     };
     // Never pass Terraform an expression that only the lenient parser accepts.
-    read(false).or_else(|error| read(true).ok().filter(|expression| expression.value.is_some()).ok_or(error))
+    parse(false).or_else(|error| parse(true).ok().filter(|expression| expression.value.is_some()).ok_or(error))
 }
 
 /// The parsed value, or `None` if the expression is not a literal.
@@ -102,9 +102,9 @@ const OPERATORS: [&str; 13] = ["==", "!=", "<=", ">=", "&&", "||", "<", ">", "+"
 
 struct Reader<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
     /// The end of the last token.
-    end: usize,
+    token_end: usize,
     /// Whether newlines are currently whitespace, as they are in brackets and parentheses but not in braces.
     ignores_newlines: bool,
     /// Whether to accept syntax that Terraform rejects but stored tasks may contain: a comma or bracket after a
@@ -112,24 +112,24 @@ struct Reader<'a> {
     is_lenient: bool,
     depth: usize,
     /// The variables bound by the enclosing `for` expressions.
-    bound: Vec<&'a str>,
-    not_constant: Option<&'static str>,
-    leaves: Vec<String>,
+    bound_names: Vec<&'a str>,
+    non_constant_reason: Option<&'static str>,
+    scalars: Vec<String>,
 }
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str, is_lenient: bool) -> Self {
-        let at = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
+        let offset = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
         Self {
             text,
-            at,
-            end: at,
+            offset,
+            token_end: offset,
             ignores_newlines: false,
             is_lenient,
             depth: 0,
-            bound: Vec::new(),
-            not_constant: None,
-            leaves: Vec::new(),
+            bound_names: Vec::new(),
+            non_constant_reason: None,
+            scalars: Vec::new(),
         }
     }
 
@@ -138,17 +138,17 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             self.skip_lines()?;
-            if self.rest().is_empty() || self.rest().starts_with('}') {
+            if self.remaining().is_empty() || self.remaining().starts_with('}') {
                 return Ok(items);
             }
-            let start = self.at;
+            let start = self.offset;
             let name = self.name("a name")?.to_owned();
-            let range = start..self.at;
+            let range = start..self.offset;
             let content =
                 if self.eat("=")? { Content::Attribute(self.whole_expression()?) } else { self.block(depth)? };
             items.push(Item { name, range, content });
-            self.skip()?;
-            if !self.rest().is_empty() && !self.rest().starts_with(['\n', '}']) {
+            self.skip_trivia()?;
+            if !self.remaining().is_empty() && !self.remaining().starts_with(['\n', '}']) {
                 return Err(self.expected("the end of the line"));
             }
         }
@@ -157,7 +157,7 @@ impl<'a> Reader<'a> {
     fn block(&mut self, depth: usize) -> Result<Content, SyntaxError> {
         let mut labels = Vec::new();
         while !self.eat("{")? {
-            labels.push(if self.rest().starts_with('"') {
+            labels.push(if self.remaining().starts_with('"') {
                 let Some(Value::String(label)) = self.quoted()? else { return Err(self.expected("a plain label")) };
                 label
             } else {
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
             });
         }
         if depth == DEPTH_MAX {
-            return Err(SyntaxError { at: self.at, kind: SyntaxErrorKind::Depth });
+            return Err(SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Depth });
         }
         let items = self.body(depth + 1)?;
         self.expect("}", "`}`")?;
@@ -173,22 +173,22 @@ impl<'a> Reader<'a> {
     }
 
     fn whole_expression(&mut self) -> Result<Expression, SyntaxError> {
-        self.skip()?;
-        self.leaves.clear();
-        let start = self.at;
+        self.skip_trivia()?;
+        self.scalars.clear();
+        let start = self.offset;
         let value = self.expression()?;
-        let (not_constant, leaves) = (self.not_constant.take(), std::mem::take(&mut self.leaves));
-        Ok(Expression { range: start..self.end, value, not_constant, leaves })
+        let (non_constant_reason, scalars) = (self.non_constant_reason.take(), std::mem::take(&mut self.scalars));
+        Ok(Expression { range: start..self.token_end, value, non_constant_reason, scalars })
     }
 
     /// Parses an expression. Operator precedence is irrelevant, because nothing is evaluated.
     fn expression(&mut self) -> ParseResult {
         if self.depth > DEPTH_MAX {
-            return Err(SyntaxError { at: self.at, kind: SyntaxErrorKind::Depth });
+            return Err(SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Depth });
         }
         self.depth += 1;
         let mut value = self.operand()?;
-        while let Some(operator) = OPERATORS.iter().find(|operator| self.rest().starts_with(**operator)) {
+        while let Some(operator) = OPERATORS.iter().find(|operator| self.remaining().starts_with(**operator)) {
             self.advance(operator.len());
             self.operand()?;
             value = None;
@@ -215,29 +215,29 @@ impl<'a> Reader<'a> {
                 break;
             }
         }
-        let value = if self.rest().starts_with(|c: char| c.is_ascii_digit()) {
+        let value = if self.remaining().starts_with(|c: char| c.is_ascii_digit()) {
             let digits = self.number()?;
             let signed = format!("{}{digits}", if minuses == 1 { "-" } else { "" });
-            let number = number::exact(&signed);
-            self.leaves.push(number.as_ref().map_or(signed, ToString::to_string));
+            let number = number::parse_exact(&signed);
+            self.scalars.push(number.as_ref().map_or(signed, ToString::to_string));
             number.filter(|_| minuses < 2).map(Value::Number)
         } else {
             self.term()?.filter(|_| minuses == 0)
         };
-        while self.step()? {
+        while self.traversal_step()? {
             is_literal = false;
         }
         Ok(value.filter(|_| is_literal))
     }
 
     /// Reads `.name`, `.0`, `.*`, `[index]` or `[*]`, if one follows.
-    fn step(&mut self) -> Result<bool, SyntaxError> {
+    fn traversal_step(&mut self) -> Result<bool, SyntaxError> {
         if self.eat("[")? {
             self.enclosed(true, ("]", "`]`"), |it| if it.eat("*")? { Ok(None) } else { it.expression() })?;
-        } else if self.rest().starts_with("...") || !self.eat(".")? {
+        } else if self.remaining().starts_with("...") || !self.eat(".")? {
             return Ok(false);
         } else if !self.eat("*")? {
-            if self.rest().starts_with(|c: char| c.is_ascii_digit()) {
+            if self.remaining().starts_with(|c: char| c.is_ascii_digit()) {
                 self.number()?;
             } else {
                 self.name("the name of an attribute")?;
@@ -247,15 +247,15 @@ impl<'a> Reader<'a> {
     }
 
     fn number(&mut self) -> Result<&'a str, SyntaxError> {
-        let digits = number::token(self.rest()).ok_or_else(|| self.expected("a number"))?;
+        let digits = number::token(self.remaining()).ok_or_else(|| self.expected("a number"))?;
         self.advance(digits.len());
         Ok(digits)
     }
 
     fn term(&mut self) -> ParseResult {
-        if self.rest().starts_with('"') {
+        if self.remaining().starts_with('"') {
             self.quoted()
-        } else if self.rest().starts_with("<<") {
+        } else if self.remaining().starts_with("<<") {
             self.heredoc()
         } else if self.eat("(")? {
             self.enclosed(true, (")", "`)`"), Self::expression)
@@ -264,29 +264,29 @@ impl<'a> Reader<'a> {
         } else if self.eat("{")? {
             self.enclosed(false, ("}", "`,`, a new line or `}`"), Self::object)
         } else {
-            self.word()
+            self.name_or_call()
         }
     }
 
     /// Parses bracketed content and the closing bracket. `close` holds that token and its description for errors.
     fn enclosed(
         &mut self,
-        joins_lines: bool,
+        ignores_newlines: bool,
         close: (&str, &'static str),
-        inside: impl FnOnce(&mut Self) -> ParseResult,
+        parse_inner: impl FnOnce(&mut Self) -> ParseResult,
     ) -> ParseResult {
-        let outside = std::mem::replace(&mut self.ignores_newlines, joins_lines);
-        let value = inside(self)?;
+        let previous_mode = std::mem::replace(&mut self.ignores_newlines, ignores_newlines);
+        let value = parse_inner(self)?;
         self.expect(close.0, close.1)?;
-        self.ignores_newlines = outside;
+        self.ignores_newlines = previous_mode;
         Ok(value)
     }
 
-    fn word(&mut self) -> ParseResult {
+    fn name_or_call(&mut self) -> ParseResult {
         let name = self.name("a value")?;
-        self.skip()?;
-        if self.rest().starts_with('(') || self.rest().starts_with("::") {
-            self.not_constant.get_or_insert("a function call");
+        self.skip_trivia()?;
+        if self.remaining().starts_with('(') || self.remaining().starts_with("::") {
+            self.non_constant_reason.get_or_insert("a function call");
             while self.eat("::")? {
                 self.name("the name of a function")?;
             }
@@ -296,21 +296,21 @@ impl<'a> Reader<'a> {
                 it.eat("...").map(|_| None)
             });
         }
-        if !matches!(name, "true" | "false" | "null") && !self.bound.contains(&name) {
-            self.not_constant.get_or_insert("a reference");
+        if !matches!(name, "true" | "false" | "null") && !self.bound_names.contains(&name) {
+            self.non_constant_reason.get_or_insert("a reference");
         }
         Ok(if name == "null" { Some(Value::Null) } else { name.parse().ok().map(Value::Bool) })
     }
 
     fn list(&mut self) -> ParseResult {
-        if self.eat_word("for")? { self.for_expression(false) } else { self.items(']') }
+        if self.eat_keyword("for")? { self.for_expression(false) } else { self.items(']') }
     }
 
     fn items(&mut self, close: char) -> ParseResult {
         let mut items = Some(Vec::new());
         loop {
-            self.skip()?;
-            if self.rest().starts_with(close) {
+            self.skip_trivia()?;
+            if self.remaining().starts_with(close) {
                 break;
             }
             match (self.expression()?, &mut items) {
@@ -327,13 +327,13 @@ impl<'a> Reader<'a> {
     /// Parses an object. If a key is repeated, the last value takes precedence.
     fn object(&mut self) -> ParseResult {
         self.skip_lines()?;
-        let is_key = |rest: &str| rest.trim_start_matches("for").trim_start().starts_with(['=', ':']);
-        if !(self.is_lenient && is_key(self.rest())) && self.eat_word("for")? {
+        let is_key = |text: &str| text.trim_start_matches("for").trim_start().starts_with(['=', ':']);
+        if !(self.is_lenient && is_key(self.remaining())) && self.eat_keyword("for")? {
             self.ignores_newlines = true;
             return self.for_expression(true);
         }
         let mut entries = Some(Map::new());
-        while !self.rest().starts_with('}') {
+        while !self.remaining().starts_with('}') {
             let key = self.key()?;
             if !self.eat(":")? {
                 self.expect("=", "`=` or `:` after the key")?;
@@ -352,17 +352,20 @@ impl<'a> Reader<'a> {
 
     /// Parses an object key. A bare identifier is taken literally, even `true` and `null`.
     fn key(&mut self) -> Result<Option<String>, SyntaxError> {
-        let (start, leaves) = (self.at, self.leaves.len());
-        if let Some(name) = identifier(self.rest()) {
+        let (start, scalar_count) = (self.offset, self.scalars.len());
+        if let Some(name) = identifier(self.remaining()) {
             self.advance(name.len());
-            self.skip()?;
-            if self.rest().starts_with(['=', ':']) && !self.rest().starts_with("==") && !self.rest().starts_with("::") {
+            self.skip_trivia()?;
+            if self.remaining().starts_with(['=', ':'])
+                && !self.remaining().starts_with("==")
+                && !self.remaining().starts_with("::")
+            {
                 return Ok(Some(name.to_owned()));
             }
-            self.at = start;
+            self.offset = start;
         }
         let key = self.expression()?;
-        self.leaves.truncate(leaves);
+        self.scalars.truncate(scalar_count);
         Ok(match key {
             Some(Value::String(key)) => Some(key),
             // Terraform writes a number without an exponent.
@@ -373,7 +376,7 @@ impl<'a> Reader<'a> {
 
     /// Parses the rest of a `for` expression in a list or object.
     fn for_expression(&mut self, has_keys: bool) -> ParseResult {
-        let outside = self.bound.len();
+        let outer_scope_len = self.bound_names.len();
         self.bind()?;
         self.expect(":", "`:`")?;
         self.expression()?;
@@ -382,10 +385,10 @@ impl<'a> Reader<'a> {
             self.expression()?;
             self.eat("...")?;
         }
-        if self.eat_word("if")? {
+        if self.eat_keyword("if")? {
             self.expression()?;
         }
-        self.bound.truncate(outside);
+        self.bound_names.truncate(outer_scope_len);
         Ok(None)
     }
 
@@ -395,70 +398,71 @@ impl<'a> Reader<'a> {
         if self.eat(",")? {
             names.push(self.name("a name")?);
         }
-        if !self.eat_word("in")? {
+        if !self.eat_keyword("in")? {
             return Err(self.expected("`in`"));
         }
         self.expression()?;
-        self.bound.extend(names);
+        self.bound_names.extend(names);
         Ok(())
     }
 
-    fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+    fn remaining(&self) -> &'a str {
+        &self.text[self.offset..]
     }
 
     fn advance(&mut self, bytes: usize) {
-        self.at += bytes;
-        self.end = self.at;
+        self.offset += bytes;
+        self.token_end = self.offset;
     }
 
-    fn expected(&self, what: &'static str) -> SyntaxError {
-        SyntaxError { at: self.at, kind: SyntaxErrorKind::Expected(what) }
+    fn expected(&self, description: &'static str) -> SyntaxError {
+        SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Expected(description) }
     }
 
     /// Skips whitespace, and consumes the token if it is next.
     fn eat(&mut self, token: &str) -> Result<bool, SyntaxError> {
-        self.skip()?;
-        let follows = self.rest().starts_with(token);
-        if follows {
+        self.skip_trivia()?;
+        let is_next = self.remaining().starts_with(token);
+        if is_next {
             self.advance(token.len());
         }
-        Ok(follows)
+        Ok(is_next)
     }
 
-    fn eat_word(&mut self, word: &str) -> Result<bool, SyntaxError> {
-        self.skip()?;
-        Ok(identifier(self.rest()) == Some(word) && self.eat(word)?)
+    fn eat_keyword(&mut self, keyword: &str) -> Result<bool, SyntaxError> {
+        self.skip_trivia()?;
+        Ok(identifier(self.remaining()) == Some(keyword) && self.eat(keyword)?)
     }
 
-    fn expect(&mut self, token: &str, what: &'static str) -> Result<(), SyntaxError> {
-        if self.eat(token)? { Ok(()) } else { Err(self.expected(what)) }
+    fn expect(&mut self, token: &str, description: &'static str) -> Result<(), SyntaxError> {
+        if self.eat(token)? { Ok(()) } else { Err(self.expected(description)) }
     }
 
-    fn name(&mut self, what: &'static str) -> Result<&'a str, SyntaxError> {
-        self.skip()?;
-        let name = identifier(self.rest()).ok_or_else(|| self.expected(what))?;
+    fn name(&mut self, description: &'static str) -> Result<&'a str, SyntaxError> {
+        self.skip_trivia()?;
+        let name = identifier(self.remaining()).ok_or_else(|| self.expected(description))?;
         self.advance(name.len());
         Ok(name)
     }
 
     fn skip_lines(&mut self) -> Result<(), SyntaxError> {
-        let outside = std::mem::replace(&mut self.ignores_newlines, true);
-        self.skip()?;
-        self.ignores_newlines = outside;
+        let previous_mode = std::mem::replace(&mut self.ignores_newlines, true);
+        self.skip_trivia()?;
+        self.ignores_newlines = previous_mode;
         Ok(())
     }
 
     /// Skips whitespace and comments.
-    fn skip(&mut self) -> Result<(), SyntaxError> {
+    fn skip_trivia(&mut self) -> Result<(), SyntaxError> {
         loop {
-            self.at += match self.text.as_bytes()[self.at..] {
+            self.offset += match self.text.as_bytes()[self.offset..] {
                 [b' ' | b'\t' | b'\r', ..] => 1,
                 [b'\n', ..] if self.ignores_newlines => 1,
-                [b'#', ..] | [b'/', b'/', ..] => self.rest().find('\n').unwrap_or(self.rest().len()),
+                [b'#', ..] | [b'/', b'/', ..] => self.remaining().find('\n').unwrap_or(self.remaining().len()),
                 [b'/', b'*', ..] => {
-                    let open = SyntaxError { at: self.at, kind: SyntaxErrorKind::Unterminated("a comment") };
-                    self.rest()[2..].find("*/").ok_or(open)? + 4
+                    let unterminated =
+                        SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Unterminated("a comment") };
+                    self.remaining()[2..].find("*/").ok_or(unterminated)? + 4
                 }
                 _ => return Ok(()),
             };
@@ -468,7 +472,8 @@ impl<'a> Reader<'a> {
 
 /// Returns the identifier at the start of `text`.
 fn identifier(text: &str) -> Option<&str> {
-    let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-') || !(c.is_ascii() || c.is_whitespace());
-    let begins = text.starts_with(|c: char| c.is_alphabetic() || c == '_');
-    begins.then(|| &text[..text.find(|c| !is_part(c)).unwrap_or(text.len())])
+    let is_identifier_char =
+        |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-') || !(c.is_ascii() || c.is_whitespace());
+    let has_valid_start = text.starts_with(|c: char| c.is_alphabetic() || c == '_');
+    has_valid_start.then(|| &text[..text.find(|c| !is_identifier_char(c)).unwrap_or(text.len())])
 }

@@ -18,13 +18,13 @@ pub(super) fn text(body: &Body) -> String {
 #[derive(Debug)]
 struct Line {
     indent: usize,
-    lead: String,
+    text: String,
     value: Option<String>,
 }
 
 impl Line {
-    fn plain(indent: usize, lead: impl Into<String>) -> Self {
-        Self { indent, lead: lead.into(), value: None }
+    fn plain(indent: usize, text: impl Into<String>) -> Self {
+        Self { indent, text: text.into(), value: None }
     }
 }
 
@@ -50,15 +50,15 @@ fn body_lines(body: &Body, indent: usize, lines: &mut Vec<Line>) {
 }
 
 /// Writes `name = value` followed by `terminator`, on one line unless the value is multiline.
-fn assignment_lines(lead: &str, value: &Expr, end: &str, indent: usize, lines: &mut Vec<Line>) {
+fn assignment_lines(name: &str, value: &Expr, terminator: &str, indent: usize, lines: &mut Vec<Line>) {
     let mut parts = value_lines(value);
     let first = parts.remove(0);
     let Some(mut last) = parts.pop() else {
-        lines.push(Line { indent, lead: lead.to_owned(), value: Some(first.lead + end) });
+        lines.push(Line { indent, text: name.to_owned(), value: Some(first.text + terminator) });
         return;
     };
-    last.lead.push_str(end);
-    lines.push(Line::plain(indent, format!("{lead} = {}", first.lead)));
+    last.text.push_str(terminator);
+    lines.push(Line::plain(indent, format!("{name} = {}", first.text)));
     lines.extend(parts.into_iter().chain([last]).map(|line| Line { indent: line.indent + indent, ..line }));
 }
 
@@ -84,12 +84,12 @@ fn object_lines(
     open: &str,
     items: &[(String, Expr)],
     key_text: fn(&str) -> String,
-    end: &str,
+    terminator: &str,
     close: &str,
 ) -> Vec<Line> {
     let mut lines = vec![Line::plain(0, open)];
     for (key, value) in items {
-        assignment_lines(&key_text(key), value, end, 1, &mut lines);
+        assignment_lines(&key_text(key), value, terminator, 1, &mut lines);
     }
     lines.push(Line::plain(0, close));
     lines
@@ -97,7 +97,7 @@ fn object_lines(
 
 fn entry_lines(items: &[(String, Expr)]) -> Vec<Line> {
     let entry = |(key, value): &(String, Expr)| {
-        let value: Vec<String> = value_lines(value).into_iter().map(|line| line.lead).collect();
+        let value: Vec<String> = value_lines(value).into_iter().map(|line| line.text).collect();
         Line::plain(1, format!("{} = {}", quote(key), value.join(" ")))
     };
     std::iter::once(Line::plain(0, "{")).chain(items.iter().map(entry)).chain([Line::plain(0, "}")]).collect()
@@ -105,7 +105,7 @@ fn entry_lines(items: &[(String, Expr)]) -> Vec<Line> {
 
 fn type_lines(ty: &Type) -> Vec<Line> {
     match ty {
-        Type::Keyword(word) => vec![Line::plain(0, *word)],
+        Type::Keyword(keyword) => vec![Line::plain(0, *keyword)],
         Type::Collection(name, inner) => wrap(&format!("{name}("), type_lines(inner), ")"),
         Type::Tuple(items) => list_lines("tuple([", items.iter().map(type_lines).collect(), "])"),
         Type::Object(items) if items.is_empty() => vec![Line::plain(0, "object({})")],
@@ -119,13 +119,13 @@ fn type_lines(ty: &Type) -> Vec<Line> {
 /// Writes `open a, b close` on one line. If any part is multiline, each part starts on its own line instead.
 fn list_lines(open: &str, parts: Vec<Vec<Line>>, close: &str) -> Vec<Line> {
     if parts.iter().all(|part| part.len() == 1) {
-        let words: Vec<String> = parts.into_iter().flatten().map(|line| line.lead).collect();
-        return vec![Line::plain(0, format!("{open}{}{close}", words.join(", ")))];
+        let items: Vec<String> = parts.into_iter().flatten().map(|line| line.text).collect();
+        return vec![Line::plain(0, format!("{open}{}{close}", items.join(", ")))];
     }
     let mut lines = vec![Line::plain(0, open)];
     for mut part in parts {
         if let Some(last) = part.last_mut() {
-            last.lead.push(',');
+            last.text.push(',');
         }
         lines.extend(part.into_iter().map(|line| Line { indent: line.indent + 1, ..line }));
     }
@@ -136,10 +136,10 @@ fn list_lines(open: &str, parts: Vec<Vec<Line>>, close: &str) -> Vec<Line> {
 /// Puts `open` and `close` around lines and keeps their indentation.
 fn wrap(open: &str, mut lines: Vec<Line>, close: &str) -> Vec<Line> {
     if let Some(first) = lines.first_mut() {
-        first.lead.insert_str(0, open);
+        first.text.insert_str(0, open);
     }
     if let Some(last) = lines.last_mut() {
-        last.lead.push_str(close);
+        last.text.push_str(close);
     }
     lines
 }
@@ -167,7 +167,7 @@ fn object_key(key: &str) -> String {
 pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
-    let mut before = None;
+    let mut previous = None;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
@@ -177,34 +177,36 @@ pub fn quote(text: &str) -> String {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             '$' | '%' if chars.peek() == Some(&'{') => {
-                if before == Some(c) {
-                    push_number(&mut out, c);
+                if previous == Some(c) {
+                    push_unicode_escape(&mut out, c);
                 } else {
                     out.extend([c, c]);
                 }
             }
-            c if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}') => push_number(&mut out, c),
+            c if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
+                push_unicode_escape(&mut out, c)
+            }
             c => out.push(c),
         }
-        before = Some(c);
+        previous = Some(c);
     }
     out.push('"');
     out
 }
 
-fn push_number(out: &mut String, c: char) {
+fn push_unicode_escape(out: &mut String, c: char) {
     write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a String cannot fail");
 }
 
 fn align(lines: &[Line]) -> String {
     let mut out = String::new();
     for group in lines.chunk_by(|a, b| a.value.is_some() && b.value.is_some() && a.indent == b.indent) {
-        let width = group.iter().map(|line| line.lead.chars().count()).max().unwrap_or(0);
+        let width = group.iter().map(|line| line.text.chars().count()).max().unwrap_or(0);
         for line in group {
             out.extend(std::iter::repeat_n("  ", line.indent));
-            out.push_str(&line.lead);
+            out.push_str(&line.text);
             if let Some(value) = &line.value {
-                out.extend(std::iter::repeat_n(' ', width - line.lead.chars().count()));
+                out.extend(std::iter::repeat_n(' ', width - line.text.chars().count()));
                 out.extend([" = ", value]);
             }
             out.push('\n');

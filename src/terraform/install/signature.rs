@@ -28,15 +28,15 @@ const BINARY_DOCUMENT: u8 = 0;
 
 /// Verifies a detached signature. The error is human-readable.
 pub(super) fn verify(file: &[u8], signature: &[u8]) -> Result<(), &'static str> {
-    let mut why = "it is not an OpenPGP signature that uses RSA and SHA-2";
+    let mut reason = "it is not an OpenPGP signature that uses RSA and SHA-2";
     for (_, body) in packets(signature).filter(|(kind, _)| *kind == SIGNATURE) {
         match is_valid(file, body) {
             Some(true) => return Ok(()),
-            Some(false) => why = "it is for another file, or from another key",
+            Some(false) => reason = "it is for another file, or from another key",
             None => {}
         }
     }
-    Err(why)
+    Err(reason)
 }
 
 /// Verifies one signature packet. Returns `None` if its format is unsupported.
@@ -49,18 +49,18 @@ fn is_valid(file: &[u8], body: &[u8]) -> Option<bool> {
         10 => &RSA_PKCS1_2048_8192_SHA512,
         _ => return None,
     };
-    let hashed = reader.length(2)?;
-    reader.take(hashed)?;
-    let head = body.get(..6 + hashed)?;
+    let hashed_len = reader.length(2)?;
+    reader.take(hashed_len)?;
+    let hashed_data = body.get(..6 + hashed_len)?;
     // The subpackets that are not signed, and the first two bytes of the hash.
-    let unhashed = reader.length(2)?;
-    reader.take(unhashed + 2)?;
-    let number = reader.number()?;
-    let message = [file, head, &[VERSION, 0xff], &u32::try_from(head.len()).ok()?.to_be_bytes()].concat();
+    let unhashed_len = reader.length(2)?;
+    reader.take(unhashed_len + 2)?;
+    let signature = reader.read_mpi()?;
+    let message = [file, hashed_data, &[VERSION, 0xff], &u32::try_from(hashed_data.len()).ok()?.to_be_bytes()].concat();
     Some(keys().any(|key| {
         // OpenPGP omits leading zeros.
-        let mut padded = vec![0; key.n.len().saturating_sub(number.len())];
-        padded.extend(number);
+        let mut padded = vec![0; key.n.len().saturating_sub(signature.len())];
+        padded.extend(signature);
         key.verify(algorithm, &message, &padded).is_ok()
     }))
 }
@@ -69,7 +69,7 @@ fn keys() -> impl Iterator<Item = RsaPublicKeyComponents<&'static [u8]>> {
     packets(KEYS).filter(|(kind, _)| matches!(*kind, PUBLIC_KEY | PUBLIC_SUBKEY)).filter_map(|(_, body)| {
         let mut reader = Reader(body);
         let &[VERSION, _, _, _, _, RSA] = reader.take(6)? else { return None };
-        Some(RsaPublicKeyComponents { n: reader.number()?, e: reader.number()? })
+        Some(RsaPublicKeyComponents { n: reader.read_mpi()?, e: reader.read_mpi()? })
     })
 }
 
@@ -77,13 +77,13 @@ fn keys() -> impl Iterator<Item = RsaPublicKeyComponents<&'static [u8]>> {
 fn packets(bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut reader = Reader(bytes);
     std::iter::from_fn(move || {
-        let first = *reader.take(1)?.first()?;
-        let (kind, length) = match first >> 6 {
-            0b10 if first & 3 < 3 => ((first >> 2) & 0xf, reader.length(1 << (first & 3))?),
+        let tag = *reader.take(1)?.first()?;
+        let (kind, length) = match tag >> 6 {
+            0b10 if tag & 3 < 3 => ((tag >> 2) & 0xf, reader.length(1 << (tag & 3))?),
             0b11 => match reader.length(1)? {
-                short @ ..192 => (first & 0x3f, short),
-                high @ 192..224 => (first & 0x3f, ((high - 192) << 8) + reader.length(1)? + 192),
-                255 => (first & 0x3f, reader.length(4)?),
+                short @ ..192 => (tag & 0x3f, short),
+                high @ 192..224 => (tag & 0x3f, ((high - 192) << 8) + reader.length(1)? + 192),
+                255 => (tag & 0x3f, reader.length(4)?),
                 _ => return None,
             },
             _ => return None,
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a multiprecision integer, which is prefixed with its length in bits.
-    fn number(&mut self) -> Option<&'a [u8]> {
+    fn read_mpi(&mut self) -> Option<&'a [u8]> {
         let bits = self.length(2)?;
         self.take(bits.div_ceil(8))
     }

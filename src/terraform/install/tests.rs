@@ -107,8 +107,14 @@ async fn plain_http_to_a_tls_port_is_named() {
 
 /// Installs with a fake signature check, because only HashiCorp can sign releases.
 async fn install(base: &str, version: Option<&str>, into: &Path) -> Result<PathBuf, InstallError> {
-    install_checked(base, version, &[], into, |_, signature| if signature == b"signed" { Ok(()) } else { Err("no") })
-        .await
+    install_with_verifier(
+        base,
+        version,
+        &[],
+        into,
+        |_, signature| if signature == b"signed" { Ok(()) } else { Err("no") },
+    )
+    .await
 }
 
 async fn refuse(base: &str, into: &Path, why: &str) {

@@ -67,7 +67,7 @@ fn a_non_constant_expression_is_refused() {
 
 #[test]
 fn the_leaves_are_the_strings_and_numbers() {
-    let leaves = |text: &str| from_text(text).unwrap().into_leaves();
+    let leaves = |text: &str| from_text(text).unwrap().into_scalars();
     assert_eq!(leaves("{ \"key\" = [\"a\", 1.50, true] }"), ["a", "1.5"]);
     assert_eq!(leaves("\"ab${\"cd\"}ef\""), ["ab", "cd", "ef"]);
 }
@@ -90,7 +90,7 @@ proptest! {
     #[test]
     fn no_text_panics(text in r#"([\[\]{}()"\\$%~.,:=?*/#!é1e-]|<<-?E\n|\nE\n|\r|\n| |for |in |if |\\u00){0,24}"#) {
         drop(from_text(&text));
-        drop(reader::file(&format!("a {text}")));
+        drop(reader::parse_file(&format!("a {text}")));
     }
 }
 

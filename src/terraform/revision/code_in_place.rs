@@ -18,7 +18,7 @@ use super::tree::Tree;
 use super::{InstallError, Installation};
 use crate::directory::{Directory, DirectoryError};
 use crate::hcl::quoted;
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 /// The file in the task's directory that makes `terraform apply` fail if the module has changed.
 pub const CHECK_FILE: &str = "quorate.check.tf";
@@ -28,7 +28,7 @@ const FILE_SIZE_MAX: u64 = 16 << 20;
 
 /// Which files of a module must not change while a run reads it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Guarded {
+pub enum GuardScope {
     /// The module's configuration, the files that it reads, and its executables.
     AllCode,
     /// Only the module's configuration. Used for a revision's first run, because another program may keep rewriting a
@@ -39,50 +39,50 @@ pub enum Guarded {
 /// A snapshot of the files that Terraform reads from the operator's directories for a plan. Paths are as Terraform sees
 /// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CodeInPlace {
+pub struct LinkedCodeSnapshot {
     /// The SHA-256 of each file.
     hashes: BTreeMap<String, String>,
     /// The number of configuration files in each module directory, used to detect added files.
-    counts: BTreeMap<String, usize>,
+    file_counts: BTreeMap<String, usize>,
 }
 
-impl CodeInPlace {
+impl LinkedCodeSnapshot {
     /// Reads the symlinked packages in an initialized directory. Blocks on disk I/O.
-    pub fn read(installation: &Installation<'_>, guarded: Guarded) -> Result<Self, InstallError> {
-        let placement = installation.placement()?;
-        let mut code = Self::default();
-        for key in placement.manifest.packages().map(|module| &module.key) {
+    pub fn read(installation: &Installation<'_>, scope: GuardScope) -> Result<Self, InstallError> {
+        let layout = installation.layout()?;
+        let mut snapshot = Self::default();
+        for key in layout.manifest.packages().map(|module| &module.key) {
             // Terraform retains the symlink of a module that is no longer called, so its target may be gone.
-            if let Some(path) = placement.modules.link_target(key)
+            if let Some(path) = layout.modules.link_target(key)
                 && let Ok((tree, files)) = installation.sources.read(&path)
             {
-                let link = installation.program.data_dir.join("modules").join(key);
-                code.add_package(&link, &tree, &files, &placement.manifest.directories(key), guarded);
+                let link = installation.cli.data_dir.join("modules").join(key);
+                snapshot.add_package(&link, &tree, &files, &layout.manifest.directories(key), scope);
             }
         }
-        Ok(code)
+        Ok(snapshot)
     }
 
     /// Adds the package that `link` points to. `modules` lists its directories that are called as modules.
-    fn add_package(&mut self, link: &Path, tree: &Tree, files: &Files, modules: &[String], guarded: Guarded) {
-        let in_task = |path: &str| link.join(path).to_string_lossy().into_owned();
+    fn add_package(&mut self, link: &Path, tree: &Tree, files: &Files, modules: &[String], scope: GuardScope) {
+        let task_path = |path: &str| link.join(path).to_string_lossy().into_owned();
         for module in modules {
-            let names = files.all.iter().map(|file| file.entry.name());
+            let names = files.items.iter().map(|file| file.entry.name());
             let count = names.filter(|path| split(path).0 == module && is_loaded_configuration(path)).count();
-            self.counts.insert(in_task(module), count);
+            self.file_counts.insert(task_path(module), count);
         }
-        let is_guarded = |path: &String| guarded == Guarded::AllCode || is_configuration(path);
-        for path in planned_files(files, modules).into_iter().filter(is_guarded).take(FILES_MAX) {
+        let is_guarded = |path: &String| scope == GuardScope::AllCode || is_configuration(path);
+        for path in plan_input_files(files, modules).into_iter().filter(is_guarded).take(FILES_MAX) {
             let mut content = Vec::new();
             if tree.open(path.as_bytes()).and_then(|mut file| file.read_to_end(&mut content)).is_ok() {
-                self.hashes.insert(in_task(&path), quorate_proto::hex(&Sha256::digest(&content)));
+                self.hashes.insert(task_path(&path), quorate_proto::hex(&Sha256::digest(&content)));
             }
         }
     }
 
     /// Whether no module is used directly from its source directory.
     pub fn is_empty(&self) -> bool {
-        self.counts.is_empty()
+        self.file_counts.is_empty()
     }
 
     /// Writes [`CHECK_FILE`] into a task's directory.
@@ -105,9 +105,9 @@ impl CodeInPlace {
             // If the run's user cannot read a file, the module does not need it.
             conditions.push(format!(r#"try(filesha256({path}) == "{hash}", fileexists({path}), true)"#));
         }
-        for (dir, count) in &self.counts {
-            let names = format!(r#"fileset({}, "[^.]*.{{tf,tf.json,tofu,tofu.json}}")"#, quoted(dir));
-            conditions.push(format!("try(length({names}) <= {count}, true)"));
+        for (dir, count) in &self.file_counts {
+            let fileset = format!(r#"fileset({}, "[^.]*.{{tf,tf.json,tofu,tofu.json}}")"#, quoted(dir));
+            conditions.push(format!("try(length({fileset}) <= {count}, true)"));
         }
         let conditions = conditions.join(",\n    ");
         format!(
@@ -131,17 +131,17 @@ data "terraform_remote_state" "quorate_module_check" {{
 
 /// Returns these modules' configuration files, followed by the templates and other files that their functions read. The
 /// latter are omitted if a module passes its path to a program, which may write them during the plan.
-fn planned_files(files: &Files, modules: &[String]) -> Vec<String> {
+fn plan_input_files(files: &Files, modules: &[String]) -> Vec<String> {
     let uses: Vec<_> = modules.iter().flat_map(|module| files.uses.for_module(module)).collect();
     let has_program = uses.iter().any(|it| matches!(it.access, Access::Other | Access::Write));
     let mut configuration = Vec::new();
     let mut inputs = Vec::new();
-    for file in files.all.iter().filter(|file| file.version.is_some() && file.entry.stamp.0 <= FILE_SIZE_MAX) {
+    for file in files.items.iter().filter(|file| file.version.is_some() && file.entry.stamp.0 <= FILE_SIZE_MAX) {
         let path = file.entry.name().into_owned();
         let is_read = uses.iter().any(|it| it.reads_by_name(&path));
         if is_loaded_configuration(&path) && modules.iter().any(|module| module == split(&path).0) {
             configuration.push(path);
-        } else if is_read && !has_program && file.role == Role::Source && !files.written_in_runs.contains(&path) {
+        } else if is_read && !has_program && file.role == Role::Source && !files.run_generated.contains(&path) {
             inputs.push(path);
         }
     }

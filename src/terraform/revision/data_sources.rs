@@ -14,10 +14,10 @@ use super::pack::ModuleArchive;
 use super::tree::Kind;
 use crate::directory::Directory;
 use crate::hcl::reader;
-use crate::initialised::{configuration, is_configuration};
+use crate::initialized::{configuration_files, is_configuration};
 
 /// The common data sources that only compute a result from their arguments or from local files.
-const LOCAL: [&str; 11] = [
+const LOCAL_DATA_SOURCES: [&str; 11] = [
     "archive_file",
     "aws_arn",
     "aws_iam_policy_document",
@@ -34,22 +34,22 @@ const LOCAL: [&str; 11] = [
 /// Whether a called module in these stored files may query a server. `None` if some files are not stored.
 pub fn stored_modules_query_server(content: &RevisionContent) -> Option<bool> {
     let manifest = Manifest::parse(content.manifest.as_deref()?)?;
-    let mut packs = BTreeMap::new();
-    for (key, packed) in &content.packages {
-        packs.insert(key.as_str(), ModuleArchive::read(packed).ok()?);
+    let mut archives = BTreeMap::new();
+    for (key, archive_bytes) in &content.packages {
+        archives.insert(key.as_str(), ModuleArchive::read(archive_bytes).ok()?);
     }
-    let mut queries = false;
+    let mut has_remote_source = false;
     for module in manifest.modules.iter().filter(|module| !module.key.is_empty()) {
         let (package, dir) = manifest.locate(module)?;
         let is_in_module = |path: &str| is_configuration(path) && Path::new(path).parent() == Some(Path::new(&dir));
-        let items = packs.get(package)?.items.iter();
+        let items = archives.get(package)?.items.iter();
         let files: Vec<_> = items.filter(|item| is_in_module(&String::from_utf8_lossy(&item.path))).collect();
         if files.is_empty() || files.iter().any(|file| matches!(file.kind, Kind::Link)) {
             return None;
         }
-        queries |= files.iter().any(|file| queries_server(&file.path, &file.content));
+        has_remote_source |= files.iter().any(|file| queries_server(&file.path, &file.content));
     }
-    Some(queries)
+    Some(has_remote_source)
 }
 
 /// Whether a module installed in a task directory may query a server. Blocks on disk I/O.
@@ -61,7 +61,7 @@ pub fn installed_modules_query_server(dir: &Path) -> bool {
     manifest.modules.iter().any(|module| {
         let files = Directory::open_following_symlink(&dir.join(&module.dir))
             .ok()
-            .and_then(|module| configuration(&module).ok());
+            .and_then(|module| configuration_files(&module).ok());
         files.is_none_or(|files| files.iter().any(|(name, content)| queries_server(name, content)))
     })
 }
@@ -73,12 +73,12 @@ fn queries_server(name: &[u8], content: &[u8]) -> bool {
         return false;
     }
     let types = if name.ends_with(b".json") { types_in_json(&text) } else { types_in_hcl(&text) };
-    types.is_none_or(|types| types.iter().any(|it| !LOCAL.contains(&it.as_str())))
+    types.is_none_or(|types| types.iter().any(|it| !LOCAL_DATA_SOURCES.contains(&it.as_str())))
 }
 
 /// Returns the types of the `data` blocks, except those in a `check` block, which change no resource.
 fn types_in_hcl(text: &str) -> Option<Vec<String>> {
-    let blocks = reader::file(text).ok()?.into_iter().filter(|item| item.name == "data");
+    let blocks = reader::parse_file(text).ok()?.into_iter().filter(|item| item.name == "data");
     blocks
         .map(|item| match item.content {
             reader::Content::Block(labels, _) => labels.into_iter().next(),

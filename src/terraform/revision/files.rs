@@ -9,10 +9,10 @@ use quorate_core::revision::{Digest, FILES_SIZE_MAX, FileHashes};
 
 use super::pack::{self, ArchiveBuilder, Item, ModuleArchive, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
-use super::selection::{self, Role, Uses, is_legacy_excluded, is_program, split};
+use super::selection::{self, PathUses, Role, is_executable, is_legacy_excluded, split};
 use super::tree::{Entry, Inode, Kind, Tree};
-use super::{Guarded, unused};
-use crate::initialised::is_configuration;
+use super::{GuardScope, unused};
+use crate::initialized::is_configuration;
 
 /// The maximum entry count and directory depth of a stored package.
 const ENTRIES_MAX: usize = 200_000;
@@ -23,7 +23,7 @@ const UMASKS: [u32; 6] = [0o022, 0o002, 0o027, 0o007, 0o077, 0];
 
 /// Whether file modes are part of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Modes {
+pub(super) enum ModeComparison {
     Compared,
     Ignored,
 }
@@ -65,14 +65,14 @@ pub struct PackageDigests {
 }
 
 /// The hash of a file's content, and its mode.
-pub(super) type Version = ([u8; 32], u32);
+pub(super) type FileVersion = ([u8; 32], u32);
 
 #[derive(Debug, Clone)]
 pub(super) struct File {
     pub(super) entry: Entry,
     pub(super) role: Role,
     /// The file's contribution to the package hash, or `None` if changes to the file are ignored.
-    pub(super) version: Option<Version>,
+    pub(super) version: Option<FileVersion>,
 }
 
 impl File {
@@ -89,10 +89,10 @@ impl File {
 /// The entries of a package, and what its modules do with them.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
-    pub(super) all: Vec<File>,
-    pub(super) uses: Uses,
+    pub(super) items: Vec<File>,
+    pub(super) uses: PathUses,
     /// The tracked files that appeared during a run. The run probably created them, but an operator may have.
-    pub(super) written_in_runs: BTreeSet<String>,
+    pub(super) run_generated: BTreeSet<String>,
     /// The documents, backups and dotfiles of a local package that its modules do not use.
     pub(super) unused: BTreeSet<String>,
 }
@@ -104,7 +104,7 @@ impl Files {
     }
 
     pub(super) fn read(tree: &Tree, entries: Vec<Entry>, variable_files: &[Inode]) -> Self {
-        let uses = Uses::read(tree, &entries);
+        let uses = PathUses::read(tree, &entries);
         let roles = selection::roles(&entries, &uses, tree.is_local, variable_files);
         let file = |(entry, role): (Entry, Role)| {
             // Terraform reads a configuration file even if it is ignored. Git does not track directories.
@@ -116,8 +116,8 @@ impl Files {
             let version = (is_tracked && entry.kind != Kind::Directory).then(|| (hash(tree, &entry), mode));
             File { entry, role, version }
         };
-        let all = entries.into_iter().zip(roles).map(file).collect();
-        let mut files = Self { all, uses, written_in_runs: BTreeSet::new(), unused: BTreeSet::new() };
+        let items = entries.into_iter().zip(roles).map(file).collect();
+        let mut files = Self { items, uses, run_generated: BTreeSet::new(), unused: BTreeSet::new() };
         if tree.is_local {
             files.unused = files.find_unused(tree, BTreeSet::new());
         }
@@ -125,46 +125,46 @@ impl Files {
     }
 
     /// Returns the hash and mode of each file that is tracked for changes.
-    pub(super) fn versions(&self) -> impl Iterator<Item = (&Entry, Version)> {
-        self.all.iter().filter_map(|file| Some((&file.entry, file.version?)))
+    pub(super) fn versions(&self) -> impl Iterator<Item = (&Entry, FileVersion)> {
+        self.items.iter().filter_map(|file| Some((&file.entry, file.version?)))
     }
 
     pub(super) fn digest(&self) -> Digest {
         digest(self.versions())
     }
 
-    /// Returns the package hash excluding [`Self::written_in_runs`], or `None` if there are no such files.
+    /// Returns the package hash excluding [`Self::run_generated`], or `None` if there are no such files.
     pub(super) fn digest_without_run_files(&self) -> Option<Digest> {
-        let others = self.versions().filter(|(entry, _)| !self.written_in_runs.contains(&*entry.name()));
-        (!self.written_in_runs.is_empty()).then(|| digest(others))
+        let user_files = self.versions().filter(|(entry, _)| !self.run_generated.contains(&*entry.name()));
+        (!self.run_generated.is_empty()).then(|| digest(user_files))
     }
 
     /// Hashes the module's code, excluding unused files and files that appeared during a run.
     pub(super) fn code_digest(&self) -> Digest {
-        let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.unused.contains(path);
+        let is_code = |path: &str| !self.run_generated.contains(path) && !self.unused.contains(path);
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
 
     /// Hashes the module's code as release 0.4 did, including backups and dotfiles.
     pub(super) fn legacy_code_digest(&self) -> Digest {
-        let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.uses.is_unread_document(path);
+        let is_code = |path: &str| !self.run_generated.contains(path) && !self.uses.is_unread_document(path);
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
 
     /// Hashes the files that must not change during a run. Others, such as a log, may change at any time.
-    pub(super) fn guarded_digest(&self, guarded: Guarded) -> Digest {
+    pub(super) fn guarded_digest(&self, scope: GuardScope) -> Digest {
         let is_guarded = |path: &str, mode| {
-            let is_code = is_program(path, mode) || self.uses.all().any(|it| it.reads_by_name(path));
-            is_configuration(path) || guarded == Guarded::AllCode && is_code
+            let is_code = is_executable(path, mode) || self.uses.all().any(|it| it.reads_by_name(path));
+            is_configuration(path) || scope == GuardScope::AllCode && is_code
         };
-        let user_files = self.versions().filter(|(entry, _)| !self.written_in_runs.contains(&*entry.name()));
+        let user_files = self.versions().filter(|(entry, _)| !self.run_generated.contains(&*entry.name()));
         digest(user_files.filter(|(entry, (_, mode))| is_guarded(&entry.name(), *mode)))
     }
 
     /// Finds the unused files among the tracked files and these additional `paths`, which need not exist.
     pub(super) fn find_unused(&self, tree: &Tree, mut paths: BTreeSet<String>) -> BTreeSet<String> {
         paths.extend(self.versions().map(|(entry, _)| entry.name().into_owned()));
-        unused::find(&paths, &self.uses, |path| tree.text(path.as_bytes()).ok())
+        unused::find(&paths, &self.uses, |path| tree.read_text(path.as_bytes()).ok())
     }
 
     pub(super) fn listing(&self) -> FileHashes {
@@ -175,30 +175,31 @@ impl Files {
 
     /// Returns the paths that never leave this agent.
     pub(super) fn private_paths(&self) -> impl Iterator<Item = String> {
-        self.all.iter().filter(|file| file.role == Role::Private).map(|file| file.entry.name().into_owned())
+        self.items.iter().filter(|file| file.role == Role::Private).map(|file| file.entry.name().into_owned())
     }
 
     /// Returns the local paths to symlink into an unpacked module: files that are never stored in the cluster, and
     /// run-generated files that the module reads by name.
     pub(super) fn paths_to_link(&self) -> Vec<String> {
         let outputs =
-            self.all.iter().filter(|file| file.role == Role::Output).map(|file| file.entry.name().into_owned());
-        let read = outputs.filter(|path| self.uses.all().any(|it| it.access == Access::Read && it.pattern == *path));
-        self.private_paths().chain(read).collect()
+            self.items.iter().filter(|file| file.role == Role::Output).map(|file| file.entry.name().into_owned());
+        let read_outputs =
+            outputs.filter(|path| self.uses.all().any(|it| it.access == Access::Read && it.pattern == *path));
+        self.private_paths().chain(read_outputs).collect()
     }
 
     /// Builds a compressed archive of the files. Fails if it exceeds the specified size.
     pub(super) fn pack(&self, tree: &Tree, max_size: usize) -> Result<Vec<u8>, PackError> {
-        let stored: Vec<&File> = self.all.iter().filter(|file| file.is_stored()).collect();
-        let size: u64 = stored.iter().map(|file| file.entry.path.len() as u64 + file.entry.stamp.0).sum();
-        let is_deep = |file: &&File| file.entry.name().matches('/').count() >= DEPTH_MAX;
-        if size > UNPACKED_MAX || stored.len() > ENTRIES_MAX || stored.iter().any(is_deep) {
+        let stored_files: Vec<&File> = self.items.iter().filter(|file| file.is_stored()).collect();
+        let size: u64 = stored_files.iter().map(|file| file.entry.path.len() as u64 + file.entry.stamp.0).sum();
+        let is_too_deep = |file: &&File| file.entry.name().matches('/').count() >= DEPTH_MAX;
+        if size > UNPACKED_MAX || stored_files.len() > ENTRIES_MAX || stored_files.iter().any(is_too_deep) {
             return Err(PackError::TooLarge);
         }
-        let plain = stored.iter().map(|file| &file.entry).filter(|entry| entry.target.is_none());
-        let inodes = plain.map(|entry| (entry.name(), entry.inode)).collect_map();
-        let mut packer = ArchiveBuilder::new(tree.mode()?);
-        for File { entry, role, .. } in stored {
+        let non_links = stored_files.iter().map(|file| &file.entry).filter(|entry| entry.target.is_none());
+        let inodes = non_links.map(|entry| (entry.name(), entry.inode)).collect_map();
+        let mut builder = ArchiveBuilder::new(tree.mode()?);
+        for File { entry, role, .. } in stored_files {
             let mut content = entry.target.clone().filter(|_| entry.kind == Kind::Link).unwrap_or_default();
             if entry.kind == Kind::File {
                 match tree.open(&entry.path).and_then(|file| file.take(UNPACKED_MAX).read_to_end(&mut content)) {
@@ -208,36 +209,42 @@ impl Files {
                 }
             }
             // A link to another stored entry stays a link.
-            let stays = |target: &Vec<u8>| {
+            let is_internal_link = |target: &Vec<u8>| {
                 let path = selection::link_target(&entry.name(), target);
                 !target.starts_with(b"/") && inodes.get(path.as_str()) == Some(&entry.inode)
             };
-            let link = entry.target.clone().filter(stays).unwrap_or_default();
-            if packer.add(&Item { path: entry.path.clone(), kind: entry.kind, mode: entry.mode, content, link })?
+            let link = entry.target.clone().filter(is_internal_link).unwrap_or_default();
+            if builder.add(&Item { path: entry.path.clone(), kind: entry.kind, mode: entry.mode, content, link })?
                 > max_size
             {
                 return Err(PackError::TooLarge);
             }
         }
-        Some(packer.finish()?).filter(|packed| packed.len() <= max_size).ok_or(PackError::TooLarge)
+        Some(builder.finish()?).filter(|archive_bytes| archive_bytes.len() <= max_size).ok_or(PackError::TooLarge)
     }
 
     /// Whether an archive has the same files, ignoring those that this agent does not track. The agent that created the
     /// archive may have included files that runs generate. These are recognized by their changes in `unpacked_copy`,
     /// the unpacked archive that runs have used.
-    pub(super) fn matches_archive(&self, pack: &ModuleArchive, copy: Option<&Self>, modes: Modes) -> bool {
-        let written = copy.map(|copy| copy.changed_since(pack)).unwrap_or_default();
-        let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);
-        let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect_map();
-        own.retain(|path, _| !written.contains(path));
-        let has_modes = pack.mode.is_some();
-        let is_equal = |item: &Item| match own.remove(&item.path[..]) {
+    pub(super) fn matches_archive(
+        &self,
+        archive: &ModuleArchive,
+        unpacked_copy: Option<&Self>,
+        modes: ModeComparison,
+    ) -> bool {
+        let generated_paths = unpacked_copy.map(|copy| copy.changed_since(archive)).unwrap_or_default();
+        let files = self.items.iter().filter(|file| file.entry.kind != Kind::Directory);
+        let mut local_files: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect_map();
+        local_files.retain(|path, _| !generated_paths.contains(path));
+        let has_modes = archive.mode.is_some();
+        let is_equal = |item: &Item| match local_files.remove(&item.path[..]) {
             Some(File { role: Role::Source | Role::Private, version: Some((hash, mode)), .. }) => {
-                let bits = if has_modes { 0o777 } else { 0o100 };
-                blake3::hash(&item.content) == *hash && (modes == Modes::Ignored || item.mode & bits == mode & bits)
+                let mode_mask = if has_modes { 0o777 } else { 0o100 };
+                blake3::hash(&item.content) == *hash
+                    && (modes == ModeComparison::Ignored || item.mode & mode_mask == mode & mode_mask)
             }
             Some(_) => true,
-            None if written.contains(&item.path[..]) => true,
+            None if generated_paths.contains(&item.path[..]) => true,
             None => self.uses.role(&String::from_utf8_lossy(&item.path)) != Role::Source,
         };
         let is_extra = |file: &&File| {
@@ -245,28 +252,31 @@ impl Files {
                 && file.version.is_some()
                 && (has_modes || !is_legacy_excluded(&file.entry.name()))
         };
-        pack.items.iter().filter(|item| item.kind != Kind::Directory).all(is_equal) && !own.values().any(is_extra)
+        archive.items.iter().filter(|item| item.kind != Kind::Directory).all(is_equal)
+            && !local_files.values().any(is_extra)
     }
 
     /// Whether these files would have the expected hash if they had been created with another umask. Needed for
     /// packages that are not stored, for which only the hash is known.
     pub(super) fn has_digest_with_another_umask(&self, expected: Digest) -> bool {
-        let created = |mode: u32, umask: u32| (if mode & 0o100 == 0 { 0o666 } else { 0o777 }) & !umask;
-        let fitting = |umask: &u32| self.versions().filter(|(_, (_, mode))| *mode == created(*mode, *umask)).count();
-        let own = UMASKS.into_iter().max_by_key(fitting).unwrap_or_default();
-        UMASKS.into_iter().any(|other| {
+        let creation_mode = |mode: u32, umask: u32| (if mode & 0o100 == 0 { 0o666 } else { 0o777 }) & !umask;
+        let match_count =
+            |umask: &u32| self.versions().filter(|(_, (_, mode))| *mode == creation_mode(*mode, *umask)).count();
+        let local_umask = UMASKS.into_iter().max_by_key(match_count).unwrap_or_default();
+        UMASKS.into_iter().any(|other_umask| {
             // An explicitly set mode, such as a private key's, is the same on both machines.
-            let there = |mode| if mode == created(mode, own) { created(mode, other) } else { mode };
-            digest(self.versions().map(|(entry, (hash, mode))| (entry, (hash, there(mode))))) == expected
+            let translate_mode =
+                |mode| if mode == creation_mode(mode, local_umask) { creation_mode(mode, other_umask) } else { mode };
+            digest(self.versions().map(|(entry, (hash, mode))| (entry, (hash, translate_mode(mode))))) == expected
         })
     }
 
     /// Returns the non-configuration files that were added or modified since the archive was unpacked.
-    fn changed_since(&self, pack: &ModuleArchive) -> BTreeSet<&[u8]> {
-        let packed: BTreeMap<&[u8], [u8; 32]> =
-            pack.items.iter().map(|item| (&item.path[..], blake3::hash(&item.content).into())).collect_map();
+    fn changed_since(&self, archive: &ModuleArchive) -> BTreeSet<&[u8]> {
+        let archived_hashes: BTreeMap<&[u8], [u8; 32]> =
+            archive.items.iter().map(|item| (&item.path[..], blake3::hash(&item.content).into())).collect_map();
         let files = self.versions().filter(|(entry, _)| entry.kind == Kind::File && !is_configuration(&entry.name()));
-        let changed = files.filter(|(entry, (hash, _))| packed.get(&entry.path[..]) != Some(hash));
+        let changed = files.filter(|(entry, (hash, _))| archived_hashes.get(&entry.path[..]) != Some(hash));
         changed.map(|(entry, _)| &entry.path[..]).collect_set()
     }
 
@@ -279,28 +289,28 @@ impl Files {
     /// Returns the paths that are excluded from cluster storage but that the module in `dir` reads or passes to a
     /// resource.
     pub(super) fn private_inputs(&self, dir: &str) -> BTreeSet<String> {
-        let is_at = |it: &PathUse, path: &str| Path::new(it.fixed_part()).starts_with(path);
-        let reads = |it: &PathUse, path: &str| {
+        let is_under = |it: &PathUse, path: &str| Path::new(it.literal_prefix()).starts_with(path);
+        let reads_path = |it: &PathUse, path: &str| {
             matches!(it.access, Access::Read | Access::Argument)
-                && (is_at(it, path) || it.is_specific() && it.matches(path))
+                && (is_under(it, path) || it.is_specific() && it.matches(path))
         };
         let uses = self.uses.for_module(dir);
-        let is_written = |path: &str| uses.iter().any(|it| it.access == Access::Write && is_at(it, path));
-        let is_input = |path: &String| uses.iter().any(|it| reads(it, path)) && !is_written(path);
+        let is_written = |path: &str| uses.iter().any(|it| it.access == Access::Write && is_under(it, path));
+        let is_input = |path: &String| uses.iter().any(|it| reads_path(it, path)) && !is_written(path);
         self.private_paths().filter(is_input).collect_set()
     }
 
     /// A warning for each stored file of the local package at `root` that may be a secret.
     pub(super) fn secret_warnings(&self, root: &Path) -> Vec<String> {
-        let real = root.canonicalize().unwrap_or_else(|_| root.to_owned());
-        let (mut warnings, mut closed) = (Vec::new(), BTreeSet::new());
-        for File { entry, .. } in self.all.iter().filter(|file| file.is_stored()) {
+        let canonical_root = root.canonicalize().unwrap_or_else(|_| root.to_owned());
+        let (mut warnings, mut owner_only_dirs) = (Vec::new(), BTreeSet::new());
+        for File { entry, .. } in self.items.iter().filter(|file| file.is_stored()) {
             let (name, path) = (entry.name(), root.join(&*entry.name()));
-            let is_owner_only = entry.mode & 0o044 == 0 || closed.contains(split(&name).0);
-            let why = if entry.kind == Kind::Directory {
-                closed.extend(is_owner_only.then(|| name.to_string()));
+            let is_owner_only = entry.mode & 0o044 == 0 || owner_only_dirs.contains(split(&name).0);
+            let reason = if entry.kind == Kind::Directory {
+                owner_only_dirs.extend(is_owner_only.then(|| name.to_string()));
                 continue;
-            } else if path.canonicalize().is_ok_and(|path| !path.starts_with(&real)) {
+            } else if path.canonicalize().is_ok_and(|path| !path.starts_with(&canonical_root)) {
                 "it is outside the module"
             } else if is_owner_only {
                 "only its owner may read it"
@@ -308,7 +318,7 @@ impl Files {
                 continue;
             };
             warnings.push(format!(
-                "{name:?} is stored with the module {}, although {why}. It is copied to all agents and \
+                "{name:?} is stored with the module {}, although {reason}. It is copied to all agents and \
                  snapshots: add it to .terraformignore to keep it local",
                 root.display()
             ));
@@ -325,33 +335,37 @@ pub(super) fn legacy_digest(tree: &Tree) -> io::Result<Digest> {
 }
 
 /// Returns the hashes of an archive's files, excluding editor and interpreter leftovers.
-pub fn list_packed(packed: &[u8]) -> io::Result<FileHashes> {
-    let listed = |item: Item| {
+pub fn list_archive(archive_bytes: &[u8]) -> io::Result<FileHashes> {
+    let hash_entry = |item: Item| {
         let version = (*blake3::hash(&item.content).as_bytes(), item.mode);
         (String::from_utf8_lossy(&item.path).into_owned(), file_digest(item.kind, version))
     };
-    let files = ModuleArchive::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory).map(listed);
-    Ok(files.filter(|(path, _)| Uses::default().role(path) != Role::Incidental).collect_map())
+    let files = ModuleArchive::read(archive_bytes)?
+        .items
+        .into_iter()
+        .filter(|item| item.kind != Kind::Directory)
+        .map(hash_entry);
+    Ok(files.filter(|(path, _)| PathUses::default().role(path) != Role::Incidental).collect_map())
 }
 
 /// Hashes a file. An unreadable file is treated as empty, because Terraform may not need it.
 fn hash(tree: &Tree, entry: &Entry) -> [u8; 32] {
-    let of_file = || Some(blake3::Hasher::new().update_reader(tree.open(&entry.path).ok()?).ok()?.finalize());
-    let hash = if entry.kind == Kind::Link { entry.target.as_deref().map(blake3::hash) } else { of_file() };
+    let hash_file = || Some(blake3::Hasher::new().update_reader(tree.open(&entry.path).ok()?).ok()?.finalize());
+    let hash = if entry.kind == Kind::Link { entry.target.as_deref().map(blake3::hash) } else { hash_file() };
     hash.unwrap_or_else(|| blake3::hash(&[])).into()
 }
 
 /// Mixes a non-default mode into the hash. Default modes are skipped, so most packages hash the same in all releases.
-fn with_mode(kind: Kind, (hash, mode): Version) -> [u8; 32] {
-    let is_usual = mode == pack::default_mode(pack::type_tag(kind, mode));
-    if is_usual { hash } else { blake3::keyed_hash(&hash, &mode.to_le_bytes()).into() }
+fn with_mode(kind: Kind, (hash, mode): FileVersion) -> [u8; 32] {
+    let is_default_mode = mode == pack::default_mode(pack::type_tag(kind, mode));
+    if is_default_mode { hash } else { blake3::keyed_hash(&hash, &mode.to_le_bytes()).into() }
 }
 
-fn file_digest(kind: Kind, version: Version) -> Digest {
+fn file_digest(kind: Kind, version: FileVersion) -> Digest {
     Digest::halves(with_mode(kind, version)).0
 }
 
-fn digest<'a>(files: impl Iterator<Item = (&'a Entry, Version)>) -> Digest {
+fn digest<'a>(files: impl Iterator<Item = (&'a Entry, FileVersion)>) -> Digest {
     let mut hash = blake3::Hasher::new();
     for (entry, version) in files {
         let tag = pack::type_tag(entry.kind, version.1);

@@ -23,13 +23,15 @@ impl IgnoreRules {
     pub(super) fn add(&mut self, prefix: &str, text: &str) {
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let (ignores, line) = line.strip_prefix('!').map_or((true, line), |rest| (false, rest));
-            let line = line.strip_prefix('.').filter(|rest| rest.starts_with('/')).unwrap_or(line);
-            let above = if line.starts_with('/') { "" } else { "(.*/)?" };
-            let below = if line.ends_with('/') { "/.*" } else { "(/.*)?" };
+            let (ignores, line) = line.strip_prefix('!').map_or((true, line), |tail| (false, tail));
+            let line = line.strip_prefix('.').filter(|tail| tail.starts_with('/')).unwrap_or(line);
+            let parent_pattern = if line.starts_with('/') { "" } else { "(.*/)?" };
+            let child_pattern = if line.ends_with('/') { "/.*" } else { "(/.*)?" };
             let glob = line.trim_matches('/');
-            let compile = |name: String| Regex::new(&format!("(?s)^{}{above}{name}{below}$", regex::escape(prefix)));
-            let pattern = compile(translate(glob)).or_else(|_| compile(regex::escape(glob)));
+            let compile = |name: String| {
+                Regex::new(&format!("(?s)^{}{parent_pattern}{name}{child_pattern}$", regex::escape(prefix)))
+            };
+            let pattern = compile(glob_to_regex(glob)).or_else(|_| compile(regex::escape(glob)));
             self.0.extend(pattern.map(|pattern| Rule { pattern, ignores }));
         }
     }
@@ -46,7 +48,7 @@ impl IgnoreRules {
 }
 
 /// The regular expression for a pattern.
-fn translate(glob: &str) -> String {
+fn glob_to_regex(glob: &str) -> String {
     let (mut expression, mut input) = (String::new(), glob.chars().peekable());
     while let Some(ch) = input.next() {
         match ch {

@@ -8,16 +8,16 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, ModuleDefinition, ModuleSnapshot, Package, RevisionContent};
 
 use super::capture::Capture;
-use super::files::{Files, Modes};
+use super::files::{Files, ModeComparison};
 use super::installed::{InstallRecord, InstalledModules};
-use super::manifest::{self, Manifest, is_key};
+use super::manifest::{self, Manifest, is_valid_key};
 use super::pack::ModuleArchive;
 use super::path_uses::PathUse;
-use super::placement::{self, Placement};
-use super::{Guarded, Sources, lock};
+use super::placement::{self, ModuleLayout};
+use super::{GuardScope, LocalModules, lock};
 use crate::binary::Kind;
 use crate::directory::{Directory, DirectoryError};
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 /// Why a revision could not be installed in its task directory. The next attempt starts over.
 #[derive(Debug, thiserror::Error)]
@@ -33,14 +33,14 @@ pub enum InstallError {
     NotStored(String),
     /// The module uses a path outside its directory, which is unreachable when it runs from the stored files.
     #[error(
-        "the module uses {outside:?}, which is outside its directory, so it cannot run from the stored copy. \
+        "the module uses {external_path:?}, which is outside its directory, so it cannot run from the stored copy. \
          Copy the revision's files to {directory} on this agent"
     )]
-    UsesOutside {
+    UsesExternalPath {
         /// The package directory on this agent.
         directory: String,
         /// The outside path, relative to the package directory.
-        outside: String,
+        external_path: String,
     },
     /// A path in [`Package::needs`] is missing on this agent.
     #[error("the module reads {}, which is not stored in the cluster and is missing on this agent", .0.display())]
@@ -61,24 +61,24 @@ pub enum InstallError {
 
 /// The Terraform or OpenTofu CLI that uses a task directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Program {
+pub struct TerraformCli {
     /// Whether this is Terraform or OpenTofu, which have different registries.
     pub kind: Kind,
     /// The directory that `init` installs into: absolute, or relative to the task directory.
     pub data_dir: PathBuf,
 }
 
-impl Default for Program {
+impl Default for TerraformCli {
     fn default() -> Self {
         Self { kind: Kind::Terraform, data_dir: ".terraform".into() }
     }
 }
 
-impl Program {
+impl TerraformCli {
     /// Describes the CLI as it runs with this environment.
     pub fn new(kind: Kind, env: &[(String, String)]) -> Self {
-        let given = env.iter().find(|(name, value)| name == "TF_DATA_DIR" && !value.is_empty());
-        Self { kind, data_dir: given.map_or_else(|| Self::default().data_dir, |(_, value)| value.into()) }
+        let configured = env.iter().find(|(name, value)| name == "TF_DATA_DIR" && !value.is_empty());
+        Self { kind, data_dir: configured.map_or_else(|| Self::default().data_dir, |(_, value)| value.into()) }
     }
 
     /// Whether the data directory is the default, `.terraform`.
@@ -87,11 +87,13 @@ impl Program {
     }
 
     /// Opens the data directory for the task in `dir`, creating it if needed.
-    pub(super) fn open_data(&self, dir: &Path) -> io::Result<Directory> {
-        let (task, whole) = (Directory::open_existing(dir)?, dir.join(&self.data_dir));
-        match whole.strip_prefix(dir) {
-            Ok(below) => below.iter().try_fold(task, |dir, name| dir.ensure_subdir(&name.to_string_lossy())),
-            Err(_) => std::fs::create_dir_all(&whole).and_then(|()| Directory::open_following_symlink(&whole)),
+    pub(super) fn open_data_dir(&self, dir: &Path) -> io::Result<Directory> {
+        let (task_dir, data_path) = (Directory::open_existing(dir)?, dir.join(&self.data_dir));
+        match data_path.strip_prefix(dir) {
+            Ok(relative_path) => {
+                relative_path.iter().try_fold(task_dir, |dir, name| dir.ensure_subdir(&name.to_string_lossy()))
+            }
+            Err(_) => std::fs::create_dir_all(&data_path).and_then(|()| Directory::open_following_symlink(&data_path)),
         }
     }
 }
@@ -106,12 +108,12 @@ pub struct Installation<'a> {
     /// The revision's definition, with this agent's path for a local module.
     pub definition: &'a ModuleDefinition,
     /// This agent's local packages.
-    pub sources: &'a Sources,
+    pub sources: &'a LocalModules,
     /// Whether runs execute as another user. That user can create symlinks in the directory, so symlink targets are not
     /// stored.
-    pub is_shared: bool,
+    pub runs_as_other_user: bool,
     /// The CLI that runs use.
-    pub program: &'a Program,
+    pub cli: &'a TerraformCli,
 }
 
 impl Installation<'_> {
@@ -123,31 +125,33 @@ impl Installation<'_> {
         content: Option<&RevisionContent>,
     ) -> Result<Vec<String>, InstallError> {
         let (directory, modules) = (Directory::open_existing(self.dir)?, self.modules()?);
-        let mut now = InstallRecord { manifest: self.manifest_digest(revision), ..InstallRecord::default() };
-        let mut is_current = modules.record.manifest == now.manifest && modules.manifest().is_ok();
+        let mut record = InstallRecord { manifest: self.manifest_digest(revision), ..InstallRecord::default() };
+        let mut is_current = modules.record.manifest == record.manifest && modules.manifest().is_ok();
         if is_current {
-            now.lock = modules.record.lock;
+            record.lock = modules.record.lock;
         }
-        let locked = lock::versions(&lock::read(&directory)?);
-        let has_lock = lock::pins(&locked, &revision.providers, self.program.kind) || self.lock_digest()? == now.lock;
+        let locked_versions = lock::versions(&lock::read(&directory)?);
+        let has_lock = lock::matches_pins(&locked_versions, &revision.providers, self.cli.kind)
+            || self.lock_digest()? == record.lock;
         if content.is_none() && !(is_current && has_lock) {
             return Err(InstallError::NeedsContent);
         }
-        let mut unpacked = Vec::new();
-        for (key, package) in revision.packages.iter().filter(|(key, _)| is_key(key)) {
-            let link = self.matching_directory(key, package, content, &modules, &mut now)?;
+        let mut unpacked_keys = Vec::new();
+        for (key, package) in revision.packages.iter().filter(|(key, _)| is_valid_key(key)) {
+            let link = self.matching_directory(key, package, content, &modules, &mut record)?;
             let is_installed = match link {
                 Some(path) => modules.link_target(key).as_deref() == Some(path),
                 None => modules.has_copy(key, package),
             };
             if !is_installed {
-                let packed = content.ok_or(InstallError::NeedsContent)?.packages.get(key).filter(|_| package.is_stored);
+                let archive_bytes =
+                    content.ok_or(InstallError::NeedsContent)?.packages.get(key).filter(|_| package.is_stored);
                 is_current = false;
-                replace(&modules, key, package, link, packed)?;
-                unpacked.extend(packed.filter(|_| link.is_none()).map(|_| key.clone()));
+                replace(&modules, key, package, link, archive_bytes)?;
+                unpacked_keys.extend(archive_bytes.filter(|_| link.is_none()).map(|_| key.clone()));
             }
             self.link_private_files(&modules, key, package)?;
-            now.copies.extend(modules.directory_id(key).map(|id| (key.clone(), (package.digest, id))));
+            record.copies.extend(modules.directory_id(key).map(|id| (key.clone(), (package.digest, id))));
         }
         if let Some(content) = content {
             if !is_current {
@@ -157,15 +161,15 @@ impl Installation<'_> {
             match content.lock.as_deref().filter(|_| !has_lock) {
                 Some("") => drop(directory.remove(lock::FILE)?),
                 Some(text) => {
-                    directory.replace(lock::FILE, lock::for_program(text, self.program.kind).as_bytes())?;
+                    directory.replace(lock::FILE, lock::for_cli(text, self.cli.kind).as_bytes())?;
                 }
                 None => {}
             }
         }
-        if content.is_some() || now != modules.record {
-            modules.write_record(&now)?;
+        if content.is_some() || record != modules.record {
+            modules.write_record(&record)?;
         }
-        Ok(unpacked)
+        Ok(unpacked_keys)
     }
 
     /// Returns this agent's source directory for a local module package, if its files match the revision. File modes
@@ -176,9 +180,9 @@ impl Installation<'_> {
         package: &'p Package,
         content: Option<&RevisionContent>,
         modules: &InstalledModules,
-        now: &mut InstallRecord,
+        record: &mut InstallRecord,
     ) -> Result<Option<&'p str>, InstallError> {
-        let Some(path) = self.path_of(key, package) else { return Ok(None) };
+        let Some(path) = self.package_path(key, package) else { return Ok(None) };
         if self.sources.matches(path, package) {
             return Ok(Some(path));
         }
@@ -186,16 +190,19 @@ impl Installation<'_> {
         if !package.is_stored {
             return Ok(files.has_digest_with_another_umask(package.digest).then_some(path));
         }
-        let both = (package.digest, files.digest());
-        let is_equal = match modules.record.compared.get(key) {
-            Some((then, is_equal)) if *then == both => *is_equal,
+        let digests = (package.digest, files.digest());
+        let is_equal = match modules.record.comparisons.get(key) {
+            Some((cached_digests, is_equal)) if *cached_digests == digests => *is_equal,
             _ => {
                 let content = content.ok_or(InstallError::NeedsContent)?;
-                let modes =
-                    if needs_own_directory(key, path, &files, content) { Modes::Ignored } else { Modes::Compared };
+                let modes = if needs_own_directory(key, path, &files, content) {
+                    ModeComparison::Ignored
+                } else {
+                    ModeComparison::Compared
+                };
                 match content.packages.get(key) {
-                    Some(packed) => files.matches_archive(
-                        &ModuleArchive::read(packed)?,
+                    Some(archive_bytes) => files.matches_archive(
+                        &ModuleArchive::read(archive_bytes)?,
                         modules.installed_files(key, package).as_ref(),
                         modes,
                     ),
@@ -203,34 +210,39 @@ impl Installation<'_> {
                 }
             }
         };
-        now.compared.insert(key.to_owned(), (both, is_equal));
+        record.comparisons.insert(key.to_owned(), (digests, is_equal));
         Ok(is_equal.then_some(path))
     }
 
     /// Checks that this agent has the files that a local module needs but the cluster does not store, and symlinks them
     /// into the unpacked module.
     fn link_private_files(&self, modules: &InstalledModules, key: &str, package: &Package) -> Result<(), InstallError> {
-        let Some(root) = self.path_of(key, package) else { return Ok(()) };
-        if let Some(missing) = package.needs.iter().map(|need| Path::new(root).join(need)).find(|it| !it.exists()) {
+        let Some(root) = self.package_path(key, package) else { return Ok(()) };
+        if let Some(missing) =
+            package.needs.iter().map(|required_path| Path::new(root).join(required_path)).find(|it| !it.exists())
+        {
             return Err(InstallError::MissingFile(missing));
         }
         if modules.directory_id(key).is_some() {
             package.needs.iter().try_for_each(|path| modules.link_private(key, root, path))?;
             // A script may read the other files. They are skipped if the unpacked module is read-only.
-            let own = self.sources.read(root).map(|(_, files)| files.paths_to_link()).unwrap_or_default();
-            own.iter().filter(|path| !is_configuration(path)).for_each(|it| drop(modules.link_private(key, root, it)));
+            let local_paths = self.sources.read(root).map(|(_, files)| files.paths_to_link()).unwrap_or_default();
+            local_paths
+                .iter()
+                .filter(|path| !is_configuration(path))
+                .for_each(|it| drop(modules.link_private(key, root, it)));
         }
         Ok(())
     }
 
     /// Fails if a local module that was unpacked from the stored files uses files outside its directory.
     fn check_copies(&self, modules: &InstalledModules, revision: &ModuleSnapshot) -> Result<(), InstallError> {
-        let list = modules.manifest()?;
+        let manifest = modules.manifest()?;
         for (key, package) in revision.packages.iter().filter(|(key, _)| modules.directory_id(key).is_some()) {
-            if let Some(directory) = self.path_of(key, package)
-                && let Some(outside) = placement::find_outside_path(self.dir, &list, key)
+            if let Some(directory) = self.package_path(key, package)
+                && let Some(external_path) = placement::find_external_path(self.dir, &manifest, key)
             {
-                return Err(InstallError::UsesOutside { directory: directory.to_owned(), outside });
+                return Err(InstallError::UsesExternalPath { directory: directory.to_owned(), external_path });
             }
         }
         Ok(())
@@ -242,46 +254,47 @@ impl Installation<'_> {
         revision: &ModuleSnapshot,
         content: &RevisionContent,
     ) -> Result<(), InstallError> {
-        let mut list = match content.manifest.as_deref().filter(|_| !self.is_unpinned(revision)) {
+        let mut manifest = match content.manifest.as_deref().filter(|_| !self.is_unpinned(revision)) {
             Some(stored) => {
-                let mut list = Manifest::parse(stored).unwrap_or_default();
-                list.retain(|key| revision.packages.contains_key(key));
-                list
+                let mut manifest = Manifest::parse(stored).unwrap_or_default();
+                manifest.retain(|key| revision.packages.contains_key(key));
+                manifest
             }
             None => modules.manifest().unwrap_or_default(),
         };
         if self.definition.is_local() && revision.packages.contains_key(self.task) {
-            list.set_local(self.task, &self.definition.module);
+            manifest.set_local(self.task, &self.definition.module);
         }
-        placement::assign_directories(&mut list, self.dir, &self.program.data_dir, |key| {
+        placement::assign_directories(&mut manifest, self.dir, &self.cli.data_dir, |key| {
             modules.link_target(key).is_some()
         });
-        Ok(modules.dir.replace(manifest::FILE, &list.to_bytes()).map(drop)?)
+        Ok(modules.dir.replace(manifest::FILE, &manifest.to_bytes()).map(drop)?)
     }
 
     /// Whether release 0.2 stored this revision without its module. Such a task runs whatever is in its directory.
     pub fn is_unpinned(&self, revision: &ModuleSnapshot) -> bool {
         let is_legacy = revision.is_validated && revision.packages.values().all(|package| !package.has_modes);
-        let has_missed_nested = !self.program.has_default_data_dir() && revision.packages.len() == 1;
-        is_legacy && (!revision.packages.contains_key(self.task) || has_missed_nested)
+        let omits_nested_modules = !self.cli.has_default_data_dir() && revision.packages.len() == 1;
+        is_legacy && (!revision.packages.contains_key(self.task) || omits_nested_modules)
     }
 
     /// Backs up the downloaded modules that a new revision will replace and the cluster does not store, so that the
     /// task can still run if that revision is discarded.
     pub fn back_up_downloads(&self, stored: &ModuleSnapshot, draft: &ModuleSnapshot) -> Result<(), InstallError> {
         let modules = self.modules()?;
-        let mut at_risk = unstored_downloads(stored).filter(|(key, _)| !draft.packages.contains_key(*key));
-        Ok(at_risk.try_for_each(|(key, package)| modules.back_up(&modules, key, package))?)
+        let mut replaced_downloads = unstored_downloads(stored).filter(|(key, _)| !draft.packages.contains_key(*key));
+        Ok(replaced_downloads.try_for_each(|(key, package)| modules.back_up(&modules, key, package))?)
     }
 
     /// Moves the downloaded modules that the cluster does not store out of the directory in which `init` ran in
     /// advance.
-    pub fn take_downloads(&self, revision: &ModuleSnapshot, prepared: &Path) -> Result<(), InstallError> {
+    pub fn take_downloads(&self, revision: &ModuleSnapshot, prepared_dir: &Path) -> Result<(), InstallError> {
         for (key, package) in unstored_downloads(revision) {
             let modules = self.modules()?;
             if !modules.has_copy(key, package) {
-                let from = Installation { dir: prepared, program: &Program::default(), ..*self }.modules()?;
-                modules.back_up(&from, key, package)?;
+                let prepared_modules =
+                    Installation { dir: prepared_dir, cli: &TerraformCli::default(), ..*self }.modules()?;
+                modules.back_up(&prepared_modules, key, package)?;
             }
         }
         Ok(())
@@ -298,8 +311,9 @@ impl Installation<'_> {
         for key in modules.manifest()?.packages().map(|module| &module.key) {
             let is_installed = |package: &Package| match modules.link_target(key) {
                 Some(path) => {
-                    let equal = self.matching_directory(key, package, None, &modules, &mut InstallRecord::default());
-                    equal.is_ok_and(|equal| equal == Some(&path))
+                    let matching_dir =
+                        self.matching_directory(key, package, None, &modules, &mut InstallRecord::default());
+                    matching_dir.is_ok_and(|matching_dir| matching_dir == Some(&path))
                 }
                 None => modules.has_copy(key, package),
             };
@@ -311,7 +325,9 @@ impl Installation<'_> {
             }
         }
         for (provider, version) in lock::versions(&lock::read(&Directory::open_existing(self.dir)?)?) {
-            if lock::pinned(&revision.providers, &provider).is_some_and(|wanted| *wanted != version) {
+            if lock::pinned_version(&revision.providers, &provider)
+                .is_some_and(|pinned_version| *pinned_version != version)
+            {
                 return Err(InstallError::Replaced(format!("version of provider {provider}")));
             }
         }
@@ -326,10 +342,10 @@ impl Installation<'_> {
         content: &mut RevisionContent,
     ) -> Result<Vec<String>, InstallError> {
         let modules = &self.modules()?;
-        let mut list = modules.manifest()?;
+        let mut manifest = modules.manifest()?;
         // Another task may have used the directory before.
-        list.retain(|key| key.split('.').next() == Some(self.task));
-        Capture { installation: self, modules, manifest: &list, content, warnings: Vec::new() }.complete(draft)
+        manifest.retain(|key| key.split('.').next() == Some(self.task));
+        Capture { installation: self, modules, manifest: &manifest, content, warnings: Vec::new() }.complete(draft)
     }
 
     /// Records that this revision is installed in the directory, after it was created from or verified against the
@@ -343,40 +359,43 @@ impl Installation<'_> {
             manifest,
             copies,
             lock,
-            compared: modules.record.compared.clone(),
+            comparisons: modules.record.comparisons.clone(),
         })?)
     }
 
     /// Hashes the code that is currently at the path of each of the revision's local packages, keyed by directory.
-    pub fn local_code_digests(&self, revision: &ModuleSnapshot, guarded: Guarded) -> BTreeMap<String, Digest> {
-        let paths = revision.packages.iter().filter_map(|(key, package)| self.path_of(key, package));
-        paths
-            .filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.guarded_digest(guarded))))
-            .collect_map()
+    pub fn local_code_digests(&self, revision: &ModuleSnapshot, scope: GuardScope) -> BTreeMap<String, Digest> {
+        let paths = revision.packages.iter().filter_map(|(key, package)| self.package_path(key, package));
+        paths.filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.guarded_digest(scope)))).collect_map()
     }
 
     /// Whether a module that is used directly from its source directory has changed since [`Self::local_code_digests`]
     /// returned `previous_digests`.
-    pub fn is_overwritten(&self, before: &BTreeMap<String, Digest>, guarded: Guarded) -> Result<bool, InstallError> {
-        let linked = self.placement()?.linked_directories();
-        let mut in_place = before.iter().filter(|(path, _)| linked.contains(path));
-        Ok(in_place.any(|(path, code)| self.sources.files(path).is_none_or(|now| now.guarded_digest(guarded) != *code)))
+    pub fn is_overwritten(
+        &self,
+        previous_digests: &BTreeMap<String, Digest>,
+        scope: GuardScope,
+    ) -> Result<bool, InstallError> {
+        let linked_dirs = self.layout()?.linked_directories();
+        let mut linked_digests = previous_digests.iter().filter(|(path, _)| linked_dirs.contains(path));
+        Ok(linked_digests
+            .any(|(path, digest)| self.sources.files(path).is_none_or(|files| files.guarded_digest(scope) != *digest)))
     }
 
     /// Returns the locations of the installed modules.
-    pub fn placement(&self) -> Result<Placement, InstallError> {
+    pub fn layout(&self) -> Result<ModuleLayout, InstallError> {
         let modules = self.modules()?;
-        Ok(Placement { dir: self.dir.to_owned(), manifest: modules.manifest()?, modules })
+        Ok(ModuleLayout { dir: self.dir.to_owned(), manifest: modules.manifest()?, modules })
     }
 
     /// Returns a local package's path on this agent.
-    pub(super) fn path_of<'p>(&'p self, key: &str, package: &'p Package) -> Option<&'p str> {
+    pub(super) fn package_path<'p>(&'p self, key: &str, package: &'p Package) -> Option<&'p str> {
         let path = package.path.as_deref()?;
         Some(self.definition.directory().filter(|_| key == self.task).unwrap_or(path))
     }
 
     fn modules(&self) -> io::Result<InstalledModules> {
-        Ok(InstalledModules::new(self.program.open_data(self.dir)?.ensure_subdir("modules")?))
+        Ok(InstalledModules::new(self.cli.open_data_dir(self.dir)?.ensure_subdir("modules")?))
     }
 
     fn manifest_digest(&self, revision: &ModuleSnapshot) -> Digest {
@@ -385,21 +404,21 @@ impl Installation<'_> {
 
     fn lock_digest(&self) -> io::Result<Digest> {
         let versions = lock::versions(&lock::read(&Directory::open_existing(self.dir)?)?);
-        Ok(Digest::of(&(versions, self.program.kind.to_string())))
+        Ok(Digest::of(&(versions, self.cli.kind.to_string())))
     }
 }
 
 /// Whether the local module package at `path` would behave differently if it ran from another directory.
 fn needs_own_directory(key: &str, path: &str, files: &Files, content: &RevisionContent) -> bool {
     match content.manifest.as_deref().and_then(Manifest::parse) {
-        Some(list) => placement::depends_on_location(Path::new(path), &list, key),
+        Some(manifest) => placement::depends_on_location(Path::new(path), &manifest, key),
         // Before the first `init`, it is unknown which of the package's directories are called.
         None => files.uses.all().any(PathUse::is_outside),
     }
 }
 
 fn unstored_downloads(revision: &ModuleSnapshot) -> impl Iterator<Item = (&String, &Package)> {
-    revision.packages.iter().filter(|(key, package)| is_key(key) && !package.is_stored && package.path.is_none())
+    revision.packages.iter().filter(|(key, package)| is_valid_key(key) && !package.is_stored && package.path.is_none())
 }
 
 /// Replaces an installed module directory with a symlink or the stored files. If a remote module's files are not stored
@@ -409,15 +428,15 @@ fn replace(
     key: &str,
     package: &Package,
     link: Option<&str>,
-    packed: Option<&Vec<u8>>,
+    archive_bytes: Option<&Vec<u8>>,
 ) -> Result<(), InstallError> {
-    if link.is_none() && packed.is_none() && package.path.is_some() {
+    if link.is_none() && archive_bytes.is_none() && package.path.is_some() {
         return Err(InstallError::NotStored(key.to_owned()));
     }
     modules.remove(key)?;
-    Ok(match (link, packed) {
+    Ok(match (link, archive_bytes) {
         (Some(path), _) => modules.link(key, path),
-        (None, Some(packed)) => modules.unpack(key, packed),
+        (None, Some(archive_bytes)) => modules.unpack(key, archive_bytes),
         (None, None) => modules.restore(key, package),
     }?)
 }

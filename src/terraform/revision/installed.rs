@@ -16,7 +16,7 @@ use super::manifest::{self, Manifest};
 use super::pack::ModuleArchive;
 use super::tree::{self, Kind, Tree};
 use crate::directory::{Directory, DirectoryError};
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 const RECORD_FILE: &str = ".quorate-revision";
 /// The file that holds the ID of the last run that applied these packages.
@@ -26,7 +26,7 @@ const BACKUP_PREFIX: &str = ".quorate-aside-";
 /// The name prefix of the file list that is recorded when a package is downloaded or unpacked.
 const FILES_PREFIX: &str = ".quorate-files-";
 /// The maximum length of a file list, because each listed file is checked every few seconds.
-const LISTED_MAX: usize = 1000;
+const FILE_LIST_MAX: usize = 1000;
 /// The maximum size of a manifest or marker file.
 pub(super) const METADATA_MAX: u64 = 4 << 20;
 
@@ -41,7 +41,8 @@ pub(super) struct InstallRecord {
     pub(super) copies: BTreeMap<String, (Digest, DirectoryId)>,
     /// Cached comparisons, by key: the hashes of a local package and of this agent's files, and whether all files
     /// matched.
-    pub(super) compared: BTreeMap<String, ((Digest, Digest), bool)>,
+    #[serde(rename = "compared")]
+    pub(super) comparisons: BTreeMap<String, ((Digest, Digest), bool)>,
     /// The hash of the provider versions in the lock file after `init`, which adds and removes providers that only the
     /// state needs.
     pub(super) lock: Digest,
@@ -59,9 +60,9 @@ pub(super) struct InstalledModules {
 
 impl InstalledModules {
     pub(super) fn new(dir: Directory) -> Self {
-        let marks =
+        let record =
             serde_json::from_slice(&dir.read(RECORD_FILE, METADATA_MAX).unwrap_or_default()).unwrap_or_default();
-        Self { dir, record: marks }
+        Self { dir, record }
     }
 
     pub(super) fn write_record(&self, record: &InstallRecord) -> Result<(), DirectoryError> {
@@ -79,7 +80,7 @@ impl InstalledModules {
         let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
         let mut paths: Vec<String> = files.filter_map(|entry| String::from_utf8(entry.path).ok()).collect();
         paths.order_by_key(|path| !is_configuration(path));
-        paths.truncate(LISTED_MAX);
+        paths.truncate(FILE_LIST_MAX);
         self.dir.replace(&file_list_name(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
     }
 
@@ -89,27 +90,27 @@ impl InstalledModules {
 
     /// Whether a file was deleted from an installed package. Terraform would destroy the resources of a missing
     /// configuration file.
-    fn has_lost_files(&self, key: &str) -> bool {
-        let copy = self.dir.path().join(key);
-        self.recorded_files(key).into_iter().flatten().any(|path| copy.join(path).symlink_metadata().is_err())
+    fn has_missing_files(&self, key: &str) -> bool {
+        let package_dir = self.dir.path().join(key);
+        self.recorded_files(key).into_iter().flatten().any(|path| package_dir.join(path).symlink_metadata().is_err())
     }
 
     pub(super) fn manifest(&self) -> io::Result<Manifest> {
-        let list = Manifest::parse(&self.dir.read(manifest::FILE, METADATA_MAX)?);
-        list.ok_or_else(|| io::Error::other(format!("{} is not a list of modules", manifest::FILE)))
+        let manifest = Manifest::parse(&self.dir.read(manifest::FILE, METADATA_MAX)?);
+        manifest.ok_or_else(|| io::Error::other(format!("{} is not a list of modules", manifest::FILE)))
     }
 
-    pub(super) fn applied_by(&self) -> Option<String> {
+    pub(super) fn last_applied_run(&self) -> Option<String> {
         String::from_utf8(self.dir.read(APPLIED_FILE, METADATA_MAX).ok()?).ok()
     }
 
     /// Records the ID of the run that last applied the installed modules.
     pub(super) fn record_applied(&self, run: &str) -> Result<(), DirectoryError> {
-        if self.applied_by().is_none() {
+        if self.last_applied_run().is_none() {
             // After the first apply, the unpacked module shows which files a run generates. Those may be the only
             // differences from this agent's source directory, so discard the cached mismatches.
             let mut record = self.record.clone();
-            record.compared.retain(|_, (_, is_equal)| *is_equal);
+            record.comparisons.retain(|_, (_, is_equal)| *is_equal);
             self.write_record(&record)?;
         }
         self.dir.replace(APPLIED_FILE, run.as_bytes()).map(drop)
@@ -123,7 +124,7 @@ impl InstalledModules {
     pub(super) fn directory_id(&self, key: &str) -> Option<DirectoryId> {
         let stat = File::from(tree::open_subdir(&self.dir, key).ok()?).metadata().ok()?;
         let created =
-            stat.created().ok().and_then(|at| u64::try_from(at.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok());
+            stat.created().ok().and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok());
         Some((std::os::unix::fs::MetadataExt::ino(&stat), created.unwrap_or_default()))
     }
 
@@ -131,8 +132,8 @@ impl InstalledModules {
     /// files.
     pub(super) fn has_copy(&self, key: &str, package: &Package) -> bool {
         let Some(id) = self.directory_id(key) else { return false };
-        if let Some((digest, _)) = self.record.copies.get(key).filter(|(_, then)| *then == id) {
-            return *digest == package.digest && !self.has_lost_files(key);
+        if let Some((digest, _)) = self.record.copies.get(key).filter(|(_, recorded_id)| *recorded_id == id) {
+            return *digest == package.digest && !self.has_missing_files(key);
         }
         Tree::open_installed(&self.dir, key).is_ok_and(|tree| {
             Files::read_installed(&tree).is_ok_and(|files| files.digest() == package.digest)
@@ -157,27 +158,27 @@ impl InstalledModules {
         Ok(rustix::fs::symlinkat(path, &self.dir, key)?)
     }
 
-    pub(super) fn unpack(&self, key: &str, packed: &[u8]) -> io::Result<()> {
-        ModuleArchive::read(packed)?.unpack(self.dir.ensure_subdir(key)?.as_fd())
+    pub(super) fn unpack(&self, key: &str, archive_bytes: &[u8]) -> io::Result<()> {
+        ModuleArchive::read(archive_bytes)?.unpack(self.dir.ensure_subdir(key)?.as_fd())
     }
 
     /// Symlinks this agent's file at `path` under `root` into an unpacked package, unless the package already has the
     /// file or is missing its parent directory.
     pub(super) fn link_private(&self, key: &str, root: &str, path: &str) -> io::Result<()> {
-        let copy = tree::open_subdir(&self.dir, key)?;
-        let Ok((parent, name)) = tree::parent_of(copy.as_fd(), path.as_bytes()) else { return Ok(()) };
+        let package_dir = tree::open_subdir(&self.dir, key)?;
+        let Ok((parent, name)) = tree::open_parent(package_dir.as_fd(), path.as_bytes()) else { return Ok(()) };
         match rustix::fs::symlinkat(Path::new(root).join(path), parent, name) {
             Err(rustix::io::Errno::EXIST) => Ok(()),
-            linked => Ok(linked?),
+            result => Ok(result?),
         }
     }
 
     /// Moves a downloaded package from `source`, which may be this directory, to a backup that [`Self::restore`] can
     /// restore.
-    pub(super) fn back_up(&self, from: &Self, key: &str, package: &Package) -> io::Result<()> {
-        if from.has_copy(key, package) {
+    pub(super) fn back_up(&self, source: &Self, key: &str, package: &Package) -> io::Result<()> {
+        if source.has_copy(key, package) {
             tree::remove(&self.dir, &backup_name(key, package))?;
-            rustix::fs::renameat(&from.dir, key, &self.dir, backup_name(key, package))?;
+            rustix::fs::renameat(&source.dir, key, &self.dir, backup_name(key, package))?;
         }
         Ok(())
     }
@@ -189,8 +190,8 @@ impl InstalledModules {
 
     pub(super) fn remove_backups(&self) -> io::Result<()> {
         let names = self.dir.names()?.collect::<io::Result<Vec<_>>>()?;
-        let mut aside = names.iter().filter_map(|name| name.to_str()).filter(|name| name.starts_with(BACKUP_PREFIX));
-        aside.try_for_each(|name| tree::remove(&self.dir, name))
+        let mut backups = names.iter().filter_map(|name| name.to_str()).filter(|name| name.starts_with(BACKUP_PREFIX));
+        backups.try_for_each(|name| tree::remove(&self.dir, name))
     }
 }
 

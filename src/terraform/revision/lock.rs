@@ -24,10 +24,10 @@ pub(super) fn read(directory: &Directory) -> io::Result<String> {
 
 /// Pairs each line with the address of its enclosing provider block. Terraform always writes the file in one format.
 fn lines(text: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
-    let mut open = None;
+    let mut current_provider = None;
     text.split_inclusive('\n').map(move |line| {
-        open = line.strip_prefix("provider ").and_then(quoted).or(open);
-        (if line.starts_with('}') { open.take() } else { open }, line)
+        current_provider = line.strip_prefix("provider ").and_then(quoted).or(current_provider);
+        (if line.starts_with('}') { current_provider.take() } else { current_provider }, line)
     })
 }
 
@@ -44,48 +44,49 @@ pub(super) fn versions(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Translates an address in the other CLI's default registry to the default registry of `target`.
-fn translated(address: &str, to: Kind) -> Option<String> {
+fn translate_address(address: &str, target: Kind) -> Option<String> {
     let (terraform, tofu) = ("registry.terraform.io/", "registry.opentofu.org/");
-    let (from, to) = if to == Kind::OpenTofu { (terraform, tofu) } else { (tofu, terraform) };
-    address.strip_prefix(from).map(|name| format!("{to}{name}"))
+    let (from_registry, to_registry) = if target == Kind::OpenTofu { (terraform, tofu) } else { (tofu, terraform) };
+    address.strip_prefix(from_registry).map(|name| format!("{to_registry}{name}"))
 }
 
 /// Returns a revision's pinned version of a provider, whether Terraform or OpenTofu created the revision.
-pub(super) fn pinned<'a>(pins: &'a BTreeMap<String, String>, address: &str) -> Option<&'a String> {
-    let twin = translated(address, Kind::OpenTofu).or_else(|| translated(address, Kind::Terraform));
-    pins.get(address).or_else(|| pins.get(&twin?))
+pub(super) fn pinned_version<'a>(pins: &'a BTreeMap<String, String>, address: &str) -> Option<&'a String> {
+    let alias = translate_address(address, Kind::OpenTofu).or_else(|| translate_address(address, Kind::Terraform));
+    pins.get(address).or_else(|| pins.get(&alias?))
 }
 
 /// Whether a lock file with the `locked` versions pins this CLI to the `required` versions.
-pub(super) fn pins(locked: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>, program: Kind) -> bool {
-    locked == wanted && wanted.keys().all(|address| translated(address, program).is_none())
+pub(super) fn matches_pins(locked: &BTreeMap<String, String>, required: &BTreeMap<String, String>, cli: Kind) -> bool {
+    locked == required && required.keys().all(|address| translate_address(address, cli).is_none())
 }
 
 /// Returns the lock file with each provider from the other CLI's registry also listed under this CLI's address. Each
 /// registry has its own builds, so the checksums are not copied. `init` removes unneeded entries.
-pub(super) fn for_program(text: &str, program: Kind) -> String {
+pub(super) fn for_cli(text: &str, cli: Kind) -> String {
     let versions = versions(text);
-    let twins = versions.iter().filter_map(|(address, version)| {
-        let twin = translated(address, program).filter(|twin| !versions.contains_key(twin))?;
-        Some(format!("\nprovider \"{twin}\" {{\n  version = \"{version}\"\n}}\n"))
+    let alias_blocks = versions.iter().filter_map(|(address, version)| {
+        let alias = translate_address(address, cli).filter(|alias| !versions.contains_key(alias))?;
+        Some(format!("\nprovider \"{alias}\" {{\n  version = \"{version}\"\n}}\n"))
     });
-    std::iter::once(text.to_owned()).chain(twins).collect()
+    std::iter::once(text.to_owned()).chain(alias_blocks).collect()
 }
 
 /// Unlocks the providers whose locked version violates the constraints, according to the output of a failed
 /// `init`. The next `init` selects new versions for only those providers. Returns their addresses.
-pub fn unlock_outdated(dir: &Path, said: &str) -> io::Result<Vec<String>> {
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+pub fn unlock_outdated(dir: &Path, init_output: &str) -> io::Result<Vec<String>> {
+    let init_output = init_output.split_whitespace().collect::<Vec<_>>().join(" ");
     let directory = Directory::open_existing(dir)?;
     let text = read(&directory)?;
     let is_outdated = |(provider, version): &(String, String)| {
-        said.contains(&format!("locked provider {provider} {version} does not match"))
+        init_output.contains(&format!("locked provider {provider} {version} does not match"))
     };
     let outdated: Vec<String> = versions(&text).into_iter().filter(is_outdated).map(|(provider, _)| provider).collect();
     if !outdated.is_empty() {
-        let stays = |(provider, _): &(Option<&str>, &str)| !outdated.iter().any(|it| Some(it.as_str()) == *provider);
-        let rest: String = lines(&text).filter(stays).map(|(_, line)| line).collect();
-        directory.replace(FILE, rest.as_bytes()).map_err(io::Error::other)?;
+        let is_retained =
+            |(provider, _): &(Option<&str>, &str)| !outdated.iter().any(|it| Some(it.as_str()) == *provider);
+        let new_text: String = lines(&text).filter(is_retained).map(|(_, line)| line).collect();
+        directory.replace(FILE, new_text.as_bytes()).map_err(io::Error::other)?;
     }
     Ok(outdated)
 }

@@ -26,7 +26,7 @@ pub(super) struct Module {
     /// The value of `path.module`.
     pub(super) dir: String,
     #[serde(flatten)]
-    rest: Map<String, Value>,
+    extra_fields: Map<String, Value>,
 }
 
 impl Module {
@@ -53,19 +53,21 @@ impl Manifest {
 
     /// The modules that have a package of their own.
     pub(super) fn packages(&self) -> impl Iterator<Item = &Module> {
-        self.modules.iter().filter(|module| is_key(&module.key) && !module.is_relative())
+        self.modules.iter().filter(|module| is_valid_key(&module.key) && !module.is_relative())
     }
 
     /// Retains a module only if `has_package` accepts its package and those of all its callers.
-    pub(super) fn retain(&mut self, has: impl Fn(&str) -> bool) {
-        let gone: Vec<String> = self.packages().filter(|it| !has(&it.key)).map(|it| format!("{}.", it.key)).collect();
-        self.modules.retain(|module| !gone.iter().any(|gone| format!("{}.", module.key).starts_with(gone)));
+    pub(super) fn retain(&mut self, has_package: impl Fn(&str) -> bool) {
+        let removed_prefixes: Vec<String> =
+            self.packages().filter(|it| !has_package(&it.key)).map(|it| format!("{}.", it.key)).collect();
+        self.modules
+            .retain(|module| !removed_prefixes.iter().any(|prefix| format!("{}.", module.key).starts_with(prefix)));
     }
 
     /// Records that the task's module is local, with this source on this agent.
     pub(super) fn set_local(&mut self, task: &str, source: &str) {
-        let inner = source.trim_start_matches("file://").split_once("//").map_or("", |(_, inner)| inner);
-        let dir = join(&format!(".terraform/modules/{task}"), inner);
+        let subdir = source.trim_start_matches("file://").split_once("//").map_or("", |(_, subdir)| subdir);
+        let dir = join(&format!(".terraform/modules/{task}"), subdir);
         self.modules.retain(|module| module.key != task);
         self.modules.push(Module { key: task.to_owned(), source: source.to_owned(), dir, ..Module::default() });
     }
@@ -74,22 +76,22 @@ impl Manifest {
     pub(super) fn locate<'a>(&'a self, module: &'a Module) -> Option<(&'a str, String)> {
         if !module.is_relative() {
             let dir = format!("{}/", module.dir);
-            let (_, inner) = dir.split_once(&format!("modules/{}/", module.key))?;
-            return Some((&module.key, join(inner, "")));
+            let (_, subdir) = dir.split_once(&format!("modules/{}/", module.key))?;
+            return Some((&module.key, join(subdir, "")));
         }
         let (caller, _) = module.key.rsplit_once('.')?;
-        let (package, of_caller) = self.locate(self.modules.iter().find(|it| it.key == caller)?)?;
-        Some((package, join(&of_caller, &module.source)))
+        let (package, caller_dir) = self.locate(self.modules.iter().find(|it| it.key == caller)?)?;
+        Some((package, join(&caller_dir, &module.source)))
     }
 
     /// The directories of a package that are called as modules.
     pub(super) fn directories(&self, package: &str) -> Vec<String> {
-        let located = self.modules.iter().filter_map(|module| self.locate(module));
-        located.filter(|(key, _)| *key == package).map(|(_, dir)| dir).collect()
+        let locations = self.modules.iter().filter_map(|module| self.locate(module));
+        locations.filter(|(key, _)| *key == package).map(|(_, dir)| dir).collect()
     }
 }
 
 /// Whether `key` is a valid name for a package directory.
-pub(super) fn is_key(key: &str) -> bool {
+pub(super) fn is_valid_key(key: &str) -> bool {
     !key.is_empty() && !key.starts_with('.') && !key.contains(['/', '\0'])
 }

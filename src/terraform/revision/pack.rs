@@ -43,41 +43,41 @@ pub(super) fn default_mode(tag: u8) -> u32 {
     if tag == b'f' { 0o644 } else { 0o755 }
 }
 
-pub(super) fn write_entry(to: &mut impl Write, tag: u8, path: &[u8], content: &[u8]) -> io::Result<()> {
-    to.write_all(&[tag])?;
-    write_part(to, path)?;
-    write_part(to, content)
+pub(super) fn write_entry(writer: &mut impl Write, tag: u8, path: &[u8], content: &[u8]) -> io::Result<()> {
+    writer.write_all(&[tag])?;
+    write_part(writer, path)?;
+    write_part(writer, content)
 }
 
-fn write_part(to: &mut impl Write, part: &[u8]) -> io::Result<()> {
-    to.write_all(&(part.len() as u64).to_le_bytes())?;
-    to.write_all(part)
+fn write_part(writer: &mut impl Write, part: &[u8]) -> io::Result<()> {
+    writer.write_all(&(part.len() as u64).to_le_bytes())?;
+    writer.write_all(part)
 }
 
 /// Builds a module archive.
 pub(super) struct ArchiveBuilder {
     contents: DeflateEncoder<Vec<u8>>,
-    details: Vec<u8>,
+    metadata: Vec<u8>,
 }
 
 impl ArchiveBuilder {
     /// Starts an archive whose root directory has this mode.
     pub(super) fn new(mode: u32) -> Self {
-        Self { contents: DeflateEncoder::new(Vec::new(), Compression::default()), details: mode.to_le_bytes().into() }
+        Self { contents: DeflateEncoder::new(Vec::new(), Compression::default()), metadata: mode.to_le_bytes().into() }
     }
 
     /// Adds an entry, and returns a lower bound on the archive's size.
     pub(super) fn add(&mut self, item: &Item) -> io::Result<usize> {
         write_entry(&mut self.contents, type_tag(item.kind, item.mode), &item.path, &item.content)?;
-        self.details.extend(item.mode.to_le_bytes());
-        write_part(&mut self.details, &item.link)?;
+        self.metadata.extend(item.mode.to_le_bytes());
+        write_part(&mut self.metadata, &item.link)?;
         Ok(self.contents.get_ref().len())
     }
 
     pub(super) fn finish(self) -> io::Result<Vec<u8>> {
-        let mut both = DeflateEncoder::new(self.contents.finish()?, Compression::default());
-        both.write_all(&self.details)?;
-        both.finish()
+        let mut encoder = DeflateEncoder::new(self.contents.finish()?, Compression::default());
+        encoder.write_all(&self.metadata)?;
+        encoder.finish()
     }
 }
 
@@ -90,9 +90,9 @@ pub(super) struct ModuleArchive {
 }
 
 impl ModuleArchive {
-    pub(super) fn read(mut packed: &[u8]) -> io::Result<Self> {
+    pub(super) fn read(mut bytes: &[u8]) -> io::Result<Self> {
         let mut items = Vec::new();
-        let mut contents = io::BufReader::new(DeflateDecoder::new(&mut packed).take(2 * UNPACKED_MAX));
+        let mut contents = io::BufReader::new(DeflateDecoder::new(&mut bytes).take(2 * UNPACKED_MAX));
         while let Some(&tag) = contents.fill_buf()?.first() {
             contents.consume(1);
             let kind = match tag {
@@ -103,27 +103,27 @@ impl ModuleArchive {
             let (path, content) = (read_part(&mut contents)?, read_part(&mut contents)?);
             items.push(Item { path, kind, mode: default_mode(tag), content, link: Vec::new() });
         }
-        if packed.is_empty() {
+        if bytes.is_empty() {
             return Ok(Self { items, mode: None });
         }
-        let mut details = io::BufReader::new(DeflateDecoder::new(packed).take(UNPACKED_MAX));
-        let mode = Some(read_mode(&mut details)?);
+        let mut metadata = io::BufReader::new(DeflateDecoder::new(bytes).take(UNPACKED_MAX));
+        let mode = Some(read_mode(&mut metadata)?);
         for item in &mut items {
-            (item.mode, item.link) = (read_mode(&mut details)?, read_part(&mut details)?);
+            (item.mode, item.link) = (read_mode(&mut metadata)?, read_part(&mut metadata)?);
         }
         Ok(Self { items, mode })
     }
 
     /// Writes the entries into an empty directory.
-    pub(super) fn unpack(&self, into: BorrowedFd<'_>) -> io::Result<()> {
+    pub(super) fn unpack(&self, target_dir: BorrowedFd<'_>) -> io::Result<()> {
         let (mut directories, mut items) = (Vec::new(), self.items.iter().peekable());
         while let Some(item) = items.next() {
-            let (parent, name) = tree::parent_of(into, &item.path)?;
+            let (parent, name) = tree::open_parent(target_dir, &item.path)?;
             match item.kind {
                 _ if !item.link.is_empty() => {
                     rustix::fs::symlinkat(&item.link[..], &parent, name)?;
-                    let below = [&item.path[..], b"/"].concat();
-                    while items.next_if(|next| next.path.starts_with(&below)).is_some() {}
+                    let child_prefix = [&item.path[..], b"/"].concat();
+                    while items.next_if(|next| next.path.starts_with(&child_prefix)).is_some() {}
                 }
                 Kind::Link => rustix::fs::symlinkat(&item.content[..], &parent, name)?,
                 Kind::Directory => {
@@ -140,25 +140,25 @@ impl ModuleArchive {
         }
         // Set directory modes last, because they may be read-only. The agent must still be able to enter each
         // directory.
-        let of_directory = |mode: u32| Mode::from_raw_mode(mode | 0o500);
+        let directory_mode = |mode: u32| Mode::from_raw_mode(mode | 0o500);
         for item in directories {
-            let (parent, name) = tree::parent_of(into, &item.path)?;
-            rustix::fs::fchmod(tree::open_subdir(parent, name)?, of_directory(item.mode))?;
+            let (parent, name) = tree::open_parent(target_dir, &item.path)?;
+            rustix::fs::fchmod(tree::open_subdir(parent, name)?, directory_mode(item.mode))?;
         }
-        Ok(rustix::fs::fchmod(into, of_directory(self.mode.unwrap_or(default_mode(b'd'))))?)
+        Ok(rustix::fs::fchmod(target_dir, directory_mode(self.mode.unwrap_or(default_mode(b'd'))))?)
     }
 }
 
-fn read_mode(from: &mut impl Read) -> io::Result<u32> {
+fn read_mode(reader: &mut impl Read) -> io::Result<u32> {
     let mut mode = [0; 4];
-    from.read_exact(&mut mode)?;
+    reader.read_exact(&mut mode)?;
     Ok(u32::from_le_bytes(mode) & 0o777)
 }
 
-fn read_part(from: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_part(reader: &mut impl Read) -> io::Result<Vec<u8>> {
     let (mut length, mut part) = ([0; 8], Vec::new());
-    from.read_exact(&mut length)?;
+    reader.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
-    let is_whole = from.take(length).read_to_end(&mut part)? as u64 == length;
-    if is_whole { Ok(part) } else { Err(io::Error::other("the stored files are damaged")) }
+    let is_complete = reader.take(length).read_to_end(&mut part)? as u64 == length;
+    if is_complete { Ok(part) } else { Err(io::Error::other("the stored files are damaged")) }
 }

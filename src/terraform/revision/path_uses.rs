@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 /// Characters that may appear between a command word and the reference in its argument.
-const OPENING: [char; 6] = ['$', '{', '"', '\'', '\\', ' '];
+const ARGUMENT_OPENERS: [char; 6] = ['$', '{', '"', '\'', '\\', ' '];
 
 /// What a module does with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,18 +40,18 @@ impl PathUse {
     }
 
     /// Returns the path up to the first computed component.
-    pub(super) fn fixed_part(&self) -> &str {
+    pub(super) fn literal_prefix(&self) -> &str {
         match self.pattern.split_once('*') {
-            Some((fixed, _)) => fixed.rsplit_once('/').map_or("", |(dir, _)| dir),
+            Some((prefix, _)) => prefix.rsplit_once('/').map_or("", |(dir, _)| dir),
             None => &self.pattern,
         }
     }
 
     pub(super) fn matches(&self, path: &str) -> bool {
         let mut parts = self.pattern.split('*');
-        let Some(rest) = parts.next().and_then(|first| path.strip_prefix(first)) else { return false };
-        let Some(last) = parts.next_back() else { return rest.is_empty() };
-        parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
+        let Some(tail) = parts.next().and_then(|first| path.strip_prefix(first)) else { return false };
+        let Some(last) = parts.next_back() else { return tail.is_empty() };
+        parts.try_fold(tail, |tail, part| Some(tail.split_once(part)?.1)).is_some_and(|tail| tail.ends_with(last))
     }
 
     /// Whether a function reads this file by a path that is not wholly computed.
@@ -74,9 +74,9 @@ pub(super) fn find(dir: &str, texts: &[String]) -> Vec<PathUse> {
     let mut uses = Vec::new();
     // Each pass follows one more local value.
     for _ in 0..4 {
-        let known = paths.len();
+        let previous_count = paths.len();
         uses = texts.iter().flat_map(|text| Scanner::new(text, &mut paths).scan()).collect();
-        if paths.len() == known {
+        if paths.len() == previous_count {
             break;
         }
     }
@@ -98,7 +98,7 @@ pub(super) fn join(dir: &str, relative: &str) -> String {
 
 /// A syntactic construct that has not been closed yet.
 #[derive(Debug, Clone, Copy)]
-enum Open<'a> {
+enum Construct<'a> {
     /// A block or an object, with the text before it in its line.
     Braces(&'a str),
     /// Parentheses, with the name of their function.
@@ -111,8 +111,8 @@ enum Open<'a> {
 
 struct Scanner<'a> {
     text: &'a str,
-    at: usize,
-    open: Vec<Open<'a>>,
+    offset: usize,
+    stack: Vec<Construct<'a>>,
     /// The last name before an equals sign.
     attribute: &'a str,
     /// The references that are known to hold a path.
@@ -122,96 +122,100 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn new(text: &'a str, paths: &'a mut BTreeMap<String, String>) -> Self {
-        Self { text, at: 0, open: Vec::new(), attribute: "", paths, uses: Vec::new() }
+        Self { text, offset: 0, stack: Vec::new(), attribute: "", paths, uses: Vec::new() }
     }
 
     fn scan(mut self) -> Vec<PathUse> {
-        while self.at < self.text.len() {
-            let rest = &self.text[self.at..];
-            let length = match self.open.last() {
-                Some(Open::Quotes) => self.in_string(rest, None),
-                Some(&Open::Heredoc(end)) => self.in_string(rest, Some(end)),
-                _ => self.in_code(rest),
+        while self.offset < self.text.len() {
+            let tail = &self.text[self.offset..];
+            let length = match self.stack.last() {
+                Some(Construct::Quotes) => self.scan_string(tail, None),
+                Some(&Construct::Heredoc(marker)) => self.scan_string(tail, Some(marker)),
+                _ => self.scan_code(tail),
             };
-            self.at = self.text.ceil_char_boundary(self.at + length);
+            self.offset = self.text.ceil_char_boundary(self.offset + length);
         }
         self.uses
     }
 
     /// Scans inside a string, and returns the number of bytes consumed.
-    fn in_string(&mut self, rest: &str, heredoc: Option<&str>) -> usize {
-        match (rest.as_bytes(), heredoc) {
+    fn scan_string(&mut self, tail: &str, heredoc: Option<&str>) -> usize {
+        match (tail.as_bytes(), heredoc) {
             ([b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..], _) => return 3,
             ([b'$' | b'%', b'{', ..], _) => {
-                self.open.push(Open::Interpolation);
+                self.stack.push(Construct::Interpolation);
                 return 2;
             }
             ([b'\\', ..], None) => return 2,
-            ([b'"', ..], None) => drop(self.open.pop()),
-            ([b'\n', ..], Some(_)) if rest[1..].lines().next().map(str::trim) == heredoc => drop(self.open.pop()),
+            ([b'"', ..], None) => drop(self.stack.pop()),
+            ([b'\n', ..], Some(_)) if tail[1..].lines().next().map(str::trim) == heredoc => drop(self.stack.pop()),
             _ => {}
         }
         1
     }
 
     /// Scans outside of strings, and returns the number of bytes consumed.
-    fn in_code(&mut self, rest: &'a str) -> usize {
-        let (before, line) = (&self.text[..self.at], || rest.lines().next().unwrap_or_default());
-        match rest.as_bytes() {
+    fn scan_code(&mut self, tail: &'a str) -> usize {
+        let (text_before, line) = (&self.text[..self.offset], || tail.lines().next().unwrap_or_default());
+        match tail.as_bytes() {
             [b'#', ..] | [b'/', b'/', ..] => return line().len(),
-            [b'/', b'*', ..] => return rest.find("*/").map_or(rest.len(), |end| end + 2),
+            [b'/', b'*', ..] => return tail.find("*/").map_or(tail.len(), |end| end + 2),
             [b'<', b'<', ..] => {
-                self.open.push(Open::Heredoc(line().trim_start_matches(['<', '-']).trim()));
+                self.stack.push(Construct::Heredoc(line().trim_start_matches(['<', '-']).trim()));
                 return line().len();
             }
             // A quote in an expression of a JSON file.
             [b'\\', ..] => return 2,
-            [b'"', ..] => self.open.push(Open::Quotes),
-            [b'{', ..] => self.open.push(Open::Braces(before.rsplit(['\n', '{']).next().unwrap_or_default().trim())),
-            [b'(', ..] => self.open.push(Open::Call(before.rsplit(ends_word).next().unwrap_or_default())),
-            [b'}' | b')', ..] => drop(self.open.pop()),
+            [b'"', ..] => self.stack.push(Construct::Quotes),
+            [b'{', ..] => {
+                self.stack.push(Construct::Braces(text_before.rsplit(['\n', '{']).next().unwrap_or_default().trim()))
+            }
+            [b'(', ..] => {
+                self.stack.push(Construct::Call(text_before.rsplit(is_word_boundary).next().unwrap_or_default()))
+            }
+            [b'}' | b')', ..] => drop(self.stack.pop()),
             _ => {
-                let (word, after) = rest.split_at(rest.find(ends_word).unwrap_or(rest.len()));
-                if let Some(path) = self.paths.get(word).cloned() {
-                    self.record_use(path, before, after);
-                } else if !word.is_empty() && after.trim_start().starts_with('=') {
-                    self.attribute = word;
+                let (token, text_after) = tail.split_at(tail.find(is_word_boundary).unwrap_or(tail.len()));
+                if let Some(path) = self.paths.get(token).cloned() {
+                    self.record_use(path, text_before, text_after);
+                } else if !token.is_empty() && text_after.trim_start().starts_with('=') {
+                    self.attribute = token;
                 }
-                return word.len().max(1);
+                return token.len().max(1);
             }
         }
         1
     }
 
     /// Records a reference to `path`, given the text before and after it.
-    fn record_use(&mut self, mut path: String, before: &str, mut after: &str) {
-        for open in self.open.iter().rev() {
-            let Open::Call(name @ ("dirname" | "abspath")) = open else { break };
-            let Some(rest) = after.strip_prefix(')') else { break };
-            (path, after) = (join(&path, if *name == "dirname" { ".." } else { "" }), rest);
+    fn record_use(&mut self, mut path: String, text_before: &str, mut text_after: &str) {
+        for construct in self.stack.iter().rev() {
+            let Construct::Call(name @ ("dirname" | "abspath")) = construct else { break };
+            let Some(tail) = text_after.strip_prefix(')') else { break };
+            (path, text_after) = (join(&path, if *name == "dirname" { ".." } else { "" }), tail);
         }
-        let mut access = self.access(before);
-        if let Some(rest) = after.trim_start().strip_prefix('}').filter(|rest| rest.starts_with(['/', '"'])) {
-            let (name, rest) = leading_path(rest, self.attribute != "command" || access == Access::Read);
-            if access == Access::Other && self.attribute == "command" && is_destination(before, &name, rest) {
+        let mut access = self.classify_access(text_before);
+        if let Some(tail) = text_after.trim_start().strip_prefix('}').filter(|tail| tail.starts_with(['/', '"'])) {
+            let (name, tail) = leading_path(tail, self.attribute != "command" || access == Access::Read);
+            if access == Access::Other && self.attribute == "command" && is_destination(text_before, &name, tail) {
                 access = Access::Write;
             }
-            (path, after) = (join(&path, &name), rest.strip_prefix('"').unwrap_or(rest));
-        } else if let Some(text) = appended_by_call(before, after) {
+            (path, text_after) = (join(&path, &name), tail.strip_prefix('"').unwrap_or(tail));
+        } else if let Some(text) = appended_by_call(text_before, text_after) {
             let (name, _) = leading_path(&text, self.attribute != "command" || access == Access::Read);
-            (path, after) = (join(&path, &name), after.split_once(')').map_or(after, |(_, rest)| rest));
+            (path, text_after) = (join(&path, &name), text_after.split_once(')').map_or(text_after, |(_, tail)| tail));
         }
         if self.is_in_call(|name| name == "fileset") {
-            let glob = after.strip_prefix(',').and_then(|rest| rest.trim_start().strip_prefix('"'));
+            let glob = text_after.strip_prefix(',').and_then(|tail| tail.trim_start().strip_prefix('"'));
             path = join(&path, &glob.map_or_else(|| "*".to_owned(), |glob| leading_path(glob, true).0));
         }
-        if before.trim_end_matches(OPENING).rsplit(ends_word).next() == Some("cd") {
-            self.record_redirections(&path, after);
+        if text_before.trim_end_matches(ARGUMENT_OPENERS).rsplit(is_word_boundary).next() == Some("cd") {
+            self.record_redirections(&path, text_after);
         }
-        let is_local_value = match self.open.as_slice() {
-            [Open::Braces("locals"), inner @ ..] => {
-                inner.iter().all(|it| matches!(it, Open::Quotes | Open::Interpolation | Open::Call("abspath")))
-            }
+        let is_local_value = match self.stack.as_slice() {
+            [Construct::Braces("locals"), inner @ ..] => inner
+                .iter()
+                .all(|it| matches!(it, Construct::Quotes | Construct::Interpolation | Construct::Call("abspath"))),
             _ => false,
         };
         if is_local_value && access == Access::Other {
@@ -222,11 +226,12 @@ impl<'a> Scanner<'a> {
     }
 
     /// Records the output redirections in `text_after`, the rest of a command that changed to `dir`.
-    fn record_redirections(&mut self, dir: &str, after: &str) {
-        let end = if let [.., Open::Heredoc(end), _] = self.open.as_slice() { *end } else { "\n" };
-        let command = after.split(end).next().and_then(|rest| rest.split("cd ").next()).unwrap_or_default();
-        for rest in command.split('>').skip(1) {
-            let (name, _) = leading_path(rest.trim_start(), false);
+    fn record_redirections(&mut self, dir: &str, text_after: &str) {
+        let terminator =
+            if let [.., Construct::Heredoc(terminator), _] = self.stack.as_slice() { *terminator } else { "\n" };
+        let command = text_after.split(terminator).next().and_then(|tail| tail.split("cd ").next()).unwrap_or_default();
+        for tail in command.split('>').skip(1) {
+            let (name, _) = leading_path(tail.trim_start(), false);
             // A file that the command mentions twice may also be its input.
             if name.starts_with(char::is_alphanumeric) && command.matches(&name).count() == 1 {
                 self.uses.push(PathUse { access: Access::Write, pattern: join(dir, &name) });
@@ -234,12 +239,12 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn access(&self, before: &str) -> Access {
-        let block = if let Some(Open::Braces(header)) = self.open.first() { *header } else { "" };
+    fn classify_access(&self, text_before: &str) -> Access {
+        let block = if let Some(Construct::Braces(header)) = self.stack.first() { *header } else { "" };
         let (is_resource, is_file) = (block.starts_with("resource"), block.contains("\"local_"));
         let is_in_provisioner =
-            self.open.iter().any(|it| matches!(it, Open::Braces(header) if header.starts_with("provisioner")));
-        let command = before.trim_end_matches(OPENING);
+            self.stack.iter().any(|it| matches!(it, Construct::Braces(header) if header.starts_with("provisioner")));
+        let command = text_before.trim_end_matches(ARGUMENT_OPENERS);
         let is_redirected = command.ends_with('>') || command.trim_end_matches(" -a").ends_with(" tee");
         if self.is_in_call(|name| name.starts_with("file") || name == "templatefile") {
             Access::Read
@@ -256,24 +261,24 @@ impl<'a> Scanner<'a> {
     }
 
     /// Whether the current position is in an argument of a matching function. Template variables are excluded.
-    fn is_in_call(&self, is_it: impl Fn(&str) -> bool) -> bool {
-        let mut around = self.open.iter().rev().take_while(|it| !matches!(it, Open::Braces(_)));
-        around.any(|it| matches!(it, Open::Call(name) if is_it(name)))
+    fn is_in_call(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        let mut enclosing = self.stack.iter().rev().take_while(|it| !matches!(it, Construct::Braces(_)));
+        enclosing.any(|it| matches!(it, Construct::Call(name) if predicate(name)))
     }
 }
 
 /// Returns what `format("%s/name", PATH)` or `join("/", [PATH, "name"])` appends, given the text around the path.
-fn appended_by_call(before: &str, after: &str) -> Option<String> {
-    let (function, arguments) = before.rsplit_once('(')?;
-    let (first, between) = arguments.trim_start().strip_prefix('"')?.split_once('"')?;
+fn appended_by_call(text_before: &str, text_after: &str) -> Option<String> {
+    let (function, arguments) = text_before.rsplit_once('(')?;
+    let (first_argument, between) = arguments.trim_start().strip_prefix('"')?.split_once('"')?;
     let between = between.trim_start().strip_prefix(',')?.trim();
-    match (function.rsplit(ends_word).next()?, first, between) {
+    match (function.rsplit(is_word_boundary).next()?, first_argument, between) {
         ("format", _, "") => {
-            let text = first.replace("%s", "*").replace("%v", "*").replace("%d", "*");
+            let text = first_argument.replace("%s", "*").replace("%v", "*").replace("%d", "*");
             text.strip_prefix("*/").map(str::to_owned)
         }
         ("join", "/", "[") => {
-            let items = after.split_once(']')?.0.split(',').map(str::trim).filter(|item| !item.is_empty());
+            let items = text_after.split_once(']')?.0.split(',').map(str::trim).filter(|item| !item.is_empty());
             let names: Vec<&str> =
                 items.map(|it| if it.starts_with('"') { it.trim_matches('"') } else { "*" }).collect();
             Some(names.join("/"))
@@ -283,25 +288,25 @@ fn appended_by_call(before: &str, after: &str) -> Option<String> {
 }
 
 /// Whether `cp`, `mv` or `curl -o` creates the file `name`, given the command text before and after it.
-fn is_destination(before: &str, name: &str, after: &str) -> bool {
+fn is_destination(text_before: &str, name: &str, text_after: &str) -> bool {
     const SEPARATORS: [char; 4] = ['\n', ';', '&', '|'];
-    let command = before.rsplit(SEPARATORS).next().unwrap_or_default().trim_end_matches(OPENING);
-    let has = |word: &str| command.split([' ', '\t', '"']).any(|it| it == word);
-    let rest = after.split(SEPARATORS).next().unwrap_or_default().trim_end();
-    let is_last = !rest.ends_with('\\') && rest.trim_matches(['"', '\'', '\\', ' ', '}']).is_empty();
-    let is_copied = (has("cp") || has("mv")) && !has("-t") && is_last;
-    let is_fetched = has("curl") && (command.ends_with(" -o") || command.ends_with(" --output"));
+    let command = text_before.rsplit(SEPARATORS).next().unwrap_or_default().trim_end_matches(ARGUMENT_OPENERS);
+    let has_word = |word: &str| command.split([' ', '\t', '"']).any(|it| it == word);
+    let tail = text_after.split(SEPARATORS).next().unwrap_or_default().trim_end();
+    let is_last = !tail.ends_with('\\') && tail.trim_matches(['"', '\'', '\\', ' ', '}']).is_empty();
+    let is_copied = (has_word("cp") || has_word("mv")) && !has_word("-t") && is_last;
+    let is_fetched = has_word("curl") && (command.ends_with(" -o") || command.ends_with(" --output"));
     !name.is_empty() && !name.ends_with(['/', '.']) && (is_copied || is_fetched)
 }
 
-fn ends_word(ch: char) -> bool {
+fn is_word_boundary(ch: char) -> bool {
     !ch.is_alphanumeric() && !matches!(ch, '_' | '-' | '.')
 }
 
 /// Splits the remainder of a string into its leading path and the text after it.
 fn leading_path(text: &str, allows_spaces: bool) -> (String, &str) {
     let (mut path, mut depth, mut end) = (String::new(), 0_usize, text.len());
-    for (at, ch) in text.char_indices() {
+    for (offset, ch) in text.char_indices() {
         match ch {
             '{' | '[' => {
                 path.extend((depth == 0).then_some('*'));
@@ -309,10 +314,10 @@ fn leading_path(text: &str, allows_spaces: bool) -> (String, &str) {
             }
             '}' | ']' if depth > 0 => depth -= 1,
             _ if depth > 0 => {}
-            '$' if text[at..].starts_with("${") => {}
+            '$' if text[offset..].starts_with("${") => {}
             '?' => path.push('*'),
             _ if "\"'\\\r\n;&|<>)".contains(ch) || ch == ' ' && !allows_spaces => {
-                end = at;
+                end = offset;
                 break;
             }
             _ => path.push(ch),
@@ -375,7 +380,7 @@ mod tests {
             (Write, "hosts/*"),
         ];
         assert_eq!(found.iter().map(|it| (it.access, it.pattern.as_str())).collect::<Vec<_>>(), expected);
-        assert!(found[0].is_outside() && found[0].fixed_part() == "../acl");
+        assert!(found[0].is_outside() && found[0].literal_prefix() == "../acl");
         assert!(found[1].matches("part/my a.tpl") && !found[1].matches("part/my a.tpl.old"));
         for (end, _) in text.char_indices() {
             assert!(find("", &[text[..end].to_owned()]).len() <= expected.len(), "a text that is cut at {end}");

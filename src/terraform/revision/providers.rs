@@ -17,20 +17,20 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::collections::Collect as _;
 
 use super::files::Files;
-use super::install::Program;
+use super::install::TerraformCli;
 use super::lock;
 use super::tree::{self, Entry, Kind, Tree};
 use crate::directory::Directory;
 
 /// The directory that contains the per-user provider stores.
-const STORES: &str = ".quorate-providers";
+const STORES_DIR: &str = ".quorate-providers";
 
 /// The providers for one user's runs. Every method blocks on disk I/O.
 #[derive(Debug, Clone)]
 pub struct ProviderStore {
     dir: PathBuf,
     /// Whether runs use a different user than the agent, in which case symlinks in task directories are not followed.
-    is_shared: bool,
+    runs_as_other_user: bool,
 }
 
 /// Providers in a store, for one lock file.
@@ -47,17 +47,17 @@ impl ProviderStore {
     /// Returns the store under `base`. `user` is the UID of runs, if it differs from the agent's.
     pub fn new(base: &Path, user: Option<u32>) -> Self {
         let name = user.map_or_else(|| "agent".to_owned(), |user| user.to_string());
-        Self { dir: base.join(STORES).join(name), is_shared: user.is_some() }
+        Self { dir: base.join(STORES_DIR).join(name), runs_as_other_user: user.is_some() }
     }
 
     /// Looks up the providers in the lock file in `dir`. Providers missing from the store are copied from
     /// `installed_dir`.
-    pub fn find(&self, dir: &Path, installed: &Path) -> io::Result<Providers> {
-        let known: Vec<PathBuf> = children(&self.dir).collect();
+    pub fn find(&self, dir: &Path, installed_dir: &Path) -> io::Result<Providers> {
+        let mirrors: Vec<PathBuf> = children(&self.dir).collect();
         Providers::from_lock_file(dir, |release| {
-            let found = known.iter().find_map(|mirror| Some((with_platform(mirror, release)?, mirror.clone())));
+            let existing = mirrors.iter().find_map(|mirror| Some((with_platform(mirror, release)?, mirror.clone())));
             // A run may be replacing the installed provider, in which case `init` downloads it.
-            Ok(found.or_else(|| self.add(installed, ".terraform/providers", release).ok().flatten()))
+            Ok(existing.or_else(|| self.add(installed_dir, ".terraform/providers", release).ok().flatten()))
         })
     }
 
@@ -71,8 +71,8 @@ impl ProviderStore {
     fn add(&self, dir: &Path, mirror: &str, release: &str) -> io::Result<Option<(String, PathBuf)>> {
         let Some(package) = with_platform(&dir.join(mirror), release) else { return Ok(None) };
         let path = format!("{mirror}/{package}");
-        let (parent, name) = tree::parent_of(Directory::open_existing(dir)?.as_fd(), path.as_bytes())?;
-        let source = if self.is_shared {
+        let (parent, name) = tree::open_parent(Directory::open_existing(dir)?.as_fd(), path.as_bytes())?;
+        let source = if self.runs_as_other_user {
             let Ok(source) = Tree::open_installed(parent, &name.to_string_lossy()) else { return Ok(None) };
             source
         } else {
@@ -82,7 +82,7 @@ impl ProviderStore {
         let name = quorate_core::revision::Digest::of(&(&package, files.digest()));
         let (destination, temp_dir) = (self.dir.join(String::from(name)), self.dir.with_extension("new"));
         if !has_files(&destination.join(&package), &files) {
-            create_public(&self.dir)?;
+            create_readable_dir(&self.dir)?;
             remove_all(&temp_dir)?;
             copy(&source, &files, &temp_dir.join(&package))?;
             remove_all(&destination)?;
@@ -93,11 +93,13 @@ impl ProviderStore {
 
     /// Removes the providers under `base` that none of these task directories link to.
     pub fn remove_unused(base: &Path, dirs: &[PathBuf]) -> io::Result<()> {
-        let links = dirs.iter().filter_map(|dir| Directory::open_existing(dir).ok()?.subdir(".terraform").ok());
-        let used: BTreeSet<PathBuf> =
-            links.flat_map(|data| links_to_stores(&data)).map(|(_, target)| target).collect_set();
-        let mirrors = children(&base.join(STORES)).flat_map(|store| children(&store));
-        mirrors.filter(|mirror| !used.iter().any(|it| it.starts_with(mirror))).try_for_each(|it| remove_all(&it))
+        let data_dirs = dirs.iter().filter_map(|dir| Directory::open_existing(dir).ok()?.subdir(".terraform").ok());
+        let link_targets: BTreeSet<PathBuf> =
+            data_dirs.flat_map(|data_dir| links_to_stores(&data_dir)).map(|(_, target)| target).collect_set();
+        let mirrors = children(&base.join(STORES_DIR)).flat_map(|store| children(&store));
+        mirrors
+            .filter(|mirror| !link_targets.iter().any(|it| it.starts_with(mirror)))
+            .try_for_each(|it| remove_all(&it))
     }
 }
 
@@ -105,8 +107,8 @@ impl Providers {
     /// Resolves each provider in the lock file by calling `find` with `<address>/<version>`.
     fn from_lock_file(dir: &Path, find: impl Fn(&str) -> io::Result<Option<(String, PathBuf)>>) -> io::Result<Self> {
         let lock = lock::read(&Directory::open_existing(dir)?)?;
-        let found = lock::versions(&lock).into_iter().map(|(address, version)| find(&format!("{address}/{version}")));
-        let mirrors = found.filter_map(Result::transpose).collect::<io::Result<_>>()?;
+        let lookups = lock::versions(&lock).into_iter().map(|(address, version)| find(&format!("{address}/{version}")));
+        let mirrors = lookups.filter_map(Result::transpose).collect::<io::Result<_>>()?;
         Ok(Self { entries: list_all(&mirrors), mirrors, lock })
     }
 
@@ -127,12 +129,12 @@ impl Providers {
     }
 
     /// Makes a task directory use these providers instead of its own copies.
-    pub fn link(&self, dir: &Path, program: &Program) -> io::Result<()> {
+    pub fn link(&self, dir: &Path, cli: &TerraformCli) -> io::Result<()> {
         let mut is_changed = false;
         for (package, mirror) in &self.mirrors {
-            let (above, name) = package.rsplit_once('/').unwrap_or_default();
-            let providers = program.open_data(dir)?.ensure_subdir("providers")?;
-            let parent = above.split('/').try_fold(providers, |dir, name| dir.ensure_subdir(name))?;
+            let (parent_path, name) = package.rsplit_once('/').unwrap_or_default();
+            let providers = cli.open_data_dir(dir)?.ensure_subdir("providers")?;
+            let parent = parent_path.split('/').try_fold(providers, |dir, name| dir.ensure_subdir(name))?;
             if parent.path().join(name).read_link().ok() != Some(mirror.join(package)) {
                 tree::remove(&parent, name)?;
                 rustix::fs::symlinkat(mirror.join(package), &parent, name)?;
@@ -147,23 +149,23 @@ impl Providers {
     }
 
     /// Removes a task's symlinks to the store. Call before an `init` that may download, which would write through them.
-    pub fn unlink(dir: &Path, program: &Program) -> io::Result<()> {
+    pub fn unlink(dir: &Path, cli: &TerraformCli) -> io::Result<()> {
         // Without a data directory there are no symlinks.
-        let Ok(data) = program.open_data(dir) else { return Ok(()) };
-        for (path, _) in links_to_stores(&data) {
-            let (parent, name) = tree::parent_of(data.subdir("providers")?.as_fd(), &path)?;
+        let Ok(data_dir) = cli.open_data_dir(dir) else { return Ok(()) };
+        for (path, _) in links_to_stores(&data_dir) {
+            let (parent, name) = tree::open_parent(data_dir.subdir("providers")?.as_fd(), &path)?;
             tree::remove(parent, &name.to_string_lossy())?;
         }
         // `init` records its `-plugin-dir` in this file.
-        tree::remove(data, "plugin_path")
+        tree::remove(data_dir, "plugin_path")
     }
 }
 
 /// Returns the path under `providers` and the target of each symlink into a store.
-fn links_to_stores(data: &Directory) -> Vec<(Vec<u8>, PathBuf)> {
-    let entries = Tree::open_installed(data, "providers").and_then(|tree| tree.list(true)).unwrap_or_default();
+fn links_to_stores(data_dir: &Directory) -> Vec<(Vec<u8>, PathBuf)> {
+    let entries = Tree::open_installed(data_dir, "providers").and_then(|tree| tree.list(true)).unwrap_or_default();
     let links = entries.into_iter().filter_map(|it| Some((it.path, PathBuf::from(OsStr::from_bytes(&it.target?)))));
-    links.filter(|(_, target)| target.iter().any(|name| name == STORES)).collect()
+    links.filter(|(_, target)| target.iter().any(|name| name == STORES_DIR)).collect()
 }
 
 /// Appends the platform found in a mirror to `<address>/<version>`.
@@ -176,15 +178,15 @@ fn with_platform(mirror: &Path, release: &str) -> Option<String> {
 fn has_binary(dir: &Path) -> bool {
     children(dir).any(|file| {
         file.file_name().is_some_and(|name| name.as_bytes().starts_with(b"terraform-provider-"))
-            && file.metadata().is_ok_and(|about| about.len() > 0 && about.permissions().mode() & 0o100 != 0)
+            && file.metadata().is_ok_and(|metadata| metadata.len() > 0 && metadata.permissions().mode() & 0o100 != 0)
     })
 }
 
 /// Whether a provider directory contains its binary and matches these files exactly.
 fn has_files(dir: &Path, files: &Files) -> bool {
     let contents = |files: &Files| files.versions().map(|(it, (hash, _))| (it.path.clone(), hash)).collect::<Vec<_>>();
-    let found = Tree::open_local(dir, Vec::new()).and_then(|tree| Files::read_installed(&tree));
-    has_binary(dir) && found.is_ok_and(|found| contents(&found) == contents(files))
+    let actual = Tree::open_local(dir, Vec::new()).and_then(|tree| Files::read_installed(&tree));
+    has_binary(dir) && actual.is_ok_and(|actual| contents(&actual) == contents(files))
 }
 
 /// Lists the name, size and timestamp of each of these providers' files.
@@ -197,12 +199,12 @@ fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-fn copy(source: &Tree, files: &Files, to: &Path) -> io::Result<()> {
-    create_public(to)?;
-    for entry in files.all.iter().map(|file| &file.entry) {
-        let path = to.join(OsStr::from_bytes(&entry.path));
+fn copy(source: &Tree, files: &Files, destination: &Path) -> io::Result<()> {
+    create_readable_dir(destination)?;
+    for entry in files.items.iter().map(|file| &file.entry) {
+        let path = destination.join(OsStr::from_bytes(&entry.path));
         if entry.kind == Kind::Directory {
-            create_public(&path)?;
+            create_readable_dir(&path)?;
             continue;
         }
         let mut file = fs::File::create_new(path)?;
@@ -214,7 +216,7 @@ fn copy(source: &Tree, files: &Files, to: &Path) -> io::Result<()> {
 }
 
 /// Creates a directory and its parents so that a run's user can read them, regardless of the umask.
-fn create_public(dir: &Path) -> io::Result<()> {
+fn create_readable_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
     fs::create_dir_all(dir)?;
     missing.into_iter().try_for_each(|dir| fs::set_permissions(dir, Permissions::from_mode(0o755)))

@@ -15,12 +15,12 @@ use serde::de::IgnoredAny;
 use super::installed::InstalledModules;
 use super::tree;
 use crate::directory::Directory;
-use crate::{env, initialised, steps};
+use crate::{env, initialized, steps};
 
 const DEPTH_MAX: usize = 40;
 /// The retry count and interval for reading an incomplete state file.
 const STATE_RETRIES: usize = 20;
-const STATE_PAUSE: Duration = Duration::from_millis(25);
+const STATE_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Replaces `copy` with a copy of `source`, or with an empty directory if `source` does not exist.
 pub fn create(source: &Path, copy: &Path) -> io::Result<()> {
@@ -47,7 +47,7 @@ fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
 fn copy_entries(from: &Directory, to: &Directory, depth: usize) -> io::Result<()> {
     for name in from.names()? {
         let Ok(name) = name?.into_string() else { continue };
-        if matches!(&*name, "." | "..") || belongs_to_a_run(&name, depth) || speculative::is_speculative_name(&name) {
+        if matches!(&*name, "." | "..") || is_run_artifact(&name, depth) || speculative::is_speculative_name(&name) {
             continue;
         }
         match ignore_not_found(copy_entry(from, to, &name, depth)) {
@@ -60,8 +60,8 @@ fn copy_entries(from: &Directory, to: &Directory, depth: usize) -> io::Result<()
 }
 
 /// Whether a file is a run's log, plan or unsaved state, or the marker that lets `init` be skipped.
-fn belongs_to_a_run(name: &str, depth: usize) -> bool {
-    name == initialised::FILE
+fn is_run_artifact(name: &str, depth: usize) -> bool {
+    name == initialized::FILE
         || depth == 0 && ([env::LOG_FILE, steps::PLAN_FILE].contains(&name) || name.starts_with("errored"))
 }
 
@@ -97,7 +97,7 @@ fn copy_state(from: &Directory, to: &Directory, name: &str) -> io::Result<()> {
         if serde_json::from_slice::<IgnoredAny>(&to.read(name, quorate_core::state::CONTENT_MAX as u64)?).is_ok() {
             break;
         }
-        std::thread::sleep(STATE_PAUSE);
+        std::thread::sleep(STATE_RETRY_DELAY);
     }
     Ok(())
 }

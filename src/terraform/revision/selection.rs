@@ -7,7 +7,7 @@ use quorate_cluster::collections::Collect as _;
 
 use super::path_uses::{self, Access, PathUse};
 use super::tree::{Entry, Inode, Kind, Tree};
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 /// An entry's role in its package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,12 +25,14 @@ pub(super) enum Role {
 
 /// How a package's modules use `path.module`, by module directory.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Uses(BTreeMap<String, Vec<PathUse>>);
+pub(super) struct PathUses(BTreeMap<String, Vec<PathUse>>);
 
-impl Uses {
+impl PathUses {
     pub(super) fn read(tree: &Tree, entries: &[Entry]) -> Self {
         let configuration = entries.iter().filter(|entry| is_configuration(&entry.name()));
-        Self::from_configuration(configuration.map(|entry| (entry.name().into_owned(), tree.text(&entry.path).ok())))
+        Self::from_configuration(
+            configuration.map(|entry| (entry.name().into_owned(), tree.read_text(&entry.path).ok())),
+        )
     }
 
     /// Scans configuration files, each given by its path and its text.
@@ -57,10 +59,10 @@ impl Uses {
 
     /// Whether a module references this file or its directory, other than as a write destination.
     pub(super) fn references(&self, path: &str) -> bool {
-        let names = |dir: &str, it: &PathUse| {
+        let refers_to = |dir: &str, it: &PathUse| {
             it.access != Access::Write && it.pattern != dir && it.is_specific() && it.covers(path)
         };
-        self.0.iter().any(|(dir, uses)| uses.iter().any(|it| names(dir, it)))
+        self.0.iter().any(|(dir, uses)| uses.iter().any(|it| refers_to(dir, it)))
     }
 
     /// Whether this file is documentation, such as a README, that no module reads or references.
@@ -90,13 +92,14 @@ impl Uses {
     /// Returns the role of a file in a local package, judging only by its path.
     pub(super) fn role(&self, path: &str) -> Role {
         let original = editor_backup_source(path);
-        let is_value = |path: &str| {
-            [".tfvars", ".tfvars.json"].iter().any(|end| path.ends_with(end)) && !self.references(path)
-                || [".tfstate", ".tfstate.backup"].iter().any(|end| path.ends_with(end))
+        let is_vars_or_state = |path: &str| {
+            [".tfvars", ".tfvars.json"].iter().any(|suffix| path.ends_with(suffix)) && !self.references(path)
+                || [".tfstate", ".tfstate.backup"].iter().any(|suffix| path.ends_with(suffix))
         };
         // `terraform state rm` leaves `terraform.tfstate.TIME.backup`.
-        let is_copy = copied_from(path).is_some_and(|it| is_value(it) || split(it).1.contains(".tfstate."));
-        if is_copy || is_value(original.as_deref().unwrap_or(path)) {
+        let is_copy =
+            strip_backup_suffix(path).is_some_and(|it| is_vars_or_state(it) || split(it).1.contains(".tfstate."));
+        if is_copy || is_vars_or_state(original.as_deref().unwrap_or(path)) {
             Role::Private
         } else if self.writes(path) {
             Role::Output
@@ -109,28 +112,30 @@ impl Uses {
 }
 
 /// Returns the role of each entry. `variable_files` identifies the variable files of this agent's tasks.
-pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_files: &[Inode]) -> Vec<Role> {
+pub(super) fn roles(entries: &[Entry], uses: &PathUses, is_local: bool, variable_files: &[Inode]) -> Vec<Role> {
     let is_private = |entry: &&Entry| entry.is_ignored || variable_files.contains(&entry.inode);
-    let private: BTreeSet<String> = entries.iter().filter(is_private).map(|it| it.name().into_owned()).collect_set();
+    let private_paths: BTreeSet<String> =
+        entries.iter().filter(is_private).map(|it| it.name().into_owned()).collect_set();
     // A symlink can expose a private file or directory under another name.
-    let targets: BTreeSet<Inode> =
+    let private_inodes: BTreeSet<Inode> =
         entries.iter().filter(is_private).filter(|it| it.target.is_none()).map(|it| it.inode).collect_set();
     let is_alias = |entry: &&Entry| {
         let target = entry.target.as_ref().filter(|_| is_local).map(|target| link_target(&entry.name(), target));
-        let is_below = |target: &str| !entries.iter().any(|it| it.name() == target) && is_under_any(target, &private);
-        target.is_some_and(|target| targets.contains(&entry.inode) || is_below(&target))
+        let is_in_private_dir =
+            |target: &str| !entries.iter().any(|it| it.name() == target) && is_under_any(target, &private_paths);
+        target.is_some_and(|target| private_inodes.contains(&entry.inode) || is_in_private_dir(&target))
     };
-    let aliases: BTreeSet<String> = if private.is_empty() {
+    let aliases: BTreeSet<String> = if private_paths.is_empty() {
         BTreeSet::new()
     } else {
         entries.iter().filter(is_alias).map(|it| it.name().into_owned()).collect_set()
     };
     let role = |entry: &Entry| {
         let path = entry.name();
-        let is_backup =
-            editor_backup_source(&path).is_some_and(|it| private.contains(&it) || private.contains(&as_dotfile(&it)));
-        let is_copy = copied_from(&path).is_some_and(|it| private.contains(it));
-        if private.contains(&*path) || is_backup || is_copy || is_under_any(&path, &aliases) {
+        let is_backup = editor_backup_source(&path)
+            .is_some_and(|it| private_paths.contains(&it) || private_paths.contains(&as_dotfile(&it)));
+        let is_copy = strip_backup_suffix(&path).is_some_and(|it| private_paths.contains(it));
+        if private_paths.contains(&*path) || is_backup || is_copy || is_under_any(&path, &aliases) {
             Role::Private
         } else if is_local && entry.kind != Kind::Directory {
             uses.role(&path)
@@ -140,18 +145,18 @@ pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_fil
     };
     let mut roles: Vec<Role> = entries.iter().map(role).collect();
     // An ignored directory is stored if a file in it is.
-    let mut needed = BTreeSet::new();
+    let mut stored_dirs = BTreeSet::new();
     for (entry, role) in entries.iter().zip(&mut roles).rev() {
-        if needed.contains(&*entry.name()) {
+        if stored_dirs.contains(&*entry.name()) {
             *role = Role::Source;
         }
-        needed.extend((*role != Role::Private).then(|| split(&entry.name()).0.to_owned()));
+        stored_dirs.extend((*role != Role::Private).then(|| split(&entry.name()).0.to_owned()));
     }
     roles
 }
 
 /// Whether a file with this path and mode is a script or other executable.
-pub(super) fn is_program(path: &str, mode: u32) -> bool {
+pub(super) fn is_executable(path: &str, mode: u32) -> bool {
     mode & 0o100 != 0 || Path::new(path).extension().is_some_and(|it| it == "sh" || it == "py")
 }
 
@@ -173,14 +178,15 @@ fn is_under_any(path: &str, set: &BTreeSet<String>) -> bool {
 /// Returns the original file's path, if this is an editor's backup, swap or lock file.
 fn editor_backup_source(path: &str) -> Option<String> {
     let (dir, name) = split(path);
-    let swapped = || [".swp", ".swo", ".swx"].iter().find_map(|end| name.strip_prefix('.')?.strip_suffix(end));
-    let of_emacs = || name.strip_prefix(".#").or_else(|| name.strip_prefix('#')?.strip_suffix('#'));
-    name.strip_suffix('~').or_else(swapped).or_else(of_emacs).map(|name| path_uses::join(dir, name))
+    let vim_swap_source =
+        || [".swp", ".swo", ".swx"].iter().find_map(|suffix| name.strip_prefix('.')?.strip_suffix(suffix));
+    let emacs_source = || name.strip_prefix(".#").or_else(|| name.strip_prefix('#')?.strip_suffix('#'));
+    name.strip_suffix('~').or_else(vim_swap_source).or_else(emacs_source).map(|name| path_uses::join(dir, name))
 }
 
 /// Returns the original file's path, if this one has a common backup suffix.
-fn copied_from(path: &str) -> Option<&str> {
-    [".bak", ".backup", ".old", ".orig", ".save"].iter().find_map(|end| path.strip_suffix(*end))
+fn strip_backup_suffix(path: &str) -> Option<&str> {
+    [".bak", ".backup", ".old", ".orig", ".save"].iter().find_map(|suffix| path.strip_suffix(*suffix))
 }
 
 /// Prefixes the file name with a dot. `.env` and `env` have the same swap file.
@@ -193,7 +199,7 @@ fn as_dotfile(path: &str) -> String {
 pub(super) fn is_legacy_excluded(path: &str) -> bool {
     path.split('/').any(|name| {
         [".DS_Store", "__pycache__"].contains(&name)
-            || ["..", ".#", "#"].iter().any(|start| name.starts_with(start))
-            || ["~", ".swp", ".swo", ".swx", ".tfstate", ".tfstate.backup"].iter().any(|end| name.ends_with(end))
+            || ["..", ".#", "#"].iter().any(|prefix| name.starts_with(prefix))
+            || ["~", ".swp", ".swo", ".swx", ".tfstate", ".tfstate.backup"].iter().any(|suffix| name.ends_with(suffix))
     })
 }

@@ -13,13 +13,13 @@ use quorate_core::revision::{Digest, FileHashes, Package, RevisionContent};
 use tracing::{info, warn};
 
 use super::files::{self, Files, PackError, PackageDigests};
-use super::outputs::Outputs;
+use super::outputs::GeneratedFiles;
 use super::tree::{Inode, Tree};
 use crate::directory::{Directory, read_regular};
 
 /// The minimum file age, in seconds, for caching its hash. Two writes in quick succession may share a timestamp.
 const CACHE_AGE_MIN: i64 = 2;
-/// The maximum size of a persisted [`Outputs`] record.
+/// The maximum size of a persisted [`GeneratedFiles`] record.
 const RECORD_MAX: u64 = 256 << 20;
 
 /// The variable files that this agent's tasks have referenced since startup. Clones share the list.
@@ -40,12 +40,12 @@ impl VariableFiles {
 
 /// Reads local packages, caching those that are unchanged. Every method blocks on disk I/O.
 #[derive(Debug, Default)]
-pub struct Sources {
+pub struct LocalModules {
     /// The agent's own directories, which may be inside a module.
     agent_dirs: Vec<PathBuf>,
     variable_files: VariableFiles,
     /// The directory for records of what runs wrote. If `None`, the records are not persisted.
-    records: Option<PathBuf>,
+    records_dir: Option<PathBuf>,
     cache: Mutex<BTreeMap<String, Arc<Mutex<CachedPackage>>>>,
 }
 
@@ -56,27 +56,28 @@ struct CachedPackage {
     files: Option<(Files, usize)>,
     /// The [`files::legacy_digest`] of those files.
     legacy_digest: Option<Digest>,
-    outputs: Outputs,
+    generated_files: GeneratedFiles,
 }
 
 /// A guard that is held while a run may write into a package. Dropping it blocks on disk I/O.
 #[derive(Debug)]
 pub struct WriteGuard {
-    sources: Arc<Sources>,
+    sources: Arc<LocalModules>,
     path: String,
 }
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        drop(self.sources.observe(&self.path, Outputs::end, |_, _| {}));
+        drop(self.sources.observe(&self.path, GeneratedFiles::end_run, |_, _| {}));
     }
 }
 
-impl Sources {
+impl LocalModules {
     /// Creates a reader for an agent with these directories.
     pub fn new(data_dir: &Path, working_dir: &Path, variable_files: VariableFiles) -> Self {
-        let (own, records) = (vec![data_dir.to_owned(), working_dir.to_owned()], data_dir.join("module-outputs"));
-        Self { agent_dirs: own, variable_files, records: Some(records), cache: Mutex::default() }
+        let (agent_dirs, records_dir) =
+            (vec![data_dir.to_owned(), working_dir.to_owned()], data_dir.join("module-outputs"));
+        Self { agent_dirs, variable_files, records_dir: Some(records_dir), cache: Mutex::default() }
     }
 
     /// Returns a package's hash, or `None` if its files are missing or unreadable on this agent.
@@ -111,9 +112,9 @@ impl Sources {
     }
 
     /// The documents, backups and dotfiles that a package does not use, including those in `removed_paths`.
-    pub fn unused(&self, path: &str, removed: BTreeSet<String>) -> BTreeSet<String> {
+    pub fn unused_files(&self, path: &str, removed_paths: BTreeSet<String>) -> BTreeSet<String> {
         let Ok((tree, files)) = self.read(path) else { return BTreeSet::new() };
-        if removed.is_empty() { files.unused } else { files.find_unused(&tree, removed) }
+        if removed_paths.is_empty() { files.unused } else { files.find_unused(&tree, removed_paths) }
     }
 
     /// Returns the time since a tracked file in the package was written, or an entry was added to or removed from its
@@ -139,16 +140,16 @@ impl Sources {
             return Vec::new();
         };
         let mut files = Files::read(&tree, entries, &inodes(lock(&self.variable_files.0).iter()));
-        lock(&self.cache_entry(path)).outputs.clone().observe(&mut files);
+        lock(&self.cache_entry(path)).generated_files.clone().observe(&mut files);
         match files.pack(&tree, RevisionContent::default().remaining_capacity()) {
             Ok(_) => files.secret_warnings(Path::new(path)),
-            Err(why) => vec![not_stored_warning(path, &why)],
+            Err(error) => vec![not_stored_warning(path, &error)],
         }
     }
 
     /// Records that a run is about to use this module source directory, and may write to it.
     pub fn begin_writing(self: &Arc<Self>, path: &str) -> Option<WriteGuard> {
-        self.observe(path, |_| {}, Outputs::begin).ok()?;
+        self.observe(path, |_| {}, GeneratedFiles::begin_run).ok()?;
         Some(WriteGuard { sources: self.clone(), path: path.to_owned() })
     }
 
@@ -166,65 +167,68 @@ impl Sources {
     fn observe(
         &self,
         path: &str,
-        first: impl FnOnce(&mut Outputs),
-        then: impl FnOnce(&mut Outputs, &Files),
+        before_read: impl FnOnce(&mut GeneratedFiles),
+        after_read: impl FnOnce(&mut GeneratedFiles, &Files),
     ) -> io::Result<(Tree, Files)> {
         let cached = self.cache_entry(path);
         let mut cached = lock(&cached);
-        let before = cached.outputs.clone();
-        first(&mut cached.outputs);
+        let previous = cached.generated_files.clone();
+        before_read(&mut cached.generated_files);
         let tree = self.open(path)?;
         let mut files = self.hash_files(&tree, &mut cached)?;
-        cached.outputs.observe(&mut files);
-        then(&mut cached.outputs, &files);
-        if cached.outputs != before {
-            self.record(path, &before, &cached.outputs);
+        cached.generated_files.observe(&mut files);
+        after_read(&mut cached.generated_files, &files);
+        if cached.generated_files != previous {
+            self.persist_generated_files(path, &previous, &cached.generated_files);
         }
         Ok((tree, files))
     }
 
     /// Hashes a package's files, reusing the cached result if their metadata is unchanged.
     fn hash_files(&self, tree: &Tree, cached: &mut CachedPackage) -> io::Result<Files> {
-        let (entries, count) = (tree.list(false)?, lock(&self.variable_files.0).len());
-        if let Some((files, then)) = &cached.files
-            && *then == count
-            && files.all.iter().map(|file| &file.entry).eq(&entries)
+        let (entries, variable_file_count) = (tree.list(false)?, lock(&self.variable_files.0).len());
+        if let Some((files, cached_count)) = &cached.files
+            && *cached_count == variable_file_count
+            && files.items.iter().map(|file| &file.entry).eq(&entries)
         {
             return Ok(files.clone());
         }
         let now = clock::utc().timestamp();
-        let is_settled = entries.iter().all(|entry| entry.stamp.1 + CACHE_AGE_MIN < now);
+        let is_cacheable = entries.iter().all(|entry| entry.stamp.1 + CACHE_AGE_MIN < now);
         let variable_files = inodes(lock(&self.variable_files.0).iter());
         let files = Files::read(tree, entries, &variable_files);
-        (cached.files, cached.legacy_digest) = (is_settled.then(|| (files.clone(), count)), None);
+        (cached.files, cached.legacy_digest) = (is_cacheable.then(|| (files.clone(), variable_file_count)), None);
         Ok(files)
     }
 
     fn cache_entry(&self, path: &str) -> Arc<Mutex<CachedPackage>> {
-        let recorded = || {
-            let bytes = read_regular(&self.records.as_ref()?.join(record_name(path)), RECORD_MAX).ok()?;
+        let load_record = || {
+            let bytes = read_regular(&self.records_dir.as_ref()?.join(record_name(path)), RECORD_MAX).ok()?;
             serde_json::from_slice(&bytes).ok()
         };
-        let new = || {
-            Arc::new(Mutex::new(CachedPackage { outputs: recorded().unwrap_or_default(), ..CachedPackage::default() }))
+        let new_entry = || {
+            Arc::new(Mutex::new(CachedPackage {
+                generated_files: load_record().unwrap_or_default(),
+                ..CachedPackage::default()
+            }))
         };
-        lock(&self.cache).entry(path.to_owned()).or_insert_with(new).clone()
+        lock(&self.cache).entry(path.to_owned()).or_insert_with(new_entry).clone()
     }
 
     /// Persists the list of files that runs wrote into a package.
-    fn record(&self, path: &str, before: &Outputs, now: &Outputs) {
-        let before: BTreeSet<&String> = before.paths().collect_set();
-        let new: Vec<&String> = now.paths().filter(|file| !before.contains(file)).collect();
-        if let Some(file) = new.first() {
-            let files = new.len();
+    fn persist_generated_files(&self, path: &str, previous: &GeneratedFiles, current: &GeneratedFiles) {
+        let previous: BTreeSet<&String> = previous.paths().collect_set();
+        let new_files: Vec<&String> = current.paths().filter(|file| !previous.contains(file)).collect();
+        if let Some(file) = new_files.first() {
+            let files = new_files.len();
             info!(
                 module = path,
                 files, "{file:?} changed during a run, so it is treated as output rather than an edit"
             );
         }
-        let Some(records) = &self.records else { return };
-        let bytes = serde_json::to_vec(now).unwrap_or_default();
-        if let Err(error) = Directory::open(records).and_then(|it| it.replace(&record_name(path), &bytes)) {
+        let Some(records_dir) = &self.records_dir else { return };
+        let bytes = serde_json::to_vec(current).unwrap_or_default();
+        if let Err(error) = Directory::open(records_dir).and_then(|it| it.replace(&record_name(path), &bytes)) {
             warn!(
                 module = path,
                 %error,
@@ -246,15 +250,15 @@ pub(super) fn store(
     content: &mut RevisionContent,
 ) -> (Package, Result<(), PackError>) {
     content.packages.remove(key);
-    let stored = files
+    let result = files
         .pack(tree, content.remaining_capacity())
-        .map(|packed| drop(content.packages.insert(key.to_owned(), packed)));
-    (Package { digest: files.digest(), is_stored: stored.is_ok(), has_modes: true, ..Package::default() }, stored)
+        .map(|archive_bytes| drop(content.packages.insert(key.to_owned(), archive_bytes)));
+    (Package { digest: files.digest(), is_stored: result.is_ok(), has_modes: true, ..Package::default() }, result)
 }
 
 /// Formats the warning for a module whose files are not stored in the cluster.
-pub(super) fn not_stored_warning(module: &str, why: &PackError) -> String {
-    format!("the module {module} is not stored, so only agents with identical files can run it: {why}")
+pub(super) fn not_stored_warning(module: &str, error: &PackError) -> String {
+    format!("the module {module} is not stored, so only agents with identical files can run it: {error}")
 }
 
 fn record_name(path: &str) -> String {
@@ -262,7 +266,7 @@ fn record_name(path: &str) -> String {
 }
 
 pub(super) fn inodes<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Inode> {
-    paths.filter_map(|path| rustix::fs::stat(path).ok()).map(|about| (about.st_dev, about.st_ino)).collect()
+    paths.filter_map(|path| rustix::fs::stat(path).ok()).map(|stat| (stat.st_dev, stat.st_ino)).collect()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

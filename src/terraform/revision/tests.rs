@@ -40,7 +40,7 @@ fn a_local_package_is_a_link_while_the_files_are_the_same_and_else_a_copy() {
 #[test]
 fn unread_documents_and_files_that_appear_during_a_run_are_edits_but_no_code() {
     let site = Site::new();
-    let sources = Arc::new(Sources::default());
+    let sources = Arc::new(LocalModules::default());
     let path = site.module.to_str().unwrap();
     let write = |name: &str, text: &str| {
         fs::write(site.module.join(name), text).unwrap();
@@ -175,7 +175,7 @@ fn a_damaged_provider_is_noticed_and_replaced_by_the_next_download() {
     ];
     for damage in damages {
         let providers = store.import(&site.module, "downloads").unwrap();
-        providers.link(&site.dir, &Program::default()).unwrap();
+        providers.link(&site.dir, &TerraformCli::default()).unwrap();
         assert!(providers.are_intact());
         damage(&linked).unwrap();
         assert!(!providers.are_intact());
@@ -307,7 +307,7 @@ fn a_copy_shows_that_a_stored_file_is_an_output() {
     to.installation().install(&revision, Some(&content)).unwrap();
     assert!(!to.installed().is_symlink());
     fs::write(to.installed().join("backends"), "of the first run here").unwrap();
-    to.installation().placement().unwrap().record_applied("1").unwrap();
+    to.installation().layout().unwrap().record_applied("1").unwrap();
     to.installation().install(&revision, Some(&content)).unwrap();
     to.installation().install(&revision, None).unwrap();
     assert_eq!(fs::read_link(to.installed()).unwrap(), to.module);
@@ -326,7 +326,9 @@ fn a_module_that_reads_around_its_directory_runs_only_in_place() {
     to.put("../acl/ssh", "22", 0o644);
     install().unwrap();
     to.put("main.tf", "stale", 0o644);
-    assert!(matches!(install(), Err(InstallError::UsesOutside { outside, .. }) if outside == "../acl"));
+    assert!(
+        matches!(install(), Err(InstallError::UsesExternalPath { external_path, .. }) if external_path == "../acl")
+    );
     assert!(to.installation().install(&revision, None).is_err(), "nor does the next attempt use the copy");
 }
 
@@ -385,8 +387,8 @@ struct Site {
     dir: PathBuf,
     module: PathBuf,
     definition: ModuleDefinition,
-    sources: Arc<Sources>,
-    program: Program,
+    sources: Arc<LocalModules>,
+    program: TerraformCli,
 }
 
 impl Site {
@@ -397,14 +399,15 @@ impl Site {
         fs::create_dir(&module).unwrap();
         fs::write(module.join("main.tf"), "first").unwrap();
         let definition = ModuleDefinition { module: module.display().to_string(), ..ModuleDefinition::default() };
-        let mut site = Self { root, dir, module, definition, sources: Arc::default(), program: Program::default() };
+        let mut site =
+            Self { root, dir, module, definition, sources: Arc::default(), program: TerraformCli::default() };
         site.restart();
         site
     }
 
     fn restart(&mut self) {
         let variable_files = VariableFiles::from_paths(&[self.module.join("prod.values")]);
-        self.sources = Arc::new(Sources::new(&self.root.path().join("data"), &self.dir, variable_files));
+        self.sources = Arc::new(LocalModules::new(&self.root.path().join("data"), &self.dir, variable_files));
     }
 
     fn put(&self, path: &str, text: &str, mode: u32) {
@@ -437,8 +440,8 @@ impl Site {
             task: "edge",
             definition: &self.definition,
             sources: &self.sources,
-            is_shared: false,
-            program: &self.program,
+            runs_as_other_user: false,
+            cli: &self.program,
         }
     }
 

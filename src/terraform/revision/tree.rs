@@ -17,7 +17,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::ignore::{self, IgnoreRules};
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 /// The maximum entry count and depth of a listing. Beyond the entry limit, only configuration files are listed.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -70,8 +70,8 @@ impl Entry {
 
 impl Tree {
     /// Opens an operator's module directory.
-    pub(super) fn open_local(path: &Path, foreign: Vec<Inode>) -> io::Result<Self> {
-        Ok(Self { root: rustix::fs::open(path, directory_flags(), Mode::empty())?, is_local: true, excluded: foreign })
+    pub(super) fn open_local(path: &Path, excluded: Vec<Inode>) -> io::Result<Self> {
+        Ok(Self { root: rustix::fs::open(path, directory_flags(), Mode::empty())?, is_local: true, excluded })
     }
 
     /// Opens a module package that was downloaded or unpacked into a task directory.
@@ -81,15 +81,19 @@ impl Tree {
 
     /// Lists the entries by name, with each directory before its contents. `include_ignored` also lists the contents of
     /// ignored directories.
-    pub(super) fn list(&self, enters_ignored: bool) -> io::Result<Vec<Entry>> {
-        self.list_where(enters_ignored, &|_| true)
+    pub(super) fn list(&self, include_ignored: bool) -> io::Result<Vec<Entry>> {
+        self.list_where(include_ignored, &|_| true)
     }
 
     /// Lists the entries, skipping the paths that `path_filter` rejects and everything under them.
-    pub(super) fn list_where(&self, enters_ignored: bool, is_listed: &dyn Fn(&Path) -> bool) -> io::Result<Vec<Entry>> {
+    pub(super) fn list_where(
+        &self,
+        include_ignored: bool,
+        path_filter: &dyn Fn(&Path) -> bool,
+    ) -> io::Result<Vec<Entry>> {
         let root = rustix::fs::fstat(&self.root)?;
-        let (above, rules) = (vec![(root.st_dev, root.st_ino)], IgnoreRules::default());
-        let mut walk = Walk { tree: self, enters_ignored, is_listed, ancestors: above, rules, entries: Vec::new() };
+        let (ancestors, rules) = (vec![(root.st_dev, root.st_ino)], IgnoreRules::default());
+        let mut walk = Walk { tree: self, include_ignored, path_filter, ancestors, rules, entries: Vec::new() };
         walk.enter(self.root.as_fd(), &[])?;
         Ok(walk.entries)
     }
@@ -104,14 +108,14 @@ impl Tree {
         let file = File::from(if self.is_local {
             rustix::fs::openat(&self.root, path, flags, Mode::empty())?
         } else {
-            let (parent, name) = parent_of(self.root.as_fd(), path)?;
+            let (parent, name) = open_parent(self.root.as_fd(), path)?;
             rustix::fs::openat(parent, name, flags | OFlags::NOFOLLOW, Mode::empty())?
         });
         if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
     }
 
     /// Reads a text file. Bytes of an unknown encoding are replaced, because they may be only in a comment.
-    pub(super) fn text(&self, path: &[u8]) -> io::Result<String> {
+    pub(super) fn read_text(&self, path: &[u8]) -> io::Result<String> {
         let mut bytes = Vec::new();
         self.open(path)?.take(TEXT_MAX).read_to_end(&mut bytes)?;
         Ok(text_file::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
@@ -120,8 +124,8 @@ impl Tree {
 
 struct Walk<'a> {
     tree: &'a Tree,
-    enters_ignored: bool,
-    is_listed: &'a dyn Fn(&Path) -> bool,
+    include_ignored: bool,
+    path_filter: &'a dyn Fn(&Path) -> bool,
     /// The directories from the root to the current one.
     ancestors: Vec<Inode>,
     rules: IgnoreRules,
@@ -133,29 +137,29 @@ impl Walk<'_> {
         let names = names(dir)?;
         if names.iter().any(|name| name.to_bytes() == ignore::FILE.as_bytes()) {
             // If the file cannot be read, the package is not stored at all.
-            let text = self.tree.text(&[prefix, ignore::FILE.as_bytes()].concat()).unwrap_or_default();
+            let text = self.tree.read_text(&[prefix, ignore::FILE.as_bytes()].concat()).unwrap_or_default();
             self.rules.add(&String::from_utf8_lossy(prefix), &text);
         }
         for name in names.iter().filter(|name| !is_tool_metadata(name.to_bytes())) {
             let Some(entry) = self.entry(dir, prefix, name) else { continue };
-            if !(self.is_listed)(Path::new(OsStr::from_bytes(&entry.path))) {
+            if !(self.path_filter)(Path::new(OsStr::from_bytes(&entry.path))) {
                 continue;
             }
-            let is_wanted = !entry.is_ignored || self.enters_ignored || self.rules.has_exceptions();
-            let is_entered = entry.kind == Kind::Directory && is_wanted && self.ancestors.len() <= DEPTH_MAX;
+            let is_included = !entry.is_ignored || self.include_ignored || self.rules.has_exceptions();
+            let should_descend = entry.kind == Kind::Directory && is_included && self.ancestors.len() <= DEPTH_MAX;
             let (inode, prefix) = (entry.inode, [&entry.path[..], b"/"].concat());
             if self.entries.len() < ENTRIES_MAX || is_configuration(&entry.name()) {
                 self.entries.push(entry);
             }
-            if is_entered {
-                let links = if self.tree.is_local { OFlags::empty() } else { OFlags::NOFOLLOW };
-                let inner = match rustix::fs::openat(dir, name, directory_flags() | links, Mode::empty()) {
+            if should_descend {
+                let symlink_flags = if self.tree.is_local { OFlags::empty() } else { OFlags::NOFOLLOW };
+                let subdir = match rustix::fs::openat(dir, name, directory_flags() | symlink_flags, Mode::empty()) {
                     // Such as `lost+found`, or one that a run has just removed.
                     Err(Errno::ACCESS | Errno::NOENT) => continue,
-                    inner => inner?,
+                    subdir => subdir?,
                 };
                 self.ancestors.push(inode);
-                self.enter(inner.as_fd(), &prefix)?;
+                self.enter(subdir.as_fd(), &prefix)?;
                 self.ancestors.pop();
             }
         }
@@ -216,10 +220,10 @@ pub(super) fn open_subdir(parent: impl AsFd, name: impl rustix::path::Arg) -> io
 }
 
 /// Opens the parent of a path under `root` without following symlinks, and returns it with the last path component.
-pub(super) fn parent_of<'p>(root: BorrowedFd<'_>, path: &'p [u8]) -> io::Result<(OwnedFd, &'p OsStr)> {
+pub(super) fn open_parent<'p>(root: BorrowedFd<'_>, path: &'p [u8]) -> io::Result<(OwnedFd, &'p OsStr)> {
     let mut names: Vec<&OsStr> = path.split(|byte| *byte == b'/').map(OsStr::from_bytes).collect();
-    let is_plain = names.iter().all(|name| !name.is_empty() && *name != "." && *name != "..");
-    let name = names.pop().filter(|_| is_plain);
+    let is_valid = names.iter().all(|name| !name.is_empty() && *name != "." && *name != "..");
+    let name = names.pop().filter(|_| is_valid);
     let name =
         name.ok_or_else(|| io::Error::other(format!("\"{}\" is not a valid path in a module", path.escape_ascii())))?;
     Ok((names.into_iter().try_fold(root.try_clone_to_owned()?, open_subdir)?, name))
@@ -241,8 +245,8 @@ fn remove_at(parent: BorrowedFd<'_>, name: &CStr, depth: usize) -> io::Result<()
     if rustix::fs::fstat(&dir)?.st_mode & 0o200 == 0 {
         rustix::fs::fchmod(&dir, Mode::RWXU)?;
     }
-    for inner in names(dir.as_fd())? {
-        remove_at(dir.as_fd(), &inner, depth + 1)?;
+    for child in names(dir.as_fd())? {
+        remove_at(dir.as_fd(), &child, depth + 1)?;
     }
     Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
 }

@@ -8,53 +8,57 @@ use quorate_cluster::collections::Collect as _;
 use regex::Regex;
 
 use super::pack::{self, Item, ModuleArchive};
-use super::selection::{Role, Uses, split};
+use super::selection::{PathUses, Role, split};
 use super::tree::Kind;
-use crate::initialised::is_configuration;
+use crate::initialized::is_configuration;
 
 /// Returns the unused files among the `paths` of a package. `read_text` reads a file.
 ///
 /// A backup or dotfile is used if a used file contains its name, as when a script loads `.env`.
-pub(super) fn find(paths: &BTreeSet<String>, uses: &Uses, text: impl Fn(&str) -> Option<String>) -> BTreeSet<String> {
+pub(super) fn find(
+    paths: &BTreeSet<String>,
+    uses: &PathUses,
+    read_text: impl Fn(&str) -> Option<String>,
+) -> BTreeSet<String> {
     let modules: BTreeSet<&str> =
         paths.iter().filter(|path| is_configuration(path)).map(|it| split(it).0).collect_set();
     // If the package root is not the module, the module may be in a directory such as `.infra`.
     let may_hold_module =
         |name: &str| !modules.contains("") && modules.iter().any(|dir| dir.split('/').any(|it| it == name));
     let mut documents = BTreeSet::new();
-    let mut strays: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
-    let mut unsearched = Vec::new();
+    let mut candidates: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    let mut pending = Vec::new();
     for path in paths {
-        match path.split('/').find(|name| is_stray(name) && !may_hold_module(name)) {
+        match path.split('/').find(|name| is_auxiliary_file(name) && !may_hold_module(name)) {
             _ if uses.is_unread_document(path) => drop(documents.insert(path)),
-            Some(name) if !uses.reads(path) && !uses.references(path) => strays.entry(name).or_default().push(path),
-            _ => unsearched.push(path),
+            Some(name) if !uses.reads(path) && !uses.references(path) => candidates.entry(name).or_default().push(path),
+            _ => pending.push(path),
         }
     }
-    while !strays.is_empty()
-        && let Some(path) = unsearched.pop()
+    while !candidates.is_empty()
+        && let Some(path) = pending.pop()
     {
-        let text = text(path).unwrap_or_default();
-        unsearched.extend(strays.extract_if(.., |name, _| mentions(&text, name)).flat_map(|(_, paths)| paths));
+        let text = read_text(path).unwrap_or_default();
+        pending.extend(candidates.extract_if(.., |name, _| mentions(&text, name)).flat_map(|(_, paths)| paths));
     }
-    documents.into_iter().chain(strays.into_values().flatten()).cloned().collect_set()
+    documents.into_iter().chain(candidates.into_values().flatten()).cloned().collect_set()
 }
 
 /// Whether two packed modules differ only in unused files, or in the umask of their checkouts.
-pub fn have_same_code(one: &[u8], other: &[u8]) -> io::Result<bool> {
-    Ok(packed_code(one)? == packed_code(other)?)
+pub fn have_same_code(first: &[u8], second: &[u8]) -> io::Result<bool> {
+    Ok(archive_code_hashes(first)? == archive_code_hashes(second)?)
 }
 
 /// The type and the content hash of each file that a packed module uses, by path.
-fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::Hash)>> {
-    let items = ModuleArchive::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
+fn archive_code_hashes(archive_bytes: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::Hash)>> {
+    let items = ModuleArchive::read(archive_bytes)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
     let mut files: BTreeMap<String, Item> =
         items.map(|it| (String::from_utf8_lossy(&it.path).into_owned(), it)).collect_map();
-    files.retain(|path, _| Uses::default().role(path) != Role::Incidental);
-    let text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
+    files.retain(|path, _| PathUses::default().role(path) != Role::Incidental);
+    let read_text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
     let configuration = files.keys().filter(|path| is_configuration(path));
-    let uses = Uses::from_configuration(configuration.map(|path| (path.clone(), text(path))));
-    let unused = find(&files.keys().cloned().collect_set(), &uses, text);
+    let uses = PathUses::from_configuration(configuration.map(|path| (path.clone(), read_text(path))));
+    let unused = find(&files.keys().cloned().collect_set(), &uses, read_text);
     let describe = |(path, item): (String, Item)| {
         // Programs such as `ssh` check that only the owner can read a key.
         let is_private = item.mode & 0o044 == 0 && !is_configuration(&path);
@@ -65,7 +69,7 @@ fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::
 
 /// Whether this is the name of a dotfile, a saved plan or a backup, such as `main.tf.bak`, `push.sh-old2` or
 /// `main.tf.2026-01-31`.
-fn is_stray(name: &str) -> bool {
+fn is_auxiliary_file(name: &str) -> bool {
     static BACKUP: LazyLock<Option<Regex>> = LazyLock::new(|| {
         let suffixes = "bak|bk|bkp|backup|copy|old|orig|rej|save|tmp|rpmnew|rpmsave|dpkg-dist";
         Regex::new(&format!(r"(?i-u)\.((\w+[_-])?({suffixes})|(tf|tofu|sh|py)[._-]\d)[\d._-]*$")).ok()
@@ -76,21 +80,21 @@ fn is_stray(name: &str) -> bool {
 /// Whether `text` contains this file name as a word. `var.env` does not mention `.env`, but `.env.$STAGE` mentions
 /// `.env.prod`.
 fn mentions(text: &str, name: &str) -> bool {
-    let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let starts_word = |at: usize| !text[..at].ends_with(|letter| is_word(letter) || matches!(letter, ')' | ']'));
-    let is_followed = |prefix: &str, by: &dyn Fn(&str) -> bool| {
-        text.match_indices(prefix).any(|(at, _)| starts_word(at) && by(&text[at + prefix.len()..]))
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
+    let starts_word = |offset: usize| !text[..offset].ends_with(|c| is_word_char(c) || matches!(c, ')' | ']'));
+    let occurs_followed_by = |prefix: &str, predicate: &dyn Fn(&str) -> bool| {
+        text.match_indices(prefix).any(|(offset, _)| starts_word(offset) && predicate(&text[offset + prefix.len()..]))
     };
     let stem = name.rfind('.').filter(|dot| *dot > 0).map(|dot| &name[..=dot]);
-    is_followed(name, &|rest| !rest.starts_with(is_word))
-        || stem.is_some_and(|stem| is_followed(stem, &|rest| rest.starts_with(['$', '{'])))
+    occurs_followed_by(name, &|tail| !tail.starts_with(is_word_char))
+        || stem.is_some_and(|stem| occurs_followed_by(stem, &|tail| tail.starts_with(['$', '{'])))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
 
-    use super::super::{ModuleToSend, Sources};
+    use super::super::{LocalModules, ModuleUpload};
     use super::*;
 
     const MAIN: &str = r#"
@@ -110,8 +114,8 @@ mod tests {
             fs::write(path, text).unwrap();
         };
         let read = || {
-            let sent = ModuleToSend::pack(root, package.path(), &[]).unwrap();
-            (Sources::default().digests(root).unwrap(), sent)
+            let sent = ModuleUpload::pack(root, package.path(), &[]).unwrap();
+            (LocalModules::default().digests(root).unwrap(), sent)
         };
         write("main.tf", MAIN);
         write("push.sh", ". ./.env; . .site.$STAGE; sh .hooks/after");

@@ -13,44 +13,44 @@ impl StepOutput<'_> {
 
     /// Whether `state push` reports that the backend has a newer version of the state.
     pub(super) fn has_newer_state(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("over newer state")
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        message.contains("over newer state")
     }
 
     /// Whether `state push` reports a state that is neither newer nor older: a different lineage or the same serial.
     pub(super) fn is_state_conflict(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("over unrelated state") || words.contains("cannot overwrite existing state with serial")
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        message.contains("over unrelated state") || message.contains("cannot overwrite existing state with serial")
     }
 
     /// Whether another task holds the `pg` backend's workspace creation lock.
     pub(super) fn is_creation_locked(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("Already locked for workspace creation")
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        message.contains("Already locked for workspace creation")
     }
 
     /// Whether `init` reports that the selected workspace does not exist in the backend.
     pub(super) fn is_workspace_missing(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
         // The text must follow the name of a workspace closely, because other things may be missing too.
-        let missing = |after: &str| {
-            let near = after.char_indices().nth(80).map_or(after, |(end, _)| &after[..end]);
-            near.contains("does not exist") || near.contains("doesn't exist")
+        let reports_missing = |tail: &str| {
+            let context = tail.char_indices().nth(80).map_or(tail, |(end, _)| &tail[..end]);
+            context.contains("does not exist") || context.contains("doesn't exist")
         };
-        words.contains("failed to select workspace") || words.split("workspace \"").skip(1).any(missing)
+        message.contains("failed to select workspace") || message.split("workspace \"").skip(1).any(reports_missing)
     }
 
     /// Whether `apply` reports that a saved plan is stale: the state changed, or the plan was created by another
     /// version or with other providers. Nothing was applied in that case.
     pub(super) fn is_plan_stale(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
-        let texts = ["saved plan", "plan file", "planfile", "inconsistent dependency lock file"];
-        texts.iter().any(|text| words.contains(text))
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        let markers = ["saved plan", "plan file", "planfile", "inconsistent dependency lock file"];
+        markers.iter().any(|marker| message.contains(marker))
     }
 
     /// Whether `init` is required. Every message about missing or outdated initialization mentions the command.
     pub(super) fn needs_init(&self) -> bool {
-        let words = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
-        ["terraform init", "tofu init"].iter().any(|command| words.contains(command))
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        ["terraform init", "tofu init"].iter().any(|command| message.contains(command))
     }
 }

@@ -63,14 +63,14 @@ fn when_the_workspace_cannot_be_made_the_error_is_that_of_init() {
 
 #[test]
 fn an_inspection_ends_with_its_plan_and_a_backend_without_workspaces_has_no_such_steps() {
-    for (code, changes) in [(0, false), (2, true)] {
+    for (code, has_changes) in [(0, false), (2, true)] {
         let mut run = run(true).without_workspaces().plan_only();
         pass(&mut run, StepKind::Init);
         step(&mut run, StepKind::Validate, Exit::Code(0), VALID, "");
         assert_eq!(run.next(), Action::MarkInitialized);
         step(&mut run, StepKind::Plan, Exit::Code(code), "text\n", "");
         assert_eq!(run.next(), Action::Done(Ok(())));
-        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), changes }));
+        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), has_changes }));
     }
     let mut run = run(false).plan_only();
     step(&mut run, StepKind::Plan, Exit::Code(1), "", "Error: no");
@@ -85,7 +85,7 @@ fn a_reviewed_run_stops_at_its_plan() {
         step(&mut run, StepKind::SavePlan, Exit::Code(2), "text\n", "");
         step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
         assert_eq!(run.next(), Action::Review);
-        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), changes: true }));
+        assert_eq!(run.plan(), Some(&Plan { text: "text".to_owned(), has_changes: true }));
         run
     };
     let mut left = reviewed();
@@ -107,7 +107,7 @@ fn a_reviewed_run_stops_at_its_plan() {
 #[test]
 fn a_drift_check_judges_the_content_of_its_plan() {
     let check = |json| {
-        let mut run = run(false).checking_drift(PlanInputs::AsApplied);
+        let mut run = run(false).drift_check_only(PlanInputs::AsApplied);
         step(&mut run, StepKind::SavePlan, Exit::Code(2), "", "");
         step(&mut run, StepKind::ShowPlan, Exit::Code(0), json, "");
         (run.next() == Action::Done(Ok(())), run.drift().map(|drift| drift.text.clone()))
@@ -181,7 +181,7 @@ fn a_step_that_finds_the_lock_for_new_workspaces_taken_is_repeated() {
 #[test]
 fn a_lock_that_stays_taken_is_an_error_in_the_end() {
     let mut run = run(false);
-    for _ in 0..COLLISIONS_MAX {
+    for _ in 0..LOCK_RETRIES_MAX {
         step(&mut run, StepKind::Apply, Exit::Code(1), "", "Already locked for workspace creation: edge");
         assert!(matches!(run.next(), Action::Wait(_)));
     }
@@ -193,15 +193,15 @@ fn a_lock_that_stays_taken_is_an_error_in_the_end() {
 fn a_state_from_an_earlier_backend_is_stored_unless_the_new_one_has_another() {
     let newer = "Failed to write state: cannot import state with serial 1 over newer\nstate with serial 3";
     for (code, text) in [(0, None), (1, Some(newer))] {
-        let mut run = run(true).with_earlier_state();
+        let mut run = run(true).with_previous_state();
         for kind in [StepKind::Init, StepKind::WorkspaceNew, StepKind::WorkspaceSelect] {
             pass(&mut run, kind);
         }
         step(&mut run, StepKind::StatePush, Exit::Code(code), "", text.unwrap_or_default());
-        assert_eq!(run.next(), Action::Pushed(text.map(str::to_owned)));
+        assert_eq!(run.next(), Action::StatePushed(text.map(str::to_owned)));
         step(&mut run, StepKind::Validate, Exit::Code(0), VALID, "");
     }
-    let mut run = run(true).without_workspaces().with_earlier_state();
+    let mut run = run(true).without_workspaces().with_previous_state();
     pass(&mut run, StepKind::Init);
     step(&mut run, StepKind::StatePush, Exit::Code(1), "", "Failed to write state: connection refused");
     failed(&mut run, "error tf-state-push for 'edge': exit status 1\n\nFailed to write state");
@@ -213,7 +213,7 @@ fn two_different_states_need_an_operator() {
         "cannot import state with lineage \"a\" over unrelated\nstate with lineage \"b\"",
         "cannot overwrite existing state with serial 3 with a different state that has the same serial",
     ] {
-        let mut run = run(true).without_workspaces().with_earlier_state();
+        let mut run = run(true).without_workspaces().with_previous_state();
         pass(&mut run, StepKind::Init);
         step(&mut run, StepKind::StatePush, Exit::Code(1), "", text);
         let Action::Done(Err(StepFailure(error))) = run.next() else { panic!("must have failed") };

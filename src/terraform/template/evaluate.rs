@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::functions::{self, is_true};
+use super::functions::{self, is_truthy};
 use super::parse::{Arm, Call, Command, Node, Operand, Pipeline, Term};
 use super::{Lookup, TEXT_MAX, WriteData};
 
-/// The work budget per template, in bytes processed. Each step costs [`STEP`] bytes, so every loop terminates.
+/// The work budget per template, in bytes processed. Each step costs [`STEP_COST`] bytes, so every loop terminates.
 const WORK_MAX: usize = 32 << 20;
-const STEP: usize = 256;
+const STEP_COST: usize = 256;
 
 /// A rendered template.
 #[derive(Default)]
@@ -19,20 +19,20 @@ pub(super) struct Output {
     /// The parts of the output that must be redacted, and the secrets that they were derived from.
     pub(super) secrets: Vec<String>,
     /// Missing keys that were rendered as empty strings.
-    pub(super) missing: Vec<String>,
+    pub(super) missing_keys: Vec<String>,
 }
 
 /// Why evaluation stopped without a result.
-pub(super) enum Stop {
+pub(super) enum EvalError {
     /// This value must be fetched first.
-    Needs(Lookup),
+    NeedsLookup(Lookup),
     /// Evaluation failed. The message never contains a value.
     Failed(String),
 }
 
-impl From<String> for Stop {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl From<String> for EvalError {
+    fn from(message: String) -> Self {
+        Self::Failed(message)
     }
 }
 
@@ -42,8 +42,8 @@ pub(super) fn evaluate(
     env: &BTreeMap<String, String>,
     fetched: &BTreeMap<Lookup, Value>,
     is_strict: bool,
-) -> Result<Output, Stop> {
-    let dot = Item { missing: Some(MissingValue::Dot), ..Item::default() };
+) -> Result<Output, EvalError> {
+    let dot = TrackedValue { missing: Some(MissingValue::Dot), ..TrackedValue::default() };
     let variables = vec![("$", dot.clone())];
     let mut evaluator = Evaluator { env, fetched, is_strict, variables, work: 0, output: Output::default() };
     evaluator.nodes(nodes, &dot)?;
@@ -52,14 +52,14 @@ pub(super) fn evaluate(
 
 /// A value and its provenance.
 #[derive(Clone, Default)]
-struct Item {
+struct TrackedValue {
     value: Value,
     is_secret: bool,
     /// The secrets that the value was derived from.
     derived_from: Vec<String>,
     /// The Vault path of the value's secret, and the field path within it, for error messages.
-    secret: Option<String>,
-    fields: String,
+    secret_path: Option<String>,
+    field_path: String,
     /// What is missing, if anything. A condition treats a missing value as false, and only using it is an error.
     missing: Option<MissingValue>,
 }
@@ -73,7 +73,7 @@ enum MissingValue {
     Dot,
 }
 
-impl Item {
+impl TrackedValue {
     fn plain(value: impl Into<Value>) -> Self {
         Self { value: value.into(), ..Self::default() }
     }
@@ -82,26 +82,26 @@ impl Item {
         Self { is_secret: true, ..Self::plain(value) }
     }
 
-    fn absent(gap: MissingValue) -> Self {
-        Self { missing: Some(gap), ..Self::plain("") }
+    fn absent(missing: MissingValue) -> Self {
+        Self { missing: Some(missing), ..Self::plain("") }
     }
 
     /// Returns a nested value. `segment` identifies it in error messages.
-    fn inner(&self, value: Option<&Value>, step: &str) -> Self {
+    fn child(&self, value: Option<&Value>, segment: &str) -> Self {
         let value = value.cloned().unwrap_or_default();
-        let gap = if let Some(MissingValue::Dot) = self.missing {
+        let missing = if let Some(MissingValue::Dot) = self.missing {
             Some(MissingValue::Dot)
         } else {
             value.is_null().then_some(MissingValue::Field)
         };
-        let fields = format!("{}.{step}", self.fields);
+        let field_path = format!("{}.{segment}", self.field_path);
         Self {
             value,
             is_secret: self.is_secret,
             derived_from: Vec::new(),
-            secret: self.secret.clone(),
-            fields,
-            missing: gap,
+            secret_path: self.secret_path.clone(),
+            field_path,
+            missing,
         }
     }
 
@@ -115,19 +115,22 @@ impl Item {
                     Value::Null | Value::Bool(_) | Value::Number(_) => 0,
                 }
         }
-        size(&self.value) + self.fields.len() + self.derived_from.iter().map(|text| text.len() + STEP).sum::<usize>()
+        size(&self.value)
+            + self.field_path.len()
+            + self.derived_from.iter().map(|text| text.len() + STEP_COST).sum::<usize>()
     }
 
-    fn owner(&self) -> String {
-        self.secret.as_ref().map_or_else(|| "the value".to_owned(), |path| format!("secret {path:?}"))
+    fn describe_origin(&self) -> String {
+        self.secret_path.as_ref().map_or_else(|| "the value".to_owned(), |path| format!("secret {path:?}"))
     }
 
     fn text(&self) -> Result<String, String> {
         functions::text(&self.value).ok_or_else(|| {
-            let fields = if self.fields.is_empty() { String::new() } else { format!(": `{}`", self.fields) };
-            let is_versioned = self.secret.is_some() && self.value.get("data").is_some();
+            let field_path =
+                if self.field_path.is_empty() { String::new() } else { format!(": `{}`", self.field_path) };
+            let is_versioned = self.secret_path.is_some() && self.value.get("data").is_some();
             let hint = if is_versioned { "; a KV version 2 secret has its values in `.Data.data`" } else { "" };
-            format!("{}{fields} is not a string{hint}", self.owner())
+            format!("{}{field_path} is not a string{hint}", self.describe_origin())
         })
     }
 }
@@ -145,15 +148,15 @@ struct Evaluator<'a> {
     fetched: &'a BTreeMap<Lookup, Value>,
     is_strict: bool,
     /// The variables in scope, innermost last.
-    variables: Vec<(&'a str, Item)>,
+    variables: Vec<(&'a str, TrackedValue)>,
     work: usize,
     output: Output,
 }
 
 impl<'a> Evaluator<'a> {
-    fn nodes(&mut self, nodes: &'a [Node], dot: &Item) -> Result<Flow, Stop> {
+    fn nodes(&mut self, nodes: &'a [Node], dot: &TrackedValue) -> Result<Flow, EvalError> {
         for node in nodes {
-            let known = self.variables.len();
+            let scope_len = self.variables.len();
             let flow = match node {
                 Node::Text(text) => {
                     self.write(text)?;
@@ -163,12 +166,12 @@ impl<'a> Evaluator<'a> {
                     self.action(pipeline, dot)?;
                     continue;
                 }
-                Node::Choice(arms, otherwise) => self.choice(arms, otherwise, dot)?,
-                Node::Range(over, body, otherwise) => self.range(over, body, otherwise, dot)?,
+                Node::Conditional(arms, else_branch) => self.conditional(arms, else_branch, dot)?,
+                Node::Range(source, body, else_branch) => self.range(source, body, else_branch, dot)?,
                 Node::Break => Flow::Break,
                 Node::Continue => Flow::Continue,
             };
-            self.variables.truncate(known);
+            self.variables.truncate(scope_len);
             if flow != Flow::End {
                 return Ok(flow);
             }
@@ -176,7 +179,7 @@ impl<'a> Evaluator<'a> {
         Ok(Flow::End)
     }
 
-    fn action(&mut self, pipeline: &'a Pipeline, dot: &Item) -> Result<(), Stop> {
+    fn action(&mut self, pipeline: &'a Pipeline, dot: &TrackedValue) -> Result<(), EvalError> {
         let item = self.pipeline(pipeline, dot)?;
         if !pipeline.variables.is_empty() {
             self.assign(pipeline, &[&item]);
@@ -195,28 +198,34 @@ impl<'a> Evaluator<'a> {
         if self.output.text.len() > TEXT_MAX {
             return Err(format!("the rendered text is longer than {} KiB", TEXT_MAX >> 10));
         }
-        self.spend(0)
+        self.consume_budget(0)
     }
 
-    fn spend(&mut self, bytes: usize) -> Result<(), String> {
-        self.work += STEP + bytes + self.variables.len();
+    fn consume_budget(&mut self, bytes: usize) -> Result<(), String> {
+        self.work += STEP_COST + bytes + self.variables.len();
         if self.work > WORK_MAX { Err("the template takes too many steps".to_owned()) } else { Ok(()) }
     }
 
-    fn choice(&mut self, arms: &'a [Arm], otherwise: &'a [Node], dot: &Item) -> Result<Flow, Stop> {
+    fn conditional(&mut self, arms: &'a [Arm], else_branch: &'a [Node], dot: &TrackedValue) -> Result<Flow, EvalError> {
         for arm in arms {
             let item = self.pipeline(&arm.condition, dot)?;
             self.assign(&arm.condition, &[&item]);
-            if is_true(&item.value) {
+            if is_truthy(&item.value) {
                 return self.nodes(&arm.nodes, if arm.sets_dot { &item } else { dot });
             }
         }
-        self.nodes(otherwise, dot)
+        self.nodes(else_branch, dot)
     }
 
-    fn range(&mut self, over: &'a Pipeline, body: &'a [Node], otherwise: &'a [Node], dot: &Item) -> Result<Flow, Stop> {
-        let whole = self.pipeline(over, dot)?;
-        let entries: Box<dyn Iterator<Item = (Value, Value)>> = match whole.value.clone() {
+    fn range(
+        &mut self,
+        source: &'a Pipeline,
+        body: &'a [Node],
+        else_branch: &'a [Node],
+        dot: &TrackedValue,
+    ) -> Result<Flow, EvalError> {
+        let collection = self.pipeline(source, dot)?;
+        let entries: Box<dyn Iterator<Item = (Value, Value)>> = match collection.value.clone() {
             Value::Null => Box::new(std::iter::empty()),
             Value::Array(items) => Box::new((0_u64..).map(Value::from).zip(items)),
             Value::Object(entries) => {
@@ -225,16 +234,16 @@ impl<'a> Evaluator<'a> {
             Value::Number(count) => Box::new((0..count.as_u64().unwrap_or(0)).map(|i| (i.into(), i.into()))),
             Value::Bool(_) | Value::String(_) => return Err("`range` needs a list or a map".to_owned().into()),
         };
-        if !is_true(&whole.value) {
-            return self.nodes(otherwise, dot);
+        if !is_truthy(&collection.value) {
+            return self.nodes(else_branch, dot);
         }
-        let known = self.variables.len();
+        let scope_len = self.variables.len();
         for (key, value) in entries {
-            let item = whole.inner(Some(&value), "*");
-            self.spend(item.size())?;
-            self.assign(over, &[&Item::plain(key), &item]);
+            let item = collection.child(Some(&value), "*");
+            self.consume_budget(item.size())?;
+            self.assign(source, &[&TrackedValue::plain(key), &item]);
             let flow = self.nodes(body, &item)?;
-            self.variables.truncate(known);
+            self.variables.truncate(scope_len);
             if flow == Flow::Break {
                 break;
             }
@@ -243,50 +252,55 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Assigns the items to the pipeline's variables, pairing them from the end.
-    fn assign(&mut self, pipeline: &'a Pipeline, items: &[&Item]) {
+    fn assign(&mut self, pipeline: &'a Pipeline, items: &[&TrackedValue]) {
         for (name, item) in pipeline.variables.iter().rev().zip(items.iter().rev()) {
-            match self.variables.iter_mut().rfind(|(known, _)| known == name).filter(|_| !pipeline.declares) {
-                Some((_, known)) => known.clone_from(item),
+            match self.variables.iter_mut().rfind(|(bound_name, _)| bound_name == name).filter(|_| !pipeline.declares) {
+                Some((_, bound_value)) => bound_value.clone_from(item),
                 None => self.variables.push((name, (*item).clone())),
             }
         }
     }
 
-    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Item) -> Result<Item, Stop> {
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: &TrackedValue) -> Result<TrackedValue, EvalError> {
         let mut item = match &pipeline.first {
             Command::Call(call) => self.call(call, None, dot)?,
             Command::Operand(operand) => self.operand(operand, dot)?,
         };
-        for call in &pipeline.then {
+        for call in &pipeline.piped_calls {
             item = self.call(call, Some(item), dot)?;
         }
         Ok(item)
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &Item) -> Result<Item, Stop> {
+    fn operand(&mut self, operand: &Operand, dot: &TrackedValue) -> Result<TrackedValue, EvalError> {
         let mut item = match &operand.term {
             Term::Dot => dot.clone(),
-            Term::Literal(value) => Item::plain(value.clone()),
+            Term::Literal(value) => TrackedValue::plain(value.clone()),
             Term::Group(pipeline) => self.pipeline(pipeline, dot)?,
             Term::Variable(name) => {
-                let found = self.variables.iter().rfind(|(known, _)| known == name);
-                found.ok_or_else(|| format!("the variable {name} is not defined"))?.1.clone()
+                let binding = self.variables.iter().rfind(|(bound_name, _)| bound_name == name);
+                binding.ok_or_else(|| format!("the variable {name} is not defined"))?.1.clone()
             }
         };
-        self.spend(item.size())?;
+        self.consume_budget(item.size())?;
         for name in &operand.fields {
-            item = item.inner(item.value.get(name), name);
-            self.spend(item.size())?;
+            item = item.child(item.value.get(name), name);
+            self.consume_budget(item.size())?;
         }
         Ok(item)
     }
 
-    fn call(&mut self, call: &Call, piped: Option<Item>, dot: &Item) -> Result<Item, Stop> {
+    fn call(
+        &mut self,
+        call: &Call,
+        piped: Option<TrackedValue>,
+        dot: &TrackedValue,
+    ) -> Result<TrackedValue, EvalError> {
         let name = call.function.name;
         let mut arguments = Vec::new();
         for operand in &call.arguments {
             let item = self.operand(operand, dot)?;
-            if name == if is_true(&item.value) { "or" } else { "and" } {
+            if name == if is_truthy(&item.value) { "or" } else { "and" } {
                 return Ok(item);
             }
             arguments.push(item);
@@ -295,73 +309,73 @@ impl<'a> Evaluator<'a> {
         let item = match name {
             "and" | "or" => arguments.pop().unwrap_or_default(),
             "index" => self.index(arguments)?,
-            _ if call.function.reads() => self.read(name, arguments)?,
+            _ if call.function.is_lookup() => self.read(name, arguments)?,
             _ => self.compute(call, arguments)?,
         };
-        self.spend(item.size())?;
+        self.consume_budget(item.size())?;
         Ok(item)
     }
 
-    fn index(&mut self, arguments: Vec<Item>) -> Result<Item, String> {
+    fn index(&mut self, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
         let mut arguments = arguments.into_iter();
         let mut item = arguments.next().unwrap_or_default();
         for key in arguments {
             self.check_present(&key)?;
-            let step = key.text()?;
-            let found = match &item.value {
-                Value::Array(items) => step.parse().ok().and_then(|i: usize| items.get(i)),
-                other => other.get(&step),
+            let segment = key.text()?;
+            let element = match &item.value {
+                Value::Array(items) => segment.parse().ok().and_then(|i: usize| items.get(i)),
+                other => other.get(&segment),
             };
-            item = item.inner(found, if key.is_secret { "*" } else { &step });
-            self.spend(item.size())?;
+            item = item.child(element, if key.is_secret { "*" } else { &segment });
+            self.consume_budget(item.size())?;
         }
         Ok(item)
     }
 
-    fn compute(&mut self, call: &Call, arguments: Vec<Item>) -> Result<Item, String> {
+    fn compute(&mut self, call: &Call, arguments: Vec<TrackedValue>) -> Result<TrackedValue, String> {
         let values: Vec<&Value> = arguments.iter().map(|item| &item.value).collect();
-        if call.function.only_tests() {
-            return call.function.apply(&values).map(Item::plain);
+        if call.function.inspects_only() {
+            return call.function.apply(&values).map(TrackedValue::plain);
         }
         arguments.iter().try_for_each(|item| self.check_present(item))?;
-        let mut result = Item::plain(call.function.apply(&values)?);
+        let mut result = TrackedValue::plain(call.function.apply(&values)?);
         // Each part of a concatenated string may appear on its own, so redact the parts too.
-        let joins = call.function.name.starts_with("print");
+        let concatenates = call.function.name.starts_with("print");
         for item in arguments.into_iter().filter(|item| item.is_secret) {
             result.is_secret = true;
-            result.derived_from.extend(item.text().ok().filter(|_| joins));
+            result.derived_from.extend(item.text().ok().filter(|_| concatenates));
             result.derived_from.extend(item.derived_from);
         }
         Ok(result)
     }
 
     /// Calls a function that reads an external value.
-    fn read(&mut self, name: &str, mut arguments: Vec<Item>) -> Result<Item, Stop> {
+    fn read(&mut self, name: &str, mut arguments: Vec<TrackedValue>) -> Result<TrackedValue, EvalError> {
         let default = if name.ends_with("OrDefault") { arguments.pop() } else { None };
         arguments.iter().try_for_each(|item| self.check_present(item))?;
-        let mut texts = arguments.iter().map(Item::text).collect::<Result<Vec<_>, _>>()?.into_iter();
-        let subject = texts.next().unwrap_or_default();
-        let all = self.fetched;
-        let fetched = |lookup: Lookup| all.get(&lookup).ok_or(Stop::Needs(lookup));
+        let mut texts = arguments.iter().map(TrackedValue::text).collect::<Result<Vec<_>, _>>()?.into_iter();
+        let target = texts.next().unwrap_or_default();
+        let values = self.fetched;
+        let require = |lookup: Lookup| values.get(&lookup).ok_or(EvalError::NeedsLookup(lookup));
         Ok(match name {
-            "env" | "envOrDefault" => match self.env.get(&subject) {
-                Some(value) => Item::sensitive(value.as_str()),
-                None => default.unwrap_or_else(|| Item::absent(MissingValue::Variable(subject))),
+            "env" | "envOrDefault" => match self.env.get(&target) {
+                Some(value) => TrackedValue::sensitive(value.as_str()),
+                None => default.unwrap_or_else(|| TrackedValue::absent(MissingValue::Variable(target))),
             },
-            "file" => Item::sensitive(fetched(Lookup::File(subject))?.clone()),
+            "file" => TrackedValue::sensitive(require(Lookup::File(target))?.clone()),
             "secret" => {
-                let path = subject.clone();
+                let path = target.clone();
                 let lookup =
                     if texts.len() == 0 { Lookup::Secret(path) } else { Lookup::SecretWrite(path, pairs(texts)?) };
-                Item { secret: Some(subject), ..Item::sensitive(go_secret(fetched(lookup)?)) }
+                TrackedValue { secret_path: Some(target), ..TrackedValue::sensitive(go_secret(require(lookup)?)) }
             }
             _ => {
-                let value = if subject.is_empty() { None } else { fetched(Lookup::Key(subject.clone()))?.as_str() };
+                let value = if target.is_empty() { None } else { require(Lookup::Key(target.clone()))?.as_str() };
                 match (value, default) {
-                    _ if name == "keyExists" => Item::plain(value.is_some()),
+                    _ if name == "keyExists" => TrackedValue::plain(value.is_some()),
                     (None | Some(""), Some(default)) => default,
-                    (Some(value), _) => Item::plain(value),
-                    (None, None) => Item::absent(MissingValue::Key(subject)),
+                    (Some(value), _) => TrackedValue::plain(value),
+                    (None, None) => TrackedValue::absent(MissingValue::Key(target)),
                 }
             }
         })
@@ -369,18 +383,18 @@ impl<'a> Evaluator<'a> {
 
     /// Checks that a value exists. A missing field is always an error, because Go would print `<no value>`, and
     /// Terraform would apply that.
-    fn check_present(&mut self, item: &Item) -> Result<(), String> {
+    fn check_present(&mut self, item: &TrackedValue) -> Result<(), String> {
         match &item.missing {
             Some(MissingValue::Variable(name)) if self.is_strict => {
                 Err(format!("the agent's environment has no variable {name}"))
             }
             Some(MissingValue::Key(path)) if self.is_strict => Err(format!("there is no key {path:?} in Consul")),
             Some(MissingValue::Key(path)) => {
-                self.output.missing.push(path.clone());
+                self.output.missing_keys.push(path.clone());
                 Ok(())
             }
-            Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.owner(), item.fields)),
-            Some(MissingValue::Dot) => Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.fields)),
+            Some(MissingValue::Field) => Err(format!("{} has no `{}`", item.describe_origin(), item.field_path)),
+            Some(MissingValue::Dot) => Err(format!("`{:.<1}` is outside of {{{{ with secret }}}}", item.field_path)),
             Some(MissingValue::Variable(_)) | None => Ok(()),
         }
     }

@@ -17,36 +17,36 @@ pub(super) struct Function {
     max_args: usize,
 }
 
-const ANY: usize = usize::MAX;
+const UNBOUNDED: usize = usize::MAX;
 
 /// The functions that read an external value, each with its minimum and maximum argument count.
-const READERS: [(&str, usize, usize); 7] = [
+const LOOKUP_FUNCTIONS: [(&str, usize, usize); 7] = [
     ("env", 1, 1),
     ("envOrDefault", 2, 2),
     ("file", 1, 1),
     ("key", 1, 1),
     ("keyExists", 1, 1),
     ("keyOrDefault", 2, 2),
-    ("secret", 1, ANY),
+    ("secret", 1, UNBOUNDED),
 ];
-const OTHERS: [(&str, usize, usize); 26] = [
-    ("and", 1, ANY),
-    ("or", 1, ANY),
+const PURE_FUNCTIONS: [(&str, usize, usize); 26] = [
+    ("and", 1, UNBOUNDED),
+    ("or", 1, UNBOUNDED),
     ("not", 1, 1),
-    ("eq", 2, ANY),
+    ("eq", 2, UNBOUNDED),
     ("ne", 2, 2),
     ("lt", 2, 2),
     ("le", 2, 2),
     ("gt", 2, 2),
     ("ge", 2, 2),
     ("len", 1, 1),
-    ("index", 1, ANY),
+    ("index", 1, UNBOUNDED),
     ("slice", 1, 3),
-    ("print", 0, ANY),
-    ("printf", 1, ANY),
-    ("println", 0, ANY),
-    ("urlquery", 0, ANY),
-    ("html", 0, ANY),
+    ("print", 0, UNBOUNDED),
+    ("printf", 1, UNBOUNDED),
+    ("println", 0, UNBOUNDED),
+    ("urlquery", 0, UNBOUNDED),
+    ("html", 0, UNBOUNDED),
     ("trimSpace", 1, 1),
     ("toLower", 1, 1),
     ("toUpper", 1, 1),
@@ -60,12 +60,12 @@ const OTHERS: [(&str, usize, usize); 26] = [
 
 impl Function {
     pub(super) fn by_name(name: &str) -> Result<Self, String> {
-        let all = || READERS.iter().chain(&OTHERS);
-        all()
-            .find(|(known, ..)| *known == name)
-            .map(|&(name, least, most)| Self { name, min_args: least, max_args: most })
+        let functions = || LOOKUP_FUNCTIONS.iter().chain(&PURE_FUNCTIONS);
+        functions()
+            .find(|(candidate, ..)| *candidate == name)
+            .map(|&(name, min_args, max_args)| Self { name, min_args, max_args })
             .ok_or_else(|| {
-                let names: Vec<&str> = all().map(|(name, ..)| *name).collect();
+                let names: Vec<&str> = functions().map(|(name, ..)| *name).collect();
                 format!(
                     "`{name}` is not supported; use the functions {}, and the blocks if, with, range",
                     names.join(", ")
@@ -74,29 +74,29 @@ impl Function {
     }
 
     /// Whether the function reads the environment, a file, Consul or Vault.
-    pub(super) fn reads(self) -> bool {
-        READERS.iter().any(|(name, ..)| *name == self.name)
+    pub(super) fn is_lookup(self) -> bool {
+        LOOKUP_FUNCTIONS.iter().any(|(name, ..)| *name == self.name)
     }
 
     /// Whether the function only inspects its arguments. The arguments may then be missing, and the result is not
     /// secret.
-    pub(super) fn only_tests(self) -> bool {
+    pub(super) fn inspects_only(self) -> bool {
         matches!(self.name, "not" | "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "len")
     }
 
     pub(super) fn check_arguments(self, count: usize) -> Result<(), String> {
-        let Self { name, min_args: least, max_args: most } = self;
+        let Self { name, min_args, max_args } = self;
         match count {
-            _ if count < least => Err(format!("`{name}` needs {least} argument(s) but got {count}")),
-            _ if count > most => Err(format!("`{name}` takes {most} argument(s) but got {count}")),
+            _ if count < min_args => Err(format!("`{name}` needs {min_args} argument(s) but got {count}")),
+            _ if count > max_args => Err(format!("`{name}` takes {max_args} argument(s) but got {count}")),
             _ => Ok(()),
         }
     }
 
     /// Evaluates a pure function. The error never contains a value.
     pub(super) fn apply(self, arguments: &[&Value]) -> Result<Value, String> {
-        let found = self.compute(arguments).filter(|value| value.as_str().is_none_or(|text| text.len() <= TEXT_MAX));
-        found.ok_or_else(|| match self.name {
+        let result = self.compute(arguments).filter(|value| value.as_str().is_none_or(|text| text.len() <= TEXT_MAX));
+        result.ok_or_else(|| match self.name {
             "base64Decode" => "the input of `base64Decode` is not valid base64 text".to_owned(),
             "parseJSON" => "the input of `parseJSON` is not JSON".to_owned(),
             "printf" => "`printf` needs one matching value for each of %s, %v, %q, %d, %x, %f and %t".to_owned(),
@@ -106,24 +106,24 @@ impl Function {
 
     fn compute(self, arguments: &[&Value]) -> Option<Value> {
         Some(match (self.name, arguments) {
-            ("not", [value]) => (!is_true(value)).into(),
-            ("eq", [one, others @ ..]) => others.iter().any(|other| equal(one, other)).into(),
-            ("ne", [one, other]) => (!equal(one, other)).into(),
-            ("lt", [one, other]) => order(one, other)?.is_lt().into(),
-            ("le", [one, other]) => order(one, other)?.is_le().into(),
-            ("gt", [one, other]) => order(one, other)?.is_gt().into(),
-            ("ge", [one, other]) => order(one, other)?.is_ge().into(),
+            ("not", [value]) => (!is_truthy(value)).into(),
+            ("eq", [a, candidates @ ..]) => candidates.iter().any(|b| equal(a, b)).into(),
+            ("ne", [a, b]) => (!equal(a, b)).into(),
+            ("lt", [a, b]) => compare(a, b)?.is_lt().into(),
+            ("le", [a, b]) => compare(a, b)?.is_le().into(),
+            ("gt", [a, b]) => compare(a, b)?.is_gt().into(),
+            ("ge", [a, b]) => compare(a, b)?.is_ge().into(),
             ("len", [Value::String(text)]) => text.len().into(),
             ("len", [Value::Array(items)]) => items.len().into(),
             ("len", [Value::Object(entries)]) => entries.len().into(),
-            ("slice", [whole, bounds @ ..]) => slice(whole, bounds)?,
-            ("print", all) => print(all)?.into(),
-            ("println", all) => (joined(all.iter().copied(), " ")? + "\n").into(),
+            ("slice", [sequence, bounds @ ..]) => slice(sequence, bounds)?,
+            ("print", operands) => print(operands)?.into(),
+            ("println", operands) => (join_values(operands.iter().copied(), " ")? + "\n").into(),
             ("printf", [format, values @ ..]) => printf(format.as_str()?, values)?.into(),
-            ("urlquery", all) => query_escaped(&print(all)?).into(),
-            ("html", all) => {
-                let signs = [('&', "&amp;"), ('"', "&#34;"), ('\'', "&#39;"), ('<', "&lt;"), ('>', "&gt;")];
-                signs.iter().fold(print(all)?, |text, (sign, entity)| text.replace(*sign, entity)).into()
+            ("urlquery", operands) => query_escaped(&print(operands)?).into(),
+            ("html", operands) => {
+                let entities = [('&', "&amp;"), ('"', "&#34;"), ('\'', "&#39;"), ('<', "&lt;"), ('>', "&gt;")];
+                entities.iter().fold(print(operands)?, |text, (c, entity)| text.replace(*c, entity)).into()
             }
             ("trimSpace", [value]) => text(value)?.trim().into(),
             ("toLower", [value]) => text(value)?.to_lowercase().into(),
@@ -140,9 +140,9 @@ impl Function {
             }
             ("split", [separator, value]) => match text(value)?.trim() {
                 "" => Value::Array(Vec::new()),
-                whole => whole.split(separator.as_str()?).collect(),
+                trimmed => trimmed.split(separator.as_str()?).collect(),
             },
-            ("join", [separator, Value::Array(items)]) => joined(items.iter(), separator.as_str()?)?.into(),
+            ("join", [separator, Value::Array(items)]) => join_values(items.iter(), separator.as_str()?)?.into(),
             _ => return None,
         })
     }
@@ -159,10 +159,10 @@ pub(super) fn text(value: &Value) -> Option<String> {
 }
 
 /// Whether a value is truthy as in Go: anything but `false`, zero or an empty value.
-pub(super) fn is_true(value: &Value) -> bool {
+pub(super) fn is_truthy(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        Value::Bool(yes) => *yes,
+        Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_f64().is_some_and(|number| number != 0.0),
         Value::String(text) => !text.is_empty(),
         Value::Array(items) => !items.is_empty(),
@@ -170,28 +170,28 @@ pub(super) fn is_true(value: &Value) -> bool {
     }
 }
 
-fn equal(one: &Value, other: &Value) -> bool {
-    order(one, other).map_or_else(|| one == other, Ordering::is_eq)
+fn equal(a: &Value, b: &Value) -> bool {
+    compare(a, b).map_or_else(|| a == b, Ordering::is_eq)
 }
 
 /// Compares two values. Two strings compare lexically, and a string compared with a number is parsed as a number.
-fn order(one: &Value, other: &Value) -> Option<Ordering> {
-    match (one, other) {
-        (Value::String(one), Value::String(other)) => Some(one.cmp(other)),
-        _ => text(one)?.parse::<f64>().ok()?.partial_cmp(&text(other)?.parse().ok()?),
+fn compare(a: &Value, b: &Value) -> Option<Ordering> {
+    match (a, b) {
+        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
+        _ => text(a)?.parse::<f64>().ok()?.partial_cmp(&text(b)?.parse().ok()?),
     }
 }
 
-fn slice(whole: &Value, bounds: &[&Value]) -> Option<Value> {
+fn slice(sequence: &Value, bounds: &[&Value]) -> Option<Value> {
     let bound = |i: usize, default: usize| bounds.get(i).map_or(Some(default), |it| it.as_u64()?.try_into().ok());
-    match whole {
+    match sequence {
         Value::String(text) => text.get(bound(0, 0)?..bound(1, text.len())?).map(Value::from),
         Value::Array(items) => items.get(bound(0, 0)?..bound(1, items.len())?).map(Value::from),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => None,
     }
 }
 
-fn joined<'a>(values: impl Iterator<Item = &'a Value>, separator: &str) -> Option<String> {
+fn join_values<'a>(values: impl Iterator<Item = &'a Value>, separator: &str) -> Option<String> {
     let texts: Vec<String> = values.map(text).collect::<Option<_>>()?;
     (texts.len().saturating_mul(separator.len()) <= TEXT_MAX).then(|| texts.join(separator))
 }
@@ -210,12 +210,12 @@ fn print(values: &[&Value]) -> Option<String> {
 
 /// Formats like Go's `printf`. Returns `None` where Go would embed an error such as `%!s(MISSING)` in the result.
 fn printf(format: &str, values: &[&Value]) -> Option<String> {
-    let (mut out, mut rest, mut values) = (String::new(), format, values.iter());
-    while let Some((before, after)) = rest.split_once('%') {
-        out += before;
-        let (options, after) = after.split_at(after.find(|c: char| !c.is_ascii_digit() && !"-.".contains(c))?);
-        let verb = after.chars().next()?;
-        rest = &after[verb.len_utf8()..];
+    let (mut out, mut remaining, mut values) = (String::new(), format, values.iter());
+    while let Some((literal, tail)) = remaining.split_once('%') {
+        out += literal;
+        let (options, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_digit() && !"-.".contains(c))?);
+        let verb = tail.chars().next()?;
+        remaining = &tail[verb.len_utf8()..];
         let sizes = options.trim_start_matches(['-', '0']);
         let flags = &options[..options.len() - sizes.len()];
         let size = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<u8>().ok().map(usize::from) };
@@ -223,20 +223,20 @@ fn printf(format: &str, values: &[&Value]) -> Option<String> {
             Some((width, precision)) => (size(width)?, Some(size(precision)?)),
             None => (size(sizes)?, None),
         };
-        let shown = if verb == '%' { "%".to_owned() } else { formatted(verb, values.next()?, precision)? };
-        let fill = width.saturating_sub(shown.chars().count());
-        let (sign, unsigned) = shown.split_at(usize::from(shown.starts_with('-')));
-        let (blanks, zeros) = (" ".repeat(fill), "0".repeat(fill));
+        let rendered = if verb == '%' { "%".to_owned() } else { format_value(verb, values.next()?, precision)? };
+        let padding = width.saturating_sub(rendered.chars().count());
+        let (sign, unsigned) = rendered.split_at(usize::from(rendered.starts_with('-')));
+        let (blanks, zeros) = (" ".repeat(padding), "0".repeat(padding));
         out.extend(match flags {
             _ if flags.contains('-') => [sign, unsigned, &blanks],
             "" => [&blanks, sign, unsigned],
             _ => [sign, &zeros, unsigned],
         });
     }
-    values.next().is_none().then(|| out + rest)
+    values.next().is_none().then(|| out + remaining)
 }
 
-fn formatted(verb: char, value: &Value, precision: Option<usize>) -> Option<String> {
+fn format_value(verb: char, value: &Value, precision: Option<usize>) -> Option<String> {
     let text = text(value)?;
     Some(match (verb, precision) {
         ('s' | 'v', None) => text,

@@ -23,7 +23,7 @@ pub(super) enum Node {
     /// A pipeline whose value is printed, unless it is assigned to a variable.
     Action(Pipeline),
     /// An `if` or `with` block: its arms, including each `else if` and `else with`, and its `else` branch.
-    Choice(Vec<Arm>, Vec<Node>),
+    Conditional(Vec<Arm>, Vec<Node>),
     /// A `range` block: its pipeline, body and `else` branch.
     Range(Pipeline, Vec<Node>, Vec<Node>),
     Break,
@@ -47,7 +47,7 @@ pub(super) struct Pipeline {
     pub(super) declares: bool,
     pub(super) first: Command,
     /// The piped calls. Each receives the previous value as its last argument.
-    pub(super) then: Vec<Call>,
+    pub(super) piped_calls: Vec<Call>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -92,33 +92,35 @@ pub(super) fn template(text: &str) -> Result<Option<Vec<Node>>, String> {
     if !text.contains("{{") {
         return Ok(None);
     }
-    let mut parser = Parser { rest: text, depth: 0, loops: 0, variables: vec!["$"] };
+    let mut parser = Parser { remaining: text, depth: 0, loop_depth: 0, variables: vec!["$"] };
     let nodes = parser.nodes().and_then(|(nodes, end)| match end {
-        End::Text => Ok(nodes),
-        End::Block => Err("{{ end }} without a block".to_owned()),
-        End::Else => Err("{{ else }} without a block".to_owned()),
+        Terminator::EndOfInput => Ok(nodes),
+        Terminator::End => Err("{{ end }} without a block".to_owned()),
+        Terminator::Else => Err("{{ else }} without a block".to_owned()),
     });
     if contains_template_call(text) {
         return nodes.map(Some);
     }
-    Ok(nodes.ok().filter(|nodes| calls(nodes).iter().any(|call| call.function.reads())))
+    Ok(nodes.ok().filter(|nodes| calls(nodes).iter().any(|call| call.function.is_lookup())))
 }
 
 /// Returns all function calls, including those in branches that are not taken.
 pub(super) fn calls(nodes: &[Node]) -> Vec<&Call> {
-    let mut found = Vec::new();
+    let mut all_calls = Vec::new();
     for node in nodes {
         match node {
-            Node::Action(pipeline) => found.extend(pipeline.calls()),
-            Node::Choice(arms, otherwise) => {
-                found.extend(arms.iter().flat_map(|arm| [arm.condition.calls(), calls(&arm.nodes)].concat()));
-                found.extend(calls(otherwise));
+            Node::Action(pipeline) => all_calls.extend(pipeline.calls()),
+            Node::Conditional(arms, else_nodes) => {
+                all_calls.extend(arms.iter().flat_map(|arm| [arm.condition.calls(), calls(&arm.nodes)].concat()));
+                all_calls.extend(calls(else_nodes));
             }
-            Node::Range(over, body, otherwise) => found.extend([over.calls(), calls(body), calls(otherwise)].concat()),
+            Node::Range(source, body, else_nodes) => {
+                all_calls.extend([source.calls(), calls(body), calls(else_nodes)].concat())
+            }
             Node::Text(_) | Node::Break | Node::Continue => {}
         }
     }
-    found
+    all_calls
 }
 
 impl Pipeline {
@@ -127,12 +129,13 @@ impl Pipeline {
             Command::Call(call) => (Some(call), None),
             Command::Operand(operand) => (None, Some(operand)),
         };
-        let own = || first.into_iter().chain(&self.then);
-        let groups = own().flat_map(|call| &call.arguments).chain(operand).filter_map(|operand| match &operand.term {
-            Term::Group(inner) => Some(inner.calls()),
-            Term::Dot | Term::Variable(_) | Term::Literal(_) => None,
-        });
-        own().chain(groups.flatten()).collect()
+        let direct_calls = || first.into_iter().chain(&self.piped_calls);
+        let groups =
+            direct_calls().flat_map(|call| &call.arguments).chain(operand).filter_map(|operand| match &operand.term {
+                Term::Group(inner) => Some(inner.calls()),
+                Term::Dot | Term::Variable(_) | Term::Literal(_) => None,
+            });
+        direct_calls().chain(groups.flatten()).collect()
     }
 }
 
@@ -145,56 +148,54 @@ impl Call {
 
 /// What ends a list of nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Text,
-    Block,
+enum Terminator {
+    EndOfInput,
+    End,
     /// An `else`, with the rest of its action still unparsed.
     Else,
 }
 
 struct Parser<'a> {
-    rest: &'a str,
+    remaining: &'a str,
     depth: usize,
     /// The number of enclosing `range` blocks.
-    loops: usize,
+    loop_depth: usize,
     /// The variables in scope.
     variables: Vec<&'a str>,
 }
 
 impl<'a> Parser<'a> {
-    fn nodes(&mut self) -> Result<(Vec<Node>, End), String> {
+    fn nodes(&mut self) -> Result<(Vec<Node>, Terminator), String> {
         let mut nodes = Vec::new();
-        while let Some((before, action)) = self.rest.split_once("{{") {
-            let trimmed = action.strip_prefix('-').filter(|rest| rest.starts_with(WHITESPACE));
-            nodes.push(Node::Text(
-                if trimmed.is_some() { before.trim_end_matches(WHITESPACE) } else { before }.to_owned(),
-            ));
-            self.rest = trimmed.unwrap_or(action);
+        while let Some((text, action)) = self.remaining.split_once("{{") {
+            let trimmed = action.strip_prefix('-').filter(|tail| tail.starts_with(WHITESPACE));
+            nodes.push(Node::Text(if trimmed.is_some() { text.trim_end_matches(WHITESPACE) } else { text }.to_owned()));
+            self.remaining = trimmed.unwrap_or(action);
             if self.eat("/*") {
-                self.rest = self.rest.split_once("*/").ok_or("a comment is not closed")?.1;
+                self.remaining = self.remaining.split_once("*/").ok_or("a comment is not closed")?.1;
                 self.close()?;
-            } else if self.eat_word("end") {
-                return self.close().map(|()| (nodes, End::Block));
-            } else if self.eat_word("else") {
-                return Ok((nodes, End::Else));
+            } else if self.eat_keyword("end") {
+                return self.close().map(|()| (nodes, Terminator::End));
+            } else if self.eat_keyword("else") {
+                return Ok((nodes, Terminator::Else));
             } else {
                 nodes.push(self.action()?);
             }
         }
-        nodes.push(Node::Text(std::mem::take(&mut self.rest).to_owned()));
-        Ok((nodes, End::Text))
+        nodes.push(Node::Text(std::mem::take(&mut self.remaining).to_owned()));
+        Ok((nodes, Terminator::EndOfInput))
     }
 
     fn action(&mut self) -> Result<Node, String> {
-        if let Some(sets_dot) = self.condition_word() {
-            return self.nested(|it| it.choice(sets_dot));
+        if let Some(sets_dot) = self.condition_keyword() {
+            return self.nested(|it| it.conditional(sets_dot));
         }
-        if self.eat_word("range") {
+        if self.eat_keyword("range") {
             return self.nested(Self::range);
         }
-        let node = if self.loops > 0 && self.eat_word("break") {
+        let node = if self.loop_depth > 0 && self.eat_keyword("break") {
             Node::Break
-        } else if self.loops > 0 && self.eat_word("continue") {
+        } else if self.loop_depth > 0 && self.eat_keyword("continue") {
             Node::Continue
         } else {
             Node::Action(self.pipeline(1)?)
@@ -202,61 +203,63 @@ impl<'a> Parser<'a> {
         self.close().map(|()| node)
     }
 
-    fn nested<T>(&mut self, inside: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+    fn nested<T>(&mut self, parse_inner: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
         if self.depth == DEPTH_MAX {
             return Err(format!("blocks and parentheses are nested deeper than {DEPTH_MAX}"));
         }
-        let known = self.variables.len();
+        let scope_len = self.variables.len();
         self.depth += 1;
-        let found = inside(self)?;
+        let parsed = parse_inner(self)?;
         self.depth -= 1;
-        self.variables.truncate(known);
-        Ok(found)
+        self.variables.truncate(scope_len);
+        Ok(parsed)
     }
 
     /// Consumes `if` or `with`, and returns whether it was `with`.
-    fn condition_word(&mut self) -> Option<bool> {
-        if self.eat_word("with") { Some(true) } else { self.eat_word("if").then_some(false) }
+    fn condition_keyword(&mut self) -> Option<bool> {
+        if self.eat_keyword("with") { Some(true) } else { self.eat_keyword("if").then_some(false) }
     }
 
-    fn choice(&mut self, sets_dot: bool) -> Result<Node, String> {
-        let (mut arms, mut next, mut end) = (Vec::new(), Some(sets_dot), End::Text);
+    fn conditional(&mut self, sets_dot: bool) -> Result<Node, String> {
+        let (mut arms, mut next, mut end) = (Vec::new(), Some(sets_dot), Terminator::EndOfInput);
         while let Some(sets_dot) = next {
             let condition = self.pipeline(1)?;
             self.close()?;
             let nodes;
             (nodes, end) = self.nodes()?;
             arms.push(Arm { sets_dot, condition, nodes });
-            next = if end == End::Else { self.condition_word() } else { None };
+            next = if end == Terminator::Else { self.condition_keyword() } else { None };
         }
-        Ok(Node::Choice(arms, self.else_branch(end)?))
+        Ok(Node::Conditional(arms, self.else_branch(end)?))
     }
 
     fn range(&mut self) -> Result<Node, String> {
-        let over = self.pipeline(2)?;
+        let source = self.pipeline(2)?;
         self.close()?;
-        self.loops += 1;
+        self.loop_depth += 1;
         let (body, end) = self.nodes()?;
-        self.loops -= 1;
-        Ok(Node::Range(over, body, self.else_branch(end)?))
+        self.loop_depth -= 1;
+        Ok(Node::Range(source, body, self.else_branch(end)?))
     }
 
     /// Parses the optional `else` branch that follows a block's body.
-    fn else_branch(&mut self, end: End) -> Result<Vec<Node>, String> {
-        let (nodes, end) = if end == End::Else { self.close().and_then(|()| self.nodes())? } else { (Vec::new(), end) };
-        if end == End::Block { Ok(nodes) } else { Err("a block without {{ end }}".to_owned()) }
+    fn else_branch(&mut self, end: Terminator) -> Result<Vec<Node>, String> {
+        let (nodes, end) =
+            if end == Terminator::Else { self.close().and_then(|()| self.nodes())? } else { (Vec::new(), end) };
+        if end == Terminator::End { Ok(nodes) } else { Err("a block without {{ end }}".to_owned()) }
     }
 
     fn pipeline(&mut self, variables_max: usize) -> Result<Pipeline, String> {
-        let (variables, declares) = self.targets(variables_max);
+        let (variables, declares) = self.assignment_targets(variables_max);
         if !declares {
-            variables.iter().try_for_each(|name| self.check_known(name))?;
+            variables.iter().try_for_each(|name| self.check_defined(name))?;
         }
-        let is_call = word(self.rest.trim_start_matches(WHITESPACE)).is_some_and(|word| literal(word).is_none());
+        let is_call =
+            identifier(self.remaining.trim_start_matches(WHITESPACE)).is_some_and(|token| literal(token).is_none());
         let first = if is_call { Command::Call(self.call(0)?) } else { Command::Operand(self.operand()?) };
-        let mut then = Vec::new();
+        let mut piped_calls = Vec::new();
         while self.eat("|") {
-            then.push(self.call(1)?);
+            piped_calls.push(self.call(1)?);
         }
         if declares {
             self.variables.extend(&variables);
@@ -264,13 +267,13 @@ impl<'a> Parser<'a> {
         if self.variables.len() > VARIABLES_MAX {
             return Err(format!("more than {VARIABLES_MAX} variables"));
         }
-        Ok(Pipeline { variables: variables.into_iter().map(ToOwned::to_owned).collect(), declares, first, then })
+        Ok(Pipeline { variables: variables.into_iter().map(ToOwned::to_owned).collect(), declares, first, piped_calls })
     }
 
     /// Parses an optional `$a :=`, `$a =` or `$a, $b :=`. Returns the names, and whether the operator was `:=`.
-    fn targets(&mut self, most: usize) -> (Vec<&'a str>, bool) {
-        let (start, mut names) = (self.rest, Vec::new());
-        while let Some(name) = self.variable().filter(|_| names.len() < most) {
+    fn assignment_targets(&mut self, max_count: usize) -> (Vec<&'a str>, bool) {
+        let (start, mut names) = (self.remaining, Vec::new());
+        while let Some(name) = self.variable().filter(|_| names.len() < max_count) {
             names.push(name);
             let declares = self.eat(":=");
             if declares || self.eat("=") {
@@ -280,44 +283,44 @@ impl<'a> Parser<'a> {
                 break;
             }
         }
-        self.rest = start;
+        self.remaining = start;
         (Vec::new(), false)
     }
 
     /// Parses a function call. `piped_count` is the number of extra arguments that it receives from the pipeline.
-    fn call(&mut self, piped: usize) -> Result<Call, String> {
-        self.rest = self.rest.trim_start_matches(WHITESPACE);
-        let name = word(self.rest).ok_or("a function must follow `|`")?;
-        self.rest = &self.rest[name.len()..];
-        let function =
-            Function::by_name(name).map_err(|why| if self.rest.contains("}}") { why } else { NOT_CLOSED.into() })?;
+    fn call(&mut self, piped_count: usize) -> Result<Call, String> {
+        self.remaining = self.remaining.trim_start_matches(WHITESPACE);
+        let name = identifier(self.remaining).ok_or("a function must follow `|`")?;
+        self.remaining = &self.remaining[name.len()..];
+        let function = Function::by_name(name)
+            .map_err(|error| if self.remaining.contains("}}") { error } else { NOT_CLOSED.into() })?;
         let mut arguments = Vec::new();
         loop {
-            let next = self.rest.trim_start_matches(WHITESPACE);
+            let next = self.remaining.trim_start_matches(WHITESPACE);
             if next.is_empty() || next.starts_with(['|', ')', '}']) || next.starts_with("-}}") {
                 break;
             }
             arguments.push(self.operand()?);
         }
-        function.check_arguments(arguments.len() + piped)?;
+        function.check_arguments(arguments.len() + piped_count)?;
         Ok(Call { function, arguments })
     }
 
     fn operand(&mut self) -> Result<Operand, String> {
         let term = self.term()?;
         let mut fields = Vec::new();
-        while let Some(rest) = self.rest.strip_prefix('.') {
+        while let Some(tail) = self.remaining.strip_prefix('.') {
             // Go requires `index` for a name with a dash. This parser accepts both forms.
-            let length = rest.find(|c: char| c.is_whitespace() || "\"`|().}".contains(c)).unwrap_or(rest.len());
-            fields.extend((length > 0).then(|| rest[..length].to_owned()));
-            self.rest = &rest[length..];
+            let length = tail.find(|c: char| c.is_whitespace() || "\"`|().}".contains(c)).unwrap_or(tail.len());
+            fields.extend((length > 0).then(|| tail[..length].to_owned()));
+            self.remaining = &tail[length..];
         }
         Ok(Operand { term, fields })
     }
 
     fn term(&mut self) -> Result<Term, String> {
         if let Some(name) = self.variable() {
-            return self.check_known(name).map(|()| Term::Variable(name.to_owned()));
+            return self.check_defined(name).map(|()| Term::Variable(name.to_owned()));
         }
         if self.eat("(") {
             let inner = self.nested(|it| it.pipeline(0))?;
@@ -325,19 +328,19 @@ impl<'a> Parser<'a> {
         }
         if self.eat("`") {
             let text;
-            (text, self.rest) = self.rest.split_once('`').ok_or("a quote is not closed")?;
+            (text, self.remaining) = self.remaining.split_once('`').ok_or("a quote is not closed")?;
             return Ok(Term::Literal(text.replace('\r', "").into()));
         }
         if self.eat("\"") {
             return self.string().map(|text| Term::Literal(text.into()));
         }
-        let is_part = |c: char| c.is_alphanumeric() || "_.+-".contains(c);
-        let token = &self.rest[..self.rest.find(|c| !is_part(c)).unwrap_or(self.rest.len())];
+        let is_token_char = |c: char| c.is_alphanumeric() || "_.+-".contains(c);
+        let token = &self.remaining[..self.remaining.find(|c| !is_token_char(c)).unwrap_or(self.remaining.len())];
         if let Some(value) = literal(token) {
-            self.rest = &self.rest[token.len()..];
+            self.remaining = &self.remaining[token.len()..];
             return Ok(Term::Literal(value));
         }
-        match self.rest.chars().next() {
+        match self.remaining.chars().next() {
             Some('.') => Ok(Term::Dot),
             None => Err(NOT_CLOSED.to_owned()),
             Some(_) => {
@@ -350,53 +353,55 @@ impl<'a> Parser<'a> {
     fn string(&mut self) -> Result<String, String> {
         let mut bytes = Vec::new();
         loop {
-            let length = self.rest.find(['"', '\\']).ok_or("a quote is not closed")?;
-            let (plain, rest) = self.rest.split_at(length);
+            let length = self.remaining.find(['"', '\\']).ok_or("a quote is not closed")?;
+            let (plain, tail) = self.remaining.split_at(length);
             bytes.extend(plain.as_bytes());
-            self.rest = &rest[1..];
-            if rest.starts_with('"') {
+            self.remaining = &tail[1..];
+            if tail.starts_with('"') {
                 return String::from_utf8(bytes).map_err(|_| "the escapes in a string are not UTF-8".to_owned());
             }
-            let length = super::go_escape(self.rest, &mut bytes);
-            self.rest = &self.rest[length.ok_or(r"an unknown escape; a backslash itself is written \\")?..];
+            let length = super::go_escape(self.remaining, &mut bytes);
+            self.remaining = &self.remaining[length.ok_or(r"an unknown escape; a backslash itself is written \\")?..];
         }
     }
 
     fn variable(&mut self) -> Option<&'a str> {
-        self.rest = self.rest.trim_start_matches(WHITESPACE);
-        let after = self.rest.strip_prefix('$')?.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
-        let name = &self.rest[..self.rest.len() - after.len()];
-        self.rest = after;
+        self.remaining = self.remaining.trim_start_matches(WHITESPACE);
+        let tail = self.remaining.strip_prefix('$')?.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        let name = &self.remaining[..self.remaining.len() - tail.len()];
+        self.remaining = tail;
         Some(name)
     }
 
-    fn check_known(&self, name: &str) -> Result<(), String> {
+    fn check_defined(&self, name: &str) -> Result<(), String> {
         if self.variables.contains(&name) { Ok(()) } else { Err(format!("the variable {name} is not defined")) }
     }
 
     /// Consumes the `}}` that closes a template expression.
     fn close(&mut self) -> Result<(), String> {
         if self.eat("-}}") {
-            self.rest = self.rest.trim_start_matches(WHITESPACE);
+            self.remaining = self.remaining.trim_start_matches(WHITESPACE);
         } else if !self.eat("}}") {
-            return Err(if self.rest.contains("}}") { "expected `|` or `}}` after a value" } else { NOT_CLOSED }.into());
+            return Err(
+                if self.remaining.contains("}}") { "expected `|` or `}}` after a value" } else { NOT_CLOSED }.into()
+            );
         }
         Ok(())
     }
 
     /// Skips whitespace, and consumes the token if it is next.
     fn eat(&mut self, token: &str) -> bool {
-        self.rest = self.rest.trim_start_matches(WHITESPACE);
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        self.remaining = self.remaining.trim_start_matches(WHITESPACE);
+        self.remaining.strip_prefix(token).map(|tail| self.remaining = tail).is_some()
     }
 
-    fn eat_word(&mut self, expected: &str) -> bool {
-        word(self.rest.trim_start_matches(WHITESPACE)) == Some(expected) && self.eat(expected)
+    fn eat_keyword(&mut self, expected: &str) -> bool {
+        identifier(self.remaining.trim_start_matches(WHITESPACE)) == Some(expected) && self.eat(expected)
     }
 }
 
 /// Returns the identifier at the start of `text`.
-fn word(text: &str) -> Option<&str> {
+fn identifier(text: &str) -> Option<&str> {
     let length = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
     text.starts_with(|c: char| c.is_alphabetic() || c == '_').then(|| &text[..length])
 }
@@ -414,9 +419,9 @@ fn literal(token: &str) -> Option<Value> {
     }
     let digits = unsigned.replace('_', "").to_ascii_lowercase();
     let bases = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)];
-    let whole = bases.iter().find_map(|(prefix, base)| i64::from_str_radix(digits.strip_prefix(prefix)?, *base).ok());
-    match whole {
-        Some(whole) => if token.starts_with('-') { whole.checked_neg() } else { Some(whole) }.map(Value::from),
+    let integer = bases.iter().find_map(|(prefix, base)| i64::from_str_radix(digits.strip_prefix(prefix)?, *base).ok());
+    match integer {
+        Some(integer) => if token.starts_with('-') { integer.checked_neg() } else { Some(integer) }.map(Value::from),
         None => token.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
     }
 }

@@ -90,7 +90,7 @@ fn a_constant_is_no_template_whatever_it_holds() {
 #[test]
 fn what_is_computed_from_a_secret_is_a_secret_and_a_condition_may_ask_for_a_missing_value() {
     let text = r#"{{ if not (env "ABSENT") }}{{ printf "me:%s" (env "FW_HOST") | toUpper }}{{ "plain" }}{{ end }}"#;
-    let texts = RunTemplates { set: [("A".to_owned(), text.to_owned())].into(), ..RunTemplates::default() };
+    let texts = RunTemplates { run_env: [("A".to_owned(), text.to_owned())].into(), ..RunTemplates::default() };
     assert_eq!(render_local(&texts, &env()).unwrap().secrets, ["ME:FW.EXAMPLE", "fw.example"]);
     assert_eq!(variables(text), ["ABSENT", "FW_HOST"]);
 }
@@ -100,8 +100,8 @@ proptest::proptest! {
     fn no_text_panics(
         text in r#"(\{\{|\}\}|[ "`\\|().$=,é1%-]|:=|if |else |end|range |printf |index |slice |"%5.2s"){0,20}"#,
     ) {
-        let set = [("A".to_owned(), format!("{{{{ env \"FW_HOST\" }}}}{{{{ {text} }}}}"))].into();
-        drop(render_local(&RunTemplates { set, ..RunTemplates::default() }, &env()));
+        let run_env = [("A".to_owned(), format!("{{{{ env \"FW_HOST\" }}}}{{{{ {text} }}}}"))].into();
+        drop(render_local(&RunTemplates { run_env, ..RunTemplates::default() }, &env()));
     }
 }
 
@@ -194,10 +194,10 @@ async fn a_run_has_texts_of_its_task_and_a_variable_that_is_missing_is_an_error(
     let mut filled = render_local(&texts, &env()).unwrap().texts;
     filled.quote(&templated);
     assert_eq!((filled.variables["a"].as_str(), filled.variables["b"].as_str()), ("\"fw.example\"", "\"plain\""));
-    texts.set.insert("DB".to_owned(), "{{ env \"ABSENT\" }}".to_owned());
+    texts.run_env.insert("DB".to_owned(), "{{ env \"ABSENT\" }}".to_owned());
     let error = render_local(&texts, &env()).unwrap_err().to_string();
     assert_eq!(error, "task \"edge\", `run_env.set.DB`: the agent's environment has no variable ABSENT");
-    texts.set.insert("DB".to_owned(), "{{ with secret \"x\" }}{{ end }}".to_owned());
+    texts.run_env.insert("DB".to_owned(), "{{ with secret \"x\" }}{{ end }}".to_owned());
     assert!(render_local(&texts, &env()).unwrap_err().to_string().contains("is not available here"));
 }
 
@@ -208,7 +208,7 @@ async fn a_missing_key_is_empty_for_a_provider_and_named_and_elsewhere_it_is_an_
     let filled = render(&settings, &env(), false, fetch).await.unwrap();
     let args = &filled.texts.providers[0].args;
     assert_eq!((&args["a"], &args["b"]), (&json!("x"), &json!("y")));
-    let missing: Vec<String> = filled.missing.iter().map(|(place, key)| format!("{place}: {key}")).collect();
+    let missing: Vec<String> = filled.missing_keys.iter().map(|(place, key)| format!("{place}: {key}")).collect();
     assert_eq!(missing, ["terraform_provider \"fw\", `a`: absent"]);
 
     let variables = BTreeMap::from([("a".to_owned(), "{{ key \"absent\" }}".to_owned())]);
@@ -222,7 +222,7 @@ async fn refuse(text: &str, why: &str) {
     assert!(error.contains(why), "{text}: {error}");
 }
 
-async fn resolve(settings: &Settings, has_vault: bool) -> Result<Settings, DynamicError> {
+async fn resolve(settings: &Settings, has_vault: bool) -> Result<Settings, RenderError> {
     let fetch = async |lookup: Lookup| match &lookup {
         Lookup::Key(path) if path == "fw/user" => Ok(json!(" admin\n")),
         Lookup::Key(_) => Ok(Value::Null),

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::super::Settings;
 use super::super::hcl::quoted;
-use super::{DynamicError, is_template, is_template_variable};
+use super::{RenderError, is_template, is_template_variable};
 
 /// A string's location in the configuration, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,14 +33,14 @@ pub type Visit<'a> = dyn FnMut(&TextLocation, &mut String) -> Result<(), super::
 /// Data that contains strings that may be templates.
 pub trait Templated: Clone {
     /// Visits every string that may be a template.
-    fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError>;
+    fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError>;
 }
 
-fn visit_string(location: &TextLocation, text: &mut String, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
-    visit(location, text).map_err(|why| DynamicError::Template(location.clone(), why.0))
+fn visit_string(location: &TextLocation, text: &mut String, visit: &mut Visit<'_>) -> Result<(), RenderError> {
+    visit(location, text).map_err(|error| RenderError::Template(location.clone(), error.0))
 }
 
-fn visit_value(location: &TextLocation, value: &mut Value, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
+fn visit_value(location: &TextLocation, value: &mut Value, visit: &mut Visit<'_>) -> Result<(), RenderError> {
     match value {
         Value::String(text) => visit_string(location, text, visit),
         Value::Array(items) => items.iter_mut().try_for_each(|item| visit_value(location, item, visit)),
@@ -51,14 +51,14 @@ fn visit_value(location: &TextLocation, value: &mut Value, visit: &mut Visit<'_>
 
 /// A single string with its location.
 impl Templated for (TextLocation, String) {
-    fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
+    fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         visit_string(&self.0, &mut self.1, visit)
     }
 }
 
 /// Visits every string in the providers and the backend.
 impl Templated for Settings {
-    fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
+    fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
         for provider in &mut self.providers {
             let block = format!("terraform_provider {:?}", provider.id());
             let location = |key: &str| TextLocation { block: block.clone(), key: key.to_owned(), is_strict: false };
@@ -89,7 +89,7 @@ pub struct RunTemplates {
     /// The task's variables, as literals or templates.
     pub variables: BTreeMap<String, String>,
     /// The variables to set in the run's environment.
-    pub set: BTreeMap<String, String>,
+    pub run_env: BTreeMap<String, String>,
 }
 
 impl fmt::Debug for RunTemplates {
@@ -102,17 +102,17 @@ impl fmt::Debug for RunTemplates {
 impl RunTemplates {
     /// Returns the names of the providers that have a template in an argument.
     pub fn templated_providers(&self) -> BTreeSet<String> {
-        let has = |args: &serde_json::Map<String, Value>| {
+        let has_template = |args: &serde_json::Map<String, Value>| {
             let mut args = Value::Object(args.clone());
             let mut found = false;
             let location = TextLocation { block: String::new(), key: String::new(), is_strict: false };
-            let looked = visit_value(&location, &mut args, &mut |_, text| {
+            let result = visit_value(&location, &mut args, &mut |_, text| {
                 found |= is_template(text);
                 Ok(())
             });
-            looked.is_ok() && found
+            result.is_ok() && found
         };
-        self.settings.providers.iter().filter(|it| has(&it.args)).map(|it| it.name.clone()).collect_set()
+        self.settings.providers.iter().filter(|it| has_template(&it.args)).map(|it| it.name.clone()).collect_set()
     }
 
     /// Names of the variables that are templates.
@@ -122,22 +122,22 @@ impl RunTemplates {
 
     /// Quotes the variables whose templates were rendered. A template yields plain text, but a variable is an HCL
     /// value.
-    pub fn quote(&mut self, filled_in: &BTreeSet<String>) {
-        for (_, text) in self.variables.iter_mut().filter(|(name, _)| filled_in.contains(*name)) {
+    pub fn quote(&mut self, rendered_names: &BTreeSet<String>) {
+        for (_, text) in self.variables.iter_mut().filter(|(name, _)| rendered_names.contains(*name)) {
             *text = quoted(text);
         }
     }
 }
 
 impl Templated for RunTemplates {
-    fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
-        self.settings.each(visit)?;
+    fn visit_strings(&mut self, visit: &mut Visit<'_>) -> Result<(), RenderError> {
+        self.settings.visit_strings(visit)?;
         let block = format!("task {:?}", self.task);
         let location = |key: String| TextLocation { block: block.clone(), key, is_strict: true };
         for (name, text) in self.variables.iter_mut().filter(|(_, text)| is_template_variable(text)) {
             visit_string(&location(format!("variables.{name}")), text, visit)?;
         }
-        for (name, text) in &mut self.set {
+        for (name, text) in &mut self.run_env {
             visit_string(&location(format!("run_env.set.{name}")), text, visit)?;
         }
         Ok(())

@@ -5,12 +5,12 @@ use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use quorate_core::rollout::OutputsByTask;
 use serde_json::{Map, Value};
 
-use super::super::arguments::{backend_body, blocks, by_name};
+use super::super::arguments::{backend_body, blocks, sorted_by_name};
 use super::super::hcl::{Body, Expr, Reference};
 use super::super::inputs::extra_variables;
 use super::super::{Backend, Provider, Settings};
 use super::names::CheckedTask;
-use super::taken_outputs;
+use super::upstream_outputs;
 
 /// A provider argument that the agent consumes and does not pass on.
 const AGENT_ONLY_ARGUMENT: &str = "auto_commit";
@@ -18,38 +18,38 @@ const AGENT_ONLY_ARGUMENT: &str = "auto_commit";
 pub(super) fn body(
     task: &TaskSpec,
     work: &TerraformWork,
-    parts: &CheckedTask<'_>,
+    checked_task: &CheckedTask<'_>,
     settings: &Settings,
     backend: &Backend,
     outputs: &OutputsByTask,
 ) -> Body {
     let mut body = Body::default();
-    body.block("terraform", &[], terraform(parts, settings, backend)).blank();
-    for (name, instance) in &parts.providers {
+    body.block("terraform", &[], terraform(checked_task, settings, backend)).blank();
+    for (name, instance) in &checked_task.providers {
         body.block("provider", &[name], provider(name, *instance)).blank();
     }
     if !task.description.is_empty() {
         body.comment(&task.description);
     }
-    body.block("module", &[&task.name], module(task, work, parts, outputs));
+    body.block("module", &[&task.name], module(task, work, checked_task, outputs));
     body
 }
 
-fn terraform(parts: &CheckedTask<'_>, settings: &Settings, backend: &Backend) -> Body {
+fn terraform(checked_task: &CheckedTask<'_>, settings: &Settings, backend: &Backend) -> Body {
     let mut body = Body::default();
     body.attribute("required_version", Expr::string(super::REQUIRED_VERSION));
     let mut required = Body::default();
-    let mut any = false;
-    for (name, _) in &parts.providers {
-        if let Some(wanted) = settings.required_providers.get(*name) {
-            let entry = [("source", &wanted.source), ("version", &wanted.version)];
+    let mut has_requirements = false;
+    for (name, _) in &checked_task.providers {
+        if let Some(requirement) = settings.required_providers.get(*name) {
+            let entry = [("source", &requirement.source), ("version", &requirement.version)];
             let entry =
                 entry.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Expr::string(value.as_ref()?))));
             required.attribute(name, Expr::Object(entry.collect()));
-            any = true;
+            has_requirements = true;
         }
     }
-    if any {
+    if has_requirements {
         body.block("required_providers", &[], required);
     }
     body.block("backend", &[&backend.kind], backend_body(backend));
@@ -59,7 +59,7 @@ fn terraform(parts: &CheckedTask<'_>, settings: &Settings, backend: &Backend) ->
 /// Renders a provider's arguments as references to its variable, which keeps secrets out of this file.
 fn provider(name: &str, instance: Option<&Provider>) -> Body {
     let mut body = Body::default();
-    for (argument, value) in instance.map(|provider| by_name(&provider.args)).unwrap_or_default() {
+    for (argument, value) in instance.map(|provider| sorted_by_name(&provider.args)).unwrap_or_default() {
         if argument == AGENT_ONLY_ARGUMENT {
             continue;
         }
@@ -70,8 +70,8 @@ fn provider(name: &str, instance: Option<&Provider>) -> Body {
                     body.block(argument, &[], references(&reference.clone().index(index), block));
                 }
             }
-            (Some(one), _) => {
-                for block in one {
+            (Some(single_block), _) => {
+                for block in single_block {
                     body.block(argument, &[], references(&reference, block));
                 }
             }
@@ -83,15 +83,15 @@ fn provider(name: &str, instance: Option<&Provider>) -> Body {
     body
 }
 
-fn references(into: &Reference, arguments: &Map<String, Value>) -> Body {
+fn references(base: &Reference, arguments: &Map<String, Value>) -> Body {
     let mut body = Body::default();
-    for (name, _) in by_name(arguments) {
-        body.attribute(name, Expr::Reference(into.clone().key(name)));
+    for (name, _) in sorted_by_name(arguments) {
+        body.attribute(name, Expr::Reference(base.clone().key(name)));
     }
     body
 }
 
-fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>, outputs: &OutputsByTask) -> Body {
+fn module(task: &TaskSpec, work: &TerraformWork, checked_task: &CheckedTask<'_>, outputs: &OutputsByTask) -> Body {
     let mut body = Body::default();
     let variable = |name: &str| Expr::Reference(Reference::variable(name));
     body.attribute("source", Expr::string(&work.module));
@@ -99,17 +99,17 @@ fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>, output
         body.attribute("version", Expr::string(&work.version));
     }
     body.attribute("services", variable("services"));
-    for subject in extra_variables(task) {
-        let name = subject.variable();
+    for input in extra_variables(task) {
+        let name = input.variable();
         body.attribute(
             name,
-            if subject == InputData::Outputs { taken_outputs::argument(outputs) } else { variable(name) },
+            if input == InputData::Outputs { upstream_outputs::argument(outputs) } else { variable(name) },
         );
     }
-    if !parts.variables.is_empty() {
+    if !checked_task.variables.is_empty() {
         body.blank();
     }
-    for (name, _) in &parts.variables {
+    for (name, _) in &checked_task.variables {
         body.attribute(name, variable(name));
     }
     body

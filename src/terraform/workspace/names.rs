@@ -69,8 +69,8 @@ fn providers<'a>(
         if let Some(provider) = provider {
             check_arguments("provider argument", &provider.args, |_| true)?;
         }
-        if providers.iter().any(|(known, _)| *known == name) {
-            return Err(WorkspaceError::ProviderTwice(name.to_owned()));
+        if providers.iter().any(|(existing, _)| *existing == name) {
+            return Err(WorkspaceError::DuplicateProvider(name.to_owned()));
         }
         providers.push((name, provider));
     }
@@ -78,36 +78,36 @@ fn providers<'a>(
     Ok(providers)
 }
 
-fn check_not_reserved(what: &'static str, name: &str, builtins: &BTreeSet<&str>) -> Result<(), WorkspaceError> {
-    check_identifier(what, name)?;
+fn check_not_reserved(kind: &'static str, name: &str, builtins: &BTreeSet<&str>) -> Result<(), WorkspaceError> {
+    check_identifier(kind, name)?;
     if builtins.contains(name) {
-        return Err(name_taken_error(what, name, "the agent passes its own data under this name"));
+        return Err(name_taken_error(kind, name, "the agent passes its own data under this name"));
     }
     Ok(())
 }
 
-fn name_taken_error(what: &'static str, name: &str, why: &'static str) -> WorkspaceError {
-    WorkspaceError::Taken { what, name: name.to_owned(), why }
+fn name_taken_error(kind: &'static str, name: &str, reason: &'static str) -> WorkspaceError {
+    WorkspaceError::NameConflict { kind, name: name.to_owned(), reason }
 }
 
-fn check_identifier(what: &'static str, name: &str) -> Result<(), WorkspaceError> {
-    if is_identifier(name) { Ok(()) } else { Err(WorkspaceError::Name { what, name: name.to_owned() }) }
+fn check_identifier(kind: &'static str, name: &str) -> Result<(), WorkspaceError> {
+    if is_identifier(name) { Ok(()) } else { Err(WorkspaceError::InvalidName { kind, name: name.to_owned() }) }
 }
 
 /// Checks argument names, including those in directly nested blocks. Map keys can be any string.
 fn check_arguments(
-    what: &'static str,
+    kind: &'static str,
     arguments: &Map<String, Value>,
     may_be_block: impl Fn(&str) -> bool,
 ) -> Result<(), WorkspaceError> {
     for (name, value) in arguments {
-        check_identifier(what, name)?;
+        check_identifier(kind, name)?;
         if depth(value) > DEPTH_MAX {
-            return Err(WorkspaceError::Depth { what, name: name.clone() });
+            return Err(WorkspaceError::TooDeep { kind, name: name.clone() });
         }
         let blocks = if may_be_block(name) { blocks(value) } else { None };
-        for inner in blocks.unwrap_or_default().into_iter().flat_map(Map::keys) {
-            check_identifier(what, inner)?;
+        for nested_name in blocks.unwrap_or_default().into_iter().flat_map(Map::keys) {
+            check_identifier(kind, nested_name)?;
         }
     }
     Ok(())
@@ -115,10 +115,10 @@ fn check_arguments(
 
 /// Returns a value's nesting depth.
 pub(crate) fn depth(value: &Value) -> usize {
-    let inner = match value {
+    let child_depth = match value {
         Value::Array(items) => items.iter().map(depth).max(),
         Value::Object(items) => items.values().map(depth).max(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => return 0,
     };
-    1 + inner.unwrap_or(0)
+    1 + child_depth.unwrap_or(0)
 }

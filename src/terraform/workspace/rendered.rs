@@ -22,9 +22,9 @@ pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceEr
         if index > 0 {
             body.blank();
         }
-        body.attribute(variable.first.variable(), value(variable, inputs)?);
+        body.attribute(variable.first_block.variable(), value(variable, inputs)?);
     }
-    if !variables.iter().any(|it| matches!(it.first, InputData::Services(_))) {
+    if !variables.iter().any(|it| matches!(it.first_block, InputData::Services(_))) {
         if !variables.is_empty() {
             body.blank();
         }
@@ -36,22 +36,22 @@ pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceEr
 /// The merged data of a variable's blocks.
 fn value(variable: &InputVariable<'_>, inputs: &Inputs) -> Result<Expr, WorkspaceError> {
     let mut blocks = Vec::new();
-    for (_, subject) in &variable.blocks {
-        blocks.push(match *subject {
+    for (_, input) in &variable.blocks {
+        blocks.push(match *input {
             InputData::Services(services) => instances(services, inputs)?,
             InputData::Catalog(query) => match query_result(inputs, Query::from(query.clone()))? {
-                Data::Catalog(names) => names.iter().map(|(name, tags)| tagged(name, tags)).collect(),
-                _ => return Err(WorkspaceError::WrongData("catalog_services")),
+                Data::Catalog(names) => names.iter().map(|(name, tags)| tags_entry(name, tags)).collect(),
+                _ => return Err(WorkspaceError::WrongDataType("catalog_services")),
             },
             InputData::Kv(query) => match query_result(inputs, Query::from(query.clone()))? {
                 Data::Kv(pairs) => pairs.iter().map(|(path, value)| (path.clone(), Expr::string(value))).collect(),
-                _ => return Err(WorkspaceError::WrongData("consul_kv")),
+                _ => return Err(WorkspaceError::WrongDataType("consul_kv")),
             },
             InputData::Members => inputs.members.iter().map(|(id, member)| (id.clone(), Expr::from(member))).collect(),
-            InputData::Outputs => return Ok(super::taken_outputs::value(&inputs.outputs)),
+            InputData::Outputs => return Ok(super::upstream_outputs::value(&inputs.outputs)),
         });
     }
-    let has_objects = matches!(variable.first, InputData::Services(_) | InputData::Members);
+    let has_objects = matches!(variable.first_block, InputData::Services(_) | InputData::Members);
     Ok(if has_objects { Expr::Map(merge(blocks)) } else { Expr::Entries(merge(blocks)) })
 }
 
@@ -60,7 +60,7 @@ fn query_result(inputs: &Inputs, query: Query) -> Result<&Data, WorkspaceError> 
 }
 
 /// `"name" = ["a", "b"]`, tags in order.
-fn tagged(name: &str, tags: &[String]) -> (String, Expr) {
+fn tags_entry(name: &str, tags: &[String]) -> (String, Expr) {
     let mut tags = tags.to_vec();
     tags.order();
     (name.to_owned(), Expr::List(tags.into_iter().map(Expr::String).collect()))
@@ -68,18 +68,18 @@ fn tagged(name: &str, tags: &[String]) -> (String, Expr) {
 
 /// Renders instances, ordered by service name and then as in the response.
 fn instances(services: &Services, inputs: &Inputs) -> Result<Vec<(String, Expr)>, WorkspaceError> {
-    let mut found = Vec::new();
-    for (query, meta) in by_name(services).with_meta() {
+    let mut entries = Vec::new();
+    for (query, meta) in sorted_by_name(services).queries_with_meta() {
         let Data::Services(instances) = query_result(inputs, query)? else {
-            return Err(WorkspaceError::WrongData("services"));
+            return Err(WorkspaceError::WrongDataType("services"));
         };
-        found.extend(instances.iter().map(|instance| (instance.key(), object(instance, meta))));
+        entries.extend(instances.iter().map(|instance| (instance.key(), object(instance, meta))));
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Sorts services by name, as CTS does regardless of their order in the configuration.
-pub(super) fn by_name(services: &Services) -> Services {
+pub(super) fn sorted_by_name(services: &Services) -> Services {
     let mut sorted = services.clone();
     if let Services::Names(names) = &mut sorted {
         names.order_by(|a, b| a.query.name.cmp(&b.query.name));
@@ -91,7 +91,7 @@ fn object(instance: &Instance, meta: &BTreeMap<String, String>) -> Expr {
     let attributes = instance.attributes(meta).map(|(name, attribute)| match attribute {
         Attribute::Text(text) => (name.to_owned(), Expr::string(text)),
         Attribute::Number(number) => (name.to_owned(), Expr::Number(number.into())),
-        Attribute::List(tags) => tagged(name, tags),
+        Attribute::List(tags) => tags_entry(name, tags),
         Attribute::Map(map) => {
             (name.to_owned(), Expr::Object(map.iter().map(|(key, value)| (key.clone(), Expr::string(value))).collect()))
         }

@@ -3,120 +3,132 @@
 //! The file shows operators which Consul queries the task uses. No program reads it.
 
 use quorate_core::definition::consul_query::{CatalogQuery, KvQuery};
-use quorate_core::definition::run_data::{InputData, parts, variables};
+use quorate_core::definition::run_data::{InputData, input_blocks, variables};
 use quorate_core::definition::spec::{Services, TaskSpec};
 
-use super::rendered::by_name;
+use super::rendered::sorted_by_name;
 
 /// The parts of `terraform.tfvars`, each with its query in place of its data.
 pub(super) fn text(task: &TaskSpec) -> String {
-    let watched = parts(task).into_iter().filter(|part| !part.rendered);
-    let mut out: Vec<String> = watched.map(|part| section(&[part.subject], false)).collect();
+    let watch_only_parts = input_blocks(task).into_iter().filter(|part| !part.rendered);
+    let mut out: Vec<String> = watch_only_parts.map(|part| section(&[part.data], false)).collect();
     let variables = variables(task);
     for variable in &variables {
-        out.push(section(&variable.blocks.iter().map(|(_, subject)| *subject).collect::<Vec<_>>(), true));
+        out.push(section(&variable.blocks.iter().map(|(_, input)| *input).collect::<Vec<_>>(), true));
     }
-    if !variables.iter().any(|it| matches!(it.first, InputData::Services(_))) {
+    if !variables.iter().any(|it| matches!(it.first_block, InputData::Services(_))) {
         out.push("services = {\n}\n".to_owned());
     }
     out.join("\n")
 }
 
 /// Formats the queries for input blocks of the same kind. Rendered blocks are wrapped in their variable's assignment.
-fn section(blocks: &[InputData<'_>], rendered: bool) -> String {
-    let calls = blocks.iter().map(|subject| match subject {
-        InputData::Services(wanted) => services(wanted, rendered),
-        InputData::Catalog(query) => catalog(query, rendered),
-        InputData::Kv(query) => keys(query, rendered),
+fn section(blocks: &[InputData<'_>], is_rendered: bool) -> String {
+    let calls = blocks.iter().map(|input| match input {
+        InputData::Services(selection) => services(selection, is_rendered),
+        InputData::Catalog(query) => catalog(query, is_rendered),
+        InputData::Kv(query) => keys(query, is_rendered),
         InputData::Outputs => "{{ HCLOutputs | indent 2 }}\n".to_owned(),
         InputData::Members => {
             let body = "  \"{{ .ID }}\" = {\n{{ HCLMember $member | indent 4 }}\n  },\n";
-            range("members := members", "member := $members", body, rendered)
+            range("members := members", "member := $members", body, is_rendered)
         }
     });
     let calls: String = calls.collect();
     match blocks.first() {
-        Some(first) if rendered => format!("{} = {{\n{calls}}}\n", first.variable()),
+        Some(first) if is_rendered => format!("{} = {{\n{calls}}}\n", first.variable()),
         _ => calls,
     }
 }
 
-fn services(wanted: &Services, rendered: bool) -> String {
-    match by_name(wanted) {
+fn services(selection: &Services, is_rendered: bool) -> String {
+    match sorted_by_name(selection) {
         Services::Names(names) => names
             .into_iter()
             .map(|it| {
-                let words = options(&[&it.query.name], &it.query.datacenter, &it.query.namespace, &it.query.filter);
-                instances(&format!("service {words}"), rendered)
+                let arguments =
+                    format_arguments(&[&it.query.name], &it.query.datacenter, &it.query.namespace, &it.query.filter);
+                instances(&format!("service {arguments}"), is_rendered)
             })
             .collect(),
         Services::Regexp { query, .. } => {
             let regexp = format!("regexp={}", query.regexp);
-            let words = options(&[&regexp], &query.datacenter, &query.namespace, &query.filter);
-            instances(&format!("servicesRegex {words}"), rendered)
+            let arguments = format_arguments(&[&regexp], &query.datacenter, &query.namespace, &query.filter);
+            instances(&format!("servicesRegex {arguments}"), is_rendered)
         }
         Services::Inventory { query, .. } => {
-            let words = options(&[&query.inventory], "", "", &query.filter);
-            instances(&format!("inventory {words} {}", query.services), rendered)
+            let arguments = format_arguments(&[&query.inventory], "", "", &query.filter);
+            instances(&format!("inventory {arguments} {}", query.services), is_rendered)
         }
     }
 }
 
-fn instances(call: &str, rendered: bool) -> String {
+fn instances(call: &str, is_rendered: bool) -> String {
     let key = "{{ joinStrings \".\" .ID .Node .Namespace .NodeDatacenter }}";
     let body = format!("  \"{key}\" = {{\n{{{{ HCLService $s | indent 4 }}}}\n  }},\n");
-    range(&format!("srv := {call}"), "s := $srv", &body, rendered)
+    range(&format!("srv := {call}"), "s := $srv", &body, is_rendered)
 }
 
-fn catalog(query: &CatalogQuery, rendered: bool) -> String {
+fn catalog(query: &CatalogQuery, is_rendered: bool) -> String {
     let regexp = format!("regexp={}", query.regexp);
     let node_meta: Vec<String> =
         query.node_meta.iter().map(|(key, value)| format!("node-meta={key}:{value}")).collect();
-    let first: &[&str] = if query.regexp.is_empty() { &[] } else { &[&regexp] };
-    let mut words = options(first, &query.datacenter, &query.namespace, "");
-    for word in &node_meta {
-        words = format!("{words} {}", quoted(word));
+    let positional: &[&str] = if query.regexp.is_empty() { &[] } else { &[&regexp] };
+    let mut arguments = format_arguments(positional, &query.datacenter, &query.namespace, "");
+    for argument in &node_meta {
+        arguments = format!("{arguments} {}", quoted(argument));
     }
-    let call = format!("catalogServices := catalogServicesRegistration {}", words.trim());
-    range(call.trim_end(), "cs := $catalogServices", "  \"{{ $cs.Name }}\" = {{ HCLServiceTags $cs.Tags }}\n", rendered)
+    let call = format!("catalogServices := catalogServicesRegistration {}", arguments.trim());
+    range(
+        call.trim_end(),
+        "cs := $catalogServices",
+        "  \"{{ $cs.Name }}\" = {{ HCLServiceTags $cs.Tags }}\n",
+        is_rendered,
+    )
 }
 
-fn keys(query: &KvQuery, rendered: bool) -> String {
-    let words = options(&[&query.path], &query.datacenter, &query.namespace, "");
+fn keys(query: &KvQuery, is_rendered: bool) -> String {
+    let arguments = format_arguments(&[&query.path], &query.datacenter, &query.namespace, "");
     let pair = "  \"{{ .Path }}\" = \"{{ .Value }}\"\n";
     if query.recurse {
-        return range(&format!("kv := keys {words}"), "k := $kv", pair, rendered);
+        return range(&format!("kv := keys {arguments}"), "k := $kv", pair, is_rendered);
     }
-    let body = if rendered { format!("  {{{{- if .Exists }}}}\n{pair}  {{{{- end }}}}\n") } else { EMPTY.to_owned() };
-    format!("{{{{- with $kv := keyExistsGet {words} }}}}\n{body}{{{{- end }}}}\n")
+    let body = if is_rendered {
+        format!("  {{{{- if .Exists }}}}\n{pair}  {{{{- end }}}}\n")
+    } else {
+        UNRENDERED_BODY.to_owned()
+    };
+    format!("{{{{- with $kv := keyExistsGet {arguments} }}}}\n{body}{{{{- end }}}}\n")
 }
 
 /// The placeholder for the body of a query that is watched and not rendered.
-const EMPTY: &str = "  {{- /* watched, not rendered */ -}}\n";
+const UNRENDERED_BODY: &str = "  {{- /* watched, not rendered */ -}}\n";
 
-fn range(with: &str, over: &str, body: &str, rendered: bool) -> String {
-    let body = if rendered { body } else { EMPTY };
-    format!("{{{{- with ${with} }}}}\n  {{{{- range ${over} }}}}\n{body}  {{{{- end }}}}\n{{{{- end }}}}\n")
+fn range(with_clause: &str, range_clause: &str, body: &str, is_rendered: bool) -> String {
+    let body = if is_rendered { body } else { UNRENDERED_BODY };
+    format!(
+        "{{{{- with ${with_clause} }}}}\n  {{{{- range ${range_clause} }}}}\n{body}  {{{{- end }}}}\n{{{{- end }}}}\n"
+    )
 }
 
 /// Formats a call's arguments, omitting empty options.
-fn options(first: &[&str], datacenter: &str, namespace: &str, filter: &str) -> String {
-    let mut words: Vec<String> = first.iter().map(|word| quoted(word)).collect();
+fn format_arguments(positional: &[&str], datacenter: &str, namespace: &str, filter: &str) -> String {
+    let mut arguments: Vec<String> = positional.iter().map(|argument| quoted(argument)).collect();
     if !datacenter.is_empty() {
-        words.push(quoted(&format!("dc={datacenter}")));
+        arguments.push(quoted(&format!("dc={datacenter}")));
     }
     if !namespace.is_empty() {
-        words.push(quoted(&format!("ns={namespace}")));
+        arguments.push(quoted(&format!("ns={namespace}")));
     }
     let filter = filter.trim_matches('\n');
     if !filter.is_empty() {
-        words.push(quoted(filter));
+        arguments.push(quoted(filter));
     }
-    words.join(" ")
+    arguments.join(" ")
 }
 
-fn quoted(word: &str) -> String {
-    format!("\"{}\"", word.replace('"', "\\\""))
+fn quoted(argument: &str) -> String {
+    format!("\"{}\"", argument.replace('"', "\\\""))
 }
 
 #[cfg(test)]
@@ -182,7 +194,7 @@ mod tests {
         assert!(text.starts_with("catalog_services = {\n") && text.contains(call), "{text}");
     }
 
-    fn check(subject: InputData<'_>, rendered: bool, expected: &str) {
-        assert_eq!(section(&[subject], rendered), expected);
+    fn check(input: InputData<'_>, is_rendered: bool, expected: &str) {
+        assert_eq!(section(&[input], is_rendered), expected);
     }
 }

@@ -5,7 +5,7 @@ use quorate_core::definition::spec::{Condition, ModuleInput, Work};
 use quorate_core::task::MemberInput;
 use serde_json::json;
 
-use super::super::backend::{DefaultBackend, choose};
+use super::super::backend::{DefaultBackend, select};
 use super::super::binary::Kind;
 use super::super::settings::RequiredProvider;
 use super::super::version::Version;
@@ -356,7 +356,7 @@ proptest! {
 type Files = BTreeMap<&'static str, Option<String>>;
 
 fn generate(task: &TaskSpec, work: &TerraformWork, settings: &Settings) -> Files {
-    let chosen = choose(settings.backend.as_ref(), None, &DefaultBackend::Local);
+    let chosen = select(settings.backend.as_ref(), None, &DefaultBackend::Local);
     files(task, work, &inputs(), &binary(), settings, &chosen).unwrap().into_iter().collect()
 }
 
@@ -449,7 +449,7 @@ fn settings() -> Settings {
             alias: Some("east".to_owned()),
             args,
             task_env: BTreeMap::from([("FW_KEY".to_owned(), "hidden".to_owned())]),
-            by_env: false,
+            passes_args_in_env: false,
         }],
         ..Settings::default()
     }

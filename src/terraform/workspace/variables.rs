@@ -15,7 +15,7 @@ use super::tfvars::provider_value;
 /// Declares the variables that the agent renders, then those for the providers' values.
 pub(super) fn input_variables(
     task: &TaskSpec,
-    parts: &CheckedTask<'_>,
+    checked_task: &CheckedTask<'_>,
     outputs: &OutputsByTask,
     binary: &Binary,
 ) -> Body {
@@ -26,9 +26,9 @@ pub(super) fn input_variables(
         &["services"],
         declaration("Services that are inputs of the task, by instance", services_type()),
     );
-    for subject in extra_variables(task) {
+    for input in extra_variables(task) {
         body.blank();
-        let (comment, text, ty) = match subject {
+        let (comment, description, ty) = match input {
             InputData::Catalog(_) => (
                 Some("Catalog Services definition protocol v0"),
                 "Names of services in Consul's catalog, with all their tags",
@@ -39,7 +39,7 @@ pub(super) fn input_variables(
                 (Some("Consul KV definition protocol v0"), "Keys and values of Consul's KV store", ty)
             }
             InputData::Outputs => {
-                super::taken_outputs::declare_secrets(&mut body, outputs, binary);
+                super::upstream_outputs::declare_secrets(&mut body, outputs, binary);
                 (None, "Outputs of other tasks, by task and name", Type::Keyword("any"))
             }
             InputData::Members => (None, "Agents of the cluster that runs the task, by id", members_type()),
@@ -48,9 +48,9 @@ pub(super) fn input_variables(
         if let Some(comment) = comment {
             body.comment(comment);
         }
-        body.block("variable", &[subject.variable()], declaration(text, ty));
+        body.block("variable", &[input.variable()], declaration(description, ty));
     }
-    for (name, provider) in &parts.providers {
+    for (name, provider) in &checked_task.providers {
         let Some(provider) = provider else { continue };
         let mut variable = Body::default();
         variable.attribute("default", Expr::Null);
@@ -64,16 +64,16 @@ pub(super) fn input_variables(
     body
 }
 
-fn declaration(text: &str, ty: Type) -> Body {
+fn declaration(description: &str, ty: Type) -> Body {
     let mut body = Body::default();
-    body.attribute("description", Expr::string(text)).attribute("type", Expr::Type(ty));
+    body.attribute("description", Expr::string(description)).attribute("type", Expr::Type(ty));
     body
 }
 
 /// Declares the task's own variables.
-pub(super) fn task_variables(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>, binary: &Binary) -> Body {
+pub(super) fn task_variables(checked_task: &CheckedTask<'_>, sensitive: &BTreeSet<String>, binary: &Binary) -> Body {
     let mut body = Body::default();
-    for (index, (name, value)) in parts.variables.iter().enumerate() {
+    for (index, (name, value)) in checked_task.variables.iter().enumerate() {
         let mut variable = Body::default();
         variable.attribute("default", Expr::Null);
         if sensitive.contains(*name) && binary.version.at_least(0, 14) {

@@ -18,8 +18,8 @@ impl Checkout {
         let mut checkout = Self { site: Site::new(1, "calm", "1h", Vec::new()) };
         checkout.site.shape.more = checkout.expand(blocks);
         checkout.write("device", "");
-        checkout.site.found();
-        checkout.site.wait_all_informed(0);
+        checkout.site.bootstrap();
+        checkout.site.wait_all_succeeded(0);
         checkout
     }
 

@@ -94,7 +94,7 @@ fn start_single_agent(agent: &mut Agent, blocks: &str) {
 fn start_cluster(site: &mut Site, blocks: &str) {
     site.shape.more = format!("capacity = 1\n{blocks}\n");
     "executors = \"members\"".clone_into(&mut site.shape.in_cluster);
-    site.found();
+    site.bootstrap();
     until("all agents execute runs", || site[0].json("/v1/cluster/executors")["executors"][2].is_object());
 }
 
@@ -154,8 +154,8 @@ fn a_plan_runs_beside_applies_with_a_state_in_consul() {
 #[test]
 fn a_leadership_transfer_does_not_wait_for_a_plan_and_the_next_leader_repeats_it() {
     let mut site = Site::new(3, "calm", "1h", Vec::new());
-    site.found();
-    site.wait_all_informed(0);
+    site.bootstrap();
+    site.wait_all_succeeded(0);
     for agent in 0..3 {
         fs::create_dir_all(site[agent].dir.join("tasks/lb")).unwrap();
         fs::write(site[agent].dir.join("tasks/lb/note"), "kept").unwrap();

@@ -123,7 +123,7 @@ impl CtsAgent<'_> {
     /// Waits until the agent is the leader and lists this many tasks.
     pub(crate) fn wait_up(&self, tasks: usize) {
         until("the daemon leads", || {
-            self.daemon.assert_runs();
+            self.daemon.assert_running();
             self.daemon.leads() && self.get("status/tasks").as_object().is_some_and(|it| it.len() == tasks)
         });
     }
@@ -136,7 +136,7 @@ impl CtsAgent<'_> {
     /// Returns the response status and body. A non-JSON body becomes a string.
     #[track_caller]
     pub(crate) fn call(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
-        self.daemon.assert_runs();
+        self.daemon.assert_running();
         let answer = self.daemon.send(method, &format!("/v1/{path}"), body);
         answer.unwrap_or_else(|| panic!("no answer to {method} {path}")).parts()
     }

@@ -16,7 +16,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId};
 /// The duration of a renewed leader lease, in seconds.
 pub(super) const LEASE: u64 = 2;
 /// How much longer a run in progress may continue.
-pub(super) const KEEP: u64 = 2;
+pub(super) const ADOPTION_WINDOW: u64 = 2;
 /// The time between SIGINT and SIGKILL.
 pub(super) const GRACE: u64 = 1;
 /// The time allowed for killing and reaping after the grace period, as in `journal::termination_time`.
@@ -31,27 +31,27 @@ pub(crate) const NEWEST: &str = "D7 a member obeys no leader older than one that
 pub(crate) const ADOPTED: &str = "a run goes on under the next leader";
 pub(crate) const ADOPTED_TWICE: &str = "a run goes on under the third leader";
 pub(crate) const REPLACED: &str = "a run follows one whose executor was silent";
-pub(crate) const TOLD: &str = "a run follows one that was told to be over";
+pub(crate) const EXIT_REPORTED: &str = "a run follows one that was told to be over";
 pub(crate) const RESTARTED: &str = "a new process of a member executes a run";
 pub(crate) const SECOND_ATTEMPT: &str = "a run has a second attempt";
-pub(crate) const LOST_BETWEEN: &str = "a lease ends between the journal and the authority";
+pub(crate) const LEASE_LOST_AFTER_JOURNAL: &str = "a lease ends between the journal and the authority";
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) rules: DelegationRules,
     /// The time limit in seconds.
-    pub(crate) until: u64,
+    pub(crate) time_limit: u64,
     /// The maximum number of runs.
     pub(crate) runs: u8,
     /// The maximum number of messages in flight.
     pub(crate) messages: usize,
     /// The maximum number of queries per executor process.
-    pub(crate) asks: u8,
+    pub(crate) max_queries: u8,
     /// The number of successive leaders. Each may also execute runs.
     pub(crate) leaders: usize,
     /// Disables process crashes, message loss and duplication, and run failures, so that the search goes deeper with
     /// the remaining actions.
-    pub(crate) is_calm: bool,
+    pub(crate) is_fault_free: bool,
 }
 
 /// Identifies an attempt by run number and attempt number.
@@ -60,7 +60,7 @@ pub(super) type AttemptId = (u8, u8);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Process {
     /// Runs until this moment, unless the lease is extended.
-    Running { ends: Duration },
+    Running { deadline: Duration },
     /// SIGINT was sent, and the process exits by `until`.
     Stopping { until: u64 },
 }
@@ -80,21 +80,21 @@ pub(super) struct Executor {
     pub(super) boot: u8,
     pub(super) alive: bool,
     pub(super) delegated: DelegatedRuns,
-    pub(super) asks: u8,
+    pub(super) query_count: u8,
     /// The attempts that this process executes, and whether each has finished.
-    pub(super) made: BTreeMap<AttemptId, bool>,
+    pub(super) attempts: BTreeMap<AttemptId, bool>,
     /// The latest epoch that this process has seen. Only the checker uses it, not the state machine.
-    pub(super) heard: u64,
+    pub(super) highest_epoch: u64,
 }
 
 /// A start that is being written to the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Writing {
+pub(super) struct PendingStart {
     pub(super) leader: usize,
-    pub(super) it: RemoteAttempt,
+    pub(super) attempt: RemoteAttempt,
     pub(super) from: usize,
     pub(super) boot: u8,
-    pub(super) asked: u64,
+    pub(super) requested_at: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -102,11 +102,11 @@ pub(crate) struct State {
     pub(super) now: u64,
     /// The latest leader, and when its lease expires.
     pub(super) leader: usize,
-    pub(super) lease_ends: u64,
-    pub(super) given: Vec<Delegations>,
+    pub(super) lease_expiry: u64,
+    pub(super) delegations: Vec<Delegations>,
     /// The journal registers, in the production format.
     pub(super) runs: BTreeMap<String, Vec<u8>>,
-    pub(super) writing: Option<Writing>,
+    pub(super) pending_start: Option<PendingStart>,
     /// The run that the latest leader inherited, and the deadline of the task's wait for it.
     pub(super) inherited: Option<InheritedRun>,
     pub(super) waits_until: Duration,
@@ -119,13 +119,13 @@ pub(crate) struct State {
     pub(super) ended: BTreeSet<(MemberId, BootNonce)>,
     pub(super) messages: BTreeSet<Message>,
     pub(super) repeats: u8,
-    pub(super) decided: u8,
+    pub(super) run_count: u8,
     /// The most recently finished attempt, and its outcome.
-    pub(super) over: Option<(AttemptId, &'static str)>,
+    pub(super) last_finished: Option<(AttemptId, &'static str)>,
     pub(super) adoptions: u8,
     pub(super) seen: BTreeSet<&'static str>,
     /// Whether a member followed a stale leader.
-    pub(super) is_astray: bool,
+    pub(super) followed_stale_leader: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -188,16 +188,16 @@ pub(super) fn number(run: RunId) -> u8 {
 }
 
 /// Returns the member ID for an index. Executors come first, then leaders.
-pub(super) fn member(place: usize) -> MemberId {
-    MemberId::new(format!("x{place}")).unwrap()
+pub(super) fn member(index: usize) -> MemberId {
+    MemberId::new(format!("x{index}")).unwrap()
 }
 
 pub(super) fn nonce(boot: u8) -> BootNonce {
     BootNonce([boot; 16])
 }
 
-pub(super) fn attempt(it: AttemptId, from: usize, boot: u8) -> RemoteAttempt {
-    RemoteAttempt { run: run(it.0), number: it.1.into(), executor: member(from), boot: nonce(boot) }
+pub(super) fn attempt(attempt_id: AttemptId, from: usize, boot: u8) -> RemoteAttempt {
+    RemoteAttempt { run: run(attempt_id.0), number: attempt_id.1.into(), executor: member(from), boot: nonce(boot) }
 }
 
 pub(super) fn epoch(leader: usize) -> Epoch {
@@ -205,8 +205,8 @@ pub(super) fn epoch(leader: usize) -> Epoch {
 }
 
 pub(super) fn executor(bounds: &Bounds, boot: u8) -> Executor {
-    let delegated = DelegatedRuns::new(bounds.rules, Duration::from_secs(KEEP));
-    Executor { boot, alive: true, delegated, asks: 0, made: BTreeMap::new(), heard: 0 }
+    let delegated = DelegatedRuns::new(bounds.rules, Duration::from_secs(ADOPTION_WINDOW));
+    Executor { boot, alive: true, delegated, query_count: 0, attempts: BTreeMap::new(), highest_epoch: 0 }
 }
 
 impl State {
@@ -214,10 +214,10 @@ impl State {
         Self {
             now: 0,
             leader: 0,
-            lease_ends: LEASE,
-            given: vec![Delegations::new(bounds.rules); bounds.leaders],
+            lease_expiry: LEASE,
+            delegations: vec![Delegations::new(bounds.rules); bounds.leaders],
             runs: BTreeMap::new(),
-            writing: None,
+            pending_start: None,
             inherited: None,
             waits_until: Duration::ZERO,
             local: None,
@@ -226,18 +226,18 @@ impl State {
             ended: BTreeSet::new(),
             messages: BTreeSet::new(),
             repeats: 0,
-            decided: 0,
-            over: None,
+            run_count: 0,
+            last_finished: None,
             adoptions: 0,
             seen: BTreeSet::new(),
-            is_astray: false,
+            followed_stale_leader: false,
         }
     }
 
     /// Returns the violated property, if any.
-    pub(crate) fn broken(&self) -> Option<&'static str> {
+    pub(crate) fn violation(&self) -> Option<&'static str> {
         let two = (self.processes.len() > 1).then_some(NEVER_TWO);
-        two.or_else(|| self.is_astray.then_some(NEWEST))
+        two.or_else(|| self.followed_stale_leader.then_some(NEWEST))
     }
 
     /// The events so far.
@@ -246,16 +246,16 @@ impl State {
     }
 
     /// The remaining time of a leader's lease.
-    pub(super) fn left(&self, leader: usize) -> u64 {
-        if leader == self.leader { self.lease_ends.saturating_sub(self.now) } else { 0 }
+    pub(super) fn lease_remaining(&self, leader: usize) -> u64 {
+        if leader == self.leader { self.lease_expiry.saturating_sub(self.now) } else { 0 }
     }
 
     /// Returns the remainder of a leader's lease, and how long an active run may continue under it.
-    pub(super) fn lends(&self, leader: usize, rules: DelegationRules) -> Option<(u64, Duration)> {
-        let left = self.left(leader);
-        let claims = left == 0 && leader <= self.leader && !rules.is_enabled(DelegationRule::LeaseBehindAuthority);
-        let left = if claims { LEASE } else { left };
-        (left > 0).then(|| (left, Duration::from_secs(left + KEEP)))
+    pub(super) fn delegable_lease(&self, leader: usize, rules: DelegationRules) -> Option<(u64, Duration)> {
+        let remaining = self.lease_remaining(leader);
+        let claims = remaining == 0 && leader <= self.leader && !rules.is_enabled(DelegationRule::GrantRequiresLease);
+        let remaining = if claims { LEASE } else { remaining };
+        (remaining > 0).then(|| (remaining, Duration::from_secs(remaining + ADOPTION_WINDOW)))
     }
 
     pub(super) fn write(&mut self, entry: Entry) {
@@ -263,27 +263,31 @@ impl State {
         self.runs.insert(key, value);
     }
 
-    pub(super) fn newest(&self) -> Option<JournalEntry> {
+    pub(super) fn latest_entry(&self) -> Option<JournalEntry> {
         self.runs.values().next().map(|value| RUN.decode(value).unwrap())
     }
 
-    pub(super) fn enter(&mut self, leader: usize, run: RunId, place: usize, boot: Option<u8>) {
-        let (agent, epoch) = (member(place), epoch(leader));
-        let placed = boot.map(|boot| RunPlacement { boot: nonce(boot), outlives_ms: (LEASE + KEEP) * 1000 });
-        self.write(RUN.put(TASK, &JournalEntry { placed, ..JournalEntry::new(epoch, run, agent, GRACE * 1000) }));
+    pub(super) fn journal_start(&mut self, leader: usize, run: RunId, index: usize, boot: Option<u8>) {
+        let (agent, epoch) = (member(index), epoch(leader));
+        let placement =
+            boot.map(|boot| RunPlacement { boot: nonce(boot), max_overrun_ms: (LEASE + ADOPTION_WINDOW) * 1000 });
+        self.write(RUN.put(TASK, &JournalEntry { placement, ..JournalEntry::new(epoch, run, agent, GRACE * 1000) }));
     }
 
     /// Records that the leader knows that the latest run finished.
-    pub(super) fn close(&mut self, it: AttemptId, how: &'static str) {
-        self.over = Some((it, how));
-        if let Some(entered) = self.newest().filter(|entered| entered.run == run(it.0)) {
-            self.write(RUN.put(TASK, &JournalEntry { finished: true, ..entered }));
+    pub(super) fn journal_finish(&mut self, attempt_id: AttemptId, outcome: &'static str) {
+        self.last_finished = Some((attempt_id, outcome));
+        if let Some(entry) = self.latest_entry().filter(|entry| entry.run == run(attempt_id.0)) {
+            self.write(RUN.put(TASK, &JournalEntry { finished: true, ..entry }));
         }
     }
 
     /// Whether the leader may start a run of the task.
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn can_start_run(&self) -> bool {
         let waits = at(self.now).mono < self.waits_until;
-        self.left(self.leader) > 0 && self.local.is_none() && !waits && !self.given[self.leader].has_task(TASK)
+        self.lease_remaining(self.leader) > 0
+            && self.local.is_none()
+            && !waits
+            && !self.delegations[self.leader].has_task(TASK)
     }
 }

@@ -3,15 +3,15 @@
 use super::{N1, N2, N3, advise, claims, no_renewals, only_data, settled};
 use crate::config::{Clocks, Config, Kind};
 use crate::input::Input;
-use crate::script::Play;
-use crate::world::{HAND_OVER, LEADER, PROMISED, SUCCESSION, WRITE};
+use crate::script::ScriptStep;
+use crate::world::{LEADER, PROMISED, SUCCESSION, TRANSFER, WRITE};
 
 /// (a) The unmodified core protocol, with pre-claims, rejections and slow disks.
 pub(crate) fn core() -> Config {
     let config = Config::new("core", "3 voters, 2 claimants, 2 epochs, slow disks, clocks without bound", 3);
     Config {
         clocks: Clocks::Free { each: 1 },
-        carries: no_renewals,
+        is_deliverable: no_renewals,
         sometimes: &[PROMISED],
         ..config.claimants(&[0, 1])
     }
@@ -24,21 +24,26 @@ pub(crate) fn core() -> Config {
 pub(crate) fn network() -> Config {
     Config {
         name: "network",
-        about: "the same without pre-claims, crashes and disk delays: the network alone",
+        description: "the same without pre-claims, crashes and disk delays: the network alone",
         instant_disk: true,
-        carries: only_data,
+        is_deliverable: only_data,
         sometimes: &[LEADER, WRITE],
         ..core()
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Crash, 0)
 }
 
 /// (a) Disks and crashes, without pre-claims.
 pub(crate) fn disks() -> Config {
-    Config { name: "disks", about: "without pre-claims; slow disks and crashes", carries: only_data, ..core() }
-        .bare()
-        .allow(Kind::Crash, 1)
+    Config {
+        name: "disks",
+        description: "without pre-claims; slow disks and crashes",
+        is_deliverable: only_data,
+        ..core()
+    }
+    .without_pre_claims()
+    .allow(Kind::Crash, 1)
 }
 
 /// (a) Failover from n1 to n2 while one write is in flight.
@@ -46,14 +51,14 @@ pub(crate) fn succession() -> Config {
     let config = Config::new("succession", "n1 leads epoch 1, a write of it is under way; n2 claims; slow disks", 3);
     Config {
         clocks: Clocks::Free { each: 1 },
-        carries: only_data,
-        advices: vec![(1, 0b110)],
-        prefix: vec![settled(0), Play::Do(0, Input::Propose(9))],
+        is_deliverable: only_data,
+        later_views: vec![(1, 0b110)],
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::Propose(9))],
         crashes: N3,
         sometimes: &[WRITE, SUCCESSION],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 2)
     .allow(Kind::Crash, 1)
     .allow(Kind::Advise, 1)
@@ -63,7 +68,7 @@ pub(crate) fn succession() -> Config {
 pub(crate) fn stale() -> Config {
     Config {
         name: "stale",
-        about: "as succession, without crashes and disk delays; any clock may jump; another write",
+        description: "as succession, without crashes and disk delays; any clock may jump; another write",
         instant_disk: true,
         ..succession()
     }
@@ -76,8 +81,8 @@ pub(crate) fn stale() -> Config {
 pub(crate) fn unseen() -> Config {
     Config {
         name: "unseen",
-        about: "n1 led; its write is agreed without n2, which claims; slow disks, a crash",
-        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(N2)],
+        description: "n1 led; its write is agreed without n2, which claims; slow disks, a crash",
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::Propose(9)), settled(N2)],
         sometimes: &[SUCCESSION],
         crashes: u8::MAX,
         ..succession()
@@ -89,9 +94,9 @@ pub(crate) fn unseen() -> Config {
 pub(crate) fn witness() -> Config {
     Config {
         name: "witness",
-        about: "n1 led; its write is agreed by n1 and the witness n3; n2 claims, n3 would be next; slow disks, a crash",
+        description: "n1 led; its write is agreed by n1 and the witness n3; n2 claims, n3 would be next; slow disks, a crash",
         witnesses: N3,
-        advices: vec![(1, 0b110), (2, 0b100)],
+        later_views: vec![(1, 0b110), (2, 0b100)],
         sometimes: &[SUCCESSION],
         ..unseen()
     }
@@ -102,27 +107,27 @@ pub(crate) fn witness() -> Config {
 pub(crate) fn minority() -> Config {
     let prefix = vec![
         settled(0),
-        Play::Do(0, Input::Propose(9)),
+        ScriptStep::Do(0, Input::Propose(9)),
         settled(N2 | N3),
-        Play::Do(0, Input::Pass { wakes: true }),
-        Play::Do(1, Input::Pass { wakes: true }),
-        Play::Do(2, Input::Pass { wakes: true }),
+        ScriptStep::Do(0, Input::Pass { wakes: true }),
+        ScriptStep::Do(1, Input::Pass { wakes: true }),
+        ScriptStep::Do(2, Input::Pass { wakes: true }),
         advise(1, 0b110, 3),
-        Play::Do(1, Input::Persisted),
-        Play::Deliver { from: 1, to: 2 },
-        Play::Do(2, Input::Persisted),
-        Play::Deliver { from: 1, to: 0 },
-        Play::Do(0, Input::Persisted),
+        ScriptStep::Do(1, Input::Persisted),
+        ScriptStep::Deliver { from: 1, to: 2 },
+        ScriptStep::Do(2, Input::Persisted),
+        ScriptStep::Deliver { from: 1, to: 0 },
+        ScriptStep::Do(0, Input::Persisted),
     ];
     Config {
         name: "minority",
-        about: "n1 led and wrote to its own disk only; n2 wins epoch 2, n3 may claim epoch 3; slow disks, a crash",
+        description: "n1 led and wrote to its own disk only; n2 wins epoch 2, n3 may claim epoch 3; slow disks, a crash",
         clocks: Clocks::Free { each: 2 },
         prefix,
         max_epoch: 3,
         crashes: N2,
         ticks: N2 | N3,
-        advices: vec![(2, 0b100)],
+        later_views: vec![(2, 0b100)],
         sometimes: &[SUCCESSION],
         ..succession()
     }
@@ -132,22 +137,22 @@ pub(crate) fn minority() -> Config {
 pub(crate) fn broken_recovery() -> Config {
     let prefix = vec![
         settled(0),
-        Play::Do(0, Input::Propose(8)),
+        ScriptStep::Do(0, Input::Propose(8)),
         settled(0),
-        Play::Do(0, Input::Propose(9)),
+        ScriptStep::Do(0, Input::Propose(9)),
         settled(N2 | N3),
-        Play::Do(1, Input::Pass { wakes: true }),
-        Play::Do(2, Input::Pass { wakes: true }),
+        ScriptStep::Do(1, Input::Pass { wakes: true }),
+        ScriptStep::Do(2, Input::Pass { wakes: true }),
         advise(1, 0b110, 3),
-        Play::Deliver { from: 1, to: 2 },
-        Play::Deliver { from: 2, to: 1 },
+        ScriptStep::Deliver { from: 1, to: 2 },
+        ScriptStep::Deliver { from: 2, to: 1 },
     ];
     let config = minority();
     Config {
         name: "broken-recovery",
-        about: "n1 wrote two keys to its own disk only; n2 dies in a recovery of several parts; n1 or n3 claims",
+        description: "n1 wrote two keys to its own disk only; n2 dies in a recovery of several parts; n1 or n3 claims",
         prefix,
-        rules: config.rules.small(),
+        rules: config.rules.with_small_limits(),
         instant_disk: true,
         dead: N2,
         ticks: N1 | N3,
@@ -157,16 +162,16 @@ pub(crate) fn broken_recovery() -> Config {
 }
 
 /// (a) A leader transfers leadership. Releases and rejections may be lost.
-pub(crate) fn hand_over() -> Config {
+pub(crate) fn leadership_transfer() -> Config {
     Config {
         name: "hand-over",
-        about: "n1 leads and hands over; releases and refusals; 3 epochs",
-        carries: no_renewals,
+        description: "n1 leads and hands over; releases and refusals; 3 epochs",
+        is_deliverable: no_renewals,
         instant_disk: true,
-        sometimes: &[HAND_OVER, SUCCESSION],
-        effort: 3,
+        sometimes: &[TRANSFER, SUCCESSION],
+        state_limit_factor: 3,
         max_epoch: 3,
-        advices: vec![(1, 0b110), (2, 0b100)],
+        later_views: vec![(1, 0b110), (2, 0b100)],
         prefix: vec![settled(0)],
         ..succession()
     }
@@ -182,19 +187,19 @@ pub(crate) fn contention() -> Config {
     Config {
         clocks: Clocks::Bound { lazy: 0 },
         instant_disk: true,
-        carries: claims,
+        is_deliverable: claims,
         sometimes: &[LEADER],
         ..config.claimants(&[0, 1])
     }
-    .bare()
+    .without_pre_claims()
 }
 
 /// Abandoning a claim: n3 granted n2's claim, and n2 then received n1's.
 pub(crate) fn given_up() -> Config {
     Config {
         name: "given-up",
-        about: "as contention; n3 has granted the claim that n2 gave up, and the grant arrives late",
-        prefix: vec![Play::Deliver { from: 1, to: 2 }, Play::Deliver { from: 0, to: 1 }],
+        description: "as contention; n3 has granted the claim that n2 gave up, and the grant arrives late",
+        prefix: vec![ScriptStep::Deliver { from: 1, to: 2 }, ScriptStep::Deliver { from: 0, to: 1 }],
         sometimes: &[LEADER],
         ..contention()
     }

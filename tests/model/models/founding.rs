@@ -4,15 +4,15 @@ use quorate_proto::message::Body;
 
 use super::N1;
 use crate::config::{Clocks, Config, Kind};
-use crate::script::Play;
-use crate::world::{ACCEPTED, FOUNDED};
+use crate::script::ScriptStep;
+use crate::world::{ACCEPTED, BOOTSTRAPPED};
 
-fn only_founding(body: &Body) -> bool {
+fn only_bootstrap(body: &Body) -> bool {
     matches!(body, Body::Found { .. } | Body::Formed { .. })
 }
 
 /// (c) N + 1 agents that expect N.
-pub(crate) fn founding() -> Config {
+pub(crate) fn bootstrap() -> Config {
     let config = Config::new("founding", "4 fresh agents that expect 3, one seed", 4);
     Config {
         voters: 0,
@@ -20,7 +20,7 @@ pub(crate) fn founding() -> Config {
         seeds: 1,
         clocks: Clocks::Free { each: 1 },
         instant_disk: true,
-        carries: only_founding,
+        is_deliverable: only_bootstrap,
         sometimes: &[ACCEPTED],
         ..config
     }
@@ -31,15 +31,15 @@ pub(crate) fn founding() -> Config {
 pub(crate) fn founding_split() -> Config {
     Config {
         name: "founding-split",
-        about: "as founding, after n1 and n2 have accepted n1, n2 and n3",
+        description: "as founding, after n1 and n2 have accepted n1, n2 and n3",
         prefix: vec![
-            Play::Deliver { from: 2, to: 0 },
-            Play::Deliver { from: 1, to: 0 },
-            Play::Deliver { from: 0, to: 1 },
-            Play::Deliver { from: 2, to: 1 },
+            ScriptStep::Deliver { from: 2, to: 0 },
+            ScriptStep::Deliver { from: 1, to: 0 },
+            ScriptStep::Deliver { from: 0, to: 1 },
+            ScriptStep::Deliver { from: 2, to: 1 },
         ],
-        sometimes: &[FOUNDED],
-        ..founding()
+        sometimes: &[BOOTSTRAPPED],
+        ..bootstrap()
     }
     .allow(Kind::Tick, 0)
 }
@@ -48,29 +48,29 @@ pub(crate) fn founding_split() -> Config {
 pub(crate) fn founding_twice() -> Config {
     Config {
         name: "founding-2n",
-        about: "4 agents that expect 2, both seeds have accepted each other",
+        description: "4 agents that expect 2, both seeds have accepted each other",
         expect: 2,
         seeds: 2,
         prefix: vec![
-            Play::Deliver { from: 0, to: 1 },
-            Play::Deliver { from: 1, to: 0 },
-            Play::Deliver { from: 0, to: 1 },
+            ScriptStep::Deliver { from: 0, to: 1 },
+            ScriptStep::Deliver { from: 1, to: 0 },
+            ScriptStep::Deliver { from: 0, to: 1 },
         ],
-        sometimes: &[FOUNDED],
-        ..founding()
+        sometimes: &[BOOTSTRAPPED],
+        ..bootstrap()
     }
     .allow(Kind::Tick, 2)
 }
 
 /// (c) An initial voter loses its disk.
-pub(crate) fn founding_loss() -> Config {
+pub(crate) fn bootstrap_disk_loss() -> Config {
     Config {
         name: "founding-loss",
-        about: "4 fresh agents that expect 3, two seeds; a disk is lost, an agent restarts; slow disks",
+        description: "4 fresh agents that expect 3, two seeds; a disk is lost, an agent restarts; slow disks",
         seeds: 2,
         instant_disk: false,
         crashes: N1,
-        ..founding()
+        ..bootstrap()
     }
     .allow(Kind::LoseDisk, 1)
     .allow(Kind::Tick, 1)

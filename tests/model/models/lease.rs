@@ -2,7 +2,7 @@
 
 use super::{N2, N3, advise, leases, only_data, settled};
 use crate::config::{Clocks, Config, Kind};
-use crate::script::Play;
+use crate::script::ScriptStep;
 use crate::world::{LEADER, SUCCESSION};
 
 /// (b) The base lease model, with renewals and a crash.
@@ -13,12 +13,12 @@ pub(crate) fn lease() -> Config {
         fast: vec![0b110, 0b101, 0b011, 0b000],
         grant_steps: 2,
         instant_disk: true,
-        carries: leases,
+        is_deliverable: leases,
         max_epoch: 2,
         sometimes: &[LEADER],
         ..config.claimants(&[0, 1])
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 4)
     .allow(Kind::Crash, 1)
 }
@@ -27,10 +27,10 @@ pub(crate) fn lease() -> Config {
 pub(crate) fn take_over() -> Config {
     Config {
         name: "take-over",
-        about: "n1 leads; n2 claims as soon as its own grant is over; no renewals",
-        carries: only_data,
+        description: "n1 leads; n2 claims as soon as its own grant is over; no renewals",
+        is_deliverable: only_data,
         prefix: vec![settled(0), advise(1, 0b110, 3)],
-        sees: vec![u8::MAX; 3],
+        initial_views: vec![u8::MAX; 3],
         sometimes: &[LEADER, SUCCESSION],
         ..lease()
     }
@@ -40,10 +40,10 @@ pub(crate) fn take_over() -> Config {
 pub(crate) fn slow_election() -> Config {
     Config {
         name: "slow-election",
-        about: "n1 claims; its grants may arrive late; n2 may claim as well",
-        carries: only_data,
-        sees: vec![u8::MAX; 3],
-        advices: vec![(1, 0b110)],
+        description: "n1 claims; its grants may arrive late; n2 may claim as well",
+        is_deliverable: only_data,
+        initial_views: vec![u8::MAX; 3],
+        later_views: vec![(1, 0b110)],
         fast: vec![0b110],
         sometimes: &[LEADER, SUCCESSION],
         ..lease()
@@ -57,9 +57,9 @@ pub(crate) fn slow_election() -> Config {
 pub(crate) fn renewed() -> Config {
     Config {
         name: "renewed",
-        about: "n1's window is renewed by n3 alone; n3 may restart, n2 claims",
-        prefix: vec![settled(0), Play::Pass, settled(N2), advise(1, 0b110, 3)],
-        sees: vec![u8::MAX; 3],
+        description: "n1's window is renewed by n3 alone; n3 may restart, n2 claims",
+        prefix: vec![settled(0), ScriptStep::Pass, settled(N2), advise(1, 0b110, 3)],
+        initial_views: vec![u8::MAX; 3],
         crashes: N3,
         fast: vec![0b110, 0b000],
         ..lease()
@@ -71,7 +71,7 @@ pub(crate) fn renewed() -> Config {
 pub(crate) fn pauses() -> Config {
     Config {
         name: "pauses",
-        about: "as lease, timers fire at any later moment; no crash",
+        description: "as lease, timers fire at any later moment; no crash",
         clocks: Clocks::Bound { lazy: u8::MAX },
         fast: vec![0b110],
         ..lease()

@@ -5,7 +5,7 @@ use quorate_proto::message::Body;
 use super::{N1, N2, advise, only_data, settled};
 use crate::config::{Clocks, Config, Kind};
 use crate::input::Input;
-use crate::script::Play;
+use crate::script::ScriptStep;
 use crate::world::{RUN, SUCCESSION};
 
 fn data_and_releases(body: &Body) -> bool {
@@ -24,15 +24,15 @@ pub(crate) fn runs() -> Config {
         fast: vec![0b110],
         grant_steps: 3,
         instant_disk: true,
-        carries: data_and_releases,
+        is_deliverable: data_and_releases,
         max_epoch: 2,
-        prefix: vec![settled(0), Play::Do(0, Input::StartRun), settled(N2), advise(1, 0b110, 3)],
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::StartRun), settled(N2), advise(1, 0b110, 3)],
         runs: true,
         crashes: N1,
         sometimes: &[RUN, SUCCESSION],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 6)
     .allow(Kind::Crash, 1)
     .allow(Kind::Run, 1)
@@ -42,18 +42,18 @@ pub(crate) fn runs() -> Config {
 pub(crate) fn runs_orphaned() -> Config {
     Config {
         name: "runs-orphan",
-        about: "as runs, n1's process has died and restarted: its run lives, its guardian has its last words",
+        description: "as runs, n1's process has died and restarted: its run lives, its guardian has its last words",
         prefix: vec![
             settled(0),
-            Play::Do(0, Input::StartRun),
+            ScriptStep::Do(0, Input::StartRun),
             settled(N2),
             advise(1, 0b110, 3),
-            Play::Pass,
-            Play::Pass,
-            Play::Do(0, Input::Crash),
+            ScriptStep::Pass,
+            ScriptStep::Pass,
+            ScriptStep::Do(0, Input::Crash),
             settled(N1),
         ],
-        effort: 4,
+        state_limit_factor: 4,
         ..runs()
     }
     .allow(Kind::Crash, 0)
@@ -61,11 +61,11 @@ pub(crate) fn runs_orphaned() -> Config {
 }
 
 /// (f) The guardian reports that the agent is dead while its run is still active.
-pub(crate) fn runs_told() -> Config {
+pub(crate) fn runs_death_reported() -> Config {
     Config {
         name: "runs-told",
-        about: "as runs-orphan, and the guardian tells of the death at once: the lease is over, the run is not",
-        carries: data_and_ends,
+        description: "as runs-orphan, and the guardian tells of the death at once: the lease is over, the run is not",
+        is_deliverable: data_and_ends,
         sometimes: &[SUCCESSION],
         ..runs_orphaned()
     }
@@ -75,7 +75,7 @@ pub(crate) fn runs_told() -> Config {
 pub(crate) fn runs_start() -> Config {
     Config {
         name: "runs-start",
-        about: "as runs, before the first run; n1 and n2 each may start one",
+        description: "as runs, before the first run; n1 and n2 each may start one",
         prefix: vec![settled(0), advise(1, 0b110, 3)],
         ..runs()
     }
@@ -84,26 +84,31 @@ pub(crate) fn runs_start() -> Config {
 
 /// (f) The leader transfers leadership while its run is active.
 pub(crate) fn runs_handed_over() -> Config {
-    Config { name: "runs-handover", about: "as runs, n1 hands over; no crash", carries: data_and_ends, ..runs() }
-        .allow(Kind::Crash, 0)
-        .allow(Kind::StepDown, 1)
-        .allow(Kind::Tick, 3)
+    Config {
+        name: "runs-handover",
+        description: "as runs, n1 hands over; no crash",
+        is_deliverable: data_and_ends,
+        ..runs()
+    }
+    .allow(Kind::Crash, 0)
+    .allow(Kind::StepDown, 1)
+    .allow(Kind::Tick, 3)
 }
 
 /// (f) The leader is paused, but its guardian is not.
 pub(crate) fn runs_paused() -> Config {
     Config {
         name: "runs-paused",
-        about: "as runs, timers fire late: n1 is paused, its guardian is not; no crash",
+        description: "as runs, timers fire late: n1 is paused, its guardian is not; no crash",
         clocks: Clocks::Bound { lazy: N1 },
         prefix: vec![
             settled(0),
-            Play::Do(0, Input::StartRun),
+            ScriptStep::Do(0, Input::StartRun),
             settled(N2),
             advise(1, 0b110, 3),
-            Play::Pass,
-            Play::Pass,
-            Play::Pass,
+            ScriptStep::Pass,
+            ScriptStep::Pass,
+            ScriptStep::Pass,
             settled(N1),
         ],
         ..runs()
@@ -116,19 +121,19 @@ pub(crate) fn runs_paused() -> Config {
 pub(crate) fn runs_late() -> Config {
     Config {
         name: "runs-late",
-        about: "as runs-paused; the acknowledgement of n1's journal entry is on its way, nothing runs",
+        description: "as runs-paused; the acknowledgement of n1's journal entry is on its way, nothing runs",
         prefix: vec![
             settled(0),
             advise(1, 0b110, 3),
-            Play::Do(0, Input::StartRun),
-            Play::Deliver { from: 0, to: 2 },
-            Play::Pass,
-            Play::Pass,
-            Play::Pass,
+            ScriptStep::Do(0, Input::StartRun),
+            ScriptStep::Deliver { from: 0, to: 2 },
+            ScriptStep::Pass,
+            ScriptStep::Pass,
+            ScriptStep::Pass,
             settled(N1),
         ],
-        keeps_old: true,
-        effort: 2,
+        keeps_prefix_messages: true,
+        state_limit_factor: 2,
         ..runs_paused()
     }
 }
@@ -137,18 +142,18 @@ pub(crate) fn runs_late() -> Config {
 pub(crate) fn competing_claims() -> Config {
     Config {
         name: "competing-claims",
-        about: "n2 claimed the epoch that n1 won, in vain, and released its claim; n1's run lives",
+        description: "n2 claimed the epoch that n1 won, in vain, and released its claim; n1's run lives",
         prefix: vec![
-            Play::Deliver { from: 0, to: 2 },
-            Play::Deliver { from: 1, to: 2 },
-            Play::Deliver { from: 1, to: 0 },
-            Play::Deliver { from: 0, to: 1 },
-            Play::Deliver { from: 2, to: 1 },
+            ScriptStep::Deliver { from: 0, to: 2 },
+            ScriptStep::Deliver { from: 1, to: 2 },
+            ScriptStep::Deliver { from: 1, to: 0 },
+            ScriptStep::Deliver { from: 0, to: 1 },
+            ScriptStep::Deliver { from: 2, to: 1 },
             settled(N2),
-            Play::Do(0, Input::StartRun),
+            ScriptStep::Do(0, Input::StartRun),
             settled(N2),
-            Play::Pass,
-            Play::Pass,
+            ScriptStep::Pass,
+            ScriptStep::Pass,
         ],
         ..runs().claimants(&[0, 1])
     }

@@ -4,7 +4,7 @@
 use super::{N1, N2, advise, leases, settled};
 use crate::config::{Clocks, Config, Kind};
 use crate::input::Input;
-use crate::script::Play;
+use crate::script::ScriptStep;
 use crate::world::{ALONE, SUCCESSION, WRITE};
 
 /// The register lists both agents. Clocks run at their drift bound.
@@ -15,15 +15,15 @@ pub(crate) fn pair() -> Config {
         fast: vec![0b10, 0b01],
         grant_steps: 3,
         instant_disk: true,
-        carries: leases,
+        is_deliverable: leases,
         retries: true,
         tiebreaker: true,
         max_epoch: 2,
-        prefix: vec![settled(0), Play::Pass, settled(0), advise(1, N2, 2)],
+        prefix: vec![settled(0), ScriptStep::Pass, settled(0), advise(1, N2, 2)],
         sometimes: &[ALONE, SUCCESSION],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 4)
     .allow(Kind::Propose, 1)
 }
@@ -32,10 +32,10 @@ pub(crate) fn pair() -> Config {
 pub(crate) fn pair_free() -> Config {
     Config {
         name: "pair-free",
-        about: "the same, clocks without bound; a crash",
+        description: "the same, clocks without bound; a crash",
         clocks: Clocks::Free { each: u8::MAX },
         fast: vec![0],
-        prefix: both_named(),
+        prefix: both_listed(),
         sometimes: &[ALONE, WRITE],
         ..pair()
     }
@@ -47,7 +47,7 @@ pub(crate) fn pair_free() -> Config {
 pub(crate) fn pair_back() -> Config {
     Config {
         name: "pair-back",
-        about: "n1 has gone on alone and written; n2 is back, and may claim",
+        description: "n1 has gone on alone and written; n2 is back, and may claim",
         prefix: n1_alone(),
         sometimes: &[WRITE],
         ..pair_free()
@@ -58,42 +58,47 @@ pub(crate) fn pair_back() -> Config {
 pub(crate) fn pair_lost() -> Config {
     Config {
         name: "pair-lost",
-        about: "n1 has gone on alone and written; n2 hears nobody, and asks the register",
-        prefix: [n1_alone(), n2_asks()].concat(),
+        description: "n1 has gone on alone and written; n2 hears nobody, and asks the register",
+        prefix: [n1_alone(), n2_queries_register()].concat(),
         ..pair_back()
     }
 }
 
 /// The register lists both agents again.
 pub(crate) fn pair_again() -> Config {
-    let both = vec![tick(0), settled(0), tick(0), settled(0), Play::Do(0, Input::Propose(10)), settled(N2)];
+    let both = vec![tick(0), settled(0), tick(0), settled(0), ScriptStep::Do(0, Input::Propose(10)), settled(N2)];
     Config {
         name: "pair-again",
-        about: "n1 was alone, and both are named again; a write of n1 has not reached n2, which asks the register",
-        prefix: [n1_alone(), both, n2_asks()].concat(),
+        description: "n1 was alone, and both are named again; a write of n1 has not reached n2, which asks the register",
+        prefix: [n1_alone(), both, n2_queries_register()].concat(),
         ..pair_back()
     }
 }
 
 /// n2 responds to a renewal before it has copied the missing data.
 pub(crate) fn pair_hasty() -> Config {
-    let answers = vec![tick(0), Play::Deliver { from: 0, to: 1 }, Play::Deliver { from: 1, to: 0 }, Play::Consul];
+    let answers = vec![
+        tick(0),
+        ScriptStep::Deliver { from: 0, to: 1 },
+        ScriptStep::Deliver { from: 1, to: 0 },
+        ScriptStep::Consul,
+    ];
     Config {
         name: "pair-hasty",
-        about: "n1 has gone on alone; n2 has answered a renewal and copied nothing; then it asks the register",
-        prefix: [n1_alone(), answers, n2_asks()].concat(),
+        description: "n1 has gone on alone; n2 has answered a renewal and copied nothing; then it asks the register",
+        prefix: [n1_alone(), answers, n2_queries_register()].concat(),
         ..pair_back()
     }
 }
 
 /// n2 acquired the register after its last response to n1, which receives that response late.
 pub(crate) fn pair_late() -> Config {
-    let late = [tick(0), Play::Deliver { from: 0, to: 1 }].to_vec();
-    let reads = [Play::Consul, tick(0), Play::Consul].to_vec();
+    let late = [tick(0), ScriptStep::Deliver { from: 0, to: 1 }].to_vec();
+    let reads = [ScriptStep::Consul, tick(0), ScriptStep::Consul].to_vec();
     Config {
         name: "pair-late",
-        about: "n2 leads alone; an earlier answer of it is under way to n1, which takes itself for the leader",
-        prefix: [both_named(), late, n2_asks(), reads].concat(),
+        description: "n2 leads alone; an earlier answer of it is under way to n1, which takes itself for the leader",
+        prefix: [both_listed(), late, n2_queries_register(), reads].concat(),
         sometimes: &[],
         ..pair_free()
     }
@@ -103,8 +108,8 @@ pub(crate) fn pair_late() -> Config {
 pub(crate) fn pair_unheard() -> Config {
     Config {
         name: "pair-unheard",
-        about: "n1 hears neither n2 nor the register, which it has asked to name it alone",
-        prefix: [both_named(), vec![tick(0); 4]].concat(),
+        description: "n1 hears neither n2 nor the register, which it has asked to name it alone",
+        prefix: [both_listed(), vec![tick(0); 4]].concat(),
         sometimes: &[],
         ..pair_free()
     }
@@ -113,14 +118,14 @@ pub(crate) fn pair_unheard() -> Config {
 /// Each agent listed both agents in a different register, and then they lose contact.
 pub(crate) fn pair_split() -> Config {
     let round = [tick(1), tick(0), settled(0)];
-    let n2_leads = [Play::Do(0, Input::StepDown), Play::Do(0, Input::RunsStopped), settled(0)];
+    let n2_leads = [ScriptStep::Do(0, Input::StepDown), ScriptStep::Do(0, Input::RunsStopped), settled(0)];
     let cut = [tick(1), settled(N1 | N2), tick(1), settled(N1 | N2), advise(0, N1, 2)];
     let first = vec![settled(0), tick(0), tick(1), settled(0)];
     let prefix =
         [first, n2_leads.to_vec(), [round.clone(), round.clone(), round].concat(), cut.to_vec(), vec![tick(0); 4]];
     Config {
         name: "pair-split",
-        about: "each agent asks a Consul of its own; n1 led, n2 leads and goes on alone, n1 asks its register",
+        description: "each agent asks a Consul of its own; n1 led, n2 leads and goes on alone, n1 asks its register",
         split: true,
         max_epoch: 3,
         prefix: prefix.concat(),
@@ -129,21 +134,21 @@ pub(crate) fn pair_split() -> Config {
     }
 }
 
-fn tick(agent: usize) -> Play {
-    Play::Do(agent, Input::Pass { wakes: true })
+fn tick(agent: usize) -> ScriptStep {
+    ScriptStep::Do(agent, Input::Pass { wakes: true })
 }
 
-fn both_named() -> Vec<Play> {
+fn both_listed() -> Vec<ScriptStep> {
     vec![settled(0), tick(0), tick(1), settled(0), advise(1, N2, 2)]
 }
 
 /// n1 receives nothing for two of the grant's three steps, acquires the register, and writes.
-fn n1_alone() -> Vec<Play> {
-    let alone = [tick(0), settled(N2), tick(0), settled(N2), Play::Do(0, Input::Propose(9)), settled(N2)];
-    [both_named(), alone.to_vec()].concat()
+fn n1_alone() -> Vec<ScriptStep> {
+    let alone = [tick(0), settled(N2), tick(0), settled(N2), ScriptStep::Do(0, Input::Propose(9)), settled(N2)];
+    [both_listed(), alone.to_vec()].concat()
 }
 
 /// The lease that n2 granted expires. n2 claims, gets no response, and queries the register.
-fn n2_asks() -> Vec<Play> {
+fn n2_queries_register() -> Vec<ScriptStep> {
     vec![tick(1); 4]
 }

@@ -7,7 +7,7 @@ use quorate_proto::message::Body;
 use super::{N1, N2, N3, advise, leases, only_data, settled};
 use crate::config::{Clocks, Config, Kind};
 use crate::input::Input;
-use crate::script::Play;
+use crate::script::ScriptStep;
 use crate::world::{CHANGED, CHANGED_TWICE, SUCCESSION};
 
 /// (d) The leader removes up to two voters.
@@ -15,15 +15,15 @@ pub(crate) fn removal() -> Config {
     let config = Config::new("removal", "n1 leads 3 voters and removes up to two, one of which may be itself", 3);
     Config {
         clocks: Clocks::Free { each: 2 },
-        carries: only_data,
+        is_deliverable: only_data,
         max_epoch: 2,
         instant_disk: true,
-        advices: vec![(1, 0b110), (2, 0b100)],
-        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(N3)],
+        later_views: vec![(1, 0b110), (2, 0b100)],
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::Propose(9)), settled(N3)],
         sometimes: &[SUCCESSION, CHANGED],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 2)
     .allow(Kind::Remove, 2)
     .allow(Kind::Advise, 1)
@@ -37,14 +37,19 @@ pub(crate) fn growth() -> Config {
         clocks: Clocks::Free { each: 1 },
         max_epoch: 2,
         instant_disk: true,
-        carries: leases,
-        advices: vec![(1, 0b11110), (2, 0b11100)],
-        prefix: vec![Play::Deliver { from: 0, to: 2 }, settled(N3), Play::Do(0, Input::Propose(9)), settled(N2 | N3)],
+        is_deliverable: leases,
+        later_views: vec![(1, 0b11110), (2, 0b11100)],
+        prefix: vec![
+            ScriptStep::Deliver { from: 0, to: 2 },
+            settled(N3),
+            ScriptStep::Do(0, Input::Propose(9)),
+            settled(N2 | N3),
+        ],
         sometimes: &[CHANGED],
         ticks: N1 | N2 | N3,
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 3)
     .allow(Kind::Advise, 1)
 }
@@ -53,7 +58,7 @@ pub(crate) fn growth() -> Config {
 pub(crate) fn growth_in_time() -> Config {
     Config {
         name: "growth-in-time",
-        about: "as growth, in real time, with renewals",
+        description: "as growth, in real time, with renewals",
         clocks: Clocks::Bound { lazy: 0 },
         fast: vec![0, 0b11110],
         grant_steps: 2,
@@ -71,13 +76,13 @@ pub(crate) fn replacement() -> Config {
         replace_after: Duration::ZERO,
         clocks: Clocks::Free { each: 1 },
         instant_disk: true,
-        carries: leases,
-        advices: vec![(1, 0b1010), (2, 0b1100)],
-        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(N3), advise(0, 0b1011, 4)],
+        is_deliverable: leases,
+        later_views: vec![(1, 0b1010), (2, 0b1100)],
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::Propose(9)), settled(N3), advise(0, 0b1011, 4)],
         sometimes: &[CHANGED_TWICE],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 3)
     .allow(Kind::Advise, 1)
 }
@@ -86,8 +91,8 @@ pub(crate) fn replacement() -> Config {
 pub(crate) fn replacement_without_tcp() -> Config {
     Config {
         name: "replacement-without-tcp",
-        about: "as replacement, and no pull is answered",
-        carries: |body| leases(body) && !matches!(body, Body::Pull { .. } | Body::Values { .. }),
+        description: "as replacement, and no pull is answered",
+        is_deliverable: |body| leases(body) && !matches!(body, Body::Pull { .. } | Body::Values { .. }),
         ..replacement()
     }
 }
@@ -96,11 +101,11 @@ pub(crate) fn replacement_without_tcp() -> Config {
 pub(crate) fn late_joiner() -> Config {
     Config {
         name: "late-joiner",
-        about: "n2 leads n3 and n4 and has added n1; n1 or n3 takes over and removes a voter",
-        late: 1,
+        description: "n2 leads n3 and n4 and has added n1; n1 or n3 takes over and removes a voter",
+        initial_learners: 1,
         replace_after: Duration::from_hours(1),
-        advices: vec![(2, 0b1100)],
-        prefix: vec![settled(0), Play::Do(1, Input::Propose(9)), settled(N3)],
+        later_views: vec![(2, 0b1100)],
+        prefix: vec![settled(0), ScriptStep::Do(1, Input::Propose(9)), settled(N3)],
         sometimes: &[CHANGED, SUCCESSION],
         ..replacement()
     }
@@ -114,13 +119,13 @@ pub(crate) fn shrinking() -> Config {
         replace_after: Duration::ZERO,
         clocks: Clocks::Free { each: 1 },
         instant_disk: true,
-        carries: leases,
-        advices: vec![(1, 0b11110), (3, 0b11000)],
-        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(0b11000), advise(0, 0b00111, 5)],
+        is_deliverable: leases,
+        later_views: vec![(1, 0b11110), (3, 0b11000)],
+        prefix: vec![settled(0), ScriptStep::Do(0, Input::Propose(9)), settled(0b11000), advise(0, 0b00111, 5)],
         sometimes: &[CHANGED_TWICE],
         ..config
     }
-    .bare()
+    .without_pre_claims()
     .allow(Kind::Tick, 3)
     .allow(Kind::Advise, 1)
 }
@@ -129,12 +134,17 @@ pub(crate) fn shrinking() -> Config {
 pub(crate) fn window() -> Config {
     Config {
         name: "window",
-        about: "3 voters grow to 5 in real time; the learners' renewals are lost",
+        description: "3 voters grow to 5 in real time; the learners' renewals are lost",
         clocks: Clocks::Bound { lazy: 0 },
         fast: vec![0],
         grant_steps: 2,
-        carries: only_data,
-        prefix: vec![settled(N3), Play::LateWrites { from: 0, to: 2 }, Play::Settle { but: 0 }, advise(2, 0b11100, 5)],
+        is_deliverable: only_data,
+        prefix: vec![
+            settled(N3),
+            ScriptStep::LateWrites { from: 0, to: 2 },
+            ScriptStep::Settle { but: 0 },
+            advise(2, 0b11100, 5),
+        ],
         sometimes: &[],
         ..growth()
     }

@@ -14,13 +14,13 @@ use quorate_core::rules::Rules;
 
 use super::scenario::{self, GUARDED, MIN_INSTANCES, MS, REVIEWED, SECOND, Scenario};
 use super::world::World;
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 const FREEZE: &str = "freeze";
 /// The start and end of the freeze.
-const FREEZE_FROM: Real = 12 * SECOND;
-const FREEZE_UNTIL: Real = 52 * SECOND;
+const FREEZE_FROM: SimTime = 12 * SECOND;
+const FREEZE_UNTIL: SimTime = 52 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -29,7 +29,7 @@ pub(super) enum Wait {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Trouble {
+pub(super) enum Problem {
     /// A forced run fails and is not retried.
     Failure,
     /// All agents restart with a different task definition.
@@ -41,7 +41,7 @@ pub(super) enum Trouble {
     LeaderDies,
 }
 
-impl Trouble {
+impl Problem {
     pub(super) const ALL: [Self; 6] =
         [Self::Failure, Self::Disabled, Self::NewFiles, Self::Loss, Self::Held, Self::LeaderDies];
 }
@@ -62,82 +62,82 @@ pub(super) fn tasks(edition: u64) -> Vec<TaskSpec> {
     vec![guarded, reviewed]
 }
 
-pub(super) fn play(wait: Wait, troubles: [Trouble; 2], rules: Rules, seed: u64) -> Result<(), Violation> {
+pub(super) fn play(wait: Wait, problems: [Problem; 2], rules: Rules, seed: u64) -> Result<(), Violation> {
     let mut scenario = Scenario::ADVICE;
     if wait == Wait::Freeze {
-        scenario.weaken = |task| task.run.rollout.never_in.extend([FREEZE.to_owned()]);
+        scenario.mutate_task = |task| task.run.rollout.never_in.extend([FREEZE.to_owned()]);
     }
     let mut world = World::new(scenario, rules, seed, false);
     world.guarded.set_instances(4);
     (0..world.hosts.len()).for_each(|host| world.start(host));
-    world.come_to_rest()?;
+    world.wait_until_stable()?;
     if wait == Wait::Pause {
-        world.type_command("pause")?;
+        world.run_cli_command("pause")?;
     } else {
         world.run_until(FREEZE_FROM + SECOND)?;
     }
     let before = world.guarded.device();
-    for trouble in troubles {
-        world.cause(trouble)?;
-        world.come_to_rest()?;
+    for problem in problems {
+        world.inject_problem(problem)?;
+        world.wait_until_stable()?;
         world.check_advice(
-            !world.is_in_sync(GUARDED) || world.has_wanted_device(),
+            !world.is_in_sync(GUARDED) || world.is_device_up_to_date(),
             "the balancer is not in sync as it says",
         )?;
     }
-    world.type_advice(GUARDED)?;
-    world.type_advice(REVIEWED)?;
+    world.run_suggested_commands(GUARDED)?;
+    world.run_suggested_commands(REVIEWED)?;
     world.check_advice(
         world.guarded.device() == before && world.stats.get("plans applied") == 0,
         "a run has not waited",
     )?;
     if wait == Wait::Pause {
-        world.type_command("resume")?;
+        world.run_cli_command("resume")?;
     } else {
         world.run_until(FREEZE_UNTIL)?;
     }
-    world.come_to_rest()?;
+    world.wait_until_stable()?;
     world.check_advice(
-        world.is_in_sync(GUARDED) && world.has_wanted_device(),
+        world.is_in_sync(GUARDED) && world.is_device_up_to_date(),
         "the balancer has not caught up by itself",
     )?;
     // An apply may fail by chance, and the next plan needs another approval.
-    world.type_advice(REVIEWED)?;
+    world.run_suggested_commands(REVIEWED)?;
     world.check_advice(world.is_in_sync(REVIEWED) && world.check_reviews().is_ok(), "the approved plan is not applied")
 }
 
 impl World {
-    fn cause(&mut self, trouble: Trouble) -> Result<(), Violation> {
+    fn inject_problem(&mut self, problem: Problem) -> Result<(), Violation> {
         let leader = self.leader().unwrap();
-        let by = self.caller(leader);
+        let caller = self.caller(leader);
         let task = GUARDED.into();
-        match trouble {
-            Trouble::Failure => {
+        match problem {
+            Problem::Failure => {
                 self.guarded.is_device_down = true;
-                self.send_request(leader, Request::Forced(Request::Run { by, task }.into()));
-                self.come_to_rest()?;
+                self.send_request(leader, Request::Forced(Request::Run { caller, task }.into()));
+                self.wait_until_stable()?;
                 self.guarded.is_device_down = false;
             }
-            Trouble::NewFiles => {
+            Problem::NewFiles => {
                 for host in 0..self.hosts.len() {
                     self.hosts[host].site.edition += 1;
                     self.kill(host, false);
                 }
                 (0..self.hosts.len()).for_each(|host| self.start(host));
             }
-            Trouble::Loss => {
+            Problem::Loss => {
                 self.guarded.set_instances(1);
-                self.answer_watches();
+                self.notify_watches();
             }
-            Trouble::Disabled => {
-                self.send_request(leader, Request::SetEnabled { by, task, enabled: false, run: RunMode::Later });
+            Problem::Disabled => {
+                self.send_request(leader, Request::SetEnabled { caller, task, enabled: false, run: RunMode::Later });
             }
-            Trouble::Held => {
+            Problem::Held => {
                 let hold = Hold::new(GUARDED, Reason::UnsavedState, "not saved".to_owned());
                 self.send_request(leader, Request::ChangeHolds { task, changes: vec![HoldChange::Place(hold)] });
             }
-            Trouble::LeaderDies => {
-                self.hosts[leader.host].away_until = Real::MAX / 2;
+            Problem::LeaderDies => {
+                self.hosts[leader.host].down_until = SimTime::MAX / 2;
                 self.kill(leader.host, false);
             }
         }
@@ -145,35 +145,35 @@ impl World {
     }
 
     /// Runs the commands that the task's obstacle suggests, until only resuming the cluster remains.
-    fn type_advice(&mut self, task: &str) -> Result<(), Violation> {
+    fn run_suggested_commands(&mut self, task: &str) -> Result<(), Violation> {
         for _ in 0..8 {
-            let shown = self.shown_by_leader();
-            let behind = shown.tasks.iter().find(|it| it.name == task).unwrap().behind.as_ref();
+            let snapshot = self.leader_snapshot();
+            let behind = snapshot.tasks.iter().find(|it| it.name == task).unwrap().out_of_sync.as_ref();
             match behind.and_then(|behind| behind.reason.command()) {
                 None | Some("quorate resume") => return Ok(()),
-                Some(command) => self.type_command(command.strip_prefix("quorate ").unwrap())?,
+                Some(command) => self.run_cli_command(command.strip_prefix("quorate ").unwrap())?,
             }
         }
         self.check_advice(false, "the advice has no end")
     }
 
     /// Sends the request that the CLI would send, and waits for its effects.
-    fn type_command(&mut self, command: &str) -> Result<(), Violation> {
+    fn run_cli_command(&mut self, command: &str) -> Result<(), Violation> {
         let leader = self.leader().unwrap();
-        let by = self.caller(leader);
-        let shown = self.shown_by_leader();
+        let caller = self.caller(leader);
+        let snapshot = self.leader_snapshot();
         let request = match command.split(' ').collect::<Vec<_>>()[..] {
-            ["pause"] => Request::Pause { by, reason: String::new(), duration: None },
-            ["resume"] => Request::Resume { by },
-            ["task", "run", task] => Request::Run { by, task: task.into() },
+            ["pause"] => Request::Pause { caller, reason: String::new(), duration: None },
+            ["resume"] => Request::Resume { caller },
+            ["task", "run", task] => Request::Run { caller, task: task.into() },
             ["task", "enable", task] => {
-                let run = if shown.pause.is_some() { RunMode::Later } else { RunMode::Now };
-                Request::SetEnabled { by, task: task.into(), enabled: true, run }
+                let run = if snapshot.pause.is_some() { RunMode::Later } else { RunMode::Now };
+                Request::SetEnabled { caller, task: task.into(), enabled: true, run }
             }
             ["task", "approve", task] => {
-                let plan = shown.plans[task].id;
+                let plan = snapshot.plans[task].id;
                 self.reviews.approved.insert(plan);
-                Request::Decide { by, task: task.into(), plan, approved: true }
+                Request::DecidePlan { caller, task: task.into(), plan, approved: true }
             }
             ["state", "dismiss", task] => {
                 Request::ChangeHolds { task: task.into(), changes: vec![HoldChange::Dismiss] }
@@ -181,32 +181,32 @@ impl World {
             _ => return self.check_advice(false, &format!("`{command}` does not fit these troubles")),
         };
         let command = command.to_owned();
-        let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
+        let on_response = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             if let Err(error) = result {
                 world.fail("advice", format!("`{command}` is refused: {error}"));
             }
         };
-        self.later(leader, 0, move |world| world.request(leader, request, Box::new(then)));
+        self.deliver_after(leader, 0, move |world| world.request(leader, request, Box::new(on_response)));
         self.run_until(self.now + 1_500 * MS)
     }
 
-    fn shown_by_leader(&self) -> std::sync::Arc<quorate_core::coordinator::Snapshot> {
-        self.hosts[self.leader().unwrap().host].process.as_ref().unwrap().shown.clone().unwrap()
+    fn leader_snapshot(&self) -> std::sync::Arc<quorate_core::coordinator::Snapshot> {
+        self.hosts[self.leader().unwrap().host].process.as_ref().unwrap().snapshot.clone().unwrap()
     }
 
     fn is_in_sync(&self, task: &str) -> bool {
-        self.shown_by_leader().tasks.iter().any(|it| it.name == task && it.behind.is_none())
+        self.leader_snapshot().tasks.iter().any(|it| it.name == task && it.out_of_sync.is_none())
     }
 
-    fn has_wanted_device(&self) -> bool {
-        self.guarded.device() == self.guarded.wanted_device(self.hosts[0].site.edition)
+    fn is_device_up_to_date(&self) -> bool {
+        self.guarded.device() == self.guarded.expected_device(self.hosts[0].site.edition)
     }
 
-    fn check_advice(&self, holds: bool, otherwise: &str) -> Result<(), Violation> {
+    fn check_advice(&self, holds: bool, message: &str) -> Result<(), Violation> {
         if holds {
             return Ok(());
         }
-        let behind: Vec<_> = self.shown_by_leader().tasks.iter().map(|task| task.behind.clone()).collect();
-        Err(Violation { invariant: "advice", text: format!("{otherwise}: {behind:?}"), at: self.now })
+        let behind: Vec<_> = self.leader_snapshot().tasks.iter().map(|task| task.out_of_sync.clone()).collect();
+        Err(Violation { invariant: "advice", text: format!("{message}: {behind:?}"), at: self.now })
     }
 }

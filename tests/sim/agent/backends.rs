@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::state::StateFile;
-use quorate_core::task::{Outcome, Start};
+use quorate_core::task::{Outcome, StartAttempt};
 use quorate_core::workspace::search::{
-    self, BackendDifference, InCluster, LastInit, LocationContents, SearchDecision, SearchInputs, SearchLocation,
+    self, BackendDifference, ClusterStorage, LastInit, LocationContents, SearchDecision, SearchInputs, SearchLocation,
 };
-use quorate_core::workspace::{Access, Location};
+use quorate_core::workspace::{BackendAccess, Location};
 
 use super::terraform::State;
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 /// The name of the module.
 pub(super) const EXTERNAL: &str = "external";
@@ -25,102 +25,111 @@ pub(super) struct Backends {
     /// The number of resources in the state at each location, which is also its serial.
     states: BTreeMap<String, u64>,
     /// The backend of the last `init` on each machine.
-    directories: BTreeMap<usize, Access>,
+    directories: BTreeMap<usize, BackendAccess>,
 }
 
 impl Backends {
-    fn serial_at(&self, access: &Access) -> Option<u64> {
+    fn serial_at(&self, access: &BackendAccess) -> Option<u64> {
         self.states.get(&access.location.to_string()).copied()
     }
 
-    fn read(&self, access: &Access) -> LocationContents {
-        let Some(serial) = self.serial_at(access) else { return LocationContents::Nothing };
+    fn read(&self, access: &BackendAccess) -> LocationContents {
+        let Some(serial) = self.serial_at(access) else { return LocationContents::Empty };
         let file = State { serial, resources: (0..serial).collect() }.encode(EXTERNAL);
         LocationContents::State(StateFile::read(&file).outline())
     }
 }
 
-fn access_to<'a>(places: &'a SearchInputs<'_>, place: SearchLocation) -> &'a Access {
+fn access_to<'a>(inputs: &'a SearchInputs<'_>, place: SearchLocation) -> &'a BackendAccess {
     match place {
-        SearchLocation::Own => &places.run_backend,
-        SearchLocation::Recorded => places.recorded.as_ref().unwrap(),
-        SearchLocation::Directory => &places.directory.as_ref().unwrap().access,
-        SearchLocation::Cluster | SearchLocation::Consul | SearchLocation::FormerPath => {
+        SearchLocation::RunBackend => &inputs.run_backend,
+        SearchLocation::Recorded => inputs.recorded.as_ref().unwrap(),
+        SearchLocation::Directory => &inputs.last_init.as_ref().unwrap().access,
+        SearchLocation::Cluster | SearchLocation::Consul | SearchLocation::LegacyConsulPath => {
             panic!("{place:?} was not offered")
         }
     }
 }
 
-fn backend_of(life: Life) -> Access {
+fn backend_of(life: ProcessId) -> BackendAccess {
     let key = BTreeMap::from([("path".to_owned(), ((life.host + life.number as usize) % 3).to_string())]);
-    Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: String::new(), url: None }
+    BackendAccess { location: Location::Backend { kind: "consul".to_owned(), key }, address: String::new(), url: None }
 }
 
 impl World {
     /// Reads and copies state as the state search directs, stores the location, and starts the process. Some reads
     /// fail.
-    pub(super) fn spawn_with_moved_state(&mut self, life: Life, start: &Start) {
+    pub(super) fn spawn_with_moved_state(&mut self, life: ProcessId, start: &StartAttempt) {
         let run = start.run;
-        let own = backend_of(life);
+        let run_backend = backend_of(life);
         let record = start.workspace.as_deref().cloned().unwrap_or_default();
         let last = self.backends.directories.get(&life.host).cloned();
-        let difference = if last.as_ref() == Some(&own) { BackendDifference::None } else { BackendDifference::Other };
-        let places = SearchInputs {
+        let difference =
+            if last.as_ref() == Some(&run_backend) { BackendDifference::None } else { BackendDifference::Other };
+        let inputs = SearchInputs {
             task: EXTERNAL,
             record: &record,
-            run_backend: own.clone(),
-            cluster: InCluster::Never,
-            directory: last.map(|access| LastInit { access, difference }),
-            recorded: record.location().cloned().map(|location| Access { location, ..own.clone() }),
+            run_backend: run_backend.clone(),
+            cluster: ClusterStorage::NeverStored,
+            last_init: last.map(|access| LastInit { access, difference }),
+            recorded: record.location().cloned().map(|location| BackendAccess { location, ..run_backend.clone() }),
             legacy_locations: Vec::new(),
             is_initialized: difference == BackendDifference::None,
             is_clustered: true,
-            plans: true,
+            creates_plan: true,
         };
         let mut read = BTreeMap::new();
         let (from, mut workspace) = loop {
-            match search::decide(&places, &read) {
+            match search::decide(&inputs, &read) {
                 (SearchDecision::Read(place), _) => {
                     let fails = start.attempt == 0 && !self.is_calm() && self.rng.percent(10);
                     let found = if fails {
                         LocationContents::Unreadable
                     } else {
-                        self.backends.read(access_to(&places, place))
+                        self.backends.read(access_to(&inputs, place))
                     };
                     assert!(read.insert(place, found).is_none(), "{place:?} is read twice");
                 }
-                (SearchDecision::Use | SearchDecision::UseAfterReset, record) => break (SearchLocation::Own, record),
+                (SearchDecision::Use | SearchDecision::UseAfterReset, record) => {
+                    break (SearchLocation::RunBackend, record);
+                }
                 (SearchDecision::Copy(from), record) => break (from, record),
-                (SearchDecision::Fail(why), _) => return self.end(life, run, Outcome::Failure(format!("{why:?}"))),
-                (SearchDecision::Hold(why), _) => {
-                    return self.fail("state location", format!("held without need: {why:?}"));
+                (SearchDecision::Fail(reason), _) => {
+                    return self.end_attempt(life, run, Outcome::Failure(format!("{reason:?}")));
+                }
+                (SearchDecision::Hold(reason), _) => {
+                    return self.fail("state location", format!("held without need: {reason:?}"));
                 }
             }
         };
-        self.backends.directories.insert(life.host, own.clone());
-        let found = self.backends.serial_at(access_to(&places, from)).unwrap_or_default();
-        let state = self.backends.states.entry(own.location.to_string()).or_default();
+        self.backends.directories.insert(life.host, run_backend.clone());
+        let found = self.backends.serial_at(access_to(&inputs, from)).unwrap_or_default();
+        let state = self.backends.states.entry(run_backend.location.to_string()).or_default();
         self.stats.add("states copied", (found > *state).into());
         *state = found.max(*state);
-        if start.workspace.is_none() || workspace.is_at(&own) {
+        if start.workspace.is_none() || workspace.is_located_at(&run_backend) {
             return self.spawn_process(life, run);
         }
-        workspace.record_used(&own);
-        let call = Call::KeepWorkspace { from: self.me(life), run, workspace: serde_json::to_vec(&workspace).unwrap() };
-        let then = move |world: &mut Self, reply| match reply {
-            Some(Reply::Done) => world.spawn_process(life, run),
-            _ => world.end(life, run, Outcome::Interrupted("the location is not stored".to_owned())),
+        workspace.record_used(&run_backend);
+        let call = Call::StoreWorkspace {
+            from: self.executor_process(life),
+            run,
+            workspace: serde_json::to_vec(&workspace).unwrap(),
         };
-        self.call_for_run(life, run, call, Box::new(then));
+        let on_reply = move |world: &mut Self, reply| match reply {
+            Some(Reply::Done) => world.spawn_process(life, run),
+            _ => world.end_attempt(life, run, Outcome::Interrupted("the location is not stored".to_owned())),
+        };
+        self.call_for_run(life, run, call, Box::new(on_reply));
     }
 
     /// Handles the start of an apply process.
-    pub(super) fn apply_external(&mut self, life: Life) {
+    pub(super) fn apply_external(&mut self, life: ProcessId) {
         let (location, resources) = (backend_of(life).location.to_string(), self.backends.resources);
         self.backends.resources += 1;
-        let known = self.backends.states.insert(location.clone(), resources + 1);
-        if known != Some(resources) {
-            self.fail("state location", format!("{location} has {known:?} of the {resources} resources"));
+        let stored_count = self.backends.states.insert(location.clone(), resources + 1);
+        if stored_count != Some(resources) {
+            self.fail("state location", format!("{location} has {stored_count:?} of the {resources} resources"));
         }
     }
 }

@@ -17,17 +17,17 @@ use quorate_core::task::{ObstacleKind, RunId, TaskName};
 
 use super::scenario::{self, MODULE, MS, SECOND};
 use super::world::World;
-use crate::leadership::clock::{Flow, Real};
+use crate::leadership::clock::{ClockState, SimTime};
 use crate::leadership::facts::Violation;
 
 /// A command task that watches the Consul key, and writes to its device just before it exits.
 const POOL: &str = "pool";
-const GRACE: Real = 8 * SECOND;
-const STARTS_WITHIN: Real = 2 * SECOND;
-const KILLED_WITHIN: Real = SECOND;
+const GRACE: SimTime = 8 * SECOND;
+const STARTS_WITHIN: SimTime = 2 * SECOND;
+const KILLED_WITHIN: SimTime = SECOND;
 /// The maximum wait for a run whose exit is never reported: the grace period, the time to kill it, and an executor's
 /// leases.
-const WRITTEN_OFF_WITHIN: Real = GRACE + 4_500 * MS;
+const PRESUMED_EXITED_WITHIN: SimTime = GRACE + 4_500 * MS;
 const ROUNDS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Blip {
     /// The network drops all traffic, including releases.
     Outage,
     /// The agent, its guardian and its runs stop together.
-    Pause(Flow),
+    Pause(ClockState),
     /// The agent is killed during an outage, so only its guardian sends a release, which is lost.
     Crash,
 }
@@ -43,10 +43,10 @@ enum Blip {
 const BLIPS: [Blip; 7] = [
     Blip::Outage,
     Blip::Outage,
-    Blip::Pause(Flow::Runs),
-    Blip::Pause(Flow::Suspended),
-    Blip::Pause(Flow::Frozen),
-    Blip::Pause(Flow::Frozen),
+    Blip::Pause(ClockState::Running),
+    Blip::Pause(ClockState::Suspended),
+    Blip::Pause(ClockState::Frozen),
+    Blip::Pause(ClockState::Frozen),
     Blip::Crash,
 ];
 
@@ -54,9 +54,9 @@ const BLIPS: [Blip; 7] = [
 pub(super) struct Blips {
     pub(super) paused: Option<usize>,
     /// The runs on paused machines. Only these may overlap with other runs.
-    pub(super) overslept: BTreeSet<RunId>,
+    pub(super) paused_runs: BTreeSet<RunId>,
     /// The runs on paused machines that were superseded, and when.
-    pub(super) stale: BTreeMap<RunId, Real>,
+    pub(super) stale: BTreeMap<RunId, SimTime>,
 }
 
 pub(super) fn tasks() -> Vec<TaskSpec> {
@@ -84,23 +84,23 @@ impl World {
             let length = self.rng.range(length * 3 / 4, length * 5 / 4);
             self.trace(|| format!("fault {blip:?} on n{} for {length}", host + 1));
             if self.rng.percent(70) {
-                self.soon(length, Self::change_key);
+                self.after_random(length, Self::change_key);
             }
-            self.disturb(host, blip, length)?;
+            self.inject_blip(host, blip, length)?;
             self.trace(|| "the fault ends".to_owned());
-            self.check_recovery(STARTS_WITHIN + if blip == Blip::Crash { WRITTEN_OFF_WITHIN } else { 0 })?;
+            self.check_recovery(STARTS_WITHIN + if blip == Blip::Crash { PRESUMED_EXITED_WITHIN } else { 0 })?;
         }
         Ok(())
     }
 
     fn change_key(&mut self) {
         self.consul += 1;
-        self.answer_watches();
+        self.notify_watches();
     }
 
-    fn disturb(&mut self, host: usize, blip: Blip, length: Real) -> Result<(), Violation> {
+    fn inject_blip(&mut self, host: usize, blip: Blip, length: SimTime) -> Result<(), Violation> {
         self.stats.count("faults");
-        self.cut(host, length, false);
+        self.isolate(host, length, false);
         match blip {
             Blip::Outage => {}
             Blip::Crash => self.kill(host, false),
@@ -109,70 +109,70 @@ impl World {
         self.run_until(self.now + length)
     }
 
-    fn pause_machine(&mut self, host: usize, flow: Flow, length: Real) -> Result<(), Violation> {
+    fn pause_machine(&mut self, host: usize, flow: ClockState, length: SimTime) -> Result<(), Violation> {
         let life = self.life_of(host).unwrap();
         let process = self.hosts[host].process.as_mut().unwrap();
-        process.stopped.get_or_insert_default();
-        self.blips.overslept.extend(process.attempts.keys());
+        process.queued_while_stopped.get_or_insert_default();
+        self.blips.paused_runs.extend(process.attempts.keys());
         self.blips.paused = Some(host);
-        self.hosts[host].clock.set_flow(flow, self.now);
+        self.hosts[host].clock.set_state(flow, self.now);
         self.run_until(self.now + length)?;
 
-        self.hosts[host].clock.set_flow(Flow::Runs, self.now);
+        self.hosts[host].clock.set_state(ClockState::Running, self.now);
         self.blips.paused = None;
         for child in self.children.values_mut().filter(|child| child.life == life) {
             child.ends_at += length;
-            child.kill_at = child.kill_at.map(|at| if flow == Flow::Frozen { at + length } else { at });
+            child.kill_at = child.kill_at.map(|at| if flow == ClockState::Frozen { at + length } else { at });
         }
-        for input in self.process(life).unwrap().stopped.take().unwrap_or_default() {
+        for input in self.process(life).unwrap().queued_while_stopped.take().unwrap_or_default() {
             self.deliver(life, input);
         }
         Ok(())
     }
 
     /// Runs until all agents are up and every task has been in sync for a second.
-    fn check_recovery(&mut self, starts_within: Real) -> Result<(), Violation> {
-        let (healed, mut quiet_since) = (self.now, self.now);
-        let mut waiting: BTreeMap<TaskName, Real> = BTreeMap::new();
+    fn check_recovery(&mut self, starts_within: SimTime) -> Result<(), Violation> {
+        let (healed_at, mut quiet_since) = (self.now, self.now);
+        let mut waiting: BTreeMap<TaskName, SimTime> = BTreeMap::new();
         while self.now < quiet_since + SECOND {
             self.run_until(self.now + 10 * MS)?;
             let at = self.now;
-            let broken = |invariant, text| Err(Violation { invariant, text, at });
+            let violation = |invariant, text| Err(Violation { invariant, text, at });
             let is_overdue =
-                |run| self.blips.stale.get(&run).is_some_and(|since| at > healed.max(*since) + KILLED_WITHIN);
+                |run| self.blips.stale.get(&run).is_some_and(|since| at > healed_at.max(*since) + KILLED_WITHIN);
             if let Some(child) = self.children.values().find(|child| is_overdue(child.start.run)) {
-                return broken("stale run", format!("{} of {} is still alive", child.start.run, child.start.task));
+                return violation("stale run", format!("{} of {} is still alive", child.start.run, child.start.task));
             }
             for task in [MODULE, POOL] {
-                match self.why_waiting(task) {
-                    Some((promise, why)) if at > *waiting.entry(task.into()).or_insert(at) + starts_within => {
-                        return broken(promise, format!("{task} does not start: {why}"));
+                match self.wait_reason(task) {
+                    Some((invariant, reason)) if at > *waiting.entry(task.into()).or_insert(at) + starts_within => {
+                        return violation(invariant, format!("{task} does not start: {reason}"));
                     }
                     Some(_) => {}
                     None => drop(waiting.remove(task)),
                 }
             }
-            if !waiting.is_empty() || !self.children.is_empty() || !self.is_whole() {
+            if !waiting.is_empty() || !self.children.is_empty() || !self.all_agents_running() {
                 quiet_since = at;
             }
-            if at > healed + 60 * SECOND {
-                return broken("healing", "the tasks keep running".to_owned());
+            if at > healed_at + 60 * SECOND {
+                return violation("healing", "the tasks keep running".to_owned());
             }
         }
         Ok(())
     }
 
     /// Returns the applicable invariant and the reason for waiting, if a task needs a run and has no process.
-    fn why_waiting(&self, task: &str) -> Option<(&'static str, String)> {
+    fn wait_reason(&self, task: &str) -> Option<(&'static str, String)> {
         if self.children.values().any(|child| child.start.task == task) {
             return None;
         }
-        let shown = self.leader().and_then(|life| self.hosts[life.host].process.as_ref()?.shown.as_ref());
-        let Some(report) = shown.and_then(|shown| shown.tasks.iter().find(|it| it.name == task)) else {
+        let snapshot = self.leader().and_then(|life| self.hosts[life.host].process.as_ref()?.snapshot.as_ref());
+        let Some(report) = snapshot.and_then(|snapshot| snapshot.tasks.iter().find(|it| it.name == task)) else {
             return Some(("start bound", "there is no leader".to_owned()));
         };
         let device = self.resources.value(task);
-        match report.behind.as_ref().map(|behind| &behind.reason) {
+        match report.out_of_sync.as_ref().map(|behind| &behind.reason) {
             Some(reason) if reason.kind == ObstacleKind::Held => Some(("no operator", reason.to_string())),
             Some(reason) => Some(("start bound", reason.to_string())),
             None if device == Some(self.consul) => None,

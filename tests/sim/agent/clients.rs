@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{ChangeError, ChangeResponse as Served, Request, RunMode};
 use quorate_core::definition::TaskSpec;
-use quorate_core::task::{RunKind, Start};
+use quorate_core::task::{RunKind, StartAttempt};
 use quorate_proto::MemberId;
 
-use super::scenario::{self, MANUAL, MS, OF_API};
-use super::world::{Life, World};
+use super::scenario::{self, API_TASKS, MANUAL, MS};
+use super::world::{ProcessId, World};
 use crate::history::{Answer, Call, Object, Op};
 
 /// The maximum number of calls per history, which keeps the check fast.
@@ -30,71 +30,71 @@ impl World {
             return;
         }
         self.consul += 1;
-        self.answer_watches();
-        self.soon(1_600 * MS, Self::change_consul);
+        self.notify_watches();
+        self.after_random(1_600 * MS, Self::change_consul);
     }
 
-    pub(super) fn answer_watches(&mut self) {
+    pub(super) fn notify_watches(&mut self) {
         for life in (0..self.hosts.len()).filter_map(|host| self.life_of(host)).collect::<Vec<_>>() {
-            self.answer_watch(life);
+            self.notify_watch(life);
         }
     }
 
-    pub(super) fn caller(&self, life: Life) -> Caller {
+    pub(super) fn caller(&self, life: ProcessId) -> Caller {
         Caller::member(&self.hosts[life.host].id)
     }
 
     /// Sends a request and ignores the response.
-    pub(super) fn send_request(&mut self, life: Life, request: Request) {
-        self.later(life, 0, move |world| world.request(life, request, Box::new(|_, _| {})));
+    pub(super) fn send_request(&mut self, life: ProcessId, request: Request) {
+        self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(|_, _| {})));
     }
 
     /// Sends the next request, usually to the leader.
-    pub(super) fn ask(&mut self) {
+    pub(super) fn send_next_request(&mut self) {
         if self.is_calm() {
             return;
         }
-        self.soon(130 * MS, Self::ask);
-        let any = self.rng.index(self.hosts.len());
-        let Some(life) = self.leader().filter(|_| self.rng.percent(90)).or(self.life_of(any)) else { return };
-        let task = OF_API[self.rng.index(OF_API.len())];
+        self.after_random(130 * MS, Self::send_next_request);
+        let random_host = self.rng.index(self.hosts.len());
+        let Some(life) = self.leader().filter(|_| self.rng.percent(90)).or(self.life_of(random_host)) else { return };
+        let task = API_TASKS[self.rng.index(API_TASKS.len())];
         if self.clients.histories.entry(task).or_default().len() < CALLS_MAX {
-            self.later(life, 0, move |world| world.send_any(life, task));
+            self.deliver_after(life, 0, move |world| world.send_random_request(life, task));
         }
     }
 
-    fn send_any(&mut self, life: Life, name: &'static str) {
-        let (by, task) = (Caller::member(&self.hosts[life.host].id), name.to_owned());
+    fn send_random_request(&mut self, life: ProcessId, name: &'static str) {
+        let (caller, task) = (Caller::member(&self.hosts[life.host].id), name.to_owned());
         let run = [RunMode::Later, RunMode::Now][self.rng.index(2)];
         let (request, op) = match self.rng.index(40) {
             0..=11 => return self.read_task(life, name),
             12..=22 => {
-                let (spec, id) = self.any_task(name, run);
-                (Request::Create { by, spec: Box::new(spec), run }, Some(Op::Create(id)))
+                let (spec, id) = self.random_task(name, run);
+                (Request::Create { caller, spec: Box::new(spec), run }, Some(Op::Create(id)))
             }
-            23..=28 => (Request::Delete { by, task: task.into() }, Some(Op::Delete)),
+            23..=28 => (Request::Delete { caller, task: task.into() }, Some(Op::Delete)),
             29..=31 => {
                 let enabled = self.rng.percent(50);
-                self.checks.excuse(name);
-                (Request::SetEnabled { by, task: task.into(), enabled, run }, Some(Op::Enable(enabled)))
+                self.checks.exempt_from_sync(name);
+                (Request::SetEnabled { caller, task: task.into(), enabled, run }, Some(Op::Enable(enabled)))
             }
-            32..=34 => (Request::Run { by, task: task.into() }, None),
+            32..=34 => (Request::Run { caller, task: task.into() }, None),
             35 => {
-                self.checks.excuse(name);
-                (Request::Cancel { by, task: task.into(), force: false }, None)
+                self.checks.exempt_from_sync(name);
+                (Request::Cancel { caller, task: task.into(), force: false }, None)
             }
-            36 => (Request::SetEnabled { by, task: task.into(), enabled: true, run: RunMode::Inspect }, None),
-            37 => return self.drain(life, by),
-            _ => return self.request_run(life, by, false),
+            36 => (Request::SetEnabled { caller, task: task.into(), enabled: true, run: RunMode::Inspect }, None),
+            37 => return self.drain(life, caller),
+            _ => return self.request_run(life, caller, false),
         };
         self.trace(|| format!("a client asks n{} about {name}: {op:?} {run:?}", life.host + 1));
         let calls = self.clients.histories.entry(name).or_default();
-        let place = calls.len();
-        calls.push(op.map(|op| Call { op, asked: self.now, answered: None }));
-        self.request(life, request, Box::new(move |world, result| world.note_answer(name, place, &result)));
+        let call_index = calls.len();
+        calls.push(op.map(|op| Call { op, requested_at: self.now, response: None }));
+        self.request(life, request, Box::new(move |world, result| world.record_response(name, call_index, &result)));
     }
 
-    fn drain(&mut self, life: Life, by: Caller) {
+    fn drain(&mut self, life: ProcessId, caller: Caller) {
         let drained = self.rng.percent(30);
         self.clients.drains += 1;
         self.clients.is_drained &= drained;
@@ -102,12 +102,12 @@ impl World {
         let then = move |world: &mut Self, result: Result<Served, ChangeError>| {
             world.clients.is_drained |= drained && result.is_ok() && world.clients.drains == number;
         };
-        self.request(life, Request::Drain { by, member: self.hosts[0].id.clone(), drained }, Box::new(then));
+        self.request(life, Request::Drain { caller, member: self.hosts[0].id.clone(), drained }, Box::new(then));
     }
 
     /// Checks that the current leader assigns no attempt to a drained member. Runs that only serve a caller stay on the
     /// leader.
-    pub(super) fn check_drain(&mut self, start: &Start, member: &MemberId) {
+    pub(super) fn check_drain(&mut self, start: &StartAttempt, member: &MemberId) {
         if self.clients.is_drained
             && *member == self.hosts[0].id
             && matches!(start.kind, RunKind::Apply | RunKind::FirstApply | RunKind::DriftCheck)
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Generates a task definition with its number as the description.
-    fn any_task(&mut self, name: &str, run: RunMode) -> (TaskSpec, u64) {
+    fn random_task(&mut self, name: &str, run: RunMode) -> (TaskSpec, u64) {
         let spec = match self.rng.index(5) {
             0 => scenario::command(name, scenario::on_schedule("* * * * * * *")),
             1 => scenario::module(name, scenario::on_consul()),
@@ -130,22 +130,22 @@ impl World {
         (spec, id)
     }
 
-    fn note_answer(&mut self, name: &str, place: usize, result: &Result<Served, ChangeError>) {
-        let slot = &mut self.clients.histories.get_mut(name).unwrap()[place];
+    fn record_response(&mut self, name: &str, call_index: usize, result: &Result<Served, ChangeError>) {
+        let slot = &mut self.clients.histories.get_mut(name).unwrap()[call_index];
         let Some(call) = slot else { return };
         match (call.op, result) {
             (op, Ok(_)) => {
-                (call.op, call.answered) =
+                (call.op, call.response) =
                     (if op == Op::Delete { Op::Remove } else { op }, Some((self.now, Answer::Done)));
                 self.stats.count("changes acknowledged");
             }
-            (_, Err(ChangeError::Unknown(_))) => call.answered = Some((self.now, Answer::Missing)),
+            (_, Err(ChangeError::Unknown(_))) => call.response = Some((self.now, Answer::Missing)),
             // The task was enabled, and an obstacle then blocked its run.
-            (Op::Enable(_), Err(ChangeError::Conflict(why))) if why.contains("the requested run is waiting") => {
-                call.answered = Some((self.now, Answer::Done));
+            (Op::Enable(_), Err(ChangeError::Conflict(reason))) if reason.contains("the requested run is waiting") => {
+                call.response = Some((self.now, Answer::Done));
             }
             // The task may have been enabled for a run that failed.
-            (_, Err(ChangeError::Lost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
+            (_, Err(ChangeError::LeadershipLost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
                 self.stats.count("outcomes unknown");
             }
             // `Exists` is also returned while a deleted task's last run is stopping.
@@ -154,28 +154,30 @@ impl World {
     }
 
     /// Reads from the published tasks while the lease is valid, as the API does. A single agent needs no lease.
-    pub(super) fn read_task(&mut self, life: Life, name: &'static str) {
+    pub(super) fn read_task(&mut self, life: ProcessId, name: &'static str) {
         let is_current = self.hosts.len() == 1 || self.leader() == Some(life);
-        let Some(shown) = self.process(life).and_then(|process| process.shown.clone()).filter(|_| is_current) else {
+        let Some(snapshot) = self.process(life).and_then(|process| process.snapshot.clone()).filter(|_| is_current)
+        else {
             return;
         };
-        let exists = shown.tasks.iter().any(|task| task.name == name && !task.deleted);
-        let object = shown.specs.iter().find(|spec| exists && spec.name == name).map_or_else(Object::default, |spec| {
-            Object { exists, value: spec.description.parse().unwrap(), enabled: spec.enabled, ..Object::default() }
-        });
+        let exists = snapshot.tasks.iter().any(|task| task.name == name && !task.deleted);
+        let object =
+            snapshot.specs.iter().find(|spec| exists && spec.name == name).map_or_else(Object::default, |spec| {
+                Object { exists, value: spec.description.parse().unwrap(), enabled: spec.enabled, ..Object::default() }
+            });
         self.stats.count("reads");
-        let call = Call { op: Op::Read, asked: self.now, answered: Some((self.now, Answer::Is(object))) };
+        let call = Call { op: Op::Read, requested_at: self.now, response: Some((self.now, Answer::Is(object))) };
         self.clients.histories.entry(name).or_default().push(Some(call));
     }
 
-    pub(super) fn request_run(&mut self, life: Life, by: Caller, force: bool) {
-        let asked = self.now;
+    pub(super) fn request_run(&mut self, life: ProcessId, caller: Caller, force: bool) {
+        let requested_at = self.now;
         let then = move |world: &mut Self, result: Result<Served, ChangeError>| {
             if result.is_ok() {
-                world.checks.requested_at = world.checks.requested_at.max(Some(asked));
+                world.checks.requested_at = world.checks.requested_at.max(Some(requested_at));
             }
         };
-        let request = Request::Run { by, task: MANUAL.into() };
+        let request = Request::Run { caller, task: MANUAL.into() };
         self.request(life, if force { Request::Forced(Box::new(request)) } else { request }, Box::new(then));
     }
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use quorate_core::attempt::{self, PlanSource, SavedPlan, Verdict};
 use quorate_core::coordinator::{Deployment, OneOffResult, Plan};
 use quorate_core::revision::{DeploymentRunKind, Digest};
-use quorate_core::task::{RunId, Start};
+use quorate_core::task::{RunId, StartAttempt};
 
 use super::checks::consul_value;
-use super::files::Pinned;
+use super::files::PinnedRevision;
 use super::scenario::{SECOND, SITE};
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 #[derive(Debug, Default)]
 pub(super) struct Deployments {
@@ -27,7 +27,7 @@ pub(super) struct Deployments {
 
 impl Deployments {
     /// Records a leader's decision to start an attempt.
-    pub(super) fn note_start(&mut self, start: &Start) {
+    pub(super) fn record_start(&mut self, start: &StartAttempt) {
         for ticket in &start.tickets {
             self.first_attempts
                 .entry(*ticket)
@@ -36,26 +36,27 @@ impl Deployments {
     }
 
     /// Returns a plan with one line for the inputs and one for the actions.
-    fn plan(&self, start: &Start) -> String {
+    fn plan(&self, start: &StartAttempt) -> String {
         format!("{:?}\n  # {} will be created", consul_value(start), self.outside)
     }
 }
 
 impl World {
-    pub(super) fn change_outside(&mut self) {
+    pub(super) fn change_out_of_band(&mut self) {
         if !self.is_calm() {
             self.deployments.outside += 1;
-            self.soon(3 * SECOND, Self::change_outside);
+            self.after_random(3 * SECOND, Self::change_out_of_band);
         }
     }
 
     /// Generates the plan when an inspection process finishes.
-    pub(super) fn plan_site(&mut self, life: Life, start: &Start) -> Option<OneOffResult> {
+    pub(super) fn plan_site(&mut self, life: ProcessId, start: &StartAttempt) -> Option<OneOffResult> {
         let (run, text) = (start.run, self.deployments.plan(start));
-        let Pinned { order, .. } = self.process(life)?.attempts[&run].pinned.clone()?;
-        if order.deploying == Some(DeploymentRunKind::Plan) && !start.is_speculative() {
+        let PinnedRevision { assignment, .. } = self.process(life)?.attempts[&run].pinned.clone()?;
+        if assignment.deployment_role == Some(DeploymentRunKind::Plan) && !start.is_speculative() {
             let (fingerprint, text) = (self.fingerprint_of(life, run), text.clone());
-            let plan = SavedPlan { task: SITE.into(), run, module: order.id(), fingerprint, text, file: Vec::new() };
+            let plan =
+                SavedPlan { task: SITE.into(), run, module: assignment.id(), fingerprint, text, file: Vec::new() };
             self.process(life)?.saved_plans.insert(plan);
         }
         // An apply immediately follows its plan, so a randomly timed change would rarely fall between them.
@@ -66,13 +67,19 @@ impl World {
     }
 
     /// Chooses the plan for a process that is about to start. Returns `false` if its plan is not applied.
-    pub(super) fn choose_site_plan(&mut self, life: Life, start: &Start) -> bool {
-        let (fingerprint, now) = (self.fingerprint_of(life, start.run), self.deployments.plan(start));
+    pub(super) fn choose_site_plan(&mut self, life: ProcessId, start: &StartAttempt) -> bool {
+        let (fingerprint, current_plan) = (self.fingerprint_of(life, start.run), self.deployments.plan(start));
         let process = self.process(life).unwrap();
-        let Some(Pinned { order, revision }) = process.attempts[&start.run].pinned.clone() else { return true };
-        let saved = process.saved_plans.begin(start, order.id(), order.deploying).filter(|it| it.matches(fingerprint));
-        let (mut applied, has_inputs) = (&now, |plan: &str| plan.lines().next() == now.lines().next());
-        if attempt::is_reviewed(start, order.deploying) {
+        let Some(PinnedRevision { assignment, revision }) = process.attempts[&start.run].pinned.clone() else {
+            return true;
+        };
+        let saved = process
+            .saved_plans
+            .begin(start, assignment.id(), assignment.deployment_role)
+            .filter(|it| it.matches(fingerprint));
+        let (mut applied, has_inputs) =
+            (&current_plan, |plan: &str| plan.lines().next() == current_plan.lines().next());
+        if attempt::is_reviewed(start, assignment.deployment_role) {
             if let PlanSource::Saved(plan) = PlanSource::select(None, saved.as_ref(), self.has_dynamic_secrets(), false)
             {
                 self.stats.count("saved plans applied");
@@ -81,7 +88,7 @@ impl World {
                     self.fail("deployed plan", format!("{} applies a plan with other inputs or secrets", start.run));
                 }
             }
-            if Verdict::evaluate(start, order.deploying, applied, 0, false) == Verdict::NotAsShown {
+            if Verdict::evaluate(start, assignment.deployment_role, applied, 0, false) == Verdict::DiffersFromPreview {
                 self.stats.count("plans not as shown");
                 return false;
             }
@@ -96,7 +103,7 @@ impl World {
         if let Some((applied, revision)) = attempt.and_then(|attempt| self.deployments.applied.remove(&attempt))
             && let Some(shown) = &planned.plan
             && shown.text.lines().next() == applied.lines().next()
-            && (shown.text != applied || planned.to.digest() != revision)
+            && (shown.text != applied || planned.new_revision.digest() != revision)
         {
             self.fail("deployed plan", format!("{attempt:?} applies {applied:?}, not {shown:?}"));
         }

@@ -15,21 +15,21 @@ use quorate_core::coordinator::{ChangeResponse, Request, RunMode};
 use quorate_core::definition::spec::{Condition, ModuleInput};
 use quorate_core::definition::{Cron, Data, Instance, TaskSpec};
 use quorate_core::delegation::calls::Call;
+use quorate_core::registry::Source;
 use quorate_core::rollout::wait::{Goal, InstanceName, WaitPoll};
 use quorate_core::rollout::{Outputs, RolloutBlocks, Target, Window};
-use quorate_core::roster::Source;
-use quorate_core::task::{Outcome, RunId, Start};
+use quorate_core::task::{Outcome, RunId, StartAttempt};
 
-use super::checks::Broken;
+use super::checks::CheckFailure;
 use super::scenario::{MS, RETRY_LATER, command, module, on_services, services_query};
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 const CHAIN: [&str; 3] = ["firewall", "balancer", "name-server"];
 const COMMIT: &str = "commit";
 /// The target shared by the firewall and commit tasks.
 const APPLIANCE: &str = "appliance";
-const MIN_INTERVAL: Real = 300 * MS;
+const MIN_INTERVAL: SimTime = 300 * MS;
 /// The name server's window: the first two of every three seconds.
 const WINDOW: &str = "often";
 
@@ -42,12 +42,12 @@ pub(super) struct Devices {
     registered: BTreeMap<String, u16>,
     /// The instances on each device in [`CHAIN`].
     servers: [Servers; 3],
-    broken: Option<usize>,
+    broken_device: Option<usize>,
     /// The wait for the latest change of each instance.
     waits: BTreeMap<String, String>,
     /// The decision time of each attempt, and of the latest attempt that started a process on the appliance.
-    decided: BTreeMap<(RunId, u32), Real>,
-    last_start: Option<Real>,
+    decided_at: BTreeMap<(RunId, u32), SimTime>,
+    last_start: Option<SimTime>,
     /// The output of each successful firewall apply, and the most recently committed output.
     outputs: Vec<String>,
     committed: Option<String>,
@@ -81,7 +81,7 @@ pub(super) fn tasks() -> [TaskSpec; 4] {
 }
 
 /// Hides the instances from the name server, so that a wait completes although that device is missing them.
-pub(super) fn blind_name_server(task: &mut TaskSpec) {
+pub(super) fn hide_instances_from_dns(task: &mut TaskSpec) {
     if task.name == CHAIN[2] {
         task.condition = Condition::None;
     }
@@ -108,23 +108,23 @@ impl World {
     /// Adds, removes or moves an instance. There are few instances, so one often returns while it is being removed.
     pub(super) fn deploy_instances(&mut self) {
         if self.is_calm() {
-            self.devices.broken = None;
+            self.devices.broken_device = None;
             return;
         }
-        self.soon(900 * MS, Self::deploy_instances);
+        self.after_random(900 * MS, Self::deploy_instances);
         let id = self.rng.index(3).to_string();
         match [None, None, Some(80), Some(80), Some(81)][self.rng.index(5)] {
             Some(port) => self.devices.registered.insert(id.clone(), port),
             None => self.devices.registered.remove(&id),
         };
-        self.devices.broken = Some(self.rng.index(20));
-        self.answer_watches();
+        self.devices.broken_device = Some(self.rng.index(20));
+        self.notify_watches();
         let wait = self.number().to_string();
         self.devices.waits.insert(id.clone(), wait.clone());
         self.wait_for_instance(id, wait);
         if let Some(life) = self.leader().filter(|_| self.rng.percent(15)) {
-            let (by, task) = (self.caller(life), CHAIN[0].into());
-            self.send_request(life, Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect });
+            let (caller, task) = (self.caller(life), CHAIN[0].into());
+            self.send_request(life, Request::SetEnabled { caller, task, enabled: true, run: RunMode::Inspect });
             self.speculate(life, CHAIN[0], Source::Files);
         }
     }
@@ -134,16 +134,15 @@ impl World {
         if self.devices.waits.get(&id) != Some(&wait) {
             return;
         }
-        let again = (id.clone(), wait.clone());
-        self.after(200 * MS, move |world| world.wait_for_instance(again.0, again.1));
+        let retry_args = (id.clone(), wait.clone());
+        self.after(200 * MS, move |world| world.wait_for_instance(retry_args.0, retry_args.1));
         let Some(life) = self.leader() else { return };
         let name = InstanceName::parse(&id).unwrap();
         let goal = if self.devices.registered.contains_key(&id) { Goal::Added(name) } else { Goal::Removed(name) };
         let patterns = CHAIN.map(str::to_owned).into();
-        let question =
-            WaitPoll { id: wait.clone(), goal, patterns, roles: ScopedRoles::unrestricted(), was_seen: false };
-        self.later(life, 0, move |world| {
-            let request = Request::Wait(Box::new(question));
+        let poll = WaitPoll { id: wait.clone(), goal, patterns, roles: ScopedRoles::unrestricted(), was_seen: false };
+        self.deliver_after(life, 0, move |world| {
+            let request = Request::Wait(Box::new(poll));
             world.request(
                 life,
                 request,
@@ -170,33 +169,33 @@ impl World {
     }
 
     /// Queries Consul again for waiting callers.
-    pub(super) fn refresh_instances(&mut self, life: Life, asked: Duration) {
-        self.later(life, 20 * MS, move |world| {
-            if world.process(life).is_some_and(|process| process.watches) {
+    pub(super) fn refresh_instances(&mut self, life: ProcessId, requested_at: Duration) {
+        self.deliver_after(life, 20 * MS, move |world| {
+            if world.process(life).is_some_and(|process| process.is_watching) {
                 let data = Arc::new(world.devices.data());
                 world.with_coordinator(life, |it, time| it.handle_data(&services_query(), &data, time));
-                world.with_coordinator(life, |it, _| it.handle_fresh(&services_query(), asked));
+                world.with_coordinator(life, |it, _| it.handle_refreshed(&services_query(), requested_at));
             }
         });
     }
 
     /// Records a leader's decision to start an attempt, and checks it against the window.
-    pub(super) fn check_window(&mut self, life: Life, start: &Start) {
-        self.devices.decided.insert((start.run, start.attempt), self.now);
+    pub(super) fn check_window(&mut self, life: ProcessId, start: &StartAttempt) {
+        self.devices.decided_at.insert((start.run, start.attempt), self.now);
         if start.task == CHAIN[2] && start.kind.applies() && self.time(life.host).wall.timestamp() % 3 == 2 {
             self.fail("window", format!("attempt {} of {} starts outside of its window", start.attempt, start.run));
         }
     }
 
     /// Updates the device when a process starts.
-    pub(super) fn touch_device(&mut self, start: &Start) {
-        let is_on_appliance = |start: &Start| start.task == CHAIN[0] || start.task == COMMIT;
+    pub(super) fn start_device_change(&mut self, start: &StartAttempt) {
+        let is_on_appliance = |start: &StartAttempt| start.task == CHAIN[0] || start.task == COMMIT;
         if is_on_appliance(start) {
             if let Some(other) = self.children.values().find(|child| is_on_appliance(&child.start)) {
                 return self.fail("target", format!("{} begins while {} lives", start.task, other.start.task));
             }
             // A leader's clock may run slightly fast.
-            let decided = self.devices.decided[&(start.run, start.attempt)];
+            let decided = self.devices.decided_at[&(start.run, start.attempt)];
             if self.devices.last_start.is_some_and(|last| decided < last + MIN_INTERVAL * 98 / 100) {
                 self.fail("interval", format!("{} of {} starts too early", start.run, start.task));
             }
@@ -212,8 +211,8 @@ impl World {
     }
 
     /// Updates the device when a process exits, and returns the outcome.
-    pub(super) fn finish_device(&mut self, start: &Start) -> Outcome {
-        if self.devices.broken.is_some_and(|device| CHAIN.get(device) == Some(&start.task.as_str())) {
+    pub(super) fn finish_device(&mut self, start: &StartAttempt) -> Outcome {
+        if self.devices.broken_device.is_some_and(|device| CHAIN.get(device) == Some(&start.task.as_str())) {
             return Outcome::Failure("the device does not answer".to_owned());
         }
         self.apply_to_device(start, 100);
@@ -226,13 +225,13 @@ impl World {
     }
 
     /// Reports outputs as the runner does: an apply that exports outputs succeeds only if the leader receives them.
-    pub(super) fn report_outputs(&mut self, life: Life, start: &Start) {
+    pub(super) fn report_outputs(&mut self, life: ProcessId, start: &StartAttempt) {
         let outputs = Outputs { values: [("apply".to_owned(), output(start).into())].into(), ..Outputs::default() };
-        let (from, run, outputs) = (self.me(life), start.run, serde_json::to_vec(&outputs).unwrap());
-        self.end_after(life, run, Call::Outputs { from, run, outputs }, Outcome::Success);
+        let (from, run, outputs) = (self.executor_process(life), start.run, serde_json::to_vec(&outputs).unwrap());
+        self.end_attempt_after_call(life, run, Call::Outputs { from, run, outputs }, Outcome::Success);
     }
 
-    pub(super) fn check_devices(&self) -> Result<(), Broken> {
+    pub(super) fn check_devices(&self) -> Result<(), CheckFailure> {
         let Devices { registered, servers, outputs, committed, .. } = &self.devices;
         let wanted: Servers = registered.clone().into_iter().collect();
         if servers.iter().any(|servers| *servers != wanted) {
@@ -245,12 +244,12 @@ impl World {
     }
 
     /// Applies each of an attempt's changes with probability `percent`.
-    fn apply_to_device(&mut self, start: &Start, percent: u32) {
+    fn apply_to_device(&mut self, start: &StartAttempt, percent: u32) {
         let Some(device) = CHAIN.iter().position(|task| start.task == *task && start.kind.applies()) else { return };
-        let given = start.inputs.data.values().flat_map(|data| data.instances());
-        let given: Servers = given.map(|instance| (instance.id.clone(), instance.port)).collect();
+        let input_servers = start.inputs.data.values().flat_map(|data| data.instances());
+        let input_servers: Servers = input_servers.map(|instance| (instance.id.clone(), instance.port)).collect();
         let servers = &mut self.devices.servers[device];
-        for server in (&given ^ &*servers).into_iter().filter(|_| self.rng.percent(percent)) {
+        for server in (&input_servers ^ &*servers).into_iter().filter(|_| self.rng.percent(percent)) {
             if servers.remove(&server) {
                 self.stats.count("ordered removals");
             } else {
@@ -263,11 +262,11 @@ impl World {
     }
 }
 
-fn output(start: &Start) -> String {
+fn output(start: &StartAttempt) -> String {
     format!("{}/{}", start.run, start.attempt)
 }
 
 /// Returns the firewall output in an attempt's inputs.
-fn taken(start: &Start) -> Option<String> {
+fn taken(start: &StartAttempt) -> Option<String> {
     Some(start.inputs.outputs.get(CHAIN[0])?.values.get("apply")?.as_str()?.to_owned())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_core::coordinator::{ChangeResponse, DeployOptions, Request};
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::ModuleInput;
-use quorate_core::roster::Source;
+use quorate_core::registry::Source;
 
 use super::scenario::{EDITED, EVEN_SECONDS, MS, command, key, module, on_consul, on_schedule};
 use super::world::World;
@@ -31,7 +31,7 @@ pub(super) fn task(edition: usize) -> TaskSpec {
 
 impl World {
     /// Gives this agent another edition.
-    pub(super) fn edit(&mut self, host: usize) {
+    pub(super) fn change_edition(&mut self, host: usize) {
         self.hosts[host].edition = self.rng.index(EDITIONS);
         self.reload(host);
     }
@@ -43,7 +43,7 @@ impl World {
             self.hosts[host].edition = edition;
             self.reload(host);
         }
-        self.checks.follow(&task(edition));
+        self.checks.require_sync(&task(edition));
         self.after(2_000 * MS, Self::deploy_edition);
     }
 
@@ -52,23 +52,23 @@ impl World {
     fn deploy_edition(&mut self) {
         self.after(1_100 * MS, Self::deploy_edition);
         let Some(life) = self.leader() else { return };
-        let shown = self.process(life).unwrap().shown.clone().unwrap_or_default();
-        if shown.config_differences.contains_key(EDITED) {
+        let snapshot = self.process(life).unwrap().snapshot.clone().unwrap_or_default();
+        if snapshot.config_differences.contains_key(EDITED) {
             let then = move |world: &mut Self, result| {
                 if let Ok(ChangeResponse::Deployment(it)) = result {
                     world.send_request(
                         life,
-                        Request::SubmitRevision { by: world.caller(life), task: EDITED.into(), planned: it.id },
+                        Request::SubmitRevision { caller: world.caller(life), task: EDITED.into(), plan_id: it.id },
                     );
                 }
             };
             let request = Request::PlanRevision {
-                by: self.caller(life),
+                caller: self.caller(life),
                 task: EDITED.into(),
                 source: Source::Files,
                 options: DeployOptions::default(),
             };
-            self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+            self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
         }
     }
 }

@@ -9,18 +9,18 @@ use quorate_core::delegation::exits::Receipt;
 use quorate_core::delegation::{
     AssignmentDecision, DelegatedRuns, DelegationRules, DelegationTiming, LeaderResponse, RunDecision,
 };
-use quorate_core::task::{Outcome, RunId, Start};
+use quorate_core::task::{Outcome, RunId, StartAttempt};
 use quorate_proto::MemberId;
 
-use super::host::Then;
+use super::host::Callback;
 use super::scenario::{MS, SECOND};
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 /// The call timeout.
-const TIMEOUT: Real = 1_500 * MS;
+const TIMEOUT: SimTime = 1_500 * MS;
 
-type PendingCall = Rc<Cell<Option<Then<Option<Reply>>>>>;
+type PendingCall = Rc<Cell<Option<Callback<Option<Reply>>>>>;
 
 pub(super) struct Executor {
     pub(super) runs: DelegatedRuns,
@@ -48,11 +48,17 @@ impl Executor {
 
 impl World {
     /// Runs `serve` on another process. `then` receives the response, or `None` on timeout.
-    fn exchange<T: 'static>(&mut self, from: Life, to: Option<Life>, serve: Then<Then<T>>, then: Then<Option<T>>) {
+    fn exchange<T: 'static>(
+        &mut self,
+        from: ProcessId,
+        to: Option<ProcessId>,
+        serve: Callback<Callback<T>>,
+        then: Callback<Option<T>>,
+    ) {
         let then = Rc::new(Cell::new(Some(then)));
-        let late = then.clone();
-        self.later(from, TIMEOUT, move |world| {
-            if let Some(then) = late.take() {
+        let on_timeout = then.clone();
+        self.deliver_after(from, TIMEOUT, move |world| {
+            if let Some(then) = on_timeout.take() {
                 then(world, None);
             }
         });
@@ -67,83 +73,94 @@ impl World {
         self.send(from.host, to, move |world| serve(world, Box::new(answer)));
     }
 
-    pub(super) fn call_leader(&mut self, life: Life, leader: Option<Life>, call: Call, then: Then<Option<Reply>>) {
+    pub(super) fn call_leader(
+        &mut self,
+        life: ProcessId,
+        leader: Option<ProcessId>,
+        call: Call,
+        then: Callback<Option<Reply>>,
+    ) {
         self.exchange(life, leader, Box::new(move |world, answer| world.call(leader.unwrap(), call, answer)), then);
     }
 
     /// Returns the process that handles a run's calls.
-    pub(super) fn leader_of(&mut self, life: Life, run: RunId) -> Option<Life> {
+    pub(super) fn leader_of(&mut self, life: ProcessId, run: RunId) -> Option<ProcessId> {
         if self.process(life)?.attempts[&run].is_delegated { self.known_leader(life) } else { Some(life) }
     }
 
-    pub(super) fn call_for_run(&mut self, life: Life, run: RunId, call: Call, then: Then<Option<Reply>>) {
+    pub(super) fn call_for_run(&mut self, life: ProcessId, run: RunId, call: Call, then: Callback<Option<Reply>>) {
         match self.leader_of(life, run) {
             Some(leader) if leader == life => self.call(life, call, Box::new(|world, reply| then(world, Some(reply)))),
             leader => self.call_leader(life, leader, call, then),
         }
     }
 
-    pub(super) fn known_leader(&mut self, life: Life) -> Option<Life> {
+    pub(super) fn known_leader(&mut self, life: ProcessId) -> Option<ProcessId> {
         let leader = self.process(life)?.cluster.view().leader.clone()?;
         self.life_of_member(&leader)
     }
 
-    pub(super) fn assign(&mut self, leader: Life, start: Start, member: &MemberId) {
+    pub(super) fn assign(&mut self, leader: ProcessId, start: StartAttempt, member: &MemberId) {
         let (run, attempt, to) = (start.run, start.attempt, self.life_of_member(member));
-        let serve = move |world: &mut Self, answer: Then<bool>| {
-            let is_taken = world.take(to.unwrap(), leader, &start);
-            answer(world, is_taken);
+        let serve = move |world: &mut Self, answer: Callback<bool>| {
+            let is_accepted = world.accept_assignment(to.unwrap(), leader, &start);
+            answer(world, is_accepted);
         };
-        let then = move |world: &mut Self, is_taken| {
-            if is_taken != Some(true) {
+        let then = move |world: &mut Self, is_accepted| {
+            if is_accepted != Some(true) {
                 world.with_coordinator(leader, |it, time| {
-                    it.handle_not_assigned(run, attempt, "refused".to_owned(), time);
+                    it.handle_assign_failed(run, attempt, "refused".to_owned(), time);
                 });
             }
         };
         self.exchange(leader, to, Box::new(serve), Box::new(then));
     }
 
-    fn take(&mut self, life: Life, leader: Life, start: &Start) -> bool {
-        let (began, asked) =
+    fn accept_assignment(&mut self, life: ProcessId, leader: ProcessId, start: &StartAttempt) -> bool {
+        let (started_at_micros, requested_at) =
             (start.start_time(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
-        let Start { run, attempt, epoch, .. } = *start;
+        let StartAttempt { run, attempt, epoch, .. } = *start;
         if executor.is_stopping
-            || executor.runs.handle_assignment(&start.slot, run, attempt, epoch) != AssignmentDecision::New
+            || executor.runs.handle_assignment(&start.run_name, run, attempt, epoch) != AssignmentDecision::New
         {
             return false;
         }
         let query = RunQuery {
             run,
-            task: start.slot.clone(),
+            task: start.run_name.clone(),
             epoch,
             trigger: start.trigger.as_str().to_owned(),
-            began,
+            started_at_micros,
             attempt,
             grace: start.spec.grace,
-            begun: false,
+            has_started: false,
             tickets: start.tickets.clone(),
             progress: None,
         };
         executor.queries.insert(run, query);
         self.stats.count("runs delegated");
         let Some(begin) = self.prepare(life, start, true) else { return true };
-        let then = move |world: &mut Self, reply| match authority(reply) {
+        let then = move |world: &mut Self, reply| match leader_response(reply) {
             Some(answer) => {
                 let now = world.time(life.host).now;
-                world.process(life).unwrap().executor.runs.handle_response(&answer, &[(run, attempt)], asked, now);
+                world.process(life).unwrap().executor.runs.handle_response(
+                    &answer,
+                    &[(run, attempt)],
+                    requested_at,
+                    now,
+                );
                 world.spawn(life, run);
             }
-            None => world.end(life, run, Outcome::Interrupted("the leader has not let it begin".to_owned())),
+            None => world.end_attempt(life, run, Outcome::Interrupted("the leader has not let it begin".to_owned())),
         };
         self.call_leader(life, Some(leader), begin, Box::new(then));
         true
     }
 
-    pub(super) fn cancel_at(&mut self, leader: Life, member: &MemberId, run: RunId, by: String) {
+    pub(super) fn cancel_on_member(&mut self, leader: ProcessId, member: &MemberId, run: RunId, by: String) {
         let to = self.life_of_member(member);
-        let serve = move |world: &mut Self, answer: Then<()>| {
+        let serve = move |world: &mut Self, answer: Callback<()>| {
             world.cancel(to.unwrap(), run, by);
             answer(world, ());
         };
@@ -156,61 +173,71 @@ impl World {
     }
 
     /// Polls the leader for the runs that may continue.
-    pub(super) fn poll_leader(&mut self, life: Life) {
-        let (from, asked, leader) = (self.me(life), self.time(life.host).now, self.known_leader(life));
+    pub(super) fn poll_leader(&mut self, life: ProcessId) {
+        let (from, requested_at, leader) =
+            (self.executor_process(life), self.time(life.host).now, self.known_leader(life));
         let Executor { runs, queries, is_stopping } = &self.process(life).unwrap().executor;
         let queries = queries.iter().filter(|(run, _)| !runs.is_stopped(**run)).map(|(run, query)| RunQuery {
             epoch: runs.epoch(*run).unwrap_or_default(),
-            begun: runs.lease(*run).is_some(),
+            has_started: runs.lease(*run).is_some(),
             ..query.clone()
         });
         let queries: Vec<RunQuery> = queries.collect();
-        let about: Vec<_> = queries.iter().filter(|it| it.begun).map(|it| (it.run, it.attempt)).collect();
-        let call = Call::Ask { from, labels: Vec::new(), capacity: if *is_stopping { 0 } else { 2 }, runs: queries };
+        let started_attempts: Vec<_> =
+            queries.iter().filter(|it| it.has_started).map(|it| (it.run, it.attempt)).collect();
+        let call = Call::Poll { from, labels: Vec::new(), capacity: if *is_stopping { 0 } else { 2 }, runs: queries };
         let then = move |world: &mut Self, reply| {
-            let (now, Some(answer)) = (world.time(life.host).now, authority(reply)) else { return };
+            let (now, Some(answer)) = (world.time(life.host).now, leader_response(reply)) else { return };
             let runs = &mut world.process(life).unwrap().executor.runs;
             runs.handle_leader(answer.epoch);
-            let verdicts = runs.handle_response(&answer, &about, asked, now);
+            let verdicts = runs.handle_response(&answer, &started_attempts, requested_at, now);
             for (stopped, _) in verdicts.into_iter().filter(|(_, verdict)| *verdict == RunDecision::Stop) {
                 world.update_exits(life, |exits| exits.detach(|run| run == stopped));
             }
         };
         self.call_leader(life, leader, call, Box::new(then));
-        self.later(life, 150 * MS, move |world| world.poll_leader(life));
+        self.deliver_after(life, 150 * MS, move |world| world.poll_leader(life));
     }
 
     /// Reports a run's result until a leader has it, or none needs it. `stopped_at` is when the run stopped being
     /// confirmed.
-    pub(super) fn report_end(&mut self, life: Life, run: RunId, attempt: u32, end: RunEnd, stopped_at: Option<Real>) {
+    pub(super) fn report_end(
+        &mut self,
+        life: ProcessId,
+        run: RunId,
+        attempt: u32,
+        end: RunEnd,
+        stopped_at: Option<SimTime>,
+    ) {
         let process = self.process(life).unwrap();
         if process.exit_reports.exits.runs_with_pending_delivery().contains(&run)
             && !process.executor.runs.is_stopped(run)
         {
-            return self.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
+            return self
+                .deliver_after(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
         }
-        let call = Call::Ended { from: self.me(life), run, attempt, end: end.clone() };
+        let call = Call::Ended { from: self.executor_process(life), run, attempt, end: end.clone() };
         let then = move |world: &mut Self, reply| {
             let now = world.now;
             let executor = &mut world.process(life).unwrap().executor;
             let stopped_at = executor.runs.is_stopped(run).then(|| stopped_at.unwrap_or(now));
-            let is_over = match reply {
+            let is_done = match reply {
                 Some(Reply::Done) => true,
-                Some(Reply::Refused(_)) => stopped_at.is_some() || executor.runs.lease(run).is_none(),
+                Some(Reply::Rejected(_)) => stopped_at.is_some() || executor.runs.lease(run).is_none(),
                 _ => stopped_at.is_some_and(|at| now >= at + 5 * SECOND),
             };
-            if is_over {
+            if is_done {
                 executor.queries.remove(&run);
                 executor.runs.remove(run);
                 let receipt = if reply == Some(Reply::Done) { Receipt::Stored } else { Receipt::Missing(None) };
                 world.update_exits(life, |exits| exits.end(run, attempt, receipt));
             } else {
-                world.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
+                world.deliver_after(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
             }
         };
         let leader = self.known_leader(life);
         let pending: PendingCall = Rc::new(Cell::new(Some(Box::new(then))));
-        self.give_up_at_new_leader(life, leader, pending.clone());
+        self.abandon_on_leader_change(life, leader, pending.clone());
         let answer = move |world: &mut Self, reply| {
             if let Some(then) = pending.take() {
                 then(world, reply);
@@ -220,19 +247,19 @@ impl World {
     }
 
     /// Abandons a call once another agent becomes the leader, as `DelegatedLeases::send_call` does.
-    fn give_up_at_new_leader(&mut self, life: Life, called: Option<Life>, pending: PendingCall) {
-        self.later(life, 20 * MS, move |world| {
+    fn abandon_on_leader_change(&mut self, life: ProcessId, callee: Option<ProcessId>, pending: PendingCall) {
+        self.deliver_after(life, 20 * MS, move |world| {
             let Some(then) = pending.take() else { return };
-            if world.known_leader(life).is_some_and(|leader| Some(leader) != called) {
+            if world.known_leader(life).is_some_and(|leader| Some(leader) != callee) {
                 return then(world, None);
             }
             pending.set(Some(then));
-            world.give_up_at_new_leader(life, called, pending);
+            world.abandon_on_leader_change(life, callee, pending);
         });
     }
 }
 
-fn authority(reply: Option<Reply>) -> Option<LeaderResponse> {
-    let Reply::Authority { epoch, left, keep, runs, undecided } = reply? else { return None };
-    Some(LeaderResponse { epoch, lease_remaining: left, adoption_window: keep, runs, undecided })
+fn leader_response(reply: Option<Reply>) -> Option<LeaderResponse> {
+    let Reply::Grant { epoch, lease_remaining, adoption_window, runs, undecided } = reply? else { return None };
+    Some(LeaderResponse { epoch, lease_remaining, adoption_window, runs, undecided })
 }

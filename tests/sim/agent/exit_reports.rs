@@ -1,36 +1,36 @@
-//! Sends exit reports for detached runs, as `run::delegation::exit_reports` does. The real `Exits` determines their
+//! Sends exit reports for detached runs, as `run::delegation::exit_reports` does. The real `ExitTracker` determines their
 //! content.
 
 use quorate_core::coordinator::RunReport;
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::delegation::exits::{Exits, REPORT_INTERVAL};
+use quorate_core::delegation::exits::{ExitTracker, REPORT_INTERVAL};
 
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 #[derive(Default)]
 pub(super) struct ExitReports {
-    pub(super) exits: Exits,
+    pub(super) exits: ExitTracker,
     is_reporting: bool,
 }
 
 impl World {
-    pub(super) fn update_exits(&mut self, life: Life, change: impl FnOnce(&mut Exits)) {
+    pub(super) fn update_exits(&mut self, life: ProcessId, change: impl FnOnce(&mut ExitTracker)) {
         let Some(reports) = self.process(life).map(|process| &mut process.exit_reports) else { return };
         change(&mut reports.exits);
         if !std::mem::replace(&mut reports.is_reporting, true) {
-            self.later(life, 100, move |world| world.report_exits(life));
+            self.deliver_after(life, 100, move |world| world.report_exits(life));
         }
     }
 
-    pub(super) fn handle_run_report(&mut self, life: Life, report: &RunReport) {
+    pub(super) fn handle_run_report(&mut self, life: ProcessId, report: &RunReport) {
         self.checks.note_report(report);
         if let Some(receipt) = report.receipt {
             self.update_exits(life, |exits| exits.end(report.run, report.attempt, receipt));
         }
     }
 
-    fn report_exits(&mut self, life: Life) {
+    fn report_exits(&mut self, life: ProcessId) {
         let (now, leader) = (self.time(life.host).now, self.known_leader(life));
         let reports = &mut self.process(life).unwrap().exit_reports;
         let runs = reports.exits.report(now);
@@ -47,6 +47,8 @@ impl World {
             }
         };
         self.call_leader(life, leader, call, Box::new(then));
-        self.later(life, Real::try_from(REPORT_INTERVAL.as_micros()).unwrap(), move |world| world.report_exits(life));
+        self.deliver_after(life, SimTime::try_from(REPORT_INTERVAL.as_micros()).unwrap(), move |world| {
+            world.report_exits(life)
+        });
     }
 }

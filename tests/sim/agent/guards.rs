@@ -5,30 +5,30 @@ use std::collections::BTreeSet;
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request, RunMode};
 use quorate_core::definition::spec::Work;
 use quorate_core::definition::{Data, Instance};
-use quorate_core::task::{Outcome, RunId, Start, Trigger};
+use quorate_core::task::{Outcome, RunId, StartAttempt, Trigger};
 
-use super::checks::Broken;
+use super::checks::CheckFailure;
 use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 const ALL_INSTANCES: u16 = 6;
 
 #[derive(Debug, Default)]
-pub(super) struct Guarded {
+pub(super) struct GuardedTask {
     /// The number of instances in Consul, and their port, which only increases.
     instances: u16,
     port: u16,
     /// The port with which the task last succeeded.
     applied: Option<u16>,
     /// The command of the last successful run.
-    applied_by: Option<Work>,
+    applied_command: Option<Work>,
     pub(super) is_device_down: bool,
     /// The runs whose cancellation was acknowledged.
     cancelled: BTreeSet<RunId>,
     /// The latest attempt that a leader started, and its port. `None` if it finished on its own.
-    newest: Option<(RunId, Option<u16>)>,
+    latest_attempt: Option<(RunId, Option<u16>)>,
     /// The latest canceled run that had no trigger queued behind it.
-    stays_cancelled: Option<RunId>,
+    last_cancelled: Option<RunId>,
 }
 
 /// Returns the task's command in this edition of the configuration files.
@@ -36,7 +36,7 @@ pub(super) fn program(edition: u64) -> Work {
     Work::Command { argv: vec!["work".to_owned(), edition.to_string()] }
 }
 
-impl Guarded {
+impl GuardedTask {
     pub(super) fn set_instances(&mut self, instances: u16) {
         self.instances = instances;
         self.port += 1;
@@ -44,10 +44,10 @@ impl Guarded {
 
     /// Returns the port and command of the last successful run.
     pub(super) fn device(&self) -> (Option<u16>, Option<Work>) {
-        (self.applied, self.applied_by.clone())
+        (self.applied, self.applied_command.clone())
     }
 
-    pub(super) fn wanted_device(&self, edition: u64) -> (Option<u16>, Option<Work>) {
+    pub(super) fn expected_device(&self, edition: u64) -> (Option<u16>, Option<Work>) {
         (Some(self.port), Some(program(edition)))
     }
 
@@ -58,21 +58,21 @@ impl Guarded {
     }
 
     /// Handles the exit of one of the task's processes, and returns its outcome.
-    pub(super) fn finish(&mut self, start: &Start) -> Outcome {
+    pub(super) fn finish(&mut self, start: &StartAttempt) -> Outcome {
         if !start.kind.applies() {
             return Outcome::Success;
         }
-        self.newest = None;
+        self.latest_attempt = None;
         if self.is_device_down {
             return Outcome::Failure("the device does not answer".to_owned());
         }
-        self.applied_by = Some(start.spec.work.clone());
+        self.applied_command = Some(start.spec.work.clone());
         self.applied = instances(start).first().map(|instance| instance.port);
         Outcome::Success
     }
 }
 
-fn instances(start: &Start) -> &[Instance] {
+fn instances(start: &StartAttempt) -> &[Instance] {
     let Data::Services(instances) = &*start.inputs.data[&services_query()] else { panic!("{start:?} has no services") };
     instances
 }
@@ -83,12 +83,12 @@ impl World {
         let is_last = self.is_calm();
         self.guarded.port += 1;
         self.guarded.instances = if is_last { ALL_INSTANCES } else { [0, 1, 2, 5, 6, 6, 6][self.rng.index(7)] };
-        self.answer_watches();
+        self.notify_watches();
         if is_last {
-            self.soon(SECOND, |world| world.guarded.is_device_down = false);
+            self.after_random(SECOND, |world| world.guarded.is_device_down = false);
         } else {
             self.guarded.is_device_down ^= self.rng.percent(30);
-            self.soon(1_500 * MS, Self::change_services);
+            self.after_random(1_500 * MS, Self::change_services);
         }
     }
 
@@ -98,38 +98,42 @@ impl World {
         if self.now + 3 * SECOND >= CALM_FROM {
             return;
         }
-        self.soon(600 * MS, Self::operate_guarded);
+        self.after_random(600 * MS, Self::operate_guarded);
         let Some(life) = self.leader() else { return };
-        let (by, task) = (self.caller(life), GUARDED.into());
+        let (caller, task) = (self.caller(life), GUARDED.into());
         let request = match self.rng.index(8) {
-            0..=1 => Request::Run { by, task },
+            0..=1 => Request::Run { caller, task },
             2 => Request::ShowInputs { task },
-            n => Request::Cancel { by, task, force: n == 3 },
+            n => Request::Cancel { caller, task, force: n == 3 },
         };
         // The cancellation is committed over UDP. The executor does not learn of it before the next leader adopts the
         // run.
         let is_elsewhere = self.children.values().any(|child| child.start.task == GUARDED && child.life != life);
         if is_elsewhere && matches!(request, Request::Cancel { .. }) && self.rng.percent(50) {
-            self.cut(life.host, 100 * MS, true);
+            self.isolate(life.host, 100 * MS, true);
             self.after(30 * MS, move |world| world.kill(life.host, false));
         }
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             if let Ok(ChangeResponse::Cancelled(report)) = result {
                 world.stats.count("cancellations");
                 world.guarded.cancelled.insert(report.run);
-                world.guarded.stays_cancelled = report.queued.is_none().then_some(report.run);
+                world.guarded.last_cancelled = report.queued_trigger.is_none().then_some(report.run);
                 if world.rng.percent(40) {
-                    world.later(life, 100 * MS, move |world| world.inspect_and_step_down(life));
+                    world.deliver_after(life, 100 * MS, move |world| world.inspect_and_step_down(life));
                 }
             }
         };
-        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+        self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
     /// The inspection replaces the canceled run in the journal.
-    fn inspect_and_step_down(&mut self, life: Life) {
-        let request =
-            Request::SetEnabled { by: self.caller(life), task: GUARDED.into(), enabled: true, run: RunMode::Inspect };
+    fn inspect_and_step_down(&mut self, life: ProcessId) {
+        let request = Request::SetEnabled {
+            caller: self.caller(life),
+            task: GUARDED.into(),
+            enabled: true,
+            run: RunMode::Inspect,
+        };
         self.request(
             life,
             request,
@@ -142,7 +146,7 @@ impl World {
     }
 
     /// Checks a leader's decision to start an attempt of the guarded task.
-    pub(super) fn check_guards(&mut self, start: &Start) {
+    pub(super) fn check_guards(&mut self, start: &StartAttempt) {
         if start.task != GUARDED || !start.kind.applies() {
             return;
         }
@@ -151,9 +155,10 @@ impl World {
             self.fail("cancel", format!("attempt {} of {} follows its cancellation", start.attempt, start.run));
         }
         let port = instances(start).first().map(|instance| instance.port);
-        let before = self.guarded.newest.replace((start.run, port));
-        let repeats = before.is_some_and(|(run, then)| Some(run) == self.guarded.stays_cancelled && then == port);
-        if repeats && start.trigger == Trigger::TakeOver && start.tickets.is_empty() {
+        let previous = self.guarded.latest_attempt.replace((start.run, port));
+        let repeats = previous
+            .is_some_and(|(run, previous_port)| Some(run) == self.guarded.last_cancelled && previous_port == port);
+        if repeats && start.trigger == Trigger::Failover && start.tickets.is_empty() {
             self.fail("cancel", format!("a take-over repeats the cancelled run as {}", start.run));
         }
         if start.tickets.is_empty() && instances(start).len() < usize::from(MIN_INSTANCES) {
@@ -161,8 +166,8 @@ impl World {
         }
     }
 
-    pub(super) fn check_guarded(&self) -> Result<(), Broken> {
-        let Guarded { applied, port, instances, .. } = self.guarded;
+    pub(super) fn check_guarded(&self) -> Result<(), CheckFailure> {
+        let GuardedTask { applied, port, instances, .. } = self.guarded;
         if applied == Some(port) && instances == ALL_INSTANCES {
             return Ok(());
         }

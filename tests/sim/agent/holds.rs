@@ -2,7 +2,7 @@
 
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request};
 use quorate_core::hold::{Hold, HoldChange, Reason};
-use quorate_core::task::Start;
+use quorate_core::task::StartAttempt;
 
 use super::scenario::{MODULE, MS};
 use super::world::World;
@@ -23,9 +23,9 @@ impl World {
         if self.is_calm() && !self.holds.may_be_held {
             return;
         }
-        self.soon(1_500 * MS, Self::change_holds);
+        self.after_random(1_500 * MS, Self::change_holds);
         let Some(life) = self.leader() else { return };
-        self.later(life, 0, move |world| {
+        self.deliver_after(life, 0, move |world| {
             let places = !world.is_calm() && world.rng.percent(65);
             world.holds.requests += 1;
             world.holds.is_held &= places;
@@ -45,7 +45,7 @@ impl World {
 
     /// Checks that a leader starts no apply of a held task. `is_current` means that no later leader can have
     /// acknowledged anything.
-    pub(super) fn check_holds(&mut self, start: &Start, is_current: bool) {
+    pub(super) fn check_holds(&mut self, start: &StartAttempt, is_current: bool) {
         if self.holds.is_held && is_current && start.task == MODULE && start.kind.applies() {
             self.fail("hold", format!("attempt {} of {} applies a held task", start.attempt, start.run));
         }

@@ -11,7 +11,7 @@ use quorate_core::attempt::SavedPlans;
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
-use quorate_core::commit::{CommitQueue, Finished, Freshness, ProposeError};
+use quorate_core::commit::{CommitQueue, FinishedOperation, Freshness, ProposeError};
 use quorate_core::coordinator::{
     self, CallId, ChangeError, ChangeResponse, Coordinator, Mode, Output, PendingWork, RecoveredData, Snapshot, Time,
 };
@@ -23,25 +23,25 @@ use quorate_core::records::Values;
 use quorate_core::task::{self, RunId, SchedulerSettings};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{Entry, INLINE_MAX, Put, Value};
-use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
+use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAINTEXT_MAX};
 use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, MemberId};
 
-use super::events::Told;
+use super::events::ReportedEvents;
 use super::executor::Executor;
 use super::exit_reports::ExitReports;
 use super::revisions::SiteFiles;
 use super::runs::{Attempt, Guardian};
 use super::scenario::{self, MS, SECOND};
-use super::sites::Heard;
-use super::world::{Life, World};
-use crate::leadership::clock::{HostClock, Real};
+use super::sites::SourceStatus;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::{HostClock, SimTime};
 use crate::leadership::disk::Disk;
 use crate::leadership::rng::Rng;
 
 /// An action that a process executes.
 pub(super) type Input = Box<dyn FnOnce(&mut World)>;
 /// A callback that handles a result.
-pub(super) type Then<T> = Box<dyn FnOnce(&mut World, T)>;
+pub(super) type Callback<T> = Box<dyn FnOnce(&mut World, T)>;
 
 pub(super) struct Host {
     pub(super) id: MemberId,
@@ -52,12 +52,12 @@ pub(super) struct Host {
     pub(super) edition: usize,
     pub(super) site: SiteFiles,
     /// The earliest time at which the host's agent starts.
-    pub(super) away_until: Real,
+    pub(super) down_until: SimTime,
     /// Whether the host's agent is unable to decrypt the stored data.
     pub(super) lacks_key: bool,
     /// The success records that dead agents' guardians will write to this disk, and those already written.
-    pub(super) to_leave: Vec<(Life, cluster::Success)>,
-    pub(super) succeeded: Vec<cluster::Success>,
+    pub(super) pending_successes: Vec<(ProcessId, cluster::RunSuccess)>,
+    pub(super) stored_successes: Vec<cluster::RunSuccess>,
     /// Whether the agent next starts with an empty disk.
     pub(super) is_replaced: bool,
     /// How far ahead the host's wall clock is.
@@ -66,15 +66,15 @@ pub(super) struct Host {
 }
 
 pub(super) struct Process {
-    pub(super) life: Life,
+    pub(super) life: ProcessId,
     pub(super) boot: BootNonce,
     pub(super) cluster: Cluster,
-    commits: CommitQueue<Then<Result<(), ProposeError>>, Then<Values>>,
+    commits: CommitQueue<Callback<Result<(), ProposeError>>, Callback<Values>>,
     pub(super) coordinator: Coordinator,
     /// The lease and tasks that the event loop last published.
     pub(super) lease: Option<Lease>,
-    pub(super) shown: Option<Arc<Snapshot>>,
-    pub(super) told: Told,
+    pub(super) snapshot: Option<Arc<Snapshot>>,
+    pub(super) reported: ReportedEvents,
     pub(super) guardian: Guardian,
     pub(super) attempts: BTreeMap<RunId, Attempt>,
     pub(super) executor: Executor,
@@ -82,17 +82,17 @@ pub(super) struct Process {
     pub(super) saved_plans: SavedPlans,
     /// The tasks with a state request in progress, and that request's number.
     pub(super) state_locks: BTreeMap<String, u64>,
-    pub(super) watches: bool,
-    pub(super) heard: Heard,
-    pub(super) answers: BTreeMap<CallId, Then<Result<ChangeResponse, ChangeError>>>,
-    replies: BTreeMap<CallId, Then<Reply>>,
+    pub(super) is_watching: bool,
+    pub(super) source_status: SourceStatus,
+    pub(super) pending_requests: BTreeMap<CallId, Callback<Result<ChangeResponse, ChangeError>>>,
+    pending_calls: BTreeMap<CallId, Callback<Reply>>,
     /// The inputs queued while the process is stopped.
-    pub(super) stopped: Option<Vec<Input>>,
-    seen_view: u64,
+    pub(super) queued_while_stopped: Option<Vec<Input>>,
+    view_index: u64,
     /// The arrival times of the last messages to and from the event loop.
-    queues: [Real; 2],
+    queues: [SimTime; 2],
     /// The earliest scheduled wakeups of the cluster and the coordinator.
-    wakes: [Option<Real>; 2],
+    wakeups: [Option<SimTime>; 2],
 }
 
 const LOOP: usize = 0;
@@ -119,10 +119,10 @@ impl Host {
             has_extra_task: false,
             edition: 0,
             site: SiteFiles::of(0),
-            away_until: 0,
+            down_until: 0,
             lacks_key: false,
-            to_leave: Vec::new(),
-            succeeded: Vec::new(),
+            pending_successes: Vec::new(),
+            stored_successes: Vec::new(),
             is_replaced: false,
             wall_error: TimeDelta::zero(),
             process: None,
@@ -131,20 +131,20 @@ impl Host {
 }
 
 impl World {
-    pub(super) fn process(&mut self, life: Life) -> Option<&mut Process> {
+    pub(super) fn process(&mut self, life: ProcessId) -> Option<&mut Process> {
         self.hosts[life.host].process.as_mut().filter(|process| process.life == life)
     }
 
-    pub(super) fn life_of(&self, host: usize) -> Option<Life> {
+    pub(super) fn life_of(&self, host: usize) -> Option<ProcessId> {
         self.hosts[host].process.as_ref().map(|process| process.life)
     }
 
-    pub(super) fn life_of_member(&self, id: &MemberId) -> Option<Life> {
+    pub(super) fn life_of_member(&self, id: &MemberId) -> Option<ProcessId> {
         self.life_of(self.hosts.iter().position(|host| host.id == *id)?)
     }
 
     /// Returns the process with a valid lease. A machine whose clocks were frozen may still hold an older lease.
-    pub(super) fn leader(&self) -> Option<Life> {
+    pub(super) fn leader(&self) -> Option<ProcessId> {
         let leaders = self.hosts.iter().filter_map(|host| {
             let process = host.process.as_ref().filter(|process| self.blips.paused != Some(process.life.host))?;
             let lease = process.lease.filter(|lease| lease.is_live(Duration::ZERO, host.clock.now(self.now)))?;
@@ -157,17 +157,17 @@ impl World {
         if self.hosts[host].process.is_some() {
             return;
         }
-        if self.now < self.hosts[host].away_until {
-            return self.after(self.hosts[host].away_until - self.now, move |world| world.start(host));
+        if self.now < self.hosts[host].down_until {
+            return self.after(self.hosts[host].down_until - self.now, move |world| world.start(host));
         }
-        let life = Life { host, number: u32::try_from(self.number()).unwrap() };
+        let life = ProcessId { host, number: u32::try_from(self.number()).unwrap() };
         let (time, agents, timing) = (self.time(host), self.hosts.len(), Profile::Local.timing());
         let (seeds, boot) = ([self.rng.seed32(), self.rng.seed32()], BootNonce(u128::from(life.number).to_le_bytes()));
         let machine = &mut self.hosts[host];
         if std::mem::take(&mut machine.is_replaced) {
             machine.disk = Disk::new(life.number, Durable::fresh(machine.id.clone(), Instance(boot.0)));
-            machine.succeeded.clear();
-            self.site.note_new_machine(machine.site);
+            machine.stored_successes.clear();
+            self.site.record_new_machine(machine.site);
         }
         machine.generation = Generation(machine.generation.0 + 1);
         let identity = Identity {
@@ -178,7 +178,7 @@ impl World {
             gossip_addr: address(host),
             api_addr: address(host),
             address: String::new(),
-            versions: Versions::OURS,
+            versions: Versions::SUPPORTED,
             software: (0, 2, 0),
             role: AgentRole::Agent,
         };
@@ -192,7 +192,7 @@ impl World {
             max_voters: 5,
             replace_after: Duration::from_mins(5),
             contacts: Vec::new(),
-            bootstraps_paused: self.restores.lost.is_some(),
+            bootstraps_paused: self.restores.lost_cluster.is_some(),
             role: AgentRole::Agent,
             tiebreaker: agents == 2,
             version: version::NEWEST,
@@ -200,70 +200,70 @@ impl World {
         let rules = leadership::Rules::default();
         let cluster = Cluster::new(settings, machine.disk.open(), identity, boot, rules, seeds[0], time.now);
         let settings = coordinator::Settings {
-            me: machine.id.clone(),
+            local_id: machine.id.clone(),
             mode: Mode::Daemon,
             clustered: agents > 1,
             is_witness: false,
-            keeps_states: true,
+            stores_terraform_state: true,
             tasks: SchedulerSettings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,
-            machine: quorate_core::roster::Machine::default(),
-            committing_providers: BTreeSet::new(),
+            machine: quorate_core::registry::LocalSettings::default(),
+            auto_commit_providers: BTreeSet::new(),
             rules: self.rules,
         };
         let (files, view) = (scenario::files(&self.scenario, self.module, machine), Arc::new(cluster.view().clone()));
         let mut coordinator = Coordinator::new(settings, files, view, seeds[1], time);
-        coordinator.handle_blocks(super::devices::blocks());
+        coordinator.set_rollout_blocks(super::devices::blocks());
         machine.process = Some(Process {
             life,
             boot,
             cluster,
             commits: CommitQueue::new(self.rules),
-            shown: coordinator.snapshot().cloned(),
+            snapshot: coordinator.snapshot().cloned(),
             coordinator,
             lease: None,
-            told: Told::default(),
+            reported: ReportedEvents::default(),
             guardian: Guardian::default(),
             attempts: BTreeMap::new(),
             executor: Executor::new(delegation),
             exit_reports: ExitReports::default(),
             saved_plans: SavedPlans::default(),
             state_locks: BTreeMap::new(),
-            watches: false,
-            heard: Heard::default(),
-            answers: BTreeMap::new(),
-            replies: BTreeMap::new(),
-            stopped: None,
-            seen_view: 0,
+            is_watching: false,
+            source_status: SourceStatus::default(),
+            pending_requests: BTreeMap::new(),
+            pending_calls: BTreeMap::new(),
+            queued_while_stopped: None,
+            view_index: 0,
             queues: [0; 2],
-            wakes: [None; 2],
+            wakeups: [None; 2],
         });
         self.trace(|| format!("n{} starts", host + 1));
         self.read_successes(life);
-        self.keep_reporting(life);
+        self.report_files_periodically(life);
         self.resolve_seeds(life);
         if self.scenario.delegates {
             self.poll_leader(life);
         }
         if self.scenario.loses_states() {
-            self.deliver_left_behind(life);
+            self.deliver_leftover_states(life);
         }
         if self.scenario.has_outages() {
             let delay = self.rng.range(MS, 5 * SECOND);
-            self.later(life, delay, move |world| world.probe(life));
-            self.collect_abilities(life);
+            self.deliver_after(life, delay, move |world| world.probe(life));
+            self.poll_eligibility(life);
         }
     }
 
-    fn resolve_seeds(&mut self, life: Life) {
+    fn resolve_seeds(&mut self, life: ProcessId) {
         let seeds = (0..self.hosts.len()).map(|host| (address(host).to_string(), vec![address(host)])).collect();
         self.with_cluster(life, |cluster, now| cluster.handle_seeds(seeds, now));
-        self.later(life, 5 * SECOND, move |world| world.resolve_seeds(life));
+        self.deliver_after(life, 5 * SECOND, move |world| world.resolve_seeds(life));
     }
 
-    pub(super) fn deliver(&mut self, life: Life, input: Input) {
-        match self.process(life).map(|process| &mut process.stopped) {
+    pub(super) fn deliver(&mut self, life: ProcessId, input: Input) {
+        match self.process(life).map(|process| &mut process.queued_while_stopped) {
             Some(Some(waiting)) => waiting.push(input),
             Some(None) => input(self),
             None => {}
@@ -271,28 +271,42 @@ impl World {
     }
 
     /// Sends an input to the other thread, in FIFO order.
-    fn pass(&mut self, life: Life, to: usize, input: impl FnOnce(&mut Self) + 'static) {
+    fn send_to_thread(&mut self, life: ProcessId, to: usize, input: impl FnOnce(&mut Self) + 'static) {
         let delay = self.rng.range(0, 400);
-        self.pass_after(life, to, delay, input);
+        self.send_to_thread_after(life, to, delay, input);
     }
 
-    fn pass_after(&mut self, life: Life, to: usize, delay: Real, input: impl FnOnce(&mut Self) + 'static) {
+    fn send_to_thread_after(
+        &mut self,
+        life: ProcessId,
+        to: usize,
+        delay: SimTime,
+        input: impl FnOnce(&mut Self) + 'static,
+    ) {
         let (now, Some(process)) = (self.now, self.process(life)) else { return };
         process.queues[to] = process.queues[to].max(now + delay);
         let delay = process.queues[to] - now;
-        self.later(life, delay, input);
+        self.deliver_after(life, delay, input);
     }
 
     /// Schedules the next timeout of a thread, unless an earlier one is scheduled.
-    fn wake(&mut self, life: Life, thread: usize, at: Option<Duration>) {
+    fn schedule_wakeup(&mut self, life: ProcessId, thread: usize, at: Option<Duration>) {
         let now = self.now;
         let Some(at) = at.and_then(|at| self.hosts[life.host].clock.real_at(at, now).max(now).checked_add(20)) else {
             return;
         };
-        let Some(process) = self.process(life).filter(|it| it.wakes[thread].is_none_or(|had| at < had)) else { return };
-        process.wakes[thread] = Some(at);
-        self.later(life, at - now, move |world| {
-            if world.process(life).and_then(|it| it.wakes[thread].take_if(|wanted| *wanted == at)).is_none() {
+        let Some(process) =
+            self.process(life).filter(|it| it.wakeups[thread].is_none_or(|scheduled_at| at < scheduled_at))
+        else {
+            return;
+        };
+        process.wakeups[thread] = Some(at);
+        self.deliver_after(life, at - now, move |world| {
+            if world
+                .process(life)
+                .and_then(|it| it.wakeups[thread].take_if(|scheduled_at| *scheduled_at == at))
+                .is_none()
+            {
                 return;
             }
             if thread == GOSSIP {
@@ -305,18 +319,18 @@ impl World {
 
     // The gossip thread.
 
-    pub(super) fn with_cluster(&mut self, life: Life, call: impl FnOnce(&mut Cluster, Now)) {
+    pub(super) fn with_cluster(&mut self, life: ProcessId, call: impl FnOnce(&mut Cluster, Now)) {
         let now = self.hosts[life.host].clock.now(self.now);
         let Some(process) = self.process(life) else { return };
         call(&mut process.cluster, now);
-        self.settle_cluster(life, now);
+        self.drain_cluster(life, now);
     }
 
-    fn settle_cluster(&mut self, life: Life, now: Now) {
+    fn drain_cluster(&mut self, life: ProcessId, now: Now) {
         loop {
             let Some(process) = self.process(life) else { return };
             if let Some(output) = process.cluster.poll_output() {
-                self.obey(life, output);
+                self.handle_cluster_output(life, output);
             } else if !process.commits.advance(&mut process.cluster, now) {
                 break;
             }
@@ -325,12 +339,14 @@ impl World {
         while let Some(finished) = self.process(life).and_then(|process| process.commits.poll_finished()) {
             let delay = self.rng.range(0, 400);
             match finished {
-                Finished::Write(then, outcome) => self.later(life, delay, move |world| then(world, outcome)),
-                Finished::Read(then, registers) => {
+                FinishedOperation::Write(then, outcome) => {
+                    self.deliver_after(life, delay, move |world| then(world, outcome))
+                }
+                FinishedOperation::Read(then, registers) => {
                     let values =
                         registers.into_iter().filter_map(|(key, _, value)| Some((key, self.load(life, value)?)));
                     let values: Values = values.collect();
-                    self.later(life, delay, move |world| then(world, values));
+                    self.deliver_after(life, delay, move |world| then(world, values));
                 }
             }
         }
@@ -343,15 +359,15 @@ impl World {
         }
         if let Some(generation) = adopted {
             self.hosts[life.host].generation = generation;
-            self.later(life, MS, move |world| {
+            self.deliver_after(life, MS, move |world| {
                 world.with_cluster(life, |it, now| it.handle_generation(generation, now));
             });
         }
-        self.wake(life, GOSSIP, timeout);
+        self.schedule_wakeup(life, GOSSIP, timeout);
     }
 
     /// Returns a value's contents, if this disk has them.
-    pub(super) fn load(&self, life: Life, value: Value) -> Option<Vec<u8>> {
+    pub(super) fn load(&self, life: ProcessId, value: Value) -> Option<Vec<u8>> {
         match value {
             Value::Inline(bytes) => Some(bytes),
             Value::Blob { hash, .. } => {
@@ -360,24 +376,26 @@ impl World {
         }
     }
 
-    fn publish_view(&mut self, life: Life) {
-        let Some(process) = self.process(life).filter(|it| it.seen_view != it.cluster.view().index) else { return };
+    fn publish_view(&mut self, life: ProcessId) {
+        let Some(process) = self.process(life).filter(|it| it.view_index != it.cluster.view().index) else { return };
         let view = Arc::new(process.cluster.view().clone());
-        process.seen_view = view.index;
-        process.guardian.death_notice = process.cluster.death_notification();
+        process.view_index = view.index;
+        process.guardian.death_notification = process.cluster.death_notification();
         process.guardian.runs_ended = process.cluster.runs_ended_message();
-        let here = view.members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
-        let members = here.map(|it| task::MemberInput { id: it.id.to_string(), ..task::MemberInput::default() });
+        let live_members =
+            view.members.iter().filter(|it| matches!(it.state, MemberState::Alive | MemberState::Suspect));
+        let members =
+            live_members.map(|it| task::MemberInput { id: it.id.to_string(), ..task::MemberInput::default() });
         let members: Option<Vec<_>> = self.scenario.is_operated().then(|| members.collect());
-        self.pass(life, LOOP, move |world| {
+        self.send_to_thread(life, LOOP, move |world| {
             world.with_coordinator(life, |it, time| it.handle_view(view, members.as_deref(), time));
         });
     }
 
-    fn obey(&mut self, life: Life, output: cluster::Output) {
+    fn handle_cluster_output(&mut self, life: ProcessId, output: cluster::Output) {
         let host = life.host;
         match output {
-            cluster::Output::Transmit { to, plain } => self.transmit(host, to, plain),
+            cluster::Output::Transmit { to, plaintext } => self.transmit(host, to, plaintext),
             cluster::Output::Persist { ticket, changes } => {
                 let (now, delay) = (self.now, self.rng.range(200, 4 * MS));
                 let disk = &mut self.hosts[host].disk;
@@ -387,13 +405,13 @@ impl World {
                 self.after(delay, move |world| {
                     if world.process(life).is_some() {
                         assert_eq!(world.hosts[host].disk.complete(), Some(ticket));
-                        world.later(life, 0, move |it| {
+                        world.deliver_after(life, 0, move |it| {
                             it.with_cluster(life, |it, now| it.handle_persisted(ticket, now));
                         });
                     }
                 });
             }
-            cluster::Output::Fetch { hash, from, .. } => self.later(life, 5 * MS, move |world| {
+            cluster::Output::Fetch { hash, from, .. } => self.deliver_after(life, 5 * MS, move |world| {
                 let is_connected = world.is_connected(host, host_of(from)) && world.life_of(host_of(from)).is_some();
                 if is_connected && world.hosts[host_of(from)].disk.durable.blobs.contains(&hash) {
                     world.store_blob(life, hash);
@@ -402,18 +420,18 @@ impl World {
                 }
             }),
             cluster::Output::DropBlob { hash } => drop(self.hosts[host].disk.durable.blobs.remove(&hash)),
-            cluster::Output::QueryWitness { id, request } => self.ask_witness(life, id, request),
+            cluster::Output::QueryWitness { id, request } => self.query_witness(life, id, request),
             cluster::Output::Event(event) => self.handle_event(life, event),
         }
     }
 
-    fn store_blob(&mut self, life: Life, hash: BlobHash) {
+    fn store_blob(&mut self, life: ProcessId, hash: BlobHash) {
         self.hosts[life.host].disk.durable.blobs.insert(hash);
         self.with_cluster(life, |cluster, now| cluster.handle_blob(hash, now));
     }
 
     pub(super) fn transmit(&mut self, host: usize, to: SocketAddr, plain: Vec<u8>) {
-        let (from, is_frame) = (address(host), plain.len() > PLAIN_MAX);
+        let (from, is_frame) = (address(host), plain.len() > PLAINTEXT_MAX);
         let Some(to) = self.life_of(host_of(to)) else { return };
         let receive = move |world: &mut Self| {
             world.with_cluster(to, |cluster, now| match plain[0] {
@@ -426,44 +444,45 @@ impl World {
             self.send(host, to, receive);
         } else if !self.cuts.contains(&(host, to.host)) && self.rng.index(500) > 0 {
             let delay = self.rng.range(150, 2 * MS);
-            self.later(to, delay, receive);
+            self.deliver_after(to, delay, receive);
         }
     }
 
-    fn handle_event(&mut self, life: Life, event: Event) {
+    fn handle_event(&mut self, life: ProcessId, event: Event) {
         if !matches!(event, Event::LeaseExtended(_) | Event::Committed(_)) {
             self.trace(|| format!("n{} {event:?}", life.host + 1));
         }
         let Some(process) = self.process(life) else { return };
         match event {
             Event::Committed(id) => process.commits.handle_outcome(id, Ok(())),
-            Event::Unknown(id) => process.commits.handle_outcome(id, Err(ProposeError::Unknown)),
+            Event::OutcomeUnknown(id) => process.commits.handle_outcome(id, Err(ProposeError::OutcomeUnknown)),
             Event::Fatal { text } => self.fail("fatal", text),
             Event::LeaseGained(lease) => {
-                let (released, leaderships) =
-                    (process.cluster.released().clone(), process.cluster.past_leaders().clone());
-                process.seen_view = 0;
+                let (released, past_leaders) =
+                    (process.cluster.released_epochs().clone(), process.cluster.past_leaders().clone());
+                process.view_index = 0;
                 self.stats.count("leaders");
                 self.publish_view(life);
-                self.pass(life, LOOP, move |world| {
-                    world.with_coordinator(life, |it, time| it.handle_lease(lease, released, leaderships, time));
+                self.send_to_thread(life, LOOP, move |world| {
+                    world.with_coordinator(life, |it, time| it.handle_lease(lease, released, past_leaders, time));
                 });
             }
-            event @ Event::MemberChanged(_) => self.pass_after(life, LOOP, 0, move |world| {
+            event @ Event::MemberChanged(_) => self.send_to_thread_after(life, LOOP, 0, move |world| {
                 world.with_coordinator(life, |it, time| it.handle_event(&event, time));
             }),
-            event => self
-                .pass(life, LOOP, move |world| world.with_coordinator(life, |it, time| it.handle_event(&event, time))),
+            event => self.send_to_thread(life, LOOP, move |world| {
+                world.with_coordinator(life, |it, time| it.handle_event(&event, time))
+            }),
         }
     }
 
     /// Writes through the commit queue. Large values go to the disk first.
     pub(super) fn propose(
         &mut self,
-        life: Life,
+        life: ProcessId,
         epoch: Epoch,
         entries: Vec<Entry>,
-        then: Then<Result<(), ProposeError>>,
+        then: Callback<Result<(), ProposeError>>,
     ) {
         let put = |Entry { key, value }| {
             let value = value.map(|bytes: Vec<u8>| {
@@ -477,26 +496,26 @@ impl World {
             Put { key, value }
         };
         let puts: Vec<Put> = entries.into_iter().map(put).collect();
-        self.pass(life, GOSSIP, move |world| {
+        self.send_to_thread(life, GOSSIP, move |world| {
             let (keys, Some(process)) = (puts.iter().map(|put| put.key.clone()).collect(), world.process(life)) else {
                 return;
             };
-            let place = process.commits.write(epoch, keys, BTreeMap::new(), then);
+            let write_id = process.commits.write(epoch, keys, BTreeMap::new(), then);
             let blobs: Vec<BlobHash> = puts.iter().filter_map(|put| Some(put.value.as_ref()?.blob()?.0)).collect();
-            world.later(life, if blobs.is_empty() { 0 } else { 6 * MS }, move |world| {
+            world.deliver_after(life, if blobs.is_empty() { 0 } else { 6 * MS }, move |world| {
                 for hash in blobs {
                     world.store_blob(life, hash);
                 }
                 if let Some(process) = world.process(life) {
-                    process.commits.handle_prepared(place, Ok(puts));
+                    process.commits.handle_prepared(write_id, Ok(puts));
                 }
                 world.with_cluster(life, |_, _| {});
             });
         });
     }
 
-    pub(super) fn read(&mut self, life: Life, prefix: String, then: Then<Values>) {
-        self.pass(life, GOSSIP, move |world| {
+    pub(super) fn read(&mut self, life: ProcessId, prefix: String, then: Callback<Values>) {
+        self.send_to_thread(life, GOSSIP, move |world| {
             if let Some(process) = world.process(life) {
                 process.commits.read(prefix, Freshness::AfterWrites, then);
             }
@@ -508,58 +527,59 @@ impl World {
 
     pub(super) fn request(
         &mut self,
-        life: Life,
+        life: ProcessId,
         request: coordinator::Request,
-        then: Then<Result<ChangeResponse, ChangeError>>,
+        then: Callback<Result<ChangeResponse, ChangeError>>,
     ) {
         let id = self.call_id();
         if let Some(process) = self.process(life) {
-            process.answers.insert(id, then);
+            process.pending_requests.insert(id, then);
             self.with_coordinator(life, |coordinator, time| coordinator.handle_request(id, request, time));
         }
     }
 
-    pub(super) fn call(&mut self, life: Life, call: Call, then: Then<Reply>) {
+    pub(super) fn call(&mut self, life: ProcessId, call: Call, then: Callback<Reply>) {
         let id = self.call_id();
         if let Some(process) = self.process(life) {
-            process.replies.insert(id, then);
+            process.pending_calls.insert(id, then);
             self.with_coordinator(life, |coordinator, time| coordinator.handle_call(id, call, time));
         }
     }
 
-    fn set_watching(&mut self, life: Life, watches: bool) {
+    fn set_watching(&mut self, life: ProcessId, watches: bool) {
         let Some(process) = self.process(life) else { return };
-        if !std::mem::replace(&mut process.watches, watches) {
-            process.heard = Heard::default();
-            self.answer_watch(life);
+        if !std::mem::replace(&mut process.is_watching, watches) {
+            process.source_status = SourceStatus::default();
+            self.notify_watch(life);
         }
     }
 
-    fn refresh(&mut self, life: Life, queries: BTreeSet<Query>, asked: Duration) {
+    fn refresh(&mut self, life: ProcessId, queries: BTreeSet<Query>, requested_at: Duration) {
         if !self.scenario.has_pools() {
-            return self.refresh_instances(life, asked);
+            return self.refresh_instances(life, requested_at);
         }
         for query in queries {
-            self.read_source(life, query, Some(asked));
+            self.read_source(life, query, Some(requested_at));
         }
     }
 
     /// Delivers the current Consul value to a leader.
-    pub(super) fn answer_watch(&mut self, life: Life) {
+    pub(super) fn notify_watch(&mut self, life: ProcessId) {
         if self.scenario.has_pools() {
-            return self.answer_from_sites(life);
+            return self.notify_site_watches(life);
         }
         let delay = self.rng.range(MS, 20 * MS);
-        self.later(life, delay, move |world| {
+        self.deliver_after(life, delay, move |world| {
             let data = Arc::new(Data::Kv([("k".to_owned(), world.consul.to_string())].into()));
-            let (is_blind, is_down) = (world.outages.blind.contains(&life.host), world.now < world.consul_down_until);
-            if !is_blind && world.process(life).is_some_and(|process| process.watches) {
+            let (is_disconnected, is_down) =
+                (world.outages.disconnected.contains(&life.host), world.now < world.consul_down_until);
+            if !is_disconnected && world.process(life).is_some_and(|process| process.is_watching) {
                 let faults = is_down.then(|| (scenario::query(), "Consul does not answer".to_owned()));
                 world.with_coordinator(life, |it, time| {
                     it.handle_faults(
                         faults
                             .into_iter()
-                            .map(|(query, why)| (query, quorate_core::definition::Fault::new(why)))
+                            .map(|(query, reason)| (query, quorate_core::definition::QueryFault::new(reason)))
                             .collect(),
                         time,
                     );
@@ -577,29 +597,29 @@ impl World {
         });
     }
 
-    pub(super) fn with_coordinator(&mut self, life: Life, call: impl FnOnce(&mut Coordinator, Time)) {
+    pub(super) fn with_coordinator(&mut self, life: ProcessId, call: impl FnOnce(&mut Coordinator, Time)) {
         let time = self.time(life.host);
         let Some(process) = self.process(life) else { return };
         call(&mut process.coordinator, time);
         while let Some(process) = self.process(life) {
             let load = || PendingWork {
-                writes_logs: false,
-                executes_for_others: !process.executor.runs.is_empty(),
-                delivers_states: !process.exit_reports.exits.runs_with_pending_delivery().is_empty(),
+                has_unreplicated_logs: false,
+                has_delegated_runs: !process.executor.runs.is_empty(),
+                has_undelivered_states: !process.exit_reports.exits.runs_with_pending_delivery().is_empty(),
             };
             let Some(output) = process.coordinator.poll_output(load) else {
                 let timeout = process.coordinator.poll_timeout();
-                self.check_told(life);
+                self.check_reported_events(life);
                 if self.scenario.has_site() {
                     self.check_site(life);
                 }
-                return self.wake(life, LOOP, timeout);
+                return self.schedule_wakeup(life, LOOP, timeout);
             };
-            self.carry_out(life, output);
+            self.handle_coordinator_output(life, output);
         }
     }
 
-    fn trace_output(&self, life: Life, output: &Output) {
+    fn trace_output(&self, life: ProcessId, output: &Output) {
         self.trace(|| match output {
             Output::Propose(_, entries) => {
                 let keys: Vec<_> = entries.iter().filter(|it| it.value.is_some()).map(|it| &it.key).collect();
@@ -611,23 +631,23 @@ impl World {
             Output::Run(start) | Output::Assign(start, _) => {
                 format!("n{} starts {} {} {:?} {:?}", life.host + 1, start.task, start.run, start.trigger, start.tick)
             }
-            Output::Lease(_) | Output::Publish | Output::Watch(_) | Output::WatchAlso(_) => String::new(),
+            Output::Lease(_) | Output::Publish | Output::Watch(_) | Output::AddWatches(_) => String::new(),
             other => format!("n{} {other:?}", life.host + 1),
         });
     }
 
-    fn carry_out(&mut self, life: Life, output: Output) {
+    fn handle_coordinator_output(&mut self, life: ProcessId, output: Output) {
         self.trace_output(life, &output);
         match &output {
             Output::Run(start) => self.check_start(life, start, &self.hosts[life.host].id.clone()),
             Output::Assign(start, member) => self.check_start(life, start, member),
-            Output::Propose(..) | Output::Recover(_) => self.check_has_not_given_up(life),
+            Output::Propose(..) | Output::Recover(_) => self.check_data_readable(life),
             _ => {}
         }
         let Some(process) = self.process(life) else { return };
         match output {
             Output::Cluster(command) => {
-                self.pass(life, GOSSIP, move |world| {
+                self.send_to_thread(life, GOSSIP, move |world| {
                     world.with_cluster(life, |cluster, now| command.apply(cluster, now));
                 });
             }
@@ -635,9 +655,9 @@ impl World {
                 let written = entries.clone();
                 let then = move |world: &mut Self, outcome: Result<(), ProposeError>| {
                     if outcome.is_ok() {
-                        world.process(life).unwrap().told.note_committed(written);
+                        world.process(life).unwrap().reported.record_committed(written);
                     }
-                    world.with_coordinator(life, |it, time| it.handle_written(epoch, outcome, time));
+                    world.with_coordinator(life, |it, time| it.handle_write_outcome(epoch, outcome, time));
                 };
                 self.propose(life, epoch, entries, Box::new(then));
             }
@@ -646,15 +666,16 @@ impl World {
                     if world.hosts[life.host].lacks_key {
                         world.stats.count("leaders without the key");
                         let unreadable = Err(quorate_core::coordinator::RecoverError("no key".to_owned()));
-                        return world.with_coordinator(life, |it, time| it.handle_stored(epoch, unreadable, time));
+                        return world
+                            .with_coordinator(life, |it, time| it.handle_recovered_data(epoch, unreadable, time));
                     }
                     world.check_restored(life, epoch, &values);
                     let mut stored = RecoveredData::decode(&values);
-                    let wanted =
+                    let requests =
                         stored.tasks.registry(world.process(life).unwrap().coordinator.registry()).scan_requests();
-                    stored.copies = world.read_modules(life.host, wanted);
-                    world.process(life).unwrap().told.committed = values;
-                    world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(stored), time));
+                    stored.module_scans = world.read_modules(life.host, requests);
+                    world.process(life).unwrap().reported.committed = values;
+                    world.with_coordinator(life, |it, time| it.handle_recovered_data(epoch, Ok(stored), time));
                 };
                 self.read(life, String::new(), Box::new(then));
             }
@@ -663,32 +684,34 @@ impl World {
                 process.guardian.lease = lease.or(process.guardian.lease);
             }
             Output::Publish => {
-                (process.shown, process.told.has_published) = (process.coordinator.snapshot().cloned(), true);
+                (process.snapshot, process.reported.has_published) = (process.coordinator.snapshot().cloned(), true);
                 self.check_published(life);
             }
-            Output::Recap(recap) => self.check_recap(life, *recap),
+            Output::Replay(recap) => self.check_recap(life, *recap),
             Output::Event(event) => self.check_event(life, *event),
             Output::MemberEvent(change) => {
-                process.told.note_member(change);
+                process.reported.record_member_change(change);
                 self.stats.count("events about members");
             }
             Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
-            Output::Refresh(queries, asked) => self.refresh(life, queries, asked),
-            Output::Expect(expected) => self.check_expected(&expected),
+            Output::Refresh(queries, requested_at) => self.refresh(life, queries, requested_at),
+            Output::ExpectNames(expected) => self.check_expected(&expected),
             Output::Watch(queries) => self.set_watching(life, !queries.is_empty()),
-            Output::WatchAlso(queries) if !process.watches => self.set_watching(life, !queries.is_empty()),
-            Output::Answer(id, result) => {
-                let then = process.answers.remove(&id).expect("a request gets one answer");
+            Output::AddWatches(queries) if !process.is_watching => self.set_watching(life, !queries.is_empty()),
+            Output::Response(id, result) => {
+                let then = process.pending_requests.remove(&id).expect("a request gets one answer");
                 self.after(100, move |world| then(world, result));
             }
             Output::Reply(id, reply) => {
-                let then = process.replies.remove(&id).expect("a call gets one reply");
-                self.later(life, 100, move |world| then(world, reply));
+                let then = process.pending_calls.remove(&id).expect("a call gets one reply");
+                self.deliver_after(life, 100, move |world| then(world, reply));
             }
-            Output::Run(start) => self.later(life, 100, move |world| world.execute(life, &start)),
+            Output::Run(start) => self.deliver_after(life, 100, move |world| world.execute(life, &start)),
             Output::Assign(start, member) => self.assign(life, *start, &member),
-            Output::Cancel { run, by, .. } => self.cancel(life, run, by),
-            Output::CancelAt { member, run, by, .. } => self.cancel_at(life, &member, run, by),
+            Output::Cancel { run, cancelled_by, .. } => self.cancel(life, run, cancelled_by),
+            Output::CancelRemote { member, run, cancelled_by, .. } => {
+                self.cancel_on_member(life, &member, run, cancelled_by)
+            }
             Output::StopRuns { epoch, .. } => {
                 process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);
                 let delegated: Vec<RunId> = process.executor.runs.runs().collect();

@@ -9,90 +9,96 @@ use quorate_core::coordinator::{BlockedTasks, CheckFailures, Eligibility, Eligib
 use quorate_core::records::INELIGIBLE;
 
 use super::scenario::{CALM_FROM, MS, SECOND};
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 /// The time limit for failback. The `settle` period grows to five minutes for an agent that has failed often.
-const HANDS_BACK_WITHIN: Real = 330 * SECOND;
+const FAILBACK_TIMEOUT: SimTime = 330 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Outages {
     /// The hosts that cannot reach Consul.
-    pub(super) blind: BTreeSet<usize>,
+    pub(super) disconnected: BTreeSet<usize>,
     /// Whether each leader hits a limit, which fails its check.
     is_leader_limited: bool,
     /// Each host's latest health check result, with the process that ran the check.
-    found: BTreeMap<usize, (Life, Eligibility)>,
+    check_results: BTreeMap<usize, (ProcessId, Eligibility)>,
 }
 
 impl World {
     /// Checks Consul every five seconds.
-    pub(super) fn probe(&mut self, life: Life) {
+    pub(super) fn probe(&mut self, life: ProcessId) {
         let is_limited = self.outages.is_leader_limited && self.leader() == Some(life);
-        let ability =
-            if is_limited || self.outages.blind.contains(&life.host) { Eligibility::Unable } else { Eligibility::Able };
-        self.outages.found.insert(life.host, (life, ability));
-        self.later(life, 5 * SECOND, move |world| world.probe(life));
+        let eligibility = if is_limited || self.outages.disconnected.contains(&life.host) {
+            Eligibility::Unable
+        } else {
+            Eligibility::Able
+        };
+        self.outages.check_results.insert(life.host, (life, eligibility));
+        self.deliver_after(life, 5 * SECOND, move |world| world.probe(life));
     }
 
     /// Polls the other agents' eligibility every two seconds, as a leader does.
-    pub(super) fn collect_abilities(&mut self, life: Life) {
-        self.later(life, 2 * SECOND, move |world| world.collect_abilities(life));
-        let answers = |(other, _): &&(Life, Eligibility)| {
+    pub(super) fn poll_eligibility(&mut self, life: ProcessId) {
+        self.deliver_after(life, 2 * SECOND, move |world| world.poll_eligibility(life));
+        let is_reachable = |(other, _): &&(ProcessId, Eligibility)| {
             let process = self.hosts[other.host].process.as_ref().filter(|process| process.life == *other);
-            self.is_connected(life.host, other.host) && process.is_some_and(|process| process.stopped.is_none())
+            self.is_connected(life.host, other.host)
+                && process.is_some_and(|process| process.queued_while_stopped.is_none())
         };
-        let reports = self.outages.found.values().filter(answers);
-        let report = |ability| {
-            let failures = match ability {
+        let reports = self.outages.check_results.values().filter(is_reachable);
+        let report = |eligibility| {
+            let failures = match eligibility {
                 Eligibility::Unable if self.outages.is_leader_limited => {
                     CheckFailures { hit_limit: true, ..CheckFailures::default() }
                 }
                 Eligibility::Unable => CheckFailures { hit_limit: false, other_checks: ["consul".to_owned()].into() },
                 _ => CheckFailures::default(),
             };
-            EligibilityReport { eligibility: ability, blocked: Some(BlockedTasks::default()), failures }
+            EligibilityReport { eligibility, blocked: Some(BlockedTasks::default()), failures }
         };
-        let reports = reports.map(|(other, ability)| (self.hosts[other.host].id.clone(), report(*ability))).collect();
+        let reports =
+            reports.map(|(other, eligibility)| (self.hosts[other.host].id.clone(), report(*eligibility))).collect();
         self.with_coordinator(life, |coordinator, time| coordinator.handle_eligibility_reports(&reports, time));
     }
 
-    pub(super) fn play_outages(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_outages(&mut self) -> Result<(), Violation> {
         // A leader may still be killed at the end of the last fault.
         self.run_until(self.now.max(CALM_FROM + 3 * SECOND))?;
-        self.await_order("after the other faults", HANDS_BACK_WITHIN)?;
+        self.wait_for_preferred_leader("after the other faults", FAILBACK_TIMEOUT)?;
 
         let leaders = self.stats.get("leaders");
-        for blind in [&[0, 1, 2][..], &[]] {
-            self.set_blind(blind);
+        for disconnected in [&[0, 1, 2][..], &[]] {
+            self.set_disconnected(disconnected);
             let length = self.rng.range(SECOND, 25 * SECOND);
             self.run_until(self.now + 5 * SECOND + length)?;
         }
         self.require(self.stats.get("leaders") == leaders, "an outage of all has moved the leadership")?;
 
-        let blind = [&[0][..], &[1], &[0, 1], &[0, 2]][self.rng.index(4)];
-        self.set_blind(blind);
-        let can_work = |world: &mut Self| world.leader().is_some_and(|life| !blind.contains(&life.host));
-        self.await_that("a leader that can work", 25 * SECOND, can_work)?;
+        let disconnected = [&[0][..], &[1], &[0, 1], &[0, 2]][self.rng.index(4)];
+        self.set_disconnected(disconnected);
+        let has_eligible_leader =
+            |world: &mut Self| world.leader().is_some_and(|life| !disconnected.contains(&life.host));
+        self.wait_until("a leader that can work", 25 * SECOND, has_eligible_leader)?;
         // A new leader observes the other agents for ten seconds before it marks one as ineligible.
-        self.await_order("after an outage of some", 20 * SECOND)?;
+        self.wait_for_preferred_leader("after an outage of some", 20 * SECOND)?;
 
-        if let (Some(leader), 1) = (self.leader(), blind.len()) {
+        if let (Some(leader), 1) = (self.leader(), disconnected.len()) {
             let with_machine = self.rng.percent(50);
             self.kill(leader.host, with_machine);
-            self.await_that("a new leader", 10 * SECOND, |world| world.leader().is_some())?;
+            self.wait_until("a new leader", 10 * SECOND, |world| world.leader().is_some())?;
             let next = self.leader().unwrap().host;
-            self.require(!blind.contains(&next), "an agent that cannot work has taken over")?;
+            self.require(!disconnected.contains(&next), "an agent that cannot work has taken over")?;
         }
-        self.set_blind(&[]);
-        self.await_order("after the end of the outage", HANDS_BACK_WITHIN)?;
-        self.await_that("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())?;
-        if self.rng.percent(50) { self.play_limit() } else { Ok(()) }
+        self.set_disconnected(&[]);
+        self.wait_for_preferred_leader("after the end of the outage", FAILBACK_TIMEOUT)?;
+        self.wait_until("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())?;
+        if self.rng.percent(50) { self.run_leader_limit() } else { Ok(()) }
     }
 
     /// Rotation must stop when every leader hits a limit. The last leader must still resign when it loses Consul.
-    fn play_limit(&mut self) -> Result<(), Violation> {
+    fn run_leader_limit(&mut self) -> Result<(), Violation> {
         self.outages.is_leader_limited = true;
         self.run_until(self.now + 70 * SECOND)?;
         let leaders = self.stats.get("leaders");
@@ -101,45 +107,55 @@ impl World {
 
         let last: Vec<usize> = self.leader().map(|life| life.host).into_iter().collect();
         self.outages.is_leader_limited = false;
-        self.set_blind(&last);
+        self.set_disconnected(&last);
         let has_moved = |world: &mut Self| world.leader().is_some_and(|life| !last.contains(&life.host));
-        self.await_that("a transfer after the rotation has stopped", 25 * SECOND, has_moved)
+        self.wait_until("a transfer after the rotation has stopped", 25 * SECOND, has_moved)
     }
 
     /// Disconnects exactly these hosts from Consul, and changes the Consul value.
-    fn set_blind(&mut self, hosts: &[usize]) {
+    fn set_disconnected(&mut self, hosts: &[usize]) {
         self.trace(|| format!("without Consul: hosts {hosts:?}"));
-        self.outages.blind = hosts.iter().copied().collect();
+        self.outages.disconnected = hosts.iter().copied().collect();
         self.consul += 1;
         if let Some(leader) = self.leader() {
-            self.answer_watch(leader);
+            self.notify_watch(leader);
         }
     }
 
     /// Waits until the lowest eligible ID is the leader, and all agents know exactly which agents are ineligible.
-    fn await_order(&mut self, when: &str, limit: Real) -> Result<(), Violation> {
-        self.await_that(&format!("the lowest id that can work leads {when}"), limit, |world| {
-            let (hosts, blind) = (&world.hosts, &world.outages.blind);
-            let knows = |process: &super::host::Process| {
+    fn wait_for_preferred_leader(&mut self, when: &str, limit: SimTime) -> Result<(), Violation> {
+        self.wait_until(&format!("the lowest id that can work leads {when}"), limit, |world| {
+            let (hosts, disconnected) = (&world.hosts, &world.outages.disconnected);
+            let knows_ineligible = |process: &super::host::Process| {
                 let mark =
                     |host: usize| process.cluster.registers().get(&INELIGIBLE.register.key(hosts[host].id.as_str()));
-                (0..hosts.len()).all(|host| mark(host).is_some_and(|(_, it)| it.is_some()) == blind.contains(&host))
+                (0..hosts.len())
+                    .all(|host| mark(host).is_some_and(|(_, it)| it.is_some()) == disconnected.contains(&host))
             };
-            world.leader().map(|life| life.host) == (0..hosts.len()).find(|host| !blind.contains(host))
-                && hosts.iter().all(|host| host.process.as_ref().is_some_and(knows))
+            world.leader().map(|life| life.host) == (0..hosts.len()).find(|host| !disconnected.contains(host))
+                && hosts.iter().all(|host| host.process.as_ref().is_some_and(knows_ineligible))
         })
     }
 
-    fn await_that(&mut self, what: &str, limit: Real, is_so: impl Fn(&mut Self) -> bool) -> Result<(), Violation> {
+    fn wait_until(
+        &mut self,
+        what: &str,
+        limit: SimTime,
+        condition: impl Fn(&mut Self) -> bool,
+    ) -> Result<(), Violation> {
         let end = self.now + limit;
-        while !is_so(self) {
+        while !condition(self) {
             self.require(self.now < end, &format!("not in time: {what}"))?;
             self.run_until(self.now + 100 * MS)?;
         }
         Ok(())
     }
 
-    fn require(&self, holds: bool, text: &str) -> Result<(), Violation> {
-        if holds { Ok(()) } else { Err(Violation { invariant: "able to work", text: text.to_owned(), at: self.now }) }
+    fn require(&self, condition: bool, text: &str) -> Result<(), Violation> {
+        if condition {
+            Ok(())
+        } else {
+            Err(Violation { invariant: "able to work", text: text.to_owned(), at: self.now })
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{ChangeError, ChangeResponse, Request};
-use quorate_core::task::{RunKind, Start};
+use quorate_core::task::{RunKind, StartAttempt};
 
 use super::scenario::{MANUAL, MS};
 use super::world::World;
@@ -19,18 +19,18 @@ pub(super) struct Operator {
 
 impl World {
     /// Pauses, forces a run, or resumes. The cluster is always resumed eventually.
-    pub(super) fn operate(&mut self) {
+    pub(super) fn operate_pause(&mut self) {
         if self.is_calm() && !self.operator.may_be_paused {
             return;
         }
-        self.soon(1_500 * MS, Self::operate);
+        self.after_random(1_500 * MS, Self::operate_pause);
         let Some(life) = self.leader() else { return };
-        let by = Caller::member(&self.hosts[life.host].id);
+        let caller = Caller::member(&self.hosts[life.host].id);
         let pauses = !self.is_calm() && self.rng.percent(65);
         if pauses && self.operator.is_paused {
-            return self.later(life, 0, move |world| world.request_run(life, by, true));
+            return self.deliver_after(life, 0, move |world| world.request_run(life, caller, true));
         }
-        self.later(life, 0, move |world| {
+        self.deliver_after(life, 0, move |world| {
             if pauses && world.is_calm() {
                 return;
             }
@@ -45,17 +45,18 @@ impl World {
                 }
             };
             let reason = String::new();
-            let request = if pauses { Request::Pause { by, reason, duration: None } } else { Request::Resume { by } };
+            let request =
+                if pauses { Request::Pause { caller, reason, duration: None } } else { Request::Resume { caller } };
             world.request(life, request, Box::new(then));
         });
     }
 
     /// Checks a leader's decision to start an attempt against the pause. `is_current` means that no later leader can
     /// have acknowledged anything.
-    pub(super) fn check_pause(&mut self, start: &Start, is_current: bool) {
-        let only_looks = matches!(start.kind, RunKind::Inspect | RunKind::Prepare);
+    pub(super) fn check_pause(&mut self, start: &StartAttempt, is_current: bool) {
+        let is_read_only = matches!(start.kind, RunKind::Inspect | RunKind::Prepare);
         let is_forced = start.task == MANUAL && !start.tickets.is_empty();
-        if self.operator.is_paused && is_current && !only_looks && !is_forced {
+        if self.operator.is_paused && is_current && !is_read_only && !is_forced {
             self.fail("pause", format!("{} of {} starts during a pause", start.run, start.task));
         }
     }

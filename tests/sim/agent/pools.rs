@@ -22,19 +22,19 @@ use quorate_core::definition::spec::{Condition, NamedService, Services};
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::rollout::wait::{Goal, InstanceName, WaitPoll};
 use quorate_core::task::report::RunResult;
-use quorate_core::task::{ObstacleKind, Outcome, RunId, Start, TaskName};
+use quorate_core::task::{ObstacleKind, Outcome, RunId, StartAttempt, TaskName};
 
-use super::checks::Broken;
+use super::checks::CheckFailure;
 use super::scenario::{MS, RETRY_LATER, SECOND, command, module, on_consul};
 use super::sites::{SITES, Server, service};
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
-const FAULTS_LAST: Real = 9 * SECOND;
-const SETTLES_WITHIN: Real = 40 * SECOND;
+const FAULT_DURATION: SimTime = 9 * SECOND;
+const SETTLE_TIMEOUT: SimTime = 40 * SECOND;
 /// The status waits for the leader's writes, so it may describe an earlier outage for this long.
-const STATUS_LAG_MAX: Real = 4 * SECOND;
+const STATUS_LAG_MAX: SimTime = 4 * SECOND;
 
 /// A device and the task that configures it.
 struct Device {
@@ -44,29 +44,29 @@ struct Device {
     after: &'static [&'static str],
 }
 
-const LONE: &str = "monitor";
+const STANDALONE_TASK: &str = "monitor";
 /// A chain of pools that includes a task for a single site, and a pool outside of the chain.
 const DEVICES: [Device; 5] = [
     Device { task: "acl", sites: &SITES, has_key: false, after: &[] },
     Device { task: "gateway", sites: &["fra"], has_key: false, after: &[] },
     Device { task: "proxy", sites: &SITES, has_key: true, after: &["acl", "gateway"] },
     Device { task: "dns", sites: &["fra", "ams"], has_key: false, after: &["proxy"] },
-    Device { task: LONE, sites: &SITES, has_key: true, after: &[] },
+    Device { task: STANDALONE_TASK, sites: &SITES, has_key: true, after: &[] },
 ];
 
 #[derive(Debug, Default)]
 pub(super) struct Pools {
     /// Whether random faults and changes happen.
-    pub(super) is_disturbed: bool,
+    pub(super) faults_enabled: bool,
     /// The instances on each of [`DEVICES`].
     servers: [BTreeSet<Server>; DEVICES.len()],
-    broken: Option<usize>,
+    broken_device: Option<usize>,
     /// The instances of each run whose process succeeded.
     finished: BTreeMap<RunId, BTreeSet<Server>>,
     /// For each device, the instances of all successes that the cluster has recorded.
     applied: [BTreeSet<Server>; DEVICES.len()],
     /// The tasks and sites whose current outage a leader has reported.
-    pub(super) shown_stale: BTreeSet<(TaskName, &'static str)>,
+    pub(super) reported_stale: BTreeSet<(TaskName, &'static str)>,
     /// Instances that were deregistered at some time, so a run with older inputs may remove them.
     deregistered: BTreeSet<Server>,
     /// Instances whose removal a wait has confirmed.
@@ -76,8 +76,8 @@ pub(super) struct Pools {
 }
 
 impl Pools {
-    pub(super) fn note_event(&mut self, TaskEvent { task, kind: what }: &TaskEvent) {
-        if let (Some(device), TaskEventKind::Ended { event, .. }) = (device_of(task), what)
+    pub(super) fn record_event(&mut self, TaskEvent { task, kind }: &TaskEvent) {
+        if let (Some(device), TaskEventKind::Ended { event, .. }) = (device_of(task), kind)
             && event.result == RunResult::Success
         {
             self.applied[device].extend(self.finished.remove(&event.id).unwrap_or_default());
@@ -93,7 +93,8 @@ impl Device {
         };
         let mut blocks: Vec<_> = self.sites.iter().map(block).chain(self.has_key.then(on_consul)).collect();
         let condition = if self.is_pool() { Condition::Multiple(blocks) } else { blocks.remove(0) };
-        let mut task = if self.task == LONE { command(self.task, condition) } else { module(self.task, condition) };
+        let mut task =
+            if self.task == STANDALONE_TASK { command(self.task, condition) } else { module(self.task, condition) };
         task.run.rollout.after.extend(self.after.iter().map(|name| (*name).into()));
         task.run.retry_later = RETRY_LATER;
         task
@@ -116,13 +117,13 @@ pub(super) fn device_of(task: &str) -> Option<usize> {
     DEVICES.iter().position(|device| device.task == task)
 }
 
-fn given(start: &Start) -> BTreeSet<Server> {
-    start.inputs.data.values().flat_map(|it| it.instances()).map(Server::of).collect()
+fn input_servers(start: &StartAttempt) -> BTreeSet<Server> {
+    start.inputs.data.values().flat_map(|it| it.instances()).map(Server::from_instance).collect()
 }
 
 // The sequence of events for one seed.
 impl World {
-    pub(super) fn play_pools(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_pools(&mut self) -> Result<(), Violation> {
         self.sites.registered = SITES.map(|site| Server { site, id: 0, port: 0 }).into();
         if self.rng.percent(15) {
             self.lose_site();
@@ -130,12 +131,12 @@ impl World {
         }
         self.heal_sites()?;
 
-        self.pools.is_disturbed = true;
+        self.pools.faults_enabled = true;
         for disturbance in [Self::inject_fault, Self::change_consul, Self::keep_deploying] {
-            self.soon(SECOND, disturbance);
+            self.after_random(SECOND, disturbance);
         }
-        self.run_until(self.now + FAULTS_LAST)?;
-        (self.pools.is_disturbed, self.pools.broken) = (false, None);
+        self.run_until(self.now + FAULT_DURATION)?;
+        (self.pools.faults_enabled, self.pools.broken_device) = (false, None);
 
         // The leader often dies with the site, while changes from that site are half applied.
         self.lose_site();
@@ -163,7 +164,7 @@ impl World {
     }
 
     fn settle(&mut self) -> Result<(), Violation> {
-        let end = self.now + SETTLES_WITHIN;
+        let end = self.now + SETTLE_TIMEOUT;
         loop {
             self.run_until(self.now + 200 * MS)?;
             match self.check_pool_devices().and_then(|()| self.check_pool_status()) {
@@ -176,8 +177,8 @@ impl World {
 
     fn keep_deploying(&mut self) {
         if !self.is_calm() {
-            self.soon(900 * MS, Self::keep_deploying);
-            self.pools.broken = Some(self.rng.index(20));
+            self.after_random(900 * MS, Self::keep_deploying);
+            self.pools.broken_device = Some(self.rng.index(20));
             let site = SITES[self.rng.index(SITES.len())];
             self.deploy_in(site);
         }
@@ -187,7 +188,7 @@ impl World {
     fn deploy_in(&mut self, site: &'static str) {
         let port = if self.rng.percent(30) { 0 } else { u16::try_from(self.number()).unwrap() };
         let mut server = Server { site, id: self.rng.index(3), port };
-        let old = self.sites.registered.extract_if(.., |it| it.has_key_of(server)).next();
+        let old = self.sites.registered.extract_if(.., |it| it.has_same_key(server)).next();
         self.pools.deregistered.extend(old);
         if let Some(old) = old.filter(|_| self.rng.percent(60)) {
             server = old;
@@ -196,42 +197,43 @@ impl World {
             self.pools.drained.remove(&server);
         }
         self.trace(|| format!("{server:?} is registered: {}", self.sites.registered.contains(&server)));
-        self.answer_watches();
-        self.pools.waits.retain(|_, about| !about.is_some_and(|it| it.has_key_of(server)));
+        self.notify_watches();
+        self.pools.waits.retain(|_, target| !target.is_some_and(|it| it.has_same_key(server)));
         self.begin_wait(Some(server));
     }
 }
 
 // Callers of `task wait`.
 impl World {
-    fn begin_wait(&mut self, about: Option<Server>) {
+    fn begin_wait(&mut self, target: Option<Server>) {
         let id = self.number();
-        self.pools.waits.insert(id, about);
+        self.pools.waits.insert(id, target);
         self.poll_wait(id);
     }
 
     fn poll_wait(&mut self, id: u64) {
-        let Some(&about) = self.pools.waits.get(&id) else { return };
+        let Some(&target) = self.pools.waits.get(&id) else { return };
         self.after(400 * MS, move |world| world.poll_wait(id));
         let Some(life) = self.leader() else { return };
-        let goal = about.map_or(Goal::Applied, |server| {
+        let goal = target.map_or(Goal::Applied, |server| {
             let name = InstanceName::parse(&server.instance().key()).unwrap();
             if self.sites.registered.contains(&server) { Goal::Added(name) } else { Goal::Removed(name) }
         });
-        let devices = DEVICES.iter().filter(|it| about.map_or(it.task == LONE, |server| it.covers(&server)));
+        let devices =
+            DEVICES.iter().filter(|it| target.map_or(it.task == STANDALONE_TASK, |server| it.covers(&server)));
         let (patterns, roles) = (devices.map(|it| it.task.to_owned()).collect(), ScopedRoles::unrestricted());
-        let question = WaitPoll { id: id.to_string(), goal, patterns, roles, was_seen: true };
+        let poll = WaitPoll { id: id.to_string(), goal, patterns, roles, was_seen: true };
         let then = move |world: &mut Self, answer: Result<ChangeResponse, ChangeError>| {
             let is_done = matches!(answer, Ok(ChangeResponse::Wait(Ok(status))) if status.is_done());
             if is_done && world.pools.waits.remove(&id).is_some() {
-                world.check_finished_wait(about);
+                world.check_finished_wait(target);
             }
         };
-        self.later(life, 0, move |world| world.request(life, Request::Wait(Box::new(question)), Box::new(then)));
+        self.deliver_after(life, 0, move |world| world.request(life, Request::Wait(Box::new(poll)), Box::new(then)));
     }
 
-    fn check_finished_wait(&mut self, about: Option<Server>) {
-        let Some(server) = about else {
+    fn check_finished_wait(&mut self, target: Option<Server>) {
+        let Some(server) = target else {
             if !self.sites.dead.is_empty() {
                 self.fail("stale", format!("a plain wait succeeds during the outage of {:?}", self.sites.dead));
             }
@@ -239,13 +241,13 @@ impl World {
         };
         self.trace(|| format!("the wait for {server:?} succeeds"));
         self.stats.add("waits done in an outage", (!self.sites.dead.is_empty()).into());
-        let wanted = self.sites.registered.get(&server).copied();
-        self.pools.drained.extend(wanted.is_none().then_some(server));
+        let expected = self.sites.registered.get(&server).copied();
+        self.pools.drained.extend(expected.is_none().then_some(server));
         for (device, servers) in DEVICES.iter().zip(&self.pools.servers).filter(|(it, _)| it.covers(&server)) {
-            let agrees = if wanted.is_some() {
+            let agrees = if expected.is_some() {
                 servers.contains(&server)
             } else {
-                !servers.iter().any(|it| it.has_key_of(server))
+                !servers.iter().any(|it| it.has_same_key(server))
             };
             if !agrees {
                 return self
@@ -258,22 +260,22 @@ impl World {
 // The devices and the status.
 impl World {
     /// Applies the rest of a run's changes when its process exits.
-    pub(super) fn finish_pool(&mut self, start: &Start) -> Outcome {
-        if self.pools.broken == device_of(&start.task) {
+    pub(super) fn finish_pool(&mut self, start: &StartAttempt) -> Outcome {
+        if self.pools.broken_device == device_of(&start.task) {
             return Outcome::Failure("the device does not answer".to_owned());
         }
         self.apply_to_pool(start, 100);
-        self.pools.finished.insert(start.run, given(start));
+        self.pools.finished.insert(start.run, input_servers(start));
         Outcome::Success
     }
 
     /// Applies each of an attempt's changes with probability `percent`.
-    pub(super) fn apply_to_pool(&mut self, start: &Start, percent: u32) {
+    pub(super) fn apply_to_pool(&mut self, start: &StartAttempt, percent: u32) {
         let Some(device) = device_of(&start.task) else { return };
-        if let Some(site) = DEVICES[device].sites.iter().find(|site| !self.sites.answered.contains_key(*site)) {
+        if let Some(site) = DEVICES[device].sites.iter().find(|site| !self.sites.last_response_at.contains_key(*site)) {
             self.fail("unknown site", format!("{} runs, and {site} has never answered", start.task));
         }
-        let given = given(start);
+        let given = input_servers(start);
         for server in &given ^ &self.pools.servers[device] {
             if !self.rng.percent(percent) {
                 continue;
@@ -311,17 +313,17 @@ impl World {
     }
 
     /// Checks that the devices and the waits have caught up with the healthy sites.
-    fn check_pool_devices(&self) -> Result<(), Broken> {
+    fn check_pool_devices(&self) -> Result<(), CheckFailure> {
         let dead = &self.sites.dead;
-        let promise = if dead.is_empty() { "healing" } else { "dead site" };
+        let invariant = if dead.is_empty() { "healing" } else { "dead site" };
         let is_healthy = |server: &Server| !dead.contains_key(server.site);
         for (device, servers) in DEVICES.iter().zip(&self.pools.servers) {
             let mut differences = servers.symmetric_difference(&self.sites.registered);
             if let Some(server) = differences.find(|it| device.covers(it) && is_healthy(it)) {
-                return Err((promise, format!("{} is wrong about {server:?}; dead: {dead:?}", device.task)));
+                return Err((invariant, format!("{} is wrong about {server:?}; dead: {dead:?}", device.task)));
             }
             if device.has_key && self.resources.value(device.task) != Some(self.consul) {
-                return Err((promise, format!("{} has an old value of the key; dead: {dead:?}", device.task)));
+                return Err((invariant, format!("{} has an old value of the key; dead: {dead:?}", device.task)));
             }
         }
         match self.pools.waits.values().find(|about| about.as_ref().map_or(dead.is_empty(), is_healthy)) {
@@ -331,46 +333,53 @@ impl World {
     }
 
     /// Checks that the leader reports every outage that it can detect, and none that has cleared.
-    fn check_pool_status(&mut self) -> Result<(), Broken> {
+    fn check_pool_status(&mut self) -> Result<(), CheckFailure> {
         let process = self.leader().and_then(|life| self.hosts[life.host].process.as_ref());
-        let (heard, shown) = process
-            .and_then(|it| Some((&it.heard, it.shown.as_ref()?)))
+        let (source_status, snapshot) = process
+            .and_then(|it| Some((&it.source_status, it.snapshot.as_ref()?)))
             .ok_or(("healing", "there is no leader".to_owned()))?;
         for device in &DEVICES {
-            let report = shown.tasks.iter().find(|it| it.name == device.task).unwrap();
+            let report = snapshot.tasks.iter().find(|it| it.name == device.task).unwrap();
             let queries = || device.sites.iter().map(|site| Query::from(service(site)));
-            let is_inherited = queries().any(|query| !heard.answered.contains(&query));
+            let is_inherited = queries().any(|query| !source_status.answered.contains(&query));
             if self.sites.dead.is_empty() {
-                if report.behind.is_some() {
-                    return Err(("healing", format!("{} is behind: {:?}", device.task, report.behind)));
+                if report.out_of_sync.is_some() {
+                    return Err(("healing", format!("{} is behind: {:?}", device.task, report.out_of_sync)));
                 }
-            } else if device.is_pool() && (is_inherited || queries().any(|query| heard.failing.contains(&query))) {
+            } else if device.is_pool()
+                && (is_inherited || queries().any(|query| source_status.failing.contains(&query)))
+            {
                 let mut failing = report.obstacles.iter().filter(|it| it.kind == ObstacleKind::SourceFailing);
-                if report.behind.is_none() || !failing.any(|it| it.text.contains("stale")) {
-                    return Err(("stale", format!("{} shows {:?} {:?}", device.task, report.behind, report.obstacles)));
+                if report.out_of_sync.is_none() || !failing.any(|it| it.text.contains("stale")) {
+                    return Err((
+                        "stale",
+                        format!("{} shows {:?} {:?}", device.task, report.out_of_sync, report.obstacles),
+                    ));
                 }
-                let what = if heard.failing.is_empty() { "silent sites inherited" } else { "failing sites inherited" };
-                self.stats.add(what, is_inherited.into());
+                let counter =
+                    if source_status.failing.is_empty() { "silent sites inherited" } else { "failing sites inherited" };
+                self.stats.add(counter, is_inherited.into());
             }
         }
         Ok(())
     }
 
     /// Checks that no leader shows a pool as in sync during an outage that it or a previous leader reported.
-    pub(super) fn check_published_pools(&mut self, life: Life, shown: &Snapshot) {
+    pub(super) fn check_published_pools(&mut self, life: ProcessId, snapshot: &Snapshot) {
         if !self.scenario.has_pools() || self.leader() != Some(life) {
             return;
         }
-        for report in shown.tasks.iter().filter(|report| device_of(&report.name).is_some()) {
+        for report in snapshot.tasks.iter().filter(|report| device_of(&report.name).is_some()) {
             for site in self.sites.dead.keys() {
-                let is_this_outage = self.sites.answered.get(site).is_some_and(|at| at + STATUS_LAG_MAX < self.now);
+                let is_this_outage =
+                    self.sites.last_response_at.get(site).is_some_and(|at| at + STATUS_LAG_MAX < self.now);
                 if is_this_outage && report.stale_sites.iter().any(|it| it.datacenter == *site) {
-                    self.pools.shown_stale.insert((report.name.clone(), *site));
+                    self.pools.reported_stale.insert((report.name.clone(), *site));
                 }
             }
-            let is_stale =
-                !report.stale_sites.is_empty() || self.pools.shown_stale.iter().any(|(task, _)| *task == report.name);
-            if is_stale && report.behind.is_none() {
+            let is_stale = !report.stale_sites.is_empty()
+                || self.pools.reported_stale.iter().any(|(task, _)| *task == report.name);
+            if is_stale && report.out_of_sync.is_none() {
                 self.fail("stale", format!("{} is in sync during the outage of {:?}", report.name, self.sites.dead));
             }
         }

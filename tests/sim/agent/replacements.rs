@@ -6,27 +6,27 @@ use quorate_core::coordinator::{ChangeError, ChangeResponse, Request};
 use quorate_proto::Instance;
 
 use super::scenario::{MS, SECOND};
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 impl World {
     /// Whether every agent has the data and sees every agent's current instance in the voter set.
-    pub(super) fn all_vote(&self) -> bool {
+    pub(super) fn all_are_voters(&self) -> bool {
         self.hosts.iter().all(|host| {
             host.process.as_ref().is_some_and(|process| {
                 let view = process.cluster.view();
-                let votes = |host: &super::host::Host| {
+                let is_voter = |host: &super::host::Host| {
                     view.voter_set.iter().any(|voter| voter.instance == host.disk.durable.instance)
                 };
-                let is_well = view.members.iter().all(|member| member.state == MemberState::Alive);
+                let all_alive = view.members.iter().all(|member| member.state == MemberState::Alive);
                 view.caught_up
-                    && is_well
-                    && self.hosts.iter().all(votes)
+                    && all_alive
+                    && self.hosts.iter().all(is_voter)
                     && !process.coordinator.leadership().is_leaving()
             })
         })
     }
 
-    pub(super) fn leave(&mut self, life: Life) {
+    pub(super) fn leave(&mut self, life: ProcessId) {
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             if result.is_ok() {
                 world.stats.count("agents that left");
@@ -36,11 +36,11 @@ impl World {
                 world.kill(life.host, false);
             }
         };
-        self.later(life, 0, move |world| world.request(life, Request::Leave, Box::new(then)));
+        self.deliver_after(life, 0, move |world| world.request(life, Request::Leave, Box::new(then)));
     }
 
     /// Notifies the leader that a voter is leaving.
-    pub(super) fn remove_voter(&mut self, life: Life, leader: usize) {
+    pub(super) fn remove_voter(&mut self, life: ProcessId, leader: usize) {
         let (id, Some(leader)) = (self.hosts[life.host].id.clone(), self.life_of(leader)) else { return };
         self.send(life.host, leader, move |world| {
             world.with_cluster(leader, |cluster, now| {
@@ -55,10 +55,10 @@ impl World {
         self.hosts[host].is_replaced = true;
         self.stats.count("disks lost");
         // The replacement usually becomes a voter first. A leader that never saw the lost voter would wait for minutes.
-        let within = if self.rng.percent(50) { SECOND } else { 20 * SECOND };
-        self.hosts[host].away_until = self.now + self.rng.range(0, 4 * SECOND);
+        let max_delay = if self.rng.percent(50) { SECOND } else { 20 * SECOND };
+        self.hosts[host].down_until = self.now + self.rng.range(0, 4 * SECOND);
         let lost = self.hosts[host].disk.durable.instance;
-        self.soon(within, move |world| world.force_leave(host, lost));
+        self.after_random(max_delay, move |world| world.force_leave(host, lost));
     }
 
     /// Retries until the lost voter is removed.
@@ -70,8 +70,8 @@ impl World {
             let then = |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
                 world.stats.add("voters removed", result.is_ok().into());
             };
-            let request = Request::ForceLeave { by: self.caller(life), member: self.hosts[host].id.clone() };
-            self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+            let request = Request::ForceLeave { caller: self.caller(life), member: self.hosts[host].id.clone() };
+            self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
         }
         self.after(500 * MS, move |world| world.force_leave(host, lost));
     }

@@ -12,13 +12,13 @@ use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
 use quorate_core::hold::{Hold, HoldChange};
 use quorate_core::records::{Pause, RECOVERED, Values};
-use quorate_core::restore::{self, Selection};
-use quorate_core::task::{RunId, Start, TaskName};
+use quorate_core::restore::{self, RestoreBuilder};
+use quorate_core::task::{RunId, StartAttempt, TaskName};
 use quorate_proto::message::Entry;
 use quorate_proto::{ClusterId, Epoch, codec};
 
-use super::scenario::{MODULE, MS, OF_API, SECOND, Scenario};
-use super::world::{Life, World};
+use super::scenario::{API_TASKS, MODULE, MS, SECOND, Scenario};
+use super::world::{ProcessId, World};
 
 /// The number of registers per write. A small batch lets faults occur between writes.
 const BATCH: usize = 6;
@@ -26,9 +26,9 @@ const BATCH: usize = 6;
 #[derive(Debug, Default)]
 pub(super) struct Restores {
     /// The snapshot, with the epoch of its leader.
-    saved: Option<(Epoch, Values)>,
+    snapshot: Option<(Epoch, Values)>,
     /// The cluster whose machines are all lost.
-    pub(super) lost: Option<ClusterId>,
+    pub(super) lost_cluster: Option<ClusterId>,
     /// The restores whose decision was proposed, with their registers.
     proposed: Vec<(Restore, Values)>,
     /// The latest restore that was acknowledged, and the latest that a leader has found complete.
@@ -36,62 +36,62 @@ pub(super) struct Restores {
     completed: Option<u64>,
     is_paused: bool,
     /// The latest lost apply whose warning a leader acknowledged.
-    marked: Option<RunId>,
+    warned_run: Option<RunId>,
     /// The tasks that have started a run since the last restore.
     started: BTreeSet<TaskName>,
 }
 
 impl Restores {
     /// Whether a new cluster is waiting for its restore.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.lost.is_some() && self.completed.is_none()
+    pub(super) fn is_pending(&self) -> bool {
+        self.lost_cluster.is_some() && self.completed.is_none()
     }
 }
 
 impl World {
     pub(super) fn operate_snapshots(&mut self) {
-        self.soon(2 * SECOND, Self::operate_snapshots);
+        self.after_random(2 * SECOND, Self::operate_snapshots);
         let Some(life) = self.leader() else { return };
         let process = self.process(life).unwrap();
-        let (epoch, Some(shown)) = (process.lease.unwrap().epoch(), process.shown.clone()) else { return };
-        let mut holds = shown.tasks.iter().flat_map(|task| &task.holds);
-        if let Some(run) = self.restores.marked.filter(|run| holds.all(|hold| hold.run != Some(*run))) {
+        let (epoch, Some(snapshot)) = (process.lease.unwrap().epoch(), process.snapshot.clone()) else { return };
+        let mut holds = snapshot.tasks.iter().flat_map(|task| &task.holds);
+        if let Some(run) = self.restores.warned_run.filter(|run| holds.all(|hold| hold.run != Some(*run))) {
             return self.fail("restored holds", format!("the mark of {run} is gone"));
         }
-        if self.restores.is_awaited() {
+        if self.restores.is_pending() {
             self.begin_restore(life, epoch);
-        } else if shown.pause.is_some() {
+        } else if snapshot.pause.is_some() {
             self.resume(life);
         } else if self.is_calm() {
-        } else if self.restores.saved.is_none() || self.rng.percent(30) {
-            self.save(life, epoch);
-        } else if self.scenario.name == Scenario::DISASTER.name && self.restores.lost.is_none() {
+        } else if self.restores.snapshot.is_none() || self.rng.percent(30) {
+            self.save_snapshot(life, epoch);
+        } else if self.scenario.name == Scenario::DISASTER.name && self.restores.lost_cluster.is_none() {
             self.lose_cluster(life);
         } else {
-            self.later(life, 0, move |world| world.mark_lost_apply(life));
+            self.deliver_after(life, 0, move |world| world.warn_of_lost_apply(life));
             self.begin_restore(life, epoch);
         }
     }
 
-    pub(super) fn save(&mut self, life: Life, epoch: Epoch) {
+    pub(super) fn save_snapshot(&mut self, life: ProcessId, epoch: Epoch) {
         let save = move |world: &mut Self, mut values: Values| {
             values.retain(|key, _| restore::is_saved(key));
             if world.leader() == Some(life) && world.process(life).unwrap().lease.unwrap().epoch() == epoch {
-                world.restores.saved = Some((epoch, values));
+                world.restores.snapshot = Some((epoch, values));
             }
         };
         self.read(life, String::new(), Box::new(save));
     }
 
-    pub(super) fn resume(&mut self, life: Life) {
+    pub(super) fn resume(&mut self, life: ProcessId) {
         self.restores.is_paused = false;
-        self.send_request(life, Request::Resume { by: self.caller(life) });
+        self.send_request(life, Request::Resume { caller: self.caller(life) });
     }
 
     /// Replaces all machines. They keep their configuration files, and bootstrap a paused cluster.
-    pub(super) fn lose_cluster(&mut self, leader: Life) {
+    pub(super) fn lose_cluster(&mut self, leader: ProcessId) {
         self.stats.count("clusters lost");
-        self.restores.lost = self.process(leader).unwrap().cluster.view().cluster;
+        self.restores.lost_cluster = self.process(leader).unwrap().cluster.view().cluster;
         self.site.reset(self.now);
         for host in 0..self.hosts.len() {
             self.kill(host, true);
@@ -101,53 +101,55 @@ impl World {
         self.orphans.clear();
     }
 
-    fn mark_lost_apply(&mut self, life: Life) {
+    fn warn_of_lost_apply(&mut self, life: ProcessId) {
         let run = RunId::from_u128(self.number().into());
         let changes = vec![HoldChange::Place(Hold::lost_apply(MODULE, run, &"n1"))];
         let then = move |world: &mut Self, result: Result<_, _>| {
-            world.restores.marked = result.ok().map(|_| run).or(world.restores.marked);
+            world.restores.warned_run = result.ok().map(|_| run).or(world.restores.warned_run);
         };
         self.request(life, Request::ChangeHolds { task: MODULE.into(), changes }, Box::new(then));
     }
 
     /// Starts a restore, as `agent::backup::restores` does.
-    pub(super) fn begin_restore(&mut self, life: Life, epoch: Epoch) {
-        let (id, (saved, values), now) = (self.number(), self.restores.saved.clone().unwrap(), self.wall().to_utc());
+    pub(super) fn begin_restore(&mut self, life: ProcessId, epoch: Epoch) {
+        let (id, (saved_epoch, values), now) =
+            (self.number(), self.restores.snapshot.clone().unwrap(), self.wall().to_utc());
         let cluster = self.process(life).unwrap().cluster.view().cluster.unwrap();
-        let mut selection = Selection::new(
+        let mut selection = RestoreBuilder::new(
             cluster,
-            self.restores.lost.filter(|_| self.restores.is_awaited()).unwrap_or(cluster),
-            saved,
+            self.restores.lost_cluster.filter(|_| self.restores.is_pending()).unwrap_or(cluster),
+            saved_epoch,
         );
         let selected =
             values.into_iter().filter_map(|(key, value)| Some((key.clone(), selection.select(&key, value)?)));
         let mut values: Values = selected.collect();
-        let first = restore::first_epoch(saved, epoch.next(), now.timestamp_millis().try_into().unwrap()).unwrap();
+        let first =
+            restore::first_epoch(saved_epoch, epoch.next(), now.timestamp_millis().try_into().unwrap()).unwrap();
         let additions =
-            selection.additions(&Pause::new("operator".to_owned(), "restored".to_owned(), now, None), first);
+            selection.extra_entries(&Pause::new("operator".to_owned(), "restored".to_owned(), now, None), first);
         values.extend(additions.into_iter().map(|entry| (entry.key, entry.value.unwrap())));
-        let decision = selection.decide(id, values.len() as u64, first, None);
+        let decision = selection.build(id, values.len() as u64, first, None);
         let staged = values.iter().map(|(key, value)| Entry::new(staged_key(id, key), Some(value.clone()))).collect();
         self.stage(life, epoch, staged, (decision, values));
     }
 
-    fn stage(&mut self, life: Life, epoch: Epoch, mut staged: Vec<Entry>, restore: (Restore, Values)) {
+    fn stage(&mut self, life: ProcessId, epoch: Epoch, mut staged: Vec<Entry>, restore: (Restore, Values)) {
         if staged.is_empty() {
             return self.decide_restore(life, epoch, restore);
         }
-        let rest = staged.split_off(BATCH.min(staged.len()));
+        let remaining = staged.split_off(BATCH.min(staged.len()));
         let then = move |world: &mut Self, outcome: Result<(), ProposeError>| {
             let delay = world.rng.range(0, 60 * MS);
             if outcome.is_ok() {
-                world.later(life, delay, move |world| world.stage(life, epoch, rest, restore));
+                world.deliver_after(life, delay, move |world| world.stage(life, epoch, remaining, restore));
             }
         };
         self.propose(life, epoch, staged, Box::new(then));
     }
 
-    fn decide_restore(&mut self, life: Life, epoch: Epoch, restore: (Restore, Values)) {
+    fn decide_restore(&mut self, life: ProcessId, epoch: Epoch, restore: (Restore, Values)) {
         // The leader accepts one restore at a time.
-        if self.is_calm() && !self.restores.is_awaited()
+        if self.is_calm() && !self.restores.is_pending()
             || self.process(life).unwrap().cluster.registers().get(PENDING_KEY).is_some_and(|it| it.1.is_some())
         {
             return;
@@ -162,7 +164,7 @@ impl World {
     }
 
     /// Checks the registers that a new leader loaded against the restores so far.
-    pub(super) fn check_restored(&mut self, life: Life, epoch: Epoch, values: &Values) {
+    pub(super) fn check_restored(&mut self, life: ProcessId, epoch: Epoch, values: &Values) {
         let done = values.get(DONE_KEY).map(|value| codec::decode_frame::<Restore>(value).unwrap().id);
         let Restores { proposed, acknowledged, completed, .. } = &self.restores;
         if self.leader() != Some(life) {
@@ -171,41 +173,44 @@ impl World {
         if let Some(lost) = acknowledged.as_ref().filter(|it| done < Some(it.id) || epoch < it.epoch) {
             return self.fail("restore", format!("epoch {epoch} begins with the restore {done:?}, not with {lost:?}"));
         }
-        let Some((restore, wanted)) = proposed.iter().find(|(it, _)| done == Some(it.id) && done != *completed) else {
+        let Some((restore, expected)) = proposed.iter().find(|(it, _)| done == Some(it.id) && done != *completed)
+        else {
             return;
         };
-        let is_own = |key: &str| key.starts_with(STAGED_PREFIX) || key == DONE_KEY || RECOVERED.has(key);
-        let is_restored = |key: &&String| !is_own(key) && !restore.kept.iter().any(|kept| key.starts_with(kept));
-        let mut keys = values.keys().chain(wanted.keys()).filter(is_restored);
-        if let Some(key) = keys.find(|key| values.get(*key) != wanted.get(*key)) {
+        let is_bookkeeping =
+            |key: &str| key.starts_with(STAGED_PREFIX) || key == DONE_KEY || RECOVERED.matches_key(key);
+        let is_restored =
+            |key: &&String| !is_bookkeeping(key) && !restore.retained_keys.iter().any(|prefix| key.starts_with(prefix));
+        let mut keys = values.keys().chain(expected.keys()).filter(is_restored);
+        if let Some(key) = keys.find(|key| values.get(*key) != expected.get(*key)) {
             return self.fail("restore", format!("after the restore {}, {key} is not as in the snapshot", restore.id));
         }
         (self.restores.completed, self.restores.is_paused) = (done, true);
         self.restores.started.clear();
         self.stats.count("restores");
         self.site.reset(self.now);
-        self.checks.forget_past(self.now);
-        self.soon(SECOND, move |world| world.cancel_leftovers(life));
+        self.checks.reset_after_restore(self.now);
+        self.after_random(SECOND, move |world| world.cancel_leftovers(life));
     }
 
     /// Cancels remaining runs from before the restore, including those of tasks deleted since the snapshot.
-    fn cancel_leftovers(&mut self, life: Life) {
-        for task in OF_API {
-            self.checks.excuse(task);
-            self.send_request(life, Request::Cancel { by: self.caller(life), task: task.into(), force: false });
+    fn cancel_leftovers(&mut self, life: ProcessId) {
+        for task in API_TASKS {
+            self.checks.exempt_from_sync(task);
+            self.send_request(life, Request::Cancel { caller: self.caller(life), task: task.into(), force: false });
         }
     }
 
     /// Checks a leader's adoption of a previous leader's run.
-    pub(super) fn check_adoption(&mut self, life: Life, run: RunId) {
-        let restored = self.process(life).unwrap().cluster.view().restored;
+    pub(super) fn check_adoption(&mut self, life: ProcessId, run: RunId) {
+        let restored = self.process(life).unwrap().cluster.view().restore_epoch;
         if self.children.values().any(|child| child.start.run == run && child.start.epoch < restored) {
             self.fail("restore", format!("{run} goes on after a restore"));
         }
     }
 
     /// Checks the restore invariants when the current leader starts an attempt.
-    pub(super) fn check_restore_pause(&mut self, start: &Start) {
+    pub(super) fn check_restore_pause(&mut self, start: &StartAttempt) {
         if self.restores.completed.is_some()
             && self.restores.started.insert(start.task.clone())
             && start.skip_if_fingerprint.is_some()

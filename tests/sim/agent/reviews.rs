@@ -8,11 +8,11 @@ use quorate_core::definition::spec::ReviewSettings;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::PLAN;
 use quorate_core::records::plans::{self, PlanRecord};
-use quorate_core::task::{Outcome, RunId, RunKind, Start, Trigger};
+use quorate_core::task::{Outcome, RunId, RunKind, StartAttempt, Trigger};
 
-use super::checks::{Broken, consul_value};
+use super::checks::{CheckFailure, consul_value};
 use super::scenario::{MS, REVIEWED};
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 #[derive(Debug, Default)]
 pub(super) struct Reviews {
@@ -27,11 +27,11 @@ pub(super) struct Reviews {
     /// The plan records, by run ID.
     records: BTreeMap<RunId, PlanRecord>,
     /// The review that each plan has passed.
-    passed: BTreeMap<RunId, ReviewSettings>,
+    review_settings: BTreeMap<RunId, ReviewSettings>,
     /// The plans whose Terraform state an operator replaced with one that has the same serial.
     replaced: BTreeSet<RunId>,
     /// The plan that each active run received to apply.
-    given: BTreeMap<RunId, RunId>,
+    plan_by_run: BTreeMap<RunId, RunId>,
     /// The plans whose approval was sent.
     pub(super) approved: BTreeSet<RunId>,
     /// The plans with an acknowledged decision. A stopped leader may acknowledge a decision long after it took effect.
@@ -39,8 +39,8 @@ pub(super) struct Reviews {
     /// The plans whose rejection or deletion was acknowledged.
     closed: BTreeSet<RunId>,
     /// The plans whose approval was acknowledged, and those that a run received.
-    owed: BTreeSet<RunId>,
-    taken: BTreeSet<RunId>,
+    acked_approvals: BTreeSet<RunId>,
+    delivered_plans: BTreeSet<RunId>,
     /// Whether a plan was acknowledged as stored, with no deletion sent since.
     has_plan: bool,
     deletions: u64,
@@ -49,21 +49,21 @@ pub(super) struct Reviews {
 impl World {
     /// Approves or rejects the plan that the leader shows. Eventually every plan is approved.
     pub(super) fn review(&mut self) {
-        self.soon(500 * MS, Self::review);
+        self.after_random(500 * MS, Self::review);
         if !self.is_calm() && self.rng.percent(8) {
             self.reviews.real = None;
         }
         let Some(life) = self.leader() else { return };
-        let shown = self.process(life).unwrap().shown.as_ref().and_then(|shown| shown.plans.get(REVIEWED).cloned());
+        let shown = self.process(life).unwrap().snapshot.as_ref().and_then(|shown| shown.plans.get(REVIEWED).cloned());
         let Some((plan, decision)) = shown.map(|plan| (plan.id, plan.decision.as_ref().map(|it| it.approved))) else {
             return;
         };
         if self.scenario.has_edits() && !self.is_calm() && self.rng.percent(20) {
             return self.replace_state(life, plan);
         }
-        let (by, task, approved) = (self.caller(life), REVIEWED.into(), self.is_calm() || self.rng.percent(80));
+        let (caller, task, approved) = (self.caller(life), REVIEWED.into(), self.is_calm() || self.rng.percent(80));
         if decision == Some(false) && (self.is_calm() || self.rng.percent(50)) {
-            return self.send_request(life, Request::Run { by, task });
+            return self.send_request(life, Request::Run { caller, task });
         }
         // A second decision must be rejected.
         self.reviews.approved.extend(approved.then_some(plan));
@@ -73,25 +73,25 @@ impl World {
                 if !world.reviews.decided.insert(plan) {
                     world.fail("approval", format!("the plan {plan} is decided again"));
                 }
-                if approved { &mut world.reviews.owed } else { &mut world.reviews.closed }.insert(plan);
+                if approved { &mut world.reviews.acked_approvals } else { &mut world.reviews.closed }.insert(plan);
             }
         };
-        let request = Request::Decide { by, task, plan, approved };
-        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+        let request = Request::DecidePlan { caller, task, plan, approved };
+        self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
     /// Replaces the state as the state service does: the write follows the coordinator's response.
-    fn replace_state(&mut self, life: Life, plan: RunId) {
+    fn replace_state(&mut self, life: ProcessId, plan: RunId) {
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             world.stats.add("states replaced", result.is_ok().into());
             world.reviews.replaced.extend(result.is_ok().then_some(plan));
         };
         let request = Request::ReplaceState { task: REVIEWED.into() };
-        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+        self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
     /// Handles the start of one of the task's processes. Returns `false` if no leader specifies the plan to apply.
-    pub(super) fn begin_reviewed(&mut self, life: Life, start: &Start) -> bool {
+    pub(super) fn begin_reviewed(&mut self, life: ProcessId, start: &StartAttempt) -> bool {
         if start.trigger == Trigger::DriftCheck {
             self.stats.count("drift checks");
             if start.kind != RunKind::DriftCheck || start.writes_state() || !start.tickets.is_empty() {
@@ -102,15 +102,15 @@ impl World {
             return true;
         }
         let (from, Some(leader)) =
-            (self.me(life), self.leader_of(life, start.run).filter(|it| self.leader() == Some(*it)))
+            (self.executor_process(life), self.leader_of(life, start.run).filter(|it| self.leader() == Some(*it)))
         else {
             return false;
         };
         let Ok(approved) = self.process(leader).unwrap().coordinator.approved_plan(&from, start.run) else {
             return false;
         };
-        self.reviews.given.remove(&start.run);
-        self.reviews.taken.extend(approved.as_ref().map(|it| it.plan.id));
+        self.reviews.plan_by_run.remove(&start.run);
+        self.reviews.delivered_plans.extend(approved.as_ref().map(|it| it.plan.id));
         let record = approved.map(|it| it.for_run(self.reviews.records[&it.plan.id].clone()));
         if let Some(plan) = record
             .filter(|it| attempt::check_approved(it, self.fingerprint_of(life, start.run)).is_ok())
@@ -122,51 +122,56 @@ impl World {
                     format!("{} gets the plan {plan} of other inputs or another revision", start.run),
                 );
             }
-            if self.reviews.replaced.contains(&plan) || self.reviews.passed[&plan] != start.spec.run.review {
+            if self.reviews.replaced.contains(&plan) || self.reviews.review_settings[&plan] != start.spec.run.review {
                 self.fail("outdated plan", format!("{} gets the plan {plan} of another state or review", start.run));
             }
             if !self.reviews.approved.contains(&plan) || self.reviews.closed.contains(&plan) {
                 self.fail("approval", format!("{} gets the plan {plan}, which is not approved, or applied", start.run));
             }
-            self.reviews.given.insert(start.run, plan);
+            self.reviews.plan_by_run.insert(start.run, plan);
         }
         true
     }
 
     /// Completes one of the task's processes, which applies its plan if still valid, or creates a new one.
-    pub(super) fn finish_reviewed(&mut self, start: &Start) -> Outcome {
+    pub(super) fn finish_reviewed(&mut self, start: &StartAttempt) -> Outcome {
         let (is_dynamic, reviews) = (self.has_dynamic_secrets(), &mut self.reviews);
         if start.kind == RunKind::DriftCheck {
             return reviews.real.map_or_else(|| Outcome::Drifted("changed".to_owned()), |_| Outcome::Success);
         }
-        let wanted = (reviews.serial, consul_value(start).unwrap());
-        let approved = reviews.given.get(&start.run).map(|plan| &reviews.records[plan]);
-        let applies = match PlanSource::select(approved, None, is_dynamic, wanted.0 == 0) {
-            PlanSource::Stored(plan) | PlanSource::First(plan) if reviews.plans[&plan.run] == wanted => true,
+        let desired = (reviews.serial, consul_value(start).unwrap());
+        let approved = reviews.plan_by_run.get(&start.run).map(|plan| &reviews.records[plan]);
+        let applies = match PlanSource::select(approved, None, is_dynamic, desired.0 == 0) {
+            PlanSource::Approved(plan) | PlanSource::ApprovedWithoutState(plan)
+                if reviews.plans[&plan.run] == desired =>
+            {
+                true
+            }
             review => {
                 Verdict::evaluate(start, None, "", 0, false) == Verdict::Apply
-                    || review.covers(&plan_json(wanted)) == Some(true)
+                    || review.covers(&plan_json(desired)) == Some(true)
             }
         };
         if applies || !attempt::is_reviewed(start, None) {
-            if approved.is_none_or(|plan| reviews.plans[&plan.run] != wanted) {
+            if approved.is_none_or(|plan| reviews.plans[&plan.run] != desired) {
                 self.fail("approval", format!("{} applies changes that nobody has approved", start.run));
                 return Outcome::Success;
             }
-            (reviews.serial, reviews.real) = (wanted.0 + 1, Some(wanted.1));
+            (reviews.serial, reviews.real) = (desired.0 + 1, Some(desired.1));
             self.stats.count("plans applied");
         }
-        if reviews.real == Some(wanted.1) {
+        if reviews.real == Some(desired.1) {
             return Outcome::Success;
         }
-        reviews.plans.insert(start.run, wanted);
-        reviews.passed.insert(start.run, start.spec.run.review.clone());
+        reviews.plans.insert(start.run, desired);
+        reviews.review_settings.insert(start.run, start.spec.run.review.clone());
         Outcome::Planned("a plan waits".to_owned())
     }
 
     /// Stores the new plan or deletes the old one, and finishes the attempt, as the runner does.
-    pub(super) fn end_reviewed(&mut self, life: Life, start: &Start, outcome: Outcome) {
-        let (from, run, given) = (self.me(life), start.run, self.reviews.given.get(&start.run).copied());
+    pub(super) fn end_reviewed(&mut self, life: ProcessId, start: &StartAttempt, outcome: Outcome) {
+        let (from, run, assigned_plan) =
+            (self.executor_process(life), start.run, self.reviews.plan_by_run.get(&start.run).copied());
         let call = match outcome {
             Outcome::Planned(_) => {
                 let (fingerprint, changes) = (self.fingerprint_of(life, run), plan_json(self.reviews.plans[&run]));
@@ -174,30 +179,30 @@ impl World {
                 let plan = PLAN.put(REVIEWED, &record).value.unwrap();
                 self.reviews.specs.insert(run, start.spec.clone());
                 self.reviews.records.insert(run, record);
-                Call::KeepPlan { from, run, plan }
+                Call::StorePlan { from, run, plan }
             }
             _ if attempt::is_reviewed(start, None) && attempt::invalidates_pending_plan(&outcome) => {
                 self.reviews.has_plan = false;
                 self.reviews.deletions += 1;
-                Call::ForgetPlan { from, run }
+                Call::DeletePlan { from, run }
             }
-            _ => return self.end(life, run, outcome),
+            _ => return self.end_attempt(life, run, outcome),
         };
         let deletions = self.reviews.deletions;
         let then = move |world: &mut Self, reply| {
             let (is_done, is_plan) = (reply == Some(Reply::Done), matches!(outcome, Outcome::Planned(_)));
-            world.reviews.closed.extend(given.filter(|_| is_done));
+            world.reviews.closed.extend(assigned_plan.filter(|_| is_done));
             world.reviews.has_plan |= is_done && is_plan && world.reviews.deletions == deletions;
             let lost = Outcome::Interrupted("the plan could not be stored".to_owned());
-            world.end(life, run, if is_plan && !is_done { lost } else { outcome });
+            world.end_attempt(life, run, if is_plan && !is_done { lost } else { outcome });
         };
         self.call_for_run(life, run, call, Box::new(then));
     }
 
-    pub(super) fn check_reviews(&self) -> Result<(), Broken> {
+    pub(super) fn check_reviews(&self) -> Result<(), CheckFailure> {
         // Changing the review settings invalidates an approval.
-        let mut owed = self.reviews.owed.difference(&self.reviews.taken);
-        if let Some(plan) = owed.next().filter(|_| !self.scenario.has_edits()) {
+        let mut undelivered = self.reviews.acked_approvals.difference(&self.reviews.delivered_plans);
+        if let Some(plan) = undelivered.next().filter(|_| !self.scenario.has_edits()) {
             return Err(("approval", format!("no run has got the approved plan {plan}")));
         }
         if self.reviews.real != Some(self.consul) {

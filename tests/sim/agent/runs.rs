@@ -10,18 +10,18 @@ use quorate_core::coordinator::{OneOffResult, Plan};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::Work;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use quorate_core::task::{Outcome, RunId, RunKind, Start};
+use quorate_core::task::{Outcome, RunId, RunKind, StartAttempt};
 use quorate_proto::Epoch;
 
 use super::backends::EXTERNAL;
-use super::files::Pinned;
+use super::files::PinnedRevision;
 use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND, SITE};
 use super::terraform::Apply;
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 /// The interval at which a guardian polls a process.
-const LOOK: Real = 25 * MS;
+const POLL_INTERVAL: SimTime = 25 * MS;
 
 /// The dependencies of a seed's modules, other than their revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,15 +30,15 @@ pub(super) enum Setup {
     /// A module may read files outside of its directory, so its fingerprint is unknown.
     ReadsOutside,
     /// Each agent has different credentials.
-    OwnCredentials,
+    PerAgentCredentials,
     /// Each run gets new secrets, which expire when it finishes.
     DynamicSecrets,
 }
 
 impl Setup {
-    pub(super) fn of(seed: u64) -> Self {
+    pub(super) fn from_seed(seed: u64) -> Self {
         match seed % 5 {
-            0 => Self::OwnCredentials,
+            0 => Self::PerAgentCredentials,
             1 => Self::ReadsOutside,
             2 => Self::DynamicSecrets,
             _ => Self::Plain,
@@ -52,55 +52,58 @@ pub(super) struct Guardian {
     pub(super) lease: Option<Lease>,
     /// The agent has stopped all runs up to and including this epoch.
     pub(super) stopped_until: Epoch,
-    pub(super) death_notice: Option<EncodedDeathNotification>,
+    pub(super) death_notification: Option<EncodedDeathNotification>,
     pub(super) runs_ended: Option<(Vec<u8>, Vec<SocketAddr>)>,
 }
 
 /// An attempt that an agent executes.
 pub(super) struct Attempt {
-    pub(super) start: Start,
+    pub(super) start: StartAttempt,
     /// Whether the process runs under the authority of another leader.
     pub(super) is_delegated: bool,
     /// The pinned module revision.
-    pub(super) pinned: Option<Pinned>,
-    cancelled: Option<String>,
+    pub(super) pinned: Option<PinnedRevision>,
+    cancelled_by: Option<String>,
     /// The result for the caller.
-    found: Option<OneOffResult>,
+    result: Option<OneOffResult>,
 }
 
 /// The process of an attempt.
 pub(super) struct Child {
-    pub(super) life: Life,
-    pub(super) start: Start,
+    pub(super) life: ProcessId,
+    pub(super) start: StartAttempt,
     /// When the process finishes, unless it is Terraform.
-    pub(super) ends_at: Real,
+    pub(super) ends_at: SimTime,
     /// When the task's timeout terminates the process.
-    deadline: Option<Real>,
+    deadline: Option<SimTime>,
     /// Whether the process finishes its work after SIGINT, if the grace period allows.
-    is_stubborn: bool,
+    ignores_sigint: bool,
     /// When the process receives SIGKILL, if it has received SIGINT.
-    pub(super) kill_at: Option<Real>,
+    pub(super) kill_at: Option<SimTime>,
     pub(super) apply: Option<Apply>,
 }
 
 impl World {
-    pub(super) fn me(&mut self, life: Life) -> ExecutorProcess {
+    pub(super) fn executor_process(&mut self, life: ProcessId) -> ExecutorProcess {
         ExecutorProcess { id: self.hosts[life.host].id.clone(), boot: self.process(life).unwrap().boot }
     }
 
     /// Returns a run's fingerprint. The simulated Terraform receives its inputs and variables as JSON.
-    pub(super) fn fingerprint_of(&self, life: Life, run: RunId) -> Option<Fingerprint> {
+    pub(super) fn fingerprint_of(&self, life: ProcessId, run: RunId) -> Option<Fingerprint> {
         let host = &self.hosts[life.host];
         let Attempt { start, pinned, .. } = &host.process.as_ref().unwrap().attempts[&run];
-        let found = match &start.spec.work {
+        let base = match &start.spec.work {
             Work::Command { argv } => fingerprint::for_command(start, host.id.as_str(), argv, []).finalize().into(),
             Work::Terraform(work) => {
                 let values = serde_json::to_string(&(start.inputs.document(&start.spec), &work.variables)).unwrap();
-                let token = if self.setup == Setup::OwnCredentials { host.id.to_string() } else { String::new() };
-                fingerprint::for_module(&pinned.as_ref()?.order.module_hash()?, &[("values", values), ("token", token)])
+                let token = if self.setup == Setup::PerAgentCredentials { host.id.to_string() } else { String::new() };
+                fingerprint::for_module(
+                    &pinned.as_ref()?.assignment.module_hash()?,
+                    &[("values", values), ("token", token)],
+                )
             }
         };
-        Some(fingerprint::with_watched(start, found))
+        Some(fingerprint::with_watched(start, base))
     }
 
     pub(super) fn has_dynamic_secrets(&self) -> bool {
@@ -108,57 +111,58 @@ impl World {
     }
 
     /// Executes an attempt under this agent's own lease.
-    pub(super) fn execute(&mut self, life: Life, start: &Start) {
+    pub(super) fn execute(&mut self, life: ProcessId, start: &StartAttempt) {
         let run = start.run;
-        if self.process(life).unwrap().executor.runs.run_for_task(&start.slot).is_some() {
+        if self.process(life).unwrap().executor.runs.run_for_task(&start.run_name).is_some() {
             let end = RunEnd::not_started("a delegated run of the task is here".to_owned());
             return self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
         }
         let Some(begin) = self.prepare(life, start, false) else { return };
         let then = move |world: &mut Self, reply| match reply {
             Reply::Done => world.spawn(life, run),
-            _ => world.end(life, run, Outcome::Interrupted("the journal does not have it".to_owned())),
+            _ => world.end_attempt(life, run, Outcome::Interrupted("the journal does not have it".to_owned())),
         };
         self.call(life, begin, Box::new(then));
     }
 
     /// Accepts an attempt. Returns the call that records it in the journal, if one is needed.
-    pub(super) fn prepare(&mut self, life: Life, start: &Start, is_delegated: bool) -> Option<Call> {
+    pub(super) fn prepare(&mut self, life: ProcessId, start: &StartAttempt, is_delegated: bool) -> Option<Call> {
         let (run, attempt) = (start.run, start.attempt);
-        self.update_exits(life, |exits| exits.begin(&start.slot, run, attempt, start.epoch));
-        self.process(life)?
-            .attempts
-            .insert(run, Attempt { start: start.clone(), is_delegated, pinned: None, cancelled: None, found: None });
+        self.update_exits(life, |exits| exits.begin(&start.run_name, run, attempt, start.epoch));
+        self.process(life)?.attempts.insert(
+            run,
+            Attempt { start: start.clone(), is_delegated, pinned: None, cancelled_by: None, result: None },
+        );
         if start.spec.module().is_some()
             && let Err(outcome) = self.pin(life, start)
         {
-            self.end(life, run, outcome);
+            self.end_attempt(life, run, outcome);
             return None;
         }
         if attempt::may_skip(start, self.has_dynamic_secrets())
             && attempt::matches_last_apply(start, self.fingerprint_of(life, run))
         {
             self.stats.count("runs not needed");
-            self.end(life, run, Outcome::Unchanged);
+            self.end_attempt(life, run, Outcome::Unchanged);
             return None;
         }
-        Some(Call::Begin { from: self.me(life), run, attempt })
+        Some(Call::Begin { from: self.executor_process(life), run, attempt })
     }
 
     /// Continues an attempt once it is in the journal.
-    pub(super) fn spawn(&mut self, life: Life, run: RunId) {
+    pub(super) fn spawn(&mut self, life: ProcessId, run: RunId) {
         let Attempt { start, pinned, .. } = &self.process(life).unwrap().attempts[&run];
         match (start.clone(), pinned.clone()) {
-            (start, Some(pinned)) => self.settle_revision(life, start, pinned),
-            (_, None) => self.spawn_settled(life, run),
+            (start, Some(pinned)) => self.resolve_revision(life, start, pinned),
+            (_, None) => self.spawn_with_revision(life, run),
         }
     }
 
     /// Continues an attempt once its revision is also committed.
-    pub(super) fn spawn_settled(&mut self, life: Life, run: RunId) {
+    pub(super) fn spawn_with_revision(&mut self, life: ProcessId, run: RunId) {
         let start = self.process(life).unwrap().attempts[&run].start.clone();
         if self.guards_state(&start) {
-            self.spawn_over_current_state(life, &start);
+            self.spawn_if_state_current(life, &start);
         } else if start.task == EXTERNAL {
             self.spawn_with_moved_state(life, &start);
         } else {
@@ -166,32 +170,36 @@ impl World {
         }
     }
 
-    fn guards_state(&self, start: &Start) -> bool {
+    fn guards_state(&self, start: &StartAttempt) -> bool {
         self.scenario.loses_states() && start.task == MODULE && start.kind.applies()
     }
 
     /// Starts the process, if the attempt still has authority.
-    pub(super) fn spawn_process(&mut self, life: Life, run: RunId) {
+    pub(super) fn spawn_process(&mut self, life: ProcessId, run: RunId) {
         let (now, margin) = (self.time(life.host).now, Profile::Local.timing().lease.start_margin);
         let process = self.process(life).unwrap();
-        let Attempt { start, is_delegated, cancelled, .. } = &process.attempts[&run];
+        let Attempt { start, is_delegated, cancelled_by, .. } = &process.attempts[&run];
         let lease = if *is_delegated {
             process.executor.runs.lease(run).filter(|_| !process.executor.runs.is_stopped(run))
         } else {
             process.lease.filter(|lease| lease.epoch() == start.epoch && start.epoch > process.guardian.stopped_until)
         };
-        if let Some(by) = cancelled.clone() {
-            return self.end(life, run, Outcome::Cancelled(by));
+        if let Some(by) = cancelled_by.clone() {
+            return self.end_attempt(life, run, Outcome::Cancelled(by));
         }
         if !lease.is_some_and(|lease| lease.is_live(margin, now)) {
-            return self.end(life, run, Outcome::Interrupted("no lease".to_owned()));
+            return self.end_attempt(life, run, Outcome::Interrupted("no lease".to_owned()));
         }
         let start = start.clone();
         if start.task == REVIEWED && start.kind != RunKind::Inspect && !self.begin_reviewed(life, &start) {
-            return self.end(life, run, Outcome::Failure("the leader does not answer".to_owned()));
+            return self.end_attempt(life, run, Outcome::Failure("the leader does not answer".to_owned()));
         }
-        if start.slot == SITE && !self.choose_site_plan(life, &start) {
-            return self.end(life, run, Outcome::Cancelled("its plan is not the one that was shown".to_owned()));
+        if start.run_name == SITE && !self.choose_site_plan(life, &start) {
+            return self.end_attempt(
+                life,
+                run,
+                Outcome::Cancelled("its plan is not the one that was shown".to_owned()),
+            );
         }
         if start.task == LAB {
             self.check_lab(&start);
@@ -201,38 +209,38 @@ impl World {
         }
         self.check_spawn(life, &start);
         self.resources.begin(&start);
-        self.touch_device(&start);
+        self.start_device_change(&start);
         self.apply_to_pool(&start, 50);
         self.prepare_success(life, &start);
-        let length = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
+        let duration = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
             self.rng.range(SECOND, 3 * SECOND)
         } else {
-            self.rng.around(120 * MS)
+            self.rng.exponential(120 * MS)
         };
         let apply = ([MODULE, RENAMED].contains(&start.task.as_str()) && start.kind.applies()).then(Apply::default);
-        let (number, is_stubborn) = (self.number(), self.rng.percent(60));
-        let deadline = start.spec.timeout.map(|timeout| self.now + Real::try_from(timeout.as_micros()).unwrap());
-        let child = Child { life, start, ends_at: self.now + length, deadline, is_stubborn, kill_at: None, apply };
+        let (number, ignores_sigint) = (self.number(), self.rng.percent(60));
+        let deadline = start.spec.timeout.map(|timeout| self.now + SimTime::try_from(timeout.as_micros()).unwrap());
+        let child = Child { life, start, ends_at: self.now + duration, deadline, ignores_sigint, kill_at: None, apply };
         self.children.insert(number, child);
-        self.look_at(number);
+        self.poll_child(number);
     }
 
-    pub(super) fn cancel(&mut self, life: Life, run: RunId, by: String) {
+    pub(super) fn cancel(&mut self, life: ProcessId, run: RunId, by: String) {
         // The attempt may not have reached the runner yet.
-        self.later(life, 200, move |world| {
+        self.deliver_after(life, 200, move |world| {
             if let Some(attempt) = world.process(life).unwrap().attempts.get_mut(&run) {
-                attempt.cancelled.get_or_insert(by);
+                attempt.cancelled_by.get_or_insert(by);
                 world.successes.remove(&run);
             }
         });
     }
 
     /// Returns how long the guardian would let an attempt's process run if nothing stopped it.
-    fn authority_left(&self, life: Life, run: RunId) -> Duration {
+    fn lease_remaining(&self, life: ProcessId, run: RunId) -> Duration {
         let host = &self.hosts[life.host];
         let Some(process) = host.process.as_ref().filter(|process| process.life == life) else { return Duration::ZERO };
         let (attempt, now) = (&process.attempts[&run], host.clock.now(self.now));
-        let left = if attempt.is_delegated {
+        let remaining = if attempt.is_delegated {
             process.executor.runs.lease(run).map(|lease| lease.run_deadline().boot.saturating_sub(now.boot))
         } else {
             process
@@ -241,35 +249,35 @@ impl World {
                 .filter(|lease| lease.epoch() == attempt.start.epoch)
                 .map(|lease| lease.remaining(now))
         };
-        left.unwrap_or_default()
+        remaining.unwrap_or_default()
     }
 
     /// Returns how much of the grace period a run on a paused machine has used. The period starts at lease expiry.
-    fn overdue(&self, life: Life, run: RunId) -> Duration {
+    fn overdue(&self, life: ProcessId, run: RunId) -> Duration {
         let host = &self.hosts[life.host];
-        let process = host.process.as_ref().filter(|it| it.life == life && self.blips.overslept.contains(&run));
+        let process = host.process.as_ref().filter(|it| it.life == life && self.blips.paused_runs.contains(&run));
         let lease = process.and_then(|it| it.executor.runs.lease(run).or(it.guardian.lease));
         lease.map_or(Duration::ZERO, |lease| host.clock.now(self.now).since(lease.run_deadline()))
     }
 
     /// Whether the guardian allows an attempt's process to continue.
-    pub(super) fn has_authority(&self, life: Life, run: RunId) -> bool {
+    pub(super) fn has_authority(&self, life: ProcessId, run: RunId) -> bool {
         let process = self.hosts[life.host].process.as_ref().filter(|process| process.life == life);
-        let Some(process) = process.filter(|_| !self.authority_left(life, run).is_zero()) else { return false };
+        let Some(process) = process.filter(|_| !self.lease_remaining(life, run).is_zero()) else { return false };
         let attempt = &process.attempts[&run];
         let is_stopped = if attempt.is_delegated {
             process.executor.runs.is_stopped(run)
         } else {
             attempt.start.epoch <= process.guardian.stopped_until
         };
-        !is_stopped && attempt.cancelled.is_none()
+        !is_stopped && attempt.cancelled_by.is_none()
     }
 
-    fn look_at(&mut self, number: u64) {
+    fn poll_child(&mut self, number: u64) {
         let now = self.now;
         let Some(child) = self.children.get(&number) else { return };
         if self.blips.paused == Some(child.life.host) {
-            return self.after(LOOK, move |world| world.look_at(number));
+            return self.after(POLL_INTERVAL, move |world| world.poll_child(number));
         }
         let grace = child.start.spec.grace.saturating_sub(self.overdue(child.life, child.start.run));
         let must_end = !self.has_authority(child.life, child.start.run) || child.deadline.is_some_and(|at| now >= at);
@@ -277,8 +285,8 @@ impl World {
         if must_end {
             // The first reason takes precedence.
             child.deadline.take_if(|at| now < *at);
-            let grace = if child.is_stubborn || child.apply.is_some() { grace } else { Duration::ZERO };
-            child.kill_at.get_or_insert(now + Real::try_from(grace.as_micros()).unwrap());
+            let grace = if child.ignores_sigint || child.apply.is_some() { grace } else { Duration::ZERO };
+            child.kill_at.get_or_insert(now + SimTime::try_from(grace.as_micros()).unwrap());
         }
         let is_done = child.apply.as_ref().map_or((now >= child.ends_at).then_some(true), Apply::result);
         // Only first attempts fail spontaneously, so that each trigger leads to a success.
@@ -291,7 +299,7 @@ impl World {
             None if child.kill_at.is_some_and(|at| now >= at) => self.exit(number, None),
             None => {
                 self.step_terraform(number);
-                self.after(LOOK, move |world| world.look_at(number));
+                self.after(POLL_INTERVAL, move |world| world.poll_child(number));
             }
         }
     }
@@ -300,7 +308,7 @@ impl World {
     fn exit(&mut self, number: u64, status: Option<i32>) {
         let Child { life, start, kill_at, deadline, .. } = self.children.remove(&number).unwrap();
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
-        let (done, found) = match start.task.as_str() {
+        let (exit_outcome, result) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
             REVIEWED if start.kind != RunKind::Inspect => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
@@ -310,69 +318,70 @@ impl World {
             task if super::pools::device_of(task).is_some() => (self.finish_pool(&start), None),
             _ => (Outcome::Success, None),
         };
-        if done == Outcome::Success {
+        if exit_outcome == Outcome::Success {
             self.resources.finish(&start);
         }
         let exited = self.time(life.host).now;
         self.update_exits(life, |exits| exits.record_exit(start.run, exited));
-        let is_late = kill_at.is_some() && deadline.is_some();
-        self.stats.add("timeouts", is_late.into());
-        self.note_exit(start.run, status == Some(0) && !is_late, self.authority_left(life, start.run));
+        let timed_out = kill_at.is_some() && deadline.is_some();
+        self.stats.add("timeouts", timed_out.into());
+        self.record_exit(start.run, status == Some(0) && !timed_out, self.lease_remaining(life, start.run));
         let Some(process) = self.process(life) else {
             if status == Some(0) && self.scenario.loses_no_result() {
-                self.checks.note_served(start.run);
+                self.checks.note_tick_completed(start.run);
             }
             return self.release(life);
         };
         let attempt = process.attempts.get_mut(&start.run).unwrap();
-        attempt.found = found.filter(|_| kill_at.is_none());
-        let cancelled = attempt.cancelled.clone().filter(|_| kill_at.is_some());
+        attempt.result = result.filter(|_| kill_at.is_none());
+        let cancelled = attempt.cancelled_by.clone().filter(|_| kill_at.is_some());
         if status == Some(0) && cancelled.is_none() {
             self.checks.note_success(&start, self.scenario.loses_no_result());
         }
         let outcome = match (cancelled, kill_at, status) {
             (Some(by), ..) => Outcome::Cancelled(by),
-            (_, None, _) => done,
-            _ if is_late => Outcome::TimedOut("it took too long".to_owned()),
-            (.., Some(status)) if start.succeeds_although_stopped(status, self.rules) => Outcome::Success,
+            (_, None, _) => exit_outcome,
+            _ if timed_out => Outcome::TimedOut("it took too long".to_owned()),
+            (.., Some(status)) if start.is_success_after_stop(status, self.rules) => Outcome::Success,
             _ => Outcome::Interrupted("stopped".to_owned()),
         };
-        self.later(life, 300, move |world| match start.task.as_str() {
+        self.deliver_after(life, 300, move |world| match start.task.as_str() {
             REVIEWED => world.end_reviewed(life, &start, outcome),
-            _ if start.inputs.exports && start.kind.applies() && outcome == Outcome::Success => {
+            _ if start.inputs.exports_outputs && start.kind.applies() && outcome == Outcome::Success => {
                 world.report_outputs(life, &start);
             }
-            _ if world.guards_state(&start) && status != Some(0) => world.secure_state(life, &start, outcome),
-            _ => world.end(life, start.run, outcome),
+            _ if world.guards_state(&start) && status != Some(0) => world.recover_unsaved_state(life, &start, outcome),
+            _ => world.end_attempt(life, start.run, outcome),
         });
     }
 
     /// Finishes an attempt with `outcome` only if the leader accepts the result in `call`.
-    pub(super) fn end_after(&mut self, life: Life, run: RunId, call: Call, outcome: Outcome) {
+    pub(super) fn end_attempt_after_call(&mut self, life: ProcessId, run: RunId, call: Call, outcome: Outcome) {
         let then = move |world: &mut Self, reply| {
             let lost = Outcome::Interrupted("the leader does not have the result".to_owned());
-            world.end(life, run, if reply == Some(Reply::Done) { outcome } else { lost });
+            world.end_attempt(life, run, if reply == Some(Reply::Done) { outcome } else { lost });
         };
         self.call_for_run(life, run, call, Box::new(then));
     }
 
     /// Reports an attempt's outcome to its leader.
-    pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
-        let (from, attempt) = (self.me(life), self.process(life).unwrap().attempts.get_mut(&run).unwrap());
+    pub(super) fn end_attempt(&mut self, life: ProcessId, run: RunId, outcome: Outcome) {
+        let (from, attempt) =
+            (self.executor_process(life), self.process(life).unwrap().attempts.get_mut(&run).unwrap());
         if let Some(OneOffResult::Plan(Plan { changes_present, text })) =
-            attempt.found.take_if(|_| attempt.is_delegated)
+            attempt.result.take_if(|_| attempt.is_delegated)
         {
             self.stats.count("inspections delegated");
             let call = Call::Inspected { from, run, changes_present, text };
-            return self.end_after(life, run, call, outcome);
+            return self.end_attempt_after_call(life, run, call, outcome);
         }
         let (fingerprint, counts) = (self.fingerprint_of(life, run), outcome != Outcome::Unchanged);
-        let Attempt { start, is_delegated, found, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
+        let Attempt { start, is_delegated, result, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
         let end = attempt::completion_report(&start, outcome, fingerprint, counts, None);
         if is_delegated {
             self.report_end(life, run, start.attempt, end, None);
         } else {
-            self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, found, time));
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, result, time));
         }
     }
 
@@ -381,15 +390,15 @@ impl World {
         let Some(process) = self.hosts[host].process.take() else { return };
         self.trace(|| format!("n{} ends; with its machine: {with_machine}", host + 1));
         self.hosts[host].disk.crash(&mut self.rng);
-        self.soon(2 * SECOND, move |world| world.start(host));
+        self.after_random(2 * SECOND, move |world| world.start(host));
         if with_machine {
             self.successes.retain(|_, success| success.life.host != host);
             self.orphans.retain(|(life, _)| life.host != host);
             return self.children.retain(|_, child| child.life.host != host);
         }
-        if let Some(notice) = &process.guardian.death_notice {
-            for to in &notice.to {
-                self.transmit(host, *to, notice.lease_ended.clone());
+        if let Some(notification) = &process.guardian.death_notification {
+            for to in &notification.recipients {
+                self.transmit(host, *to, notification.lease_ended.clone());
             }
         }
         self.orphans.push((process.life, process.guardian));
@@ -397,13 +406,13 @@ impl World {
     }
 
     /// Simulates a dead agent's guardian, which notifies the other agents once all its processes have exited.
-    pub(super) fn release(&mut self, life: Life) {
+    pub(super) fn release(&mut self, life: ProcessId) {
         if self.children.values().any(|it| it.life == life) || self.successes.values().any(|it| it.life == life) {
             return;
         }
-        let Some((_, guardian)) = self.orphans.extract_if(.., |(of, _)| *of == life).next() else { return };
-        self.leave_successes(life);
-        let release = guardian.death_notice.map(|notice| (notice.release, notice.to));
+        let Some((_, guardian)) = self.orphans.extract_if(.., |(owner, _)| *owner == life).next() else { return };
+        self.persist_successes(life);
+        let release = guardian.death_notification.map(|notification| (notification.release, notification.recipients));
         for (message, members) in release.into_iter().chain(guardian.runs_ended) {
             for to in members {
                 self.transmit(life.host, to, message.clone());

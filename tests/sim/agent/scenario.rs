@@ -13,12 +13,12 @@ use super::backends::EXTERNAL;
 use super::editions;
 use super::faults::Fault;
 use super::host::Host;
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 
-pub(super) const MS: Real = 1_000;
-pub(super) const SECOND: Real = 1_000_000;
+pub(super) const MS: SimTime = 1_000;
+pub(super) const SECOND: SimTime = 1_000_000;
 /// The start of the fault-free phase, when faults, requests and Consul changes stop.
-pub(super) const CALM_FROM: Real = 12 * SECOND;
+pub(super) const CALM_FROM: SimTime = 12 * SECOND;
 
 /// A module task that watches the Consul key.
 pub(super) const MODULE: &str = "net";
@@ -42,7 +42,7 @@ pub(super) const EDITED: &str = "report";
 /// A module with a variable, whose files differ between the agents.
 pub(super) const SITE: &str = "site";
 /// The tasks that clients create and delete.
-pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
+pub(super) const API_TASKS: [&str; 2] = ["t0", "t1"];
 
 pub(super) const EVEN_SECONDS: &str = "*/2 * * * * * *";
 
@@ -58,11 +58,11 @@ pub(super) struct Scenario {
     /// Whether an operator pauses and resumes the cluster.
     pub(super) pauses: bool,
     /// Modifies every file-defined task without informing the checkers.
-    pub(super) weaken: fn(&mut TaskSpec),
+    pub(super) mutate_task: fn(&mut TaskSpec),
     pub(super) faults: &'static [Fault],
 }
 
-const ANY: &[Fault] = &[
+const MIXED_FAULTS: &[Fault] = &[
     Fault::Kill,
     Fault::KillLeader,
     Fault::PowerLoss,
@@ -77,8 +77,14 @@ const ANY: &[Fault] = &[
 ];
 
 impl Scenario {
-    pub(super) const MIXED: Self =
-        Self { name: "agent-mixed", agents: 3, delegates: false, pauses: false, weaken: |_| {}, faults: ANY };
+    pub(super) const MIXED: Self = Self {
+        name: "agent-mixed",
+        agents: 3,
+        delegates: false,
+        pauses: false,
+        mutate_task: |_| {},
+        faults: MIXED_FAULTS,
+    };
     pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
     pub(super) const HOLDS: Self = Self { name: "agent-holds", ..Self::MIXED };
     pub(super) const DELEGATED: Self = Self { name: "agent-delegated", delegates: true, ..Self::MIXED };
@@ -86,7 +92,7 @@ impl Scenario {
     pub(super) const STALLS: Self =
         Self { name: "agent-stalls", faults: &[Fault::Stall, Fault::LoseTcp, Fault::KillLeader], ..Self::MIXED };
     /// No agent crashes, so no run result may be lost.
-    pub(super) const HAND_OVERS: Self =
+    pub(super) const TRANSFERS: Self =
         Self { name: "agent-hand-overs", faults: &[Fault::StepDown, Fault::Terminate], ..Self::MIXED };
     /// Faults never overlap and no guardian dies, so no run result may be lost.
     pub(super) const ONE_FAULT: Self = Self {
@@ -257,7 +263,7 @@ impl Scenario {
         Self::PAUSES,
         Self::HOLDS,
         Self::STALLS,
-        Self::HAND_OVERS,
+        Self::TRANSFERS,
         Self::SINGLE,
         Self::CALM,
     ];
@@ -304,7 +310,7 @@ impl Scenario {
     }
 
     /// Whether the configuration files define this task throughout the simulation.
-    pub(super) fn keeps(&self, task: &str) -> bool {
+    pub(super) fn is_permanent_task(&self, task: &str) -> bool {
         [BACKUP, MANUAL, REVIEWED, GUARDED, EDITED].contains(&task) || task == MODULE && !self.renames()
     }
 
@@ -443,7 +449,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     if scenario.name == Scenario::ADVICE.name {
         let mut files = super::advice::tasks(host.site.edition);
-        files.iter_mut().for_each(scenario.weaken);
+        files.iter_mut().for_each(scenario.mutate_task);
         return files;
     }
     if scenario.has_blips() {
@@ -466,18 +472,18 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         files.extend(super::devices::tasks());
     }
     if scenario.is_operated() {
-        files.extend(operated(scenario.has_edits() && has_extra));
+        files.extend(operated_tasks(scenario.has_edits() && has_extra));
     }
     files.extend(scenario.has_editions().then(|| editions::task(host.edition)));
     files.extend((module_name == RENAMED).then(|| module(UNRELATED, Condition::None)));
     files.extend((scenario.name == Scenario::BACKENDS.name).then(|| module(EXTERNAL, on_consul())));
     files.extend(site);
     files.extend(has_extra.then(|| command("extra", on_consul())));
-    files.iter_mut().for_each(scenario.weaken);
+    files.iter_mut().for_each(scenario.mutate_task);
     files
 }
 
-fn operated(has_policy: bool) -> [TaskSpec; 4] {
+fn operated_tasks(has_policy: bool) -> [TaskSpec; 4] {
     let ms = Duration::from_millis;
     let mut reviewed = module(REVIEWED, on_consul());
     reviewed.run.review.approval = Approval::Always;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::definition::consul_query::ServiceQuery;
-use quorate_core::definition::{Data, Fault, Instance, Query};
+use quorate_core::definition::{Data, Instance, Query, QueryFault};
 
 use super::scenario::{self, MS, SECOND};
-use super::world::{Life, World};
-use crate::leadership::clock::Real;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
 
 pub(super) const SITES: [&str; 3] = ["fra", "ams", "lon"];
 
@@ -34,11 +34,11 @@ pub(super) struct Sites {
     pub(super) registered: BTreeSet<Server>,
     pub(super) dead: BTreeMap<&'static str, Outage>,
     /// When each site last responded to a leader.
-    pub(super) answered: BTreeMap<&'static str, Real>,
+    pub(super) last_response_at: BTreeMap<&'static str, SimTime>,
 }
 
 impl Server {
-    pub(super) fn of(instance: &Instance) -> Self {
+    pub(super) fn from_instance(instance: &Instance) -> Self {
         let site = SITES.into_iter().find(|site| *site == instance.node_datacenter).unwrap();
         Self { site, id: instance.id.strip_prefix("web-").unwrap().parse().unwrap(), port: instance.port }
     }
@@ -54,7 +54,7 @@ impl Server {
         }
     }
 
-    pub(super) fn has_key_of(self, other: Self) -> bool {
+    pub(super) fn has_same_key(self, other: Self) -> bool {
         (self.site, self.id) == (other.site, other.id)
     }
 }
@@ -74,9 +74,9 @@ impl World {
         let outage = if self.rng.percent(60) { Outage::Failing } else { Outage::Silent };
         self.trace(|| format!("{site} is {outage:?}"));
         self.sites.dead.insert(site, outage);
-        self.answer_watches();
+        self.notify_watches();
         if !self.is_calm() {
-            self.soon(12 * SECOND, move |world| {
+            self.after_random(12 * SECOND, move |world| {
                 if !world.is_calm() {
                     world.heal_site(site);
                 }
@@ -87,12 +87,12 @@ impl World {
     pub(super) fn heal_site(&mut self, site: &str) {
         self.trace(|| format!("{site} is healthy"));
         self.sites.dead.remove(site);
-        self.pools.shown_stale.retain(|(_, stale)| *stale != site);
-        self.answer_watches();
+        self.pools.reported_stale.retain(|(_, stale)| *stale != site);
+        self.notify_watches();
     }
 
     /// Delivers each query's response or error to a leader, in random order.
-    pub(super) fn answer_from_sites(&mut self, life: Life) {
+    pub(super) fn notify_site_watches(&mut self, life: ProcessId) {
         for site in SITES {
             self.read_source(life, service(site).into(), None);
         }
@@ -100,10 +100,10 @@ impl World {
     }
 
     /// Responds to one query after a short delay. A request time identifies a refresh for waiting callers.
-    pub(super) fn read_source(&mut self, life: Life, query: Query, asked: Option<Duration>) {
+    pub(super) fn read_source(&mut self, life: ProcessId, query: Query, requested_at: Option<Duration>) {
         let delay = self.rng.range(MS, 40 * MS);
-        self.later(life, delay, move |world| {
-            if !world.process(life).unwrap().watches {
+        self.deliver_after(life, delay, move |world| {
+            if !world.process(life).unwrap().is_watching {
                 return;
             }
             let data = match world.look_up(&query) {
@@ -115,11 +115,11 @@ impl World {
             if world.rng.percent(50) {
                 world.report_health(life, &query, true);
             }
-            world.process(life).unwrap().heard.answered.insert(query.clone());
+            world.process(life).unwrap().source_status.answered.insert(query.clone());
             world.with_coordinator(life, |it, time| it.handle_data(&query, &data, time));
             world.report_health(life, &query, true);
-            if let Some(asked) = asked {
-                world.with_coordinator(life, |it, _| it.handle_fresh(&query, asked));
+            if let Some(requested_at) = requested_at {
+                world.with_coordinator(life, |it, _| it.handle_refreshed(&query, requested_at));
             }
         });
     }
@@ -132,18 +132,19 @@ impl World {
         if let Some(outage) = self.sites.dead.get(site) {
             return Err(*outage);
         }
-        self.sites.answered.insert(site, self.now);
-        let own = self.sites.registered.iter().filter(|server| server.site == site);
-        Ok(Data::Services(own.map(|server| server.instance()).collect::<Vec<_>>().into()))
+        self.sites.last_response_at.insert(site, self.now);
+        let servers = self.sites.registered.iter().filter(|server| server.site == site);
+        Ok(Data::Services(servers.map(|server| server.instance()).collect::<Vec<_>>().into()))
     }
 
     /// Reports the failing queries only when they change, as the event loop does.
-    fn report_health(&mut self, life: Life, query: &Query, is_healthy: bool) {
-        let Some(process) = self.process(life).filter(|process| process.watches) else { return };
-        let failing = &mut process.heard.failing;
+    fn report_health(&mut self, life: ProcessId, query: &Query, is_healthy: bool) {
+        let Some(process) = self.process(life).filter(|process| process.is_watching) else { return };
+        let failing = &mut process.source_status.failing;
         let has_changed = if is_healthy { failing.remove(query) } else { failing.insert(query.clone()) };
         if has_changed {
-            let faults = failing.iter().map(|query| (query.clone(), Fault::new("status 500".to_owned()))).collect();
+            let faults =
+                failing.iter().map(|query| (query.clone(), QueryFault::new("status 500".to_owned()))).collect();
             self.with_coordinator(life, |it, time| it.handle_faults(faults, time));
         }
     }
@@ -151,7 +152,7 @@ impl World {
 
 /// What an agent has received since its watches started.
 #[derive(Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct SourceStatus {
     pub(super) answered: BTreeSet<Query>,
     pub(super) failing: BTreeSet<Query>,
 }

@@ -13,14 +13,14 @@ use quorate_core::state::{
 };
 use quorate_core::task::TaskName;
 
-use super::host::Then;
+use super::host::Callback;
 use super::terraform::State;
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 
 /// A request in progress. A later request for the same task replaces it, because the caller has given up.
 #[derive(Debug, Clone)]
-struct Served {
-    life: Life,
+struct ActiveRequest {
+    life: ProcessId,
     leadership: Leadership,
     task: TaskName,
     number: u64,
@@ -43,7 +43,7 @@ fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (StateDe
 }
 
 impl World {
-    fn leadership(&mut self, life: Life) -> Option<Leadership> {
+    fn leadership(&mut self, life: ProcessId) -> Option<Leadership> {
         let now = self.time(life.host).now;
         let process = self.process(life)?;
         let (lease, view) = (process.lease.filter(|lease| lease.is_live(Duration::ZERO, now))?, process.cluster.view());
@@ -52,55 +52,54 @@ impl World {
             leader,
             epoch: lease.epoch(),
             cluster: view.cluster?,
-            restored: view.restored,
-            lists_orphans: true,
+            restore_epoch: view.restore_epoch,
+            supports_orphans: true,
         })
     }
 
-    fn is_served(&mut self, served: &Served) -> bool {
-        self.process(served.life).is_some_and(|it| it.state_locks.get(served.task.as_str()) == Some(&served.number))
+    fn is_active_request(&mut self, active: &ActiveRequest) -> bool {
+        self.process(active.life).is_some_and(|it| it.state_locks.get(active.task.as_str()) == Some(&active.number))
     }
 
     /// Reads the registers one after the other, decides, places holds, writes, and releases holds.
-    pub(super) fn serve_state(&mut self, life: Life, call: StateCall, then: Then<StateResponse>) {
+    pub(super) fn serve_state(&mut self, life: ProcessId, call: StateCall, then: Callback<StateResponse>) {
         let Some(leadership) = self.leadership(life) else { return };
-        let served = Served { life, leadership, task: call.task.clone(), number: self.number() };
-        self.process(life).unwrap().state_locks.insert(call.task.to_string(), served.number);
+        let active = ActiveRequest { life, leadership, task: call.task.clone(), number: self.number() };
+        self.process(life).unwrap().state_locks.insert(call.task.to_string(), active.number);
         let prefixes = vec![RUN.register.key(&call.task), STATE_CONTENT.key(&call.task), state::index_key(&call.task)];
         let serve = move |world: &mut Self, values: Values| {
-            if !world.is_served(&served) {
+            if !world.is_active_request(&active) {
                 return;
             }
-            let settles = call.request == StateRequest::Settle;
-            let (mut decision, HoldChanges { placed, released }) = decide(call, &values, &served.leadership);
+            let settles = call.request == StateRequest::RunExited;
+            let (mut decision, HoldChanges { placed, released }) = decide(call, &values, &active.leadership);
             if placed.is_empty() && !(settles && decision.response == StateResponse::Done) {
-                return world.write_state(served, decision, released, then);
+                return world.write_state(active, decision, released, then);
             }
-            let write = move |world: &mut Self, served, held: Option<String>| {
-                decision.response = held.filter(|_| settles).map_or(decision.response, StateResponse::Conflict);
-                world.write_state(served, decision, released, then);
+            let write = move |world: &mut Self, active, hold_reason: Option<String>| {
+                decision.response = hold_reason.filter(|_| settles).map_or(decision.response, StateResponse::Conflict);
+                world.write_state(active, decision, released, then);
             };
-            world.change_state_holds(served, placed, write);
+            world.change_state_holds(active, placed, write);
         };
         self.read_each(life, prefixes, Values::new(), Box::new(serve));
     }
 
     fn write_state(
         &mut self,
-        served: Served,
+        active: ActiveRequest,
         decision: StateDecision,
         released: Vec<HoldChange>,
-        then: Then<StateResponse>,
+        then: Callback<StateResponse>,
     ) {
-        let (StateDecision { response: answer, writes }, life, epoch) =
-            (decision, served.life, served.leadership.epoch);
+        let (StateDecision { response, writes }, life, epoch) = (decision, active.life, active.leadership.epoch);
         let has_writes = !writes.is_empty();
         let written = move |world: &mut Self, outcome: Result<(), ProposeError>| match outcome {
             Err(error) => then(world, StateResponse::Unknown(error.to_string())),
             Ok(()) if !released.is_empty() => {
-                world.change_state_holds(served, released, move |world, _, _| then(world, answer));
+                world.change_state_holds(active, released, move |world, _, _| then(world, response));
             }
-            Ok(()) if has_writes || world.leadership(life) == Some(served.leadership) => then(world, answer),
+            Ok(()) if has_writes || world.leadership(life) == Some(active.leadership) => then(world, response),
             Ok(()) => {}
         };
         if has_writes { self.propose(life, epoch, writes, Box::new(written)) } else { written(self, Ok(())) }
@@ -110,25 +109,25 @@ impl World {
     /// caller times out.
     fn change_state_holds(
         &mut self,
-        served: Served,
+        active: ActiveRequest,
         changes: Vec<HoldChange>,
-        next: impl FnOnce(&mut Self, Served, Option<String>) + 'static,
+        next: impl FnOnce(&mut Self, ActiveRequest, Option<String>) + 'static,
     ) {
-        if !self.is_served(&served) {
+        if !self.is_active_request(&active) {
             return;
         }
-        self.unsaved.note_changes(&changes);
-        let (life, request) = (served.life, coordinator::Request::ChangeHolds { task: served.task.clone(), changes });
+        self.unsaved.record_hold_changes(&changes);
+        let (life, request) = (active.life, coordinator::Request::ChangeHolds { task: active.task.clone(), changes });
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
-            if let (Ok(ChangeResponse::Held(held)), true) = (result, world.is_served(&served)) {
-                world.deliver(life, Box::new(move |world| next(world, served, held)));
+            if let (Ok(ChangeResponse::Held(hold_reason)), true) = (result, world.is_active_request(&active)) {
+                world.deliver(life, Box::new(move |world| next(world, active, hold_reason)));
             }
         };
         self.request(life, request, Box::new(then));
     }
 
     /// Reads these prefixes in reverse order.
-    fn read_each(&mut self, life: Life, mut prefixes: Vec<String>, mut values: Values, then: Then<Values>) {
+    fn read_each(&mut self, life: ProcessId, mut prefixes: Vec<String>, mut values: Values, then: Callback<Values>) {
         let Some(prefix) = prefixes.pop() else { return then(self, values) };
         let next = move |world: &mut Self, more| {
             values.extend(more);
@@ -140,7 +139,7 @@ impl World {
     /// Returns the resources in this leader's Terraform state, or `Err` if the state is unreadable.
     pub(super) fn stored_resources(
         &mut self,
-        life: Life,
+        life: ProcessId,
         task: &str,
         values: &Values,
     ) -> Result<BTreeSet<u64>, String> {

@@ -3,14 +3,14 @@
 
 use quorate_core::coordinator::Request;
 use quorate_core::hold::HoldChange;
-use quorate_core::roster::Source;
+use quorate_core::registry::Source;
 use quorate_core::rules::Rules;
 
 use super::host::Host;
 use super::revisions::{SENT, SiteFiles};
 use super::scenario::{MS, SECOND, SITE, Scenario};
 use super::world::World;
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
@@ -21,7 +21,7 @@ use self::Step::{
 /// The orders in which an operator can update three agents.
 pub(super) const ORDERS: [[usize; 3]; 6] = [[1, 2, 3], [3, 2, 1], [2, 1, 3], [1, 3, 2], [2, 3, 1], [3, 1, 2]];
 /// A start time late enough that a stopped agent never restarts automatically.
-const NEVER: Real = 1_000_000 * SECOND;
+const NEVER: SimTime = 1_000_000 * SECOND;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
@@ -102,14 +102,14 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
 /// Runs one story in a cluster whose agents all start with edition 1.
 pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, tracing: bool) -> Result<(), Violation> {
     let mut world = World::new(Scenario::STORIES, rules, seed, tracing);
-    (1..=3).for_each(|agent| world.take_step(Gets(agent, 1)));
-    world.come_to_rest()?;
+    (1..=3).for_each(|agent| world.apply_step(Gets(agent, 1)));
+    world.wait_until_stable()?;
     for step in steps {
-        world.take_step(*step);
-        world.come_to_rest()?;
+        world.apply_step(*step);
+        world.wait_until_stable()?;
     }
     world.run_until(world.now + 8 * SECOND)?;
-    let exists = world.leader().map(|leader| world.stored_roster(leader).has(SITE));
+    let exists = world.leader().map(|leader| world.stored_registry(leader).has(SITE));
     let found = exists.and_then(|exists| if exists { world.site.applied } else { Some(SiteFiles::of(0)) });
     if found == Some(SiteFiles::of(expected)) {
         return Ok(());
@@ -118,10 +118,10 @@ pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, traci
 }
 
 impl World {
-    fn take_step(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         self.trace(|| format!("the operator: {step:?}"));
         if let Stops(agent) | Dies(agent) | IsRemoved(agent) = step {
-            self.hosts[agent - 1].away_until = NEVER;
+            self.hosts[agent - 1].down_until = NEVER;
         }
         let leader = self.leader();
         let epoch = leader.and_then(|it| self.process(it)?.lease).map(|lease| lease.epoch());
@@ -130,17 +130,17 @@ impl World {
                 while self.hosts.len() < agent {
                     self.hosts.push(Host::new(self.hosts.len(), &mut self.rng));
                 }
-                self.give_files(agent - 1, SiteFiles::of(files));
+                self.write_files(agent - 1, SiteFiles::of(files));
                 self.reload(agent - 1);
-                self.hosts[agent - 1].away_until = 0;
+                self.hosts[agent - 1].down_until = 0;
                 self.start(agent - 1);
             }
-            Edits(agent, module) => self.give_files(agent - 1, SiteFiles { module, ..self.hosts[agent - 1].site }),
-            ChecksOut(agent, files) => self.give_files(agent - 1, SiteFiles::of(files)),
+            Edits(agent, module) => self.write_files(agent - 1, SiteFiles { module, ..self.hosts[agent - 1].site }),
+            ChecksOut(agent, files) => self.write_files(agent - 1, SiteFiles::of(files)),
             Runs => {
                 self.send_request(
                     leader.unwrap(),
-                    Request::Run { by: self.caller(leader.unwrap()), task: SITE.into() },
+                    Request::Run { caller: self.caller(leader.unwrap()), task: SITE.into() },
                 );
             }
             Stops(agent) => {
@@ -152,14 +152,14 @@ impl World {
                 self.hosts[agent - 1].is_replaced = true;
                 self.force_leave(agent - 1, self.hosts[agent - 1].disk.durable.instance);
             }
-            Saves => self.save(leader.unwrap(), epoch.unwrap()),
+            Saves => self.save_snapshot(leader.unwrap(), epoch.unwrap()),
             LosesAll => {
                 self.lose_cluster(leader.unwrap());
                 (0..self.hosts.len()).for_each(|host| self.start(host));
             }
             Rebuilds(files) => {
-                self.take_step(LosesAll);
-                (1..=3).for_each(|agent| self.take_step(ChecksOut(agent, files)));
+                self.apply_step(LosesAll);
+                (1..=3).for_each(|agent| self.apply_step(ChecksOut(agent, files)));
             }
             Restores => self.begin_restore(leader.unwrap(), epoch.unwrap()),
             Resumes => self.resume(leader.unwrap()),
@@ -171,18 +171,18 @@ impl World {
                 );
             }
             Deploys => self.deploy(leader.unwrap(), SENT),
-            RollsBack => self.submit(leader.unwrap(), Source::Earlier(None)),
+            RollsBack => self.submit(leader.unwrap(), Source::Rollback(None)),
         }
     }
 
     /// Waits until the lowest voter is the leader and knows which members are down, if there is a quorum. Then waits
     /// for reports and runs.
-    pub(super) fn come_to_rest(&mut self) -> Result<(), Violation> {
+    pub(super) fn wait_until_stable(&mut self) -> Result<(), Violation> {
         let mut has_waited = false;
         for _ in 0..200 {
             self.run_until(self.now + 200 * MS)?;
-            let is_stopping = self.hosts.iter().any(|host| host.process.is_some() && host.away_until == NEVER);
-            if !is_stopping && (self.hosts.iter().filter(|it| it.process.is_some()).count() < 2 || self.is_at_rest()) {
+            let is_stopping = self.hosts.iter().any(|host| host.process.is_some() && host.down_until == NEVER);
+            if !is_stopping && (self.hosts.iter().filter(|it| it.process.is_some()).count() < 2 || self.is_stable()) {
                 if std::mem::replace(&mut has_waited, true) {
                     return Ok(());
                 }
@@ -192,7 +192,7 @@ impl World {
         Err(Violation { invariant: "healing", text: "the cluster does not come to rest".to_owned(), at: self.now })
     }
 
-    fn is_at_rest(&self) -> bool {
+    fn is_stable(&self) -> bool {
         use quorate_core::cluster::member::MemberState::{Alive, Down, Left};
         let Some(process) = self.leader().and_then(|leader| self.hosts[leader.host].process.as_ref()) else {
             return false;
@@ -204,6 +204,6 @@ impl World {
                 member.is_none_or(|it| matches!(it.state, Down | Left) && !(it.voter && host.is_replaced))
             }
         };
-        self.children.is_empty() && process.shown.is_some() && self.hosts.iter().all(is_known)
+        self.children.is_empty() && process.snapshot.is_some() && self.hosts.iter().all(is_known)
     }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::coordinator::{ChangeError, ChangeResponse, DeployOptions, Request, RunMode};
 use quorate_core::hold::HoldChange;
-use quorate_core::roster::Source;
-use quorate_core::task::{ObstacleKind, RunKind, Start, TaskName, TaskReport};
+use quorate_core::registry::Source;
+use quorate_core::task::{ObstacleKind, RunKind, StartAttempt, TaskName, TaskReport};
 
 use super::checks::consul_value;
 use super::scenario::{LAB, MODULE, MS, REVIEWED, SECOND, SITE, on_consul};
-use super::world::{Life, World};
+use super::world::{ProcessId, World};
 use crate::leadership::facts::Violation;
 
 /// The Consul value that each task's resources reflect. A task has no entry while a change is partially applied.
@@ -26,7 +26,7 @@ impl Resources {
     }
 
     /// Records that a process started.
-    pub(super) fn begin(&mut self, start: &Start) {
+    pub(super) fn begin(&mut self, start: &StartAttempt) {
         if start.kind == RunKind::Destroy {
             self.before_destroy = self.values.remove_entry(&start.task);
         } else if start.kind.applies() && self.values.get(&start.task) != Some(&consul_value(start)) {
@@ -35,12 +35,12 @@ impl Resources {
     }
 
     /// Records that a policy rejected the destroy run, which therefore changed nothing.
-    pub(super) fn refuse_destroy(&mut self) {
+    pub(super) fn reject_destroy(&mut self) {
         self.values.extend(self.before_destroy.take());
     }
 
     /// Records that a run completed all its work.
-    pub(super) fn finish(&mut self, start: &Start) {
+    pub(super) fn finish(&mut self, start: &StartAttempt) {
         if start.kind.applies() {
             self.values.insert(start.task.clone(), consul_value(start));
         }
@@ -49,12 +49,12 @@ impl Resources {
 
 impl World {
     /// Checks the tasks that a leader publishes. They may lag the latest Consul change, but not a process.
-    pub(super) fn check_published(&mut self, life: Life) {
-        let shown = self.process(life).and_then(|process| process.shown.clone()).unwrap_or_default();
-        self.check_published_pools(life, &shown);
-        let is_in_sync = shown.tasks.iter().any(|task| task.name == MODULE && task.behind.is_none());
+    pub(super) fn check_published(&mut self, life: ProcessId) {
+        let snapshot = self.process(life).and_then(|process| process.snapshot.clone()).unwrap_or_default();
+        self.check_published_pools(life, &snapshot);
+        let is_in_sync = snapshot.tasks.iter().any(|task| task.name == MODULE && task.out_of_sync.is_none());
         // After a pause, a leader cannot immediately know what another machine did.
-        let must_know = self.leader() == Some(life) && self.blips.overslept.is_empty();
+        let must_know = self.leader() == Some(life) && self.blips.paused_runs.is_empty();
         if is_in_sync && must_know && !self.resources.values.contains_key(MODULE) {
             self.fail("in sync", format!("{MODULE} is called in sync, and a change is half applied"));
         }
@@ -63,89 +63,90 @@ impl World {
     /// Runs each command that the leader suggests after the faults, as an operator would. Every task must end up in
     /// sync.
     pub(super) fn follow_advice(&mut self) -> Result<(), Violation> {
-        let (end, mut done, mut left) = (self.now + 90 * SECOND, BTreeSet::new(), "no agent leads".to_owned());
+        let (end, mut synced_tasks, mut problem) =
+            (self.now + 90 * SECOND, BTreeSet::new(), "no agent leads".to_owned());
         while self.now < end {
-            let leader = self.leader().and_then(|life| Some((life, self.process(life)?.shown.clone()?)));
-            if let Some((life, shown)) = leader {
-                left.clear();
-                for task in shown.tasks.iter().filter(|task| !task.deleted) {
+            let leader = self.leader().and_then(|life| Some((life, self.process(life)?.snapshot.clone()?)));
+            if let Some((life, snapshot)) = leader {
+                problem.clear();
+                for task in snapshot.tasks.iter().filter(|task| !task.deleted) {
                     // `reviews` tracks its task's resources more precisely.
-                    let follows = task.name != REVIEWED
-                        && shown.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
+                    let watches_consul = task.name != REVIEWED
+                        && snapshot.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
                     let real = self.resources.value(&task.name);
-                    if task.behind.is_none() && (!follows || real == Some(self.consul)) {
-                        done.insert(task.name.clone());
-                    } else if !done.contains(&task.name) {
-                        left = format!(
+                    if task.out_of_sync.is_none() && (!watches_consul || real == Some(self.consul)) {
+                        synced_tasks.insert(task.name.clone());
+                    } else if !synced_tasks.contains(&task.name) {
+                        problem = format!(
                             "{} has {real:?}, Consul has {}, and the leader says {:?}",
-                            task.name, self.consul, task.behind
+                            task.name, self.consul, task.out_of_sync
                         );
                         self.run_command(life, task);
                     }
                 }
-                if left.is_empty() {
+                if problem.is_empty() {
                     return Ok(());
                 }
             }
             self.run_until(self.now + 700 * MS)?;
         }
-        Err(Violation { invariant: "in sync", text: left, at: self.now })
+        Err(Violation { invariant: "in sync", text: problem, at: self.now })
     }
 
     /// Copies configuration files to the agents that the obstacle lists as missing them.
     fn copy_files(&mut self, advice: &str) {
-        let (offering, lacking) = advice.split_once("not loaded on").unwrap();
-        let from = self.hosts.iter().find(|host| offering.contains(host.id.as_str())).unwrap();
+        let (pending_on, missing_on) = advice.split_once("not loaded on").unwrap();
+        let from = self.hosts.iter().find(|host| pending_on.contains(host.id.as_str())).unwrap();
         let (files, site) = ((from.has_extra_task, from.edition), from.site);
         for host in 0..self.hosts.len() {
             let to = &mut self.hosts[host];
-            if lacking.contains(to.id.as_str()) {
+            if missing_on.contains(to.id.as_str()) {
                 (to.has_extra_task, to.edition) = files;
-                self.give_files(host, site);
+                self.write_files(host, site);
                 self.reload(host);
-            } else if self.scenario.has_site() && offering.contains(to.id.as_str()) {
+            } else if self.scenario.has_site() && pending_on.contains(to.id.as_str()) {
                 // The files on disk may be newer than the agent's pending change.
                 self.reload(host);
             }
         }
     }
 
-    fn deploy_from(&mut self, life: Life, task: TaskName, source: Source) {
+    fn deploy_from(&mut self, life: ProcessId, task: TaskName, source: Source) {
         let request = Request::PlanRevision {
-            by: self.caller(life),
+            caller: self.caller(life),
             task: task.clone(),
             source,
             options: DeployOptions::default(),
         };
         let then = move |world: &mut Self, result: Result<ChangeResponse, ChangeError>| {
             if let Ok(ChangeResponse::Deployment(planned)) = result {
-                let by = world.caller(life);
-                world.send_request(life, Request::SubmitRevision { by, task, planned: planned.id });
+                let caller = world.caller(life);
+                world.send_request(life, Request::SubmitRevision { caller, task, plan_id: planned.id });
             }
         };
-        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+        self.deliver_after(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
-    fn run_command(&mut self, life: Life, report: &TaskReport) {
-        let Some(behind) = &report.behind else { return };
-        let (by, task) = (self.caller(life), report.name.clone());
+    fn run_command(&mut self, life: ProcessId, report: &TaskReport) {
+        let Some(behind) = &report.out_of_sync else { return };
+        let (caller, task) = (self.caller(life), report.name.clone());
         let words: Vec<&str> = behind.reason.command().unwrap_or_default().split(' ').collect();
         let request = match words[1..] {
-            _ if task == SITE && self.correct_site(life, &words.join(" ")) => return,
+            _ if task == SITE && self.fix_invalid_site(life, &words.join(" ")) => return,
             ["reload"] => return self.reload(life.host),
-            ["task", "delete", SITE] => Request::Delete { by, task },
-            ["task", "run", name] => Request::Run { by, task: name.into() },
+            ["task", "delete", SITE] => Request::Delete { caller, task },
+            ["task", "run", name] => Request::Run { caller, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {
-                    self.lab.note_enabled(self.now);
+                    self.lab.record_enabled(self.now);
                 }
-                Request::SetEnabled { by, task: name.into(), enabled: true, run: RunMode::Now }
+                Request::SetEnabled { caller, task: name.into(), enabled: true, run: RunMode::Now }
             }
-            ["task", "rollback", SITE] => return self.submit(life, Source::Earlier(None)),
+            ["task", "rollback", SITE] => return self.submit(life, Source::Rollback(None)),
             ["task", "deploy", SITE] => return self.submit(life, Source::Files),
             ["task", "deploy", name] => return self.deploy_from(life, name.into(), Source::Files),
-            ["task", "rollback", name] => return self.deploy_from(life, name.into(), Source::Earlier(None)),
-            ["task", "delete", name] => Request::Delete { by, task: name.into() },
+            ["task", "rollback", name] => return self.deploy_from(life, name.into(), Source::Rollback(None)),
+            ["task", "delete", name] => Request::Delete { caller, task: name.into() },
             // `holds` releases its own hold.
             ["state", "dismiss", MODULE] if self.scenario.has_holds() => return,
             ["state", "dismiss", name] => {
@@ -154,7 +155,7 @@ impl World {
             [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(&behind.reason.text),
             // Do not wait for a scheduled run in the year 2090.
             [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {
-                Request::Run { by, task }
+                Request::Run { caller, task }
             }
             // The scenario's operator handles approvals, resumes and state moves.
             _ => return,

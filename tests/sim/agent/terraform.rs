@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use super::scenario::{MS, SECOND};
 use super::world::World;
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 
 /// The timeout after which a caller retries a request, and the original request's handler is dropped.
-pub(super) const PATIENCE: Real = 300 * MS;
+pub(super) const REQUEST_TIMEOUT: SimTime = 300 * MS;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Step {
@@ -19,14 +19,14 @@ enum Step {
     Get,
     Put,
     Unlock,
-    Over(bool),
+    Finished(bool),
 }
 
 /// One `terraform apply`.
 #[derive(Debug, Default)]
 pub(super) struct Apply {
     step: Step,
-    ask_at: Real,
+    next_request_at: SimTime,
     state: State,
     /// Whether the apply left its Terraform state in a local file.
     has_failed: bool,
@@ -35,7 +35,7 @@ pub(super) struct Apply {
 impl Apply {
     /// Whether the apply succeeded, or `None` while it is in progress.
     pub(super) fn result(&self) -> Option<bool> {
-        if let Step::Over(succeeded) = self.step { Some(succeeded) } else { None }
+        if let Step::Finished(succeeded) = self.step { Some(succeeded) } else { None }
     }
 }
 
@@ -70,7 +70,7 @@ impl World {
     /// Sends an apply's next request, or retries the last one.
     pub(super) fn step_terraform(&mut self, number: u64) {
         let (now, leader) = (self.now, self.leader());
-        let is_due = |apply: &&Apply| apply.ask_at <= now;
+        let is_due = |apply: &&Apply| apply.next_request_at <= now;
         let Some(step) = self.children[&number].apply.as_ref().filter(is_due).map(|apply| apply.step) else { return };
         // Only first attempts fail spontaneously, so that each trigger leads to a success.
         let child = &self.children[&number];
@@ -80,11 +80,11 @@ impl World {
             self.scenario.loses_states() && child.start.attempt == 0 && !self.is_calm()
         };
         if step == Step::Put && may_fail && self.rng.percent(30) {
-            return self.leave_state(number);
+            return self.write_errored_state(number);
         }
         let (child, Some(leader)) = (self.children.get_mut(&number).unwrap(), leader) else { return };
         let apply = child.apply.as_mut().unwrap();
-        apply.ask_at = now + PATIENCE;
+        apply.next_request_at = now + REQUEST_TIMEOUT;
         let info = json!({"ID": number.to_string(), "Operation": "OperationTypeApply"}).to_string().into_bytes();
         let request = match step {
             Step::Lock => StateRequest::Lock { info },
@@ -92,39 +92,40 @@ impl World {
             Step::Put => {
                 StateRequest::Put { lock_id: Some(number.to_string()), content: apply.state.encode(&child.start.task) }
             }
-            Step::Unlock | Step::Over(_) => StateRequest::Unlock { info },
+            Step::Unlock | Step::Finished(_) => StateRequest::Unlock { info },
         };
         let (host, token) = (child.life.host, Token { epoch: child.start.epoch, run: child.start.run });
         let caller = StateCaller::Run { token, agent: self.hosts[host].id.clone() };
         let call = StateCall { task: child.start.task.clone(), caller, request };
-        let then = move |world: &mut Self, answer| world.handle_state_answer(number, step, answer);
+        let then = move |world: &mut Self, response| world.handle_state_response(number, step, response);
         self.send(host, leader, move |world| world.serve_state(leader, call, Box::new(then)));
     }
 
     /// Abandons a write and leaves the state in a file. Each failed write incremented the serial.
-    fn leave_state(&mut self, number: u64) {
+    fn write_errored_state(&mut self, number: u64) {
         let child = self.children.get_mut(&number).unwrap();
         let apply = child.apply.as_mut().unwrap();
         apply.state.serial += self.rng.range(0, 3);
-        (apply.step, apply.has_failed) = (if self.rng.percent(50) { Step::Unlock } else { Step::Over(false) }, true);
+        (apply.step, apply.has_failed) =
+            (if self.rng.percent(50) { Step::Unlock } else { Step::Finished(false) }, true);
         let (host, state) = (child.life.host, apply.state.clone());
         let token = Token { epoch: child.start.epoch, run: child.start.run };
         self.trace(|| format!("terraform {number} leaves {state:?} on n{}", host + 1));
         self.unsaved.write_file(host, state, token);
     }
 
-    fn handle_state_answer(&mut self, number: u64, step: Step, answer: StateResponse) {
+    fn handle_state_response(&mut self, number: u64, step: Step, answer: StateResponse) {
         self.trace(|| format!("terraform {number}: {step:?}: {answer:?}"));
         let (resource, loses_states) = (self.number(), self.scenario.loses_states());
         let Some(child) = self.children.get_mut(&number).filter(|it| self.blips.paused != Some(it.life.host)) else {
             return;
         };
         let Some(apply) = child.apply.as_mut().filter(|apply| apply.step == step) else { return };
-        apply.ask_at = 0;
+        apply.next_request_at = 0;
         apply.step = match (step, answer) {
             (_, StateResponse::NoLeader(_) | StateResponse::Unknown(_)) => step,
-            (Step::Put, StateResponse::Fenced { .. }) if loses_states => return self.leave_state(number),
-            (_, StateResponse::Fenced { .. }) => Step::Over(false),
+            (Step::Put, StateResponse::Fenced { .. }) if loses_states => return self.write_errored_state(number),
+            (_, StateResponse::Fenced { .. }) => Step::Finished(false),
             (Step::Lock, StateResponse::Done) => Step::Get,
             (Step::Get, answer @ (StateResponse::Content { .. } | StateResponse::Nothing)) => {
                 if let StateResponse::Content { content, .. } = answer {
@@ -139,8 +140,8 @@ impl World {
                 apply.state.serial += 1;
                 apply.state.resources.insert(resource);
                 if loses_states {
-                    self.unsaved.made.insert(resource, child.start.run);
-                    apply.ask_at = self.now + self.rng.range(0, SECOND);
+                    self.unsaved.created_resources.insert(resource, child.start.run);
+                    apply.next_request_at = self.now + self.rng.range(0, SECOND);
                 }
                 Step::Put
             }
@@ -149,7 +150,7 @@ impl World {
                 self.stats.count("states stored");
                 Step::Unlock
             }
-            (Step::Unlock, StateResponse::Done) => Step::Over(!apply.has_failed),
+            (Step::Unlock, StateResponse::Done) => Step::Finished(!apply.has_failed),
             (_, answer) => return self.fail("state", format!("{step:?} is answered with {answer:?}")),
         };
     }

@@ -11,21 +11,21 @@ use quorate_core::hold::{Hold, HoldChange};
 use quorate_core::state::{
     StateCall, StateCaller, StateMetadata, StateRequest, StateResponse, Token, UnsavedStateRecord,
 };
-use quorate_core::task::{Outcome, RunId, Start};
+use quorate_core::task::{Outcome, RunId, StartAttempt};
 
-use super::checks::Broken;
-use super::host::Then;
+use super::checks::CheckFailure;
+use super::host::Callback;
 use super::scenario::{MODULE, MS, SECOND};
-use super::terraform::{PATIENCE, State};
-use super::world::{Life, World};
+use super::terraform::{REQUEST_TIMEOUT, State};
+use super::world::{ProcessId, World};
 
 #[derive(Debug, Default)]
 pub(super) struct Unsaved {
     files: Vec<File>,
     /// Every existing resource, with the run that created it.
-    pub(super) made: BTreeMap<u64, RunId>,
+    pub(super) created_resources: BTreeMap<u64, RunId>,
     /// The runs that a hold or warning identified, and those that a dismissal may have covered.
-    named: BTreeSet<RunId>,
+    reported_runs: BTreeSet<RunId>,
     dismissed: BTreeSet<RunId>,
 }
 
@@ -51,11 +51,11 @@ impl Unsaved {
     }
 
     /// Records the hold changes sent to a leader.
-    pub(super) fn note_changes(&mut self, changes: &[HoldChange]) {
+    pub(super) fn record_hold_changes(&mut self, changes: &[HoldChange]) {
         for change in changes {
             match change {
-                HoldChange::Place(hold) => self.named.extend(hold.run),
-                HoldChange::Dismiss => self.dismissed.extend(&self.named),
+                HoldChange::Place(hold) => self.reported_runs.extend(hold.run),
+                HoldChange::Dismiss => self.dismissed.extend(&self.reported_runs),
                 HoldChange::Release(_) | HoldChange::Saved { .. } => {}
             }
         }
@@ -75,11 +75,11 @@ impl World {
     // The agent's side, as in `run::runner::unsaved_state` and `run::state::unsaved`.
 
     /// Starts an apply process, unless the Terraform state is known to be stale.
-    pub(super) fn spawn_over_current_state(&mut self, life: Life, start: &Start) {
+    pub(super) fn spawn_if_state_current(&mut self, life: ProcessId, start: &StartAttempt) {
         let (run, files) = (start.run, self.unsaved.find(life.host));
         let then = move |world: &mut Self, answer| match answer {
-            StateResponse::Conflict(why) | StateResponse::NoLeader(why) | StateResponse::Unknown(why) => {
-                world.end(life, run, Outcome::Interrupted(why));
+            StateResponse::Conflict(reason) | StateResponse::NoLeader(reason) | StateResponse::Unknown(reason) => {
+                world.end_attempt(life, run, Outcome::Interrupted(reason));
             }
             _ => world.spawn_process(life, run),
         };
@@ -87,16 +87,21 @@ impl World {
     }
 
     /// Delivers any unsaved state after an apply exits, then finishes the attempt.
-    pub(super) fn secure_state(&mut self, life: Life, start: &Start, outcome: Outcome) {
+    pub(super) fn recover_unsaved_state(&mut self, life: ProcessId, start: &StartAttempt, outcome: Outcome) {
         let token = Token { epoch: start.epoch, run: start.run };
         let files = self.unsaved.find(life.host);
-        self.deliver_and_settle(life, token, files, Box::new(move |world, _| world.end(life, token.run, outcome)));
+        self.deliver_and_settle(
+            life,
+            token,
+            files,
+            Box::new(move |world, _| world.end_attempt(life, token.run, outcome)),
+        );
     }
 
     /// Polls a new agent's disk for state files from the previous process's runs, until all those runs have exited.
-    pub(super) fn deliver_left_behind(&mut self, life: Life) {
+    pub(super) fn deliver_leftover_states(&mut self, life: ProcessId) {
         for delay in [0, 3 * SECOND, 6 * SECOND] {
-            self.later(life, delay, move |world| {
+            self.deliver_after(life, delay, move |world| {
                 for file in world.unsaved.find(life.host) {
                     world.deliver_later(life, file, None);
                 }
@@ -105,7 +110,13 @@ impl World {
     }
 
     /// Delivers the files and settles the lock, retrying each call while no leader responds and the run has authority.
-    fn deliver_and_settle(&mut self, life: Life, token: Token, mut files: Vec<usize>, then: Then<StateResponse>) {
+    fn deliver_and_settle(
+        &mut self,
+        life: ProcessId,
+        token: Token,
+        mut files: Vec<usize>,
+        then: Callback<StateResponse>,
+    ) {
         let Some(&file) = files.last() else { return self.settle_lock(life, token, then) };
         let next = move |world: &mut Self, delivery| {
             if delivery == Delivery::Unanswered && !world.has_authority(life, token.run) {
@@ -124,7 +135,7 @@ impl World {
         self.deliver_file(life, file, Box::new(next));
     }
 
-    fn settle_lock(&mut self, life: Life, token: Token, then: Then<StateResponse>) {
+    fn settle_lock(&mut self, life: ProcessId, token: Token, then: Callback<StateResponse>) {
         let next = move |world: &mut Self, answer| {
             if is_unanswered(&answer) && world.has_authority(life, token.run) {
                 world.settle_lock(life, token, then);
@@ -133,28 +144,29 @@ impl World {
             }
         };
         let caller = StateCaller::Run { token, agent: self.hosts[life.host].id.clone() };
-        self.ask_leader(life, caller, StateRequest::Settle, Box::new(next));
+        self.send_state_request(life, caller, StateRequest::RunExited, Box::new(next));
     }
 
     /// Delivers a file in the background. `withheld` is the run whose exit report waits for the first response.
-    fn deliver_later(&mut self, life: Life, file: usize, mut withheld: Option<RunId>) {
+    fn deliver_later(&mut self, life: ProcessId, file: usize, mut withheld: Option<RunId>) {
         let next = move |world: &mut Self, delivery| {
             if let Some(run) = withheld.take_if(|_| delivery != Delivery::Unanswered) {
                 world.update_exits(life, |exits| exits.end_delivery(run));
             }
             if delivery != Delivery::Decided {
-                world.later(life, 500 * MS, move |world| world.deliver_later(life, file, withheld));
+                world.deliver_after(life, 500 * MS, move |world| world.deliver_later(life, file, withheld));
             }
         };
         self.deliver_file(life, file, Box::new(next));
     }
 
-    fn deliver_file(&mut self, life: Life, file: usize, then: Then<Delivery>) {
+    fn deliver_file(&mut self, life: ProcessId, file: usize, then: Callback<Delivery>) {
         let (File { state, token, .. }, agent) = (&self.unsaved.files[file], self.hosts[life.host].id.clone());
         let (content, caller) = (state.encode(MODULE), StateCaller::Agent(agent.clone()));
-        let aside =
+        let record =
             UnsavedStateRecord::new(&StateMetadata::parse(&content).unwrap(), *token, agent, file.to_string(), 0);
-        let (rescue, reporter) = (StateRequest::Rescue { aside: aside.clone(), content }, caller.clone());
+        let (recover_request, reporter) =
+            (StateRequest::UploadUnsaved { record: record.clone(), content }, caller.clone());
         let next = move |world: &mut Self, answer| {
             let delivery = match answer {
                 StateResponse::Done => {
@@ -177,13 +189,19 @@ impl World {
                 world.unsaved.files[file].is_reported |= is_done;
                 then(world, if is_done { delivery } else { Delivery::Unanswered });
             };
-            world.ask_leader(life, reporter, StateRequest::SetAside(aside), Box::new(reported));
+            world.send_state_request(life, reporter, StateRequest::ReportUnsaved(record), Box::new(reported));
         };
-        self.ask_leader(life, caller, rescue, Box::new(next));
+        self.send_state_request(life, caller, recover_request, Box::new(next));
     }
 
     /// Sends one state request to the leader, with a timeout.
-    fn ask_leader(&mut self, life: Life, caller: StateCaller, request: StateRequest, then: Then<StateResponse>) {
+    fn send_state_request(
+        &mut self,
+        life: ProcessId,
+        caller: StateCaller,
+        request: StateRequest,
+        then: Callback<StateResponse>,
+    ) {
         let (then, text) = (Rc::new(Cell::new(Some(then))), format!("n{} {caller:?} {request:?}", life.host + 1));
         let answer = move |world: &mut Self, answer: StateResponse| {
             if let Some(then) = then.take() {
@@ -192,7 +210,9 @@ impl World {
             }
         };
         let time_out = answer.clone();
-        self.later(life, PATIENCE, move |world| time_out(world, StateResponse::Unknown("no answer".to_owned())));
+        self.deliver_after(life, REQUEST_TIMEOUT, move |world| {
+            time_out(world, StateResponse::Unknown("no answer".to_owned()))
+        });
         let Some(leader) = self.leader() else { return };
         let reply = move |world: &mut Self, result| world.send(leader.host, life, move |world| answer(world, result));
         let call = StateCall { task: MODULE.into(), caller, request };
@@ -201,52 +221,58 @@ impl World {
 
     // The operator.
 
-    fn shown_holds(&mut self, life: Life) -> Vec<Hold> {
-        let shown = self.process(life).unwrap().shown.clone().unwrap_or_default();
-        shown.tasks.iter().filter(|task| task.name == MODULE).flat_map(|task| task.holds.clone()).collect()
+    fn published_holds(&mut self, life: ProcessId) -> Vec<Hold> {
+        let snapshot = self.process(life).unwrap().snapshot.clone().unwrap_or_default();
+        snapshot.tasks.iter().filter(|task| task.name == MODULE).flat_map(|task| task.holds.clone()).collect()
     }
 
     /// Imports the resources of the reported runs into the state, and dismisses the holds. Warnings are often left in
     /// place.
     pub(super) fn import_resources(&mut self) {
-        self.soon(1_500 * MS, Self::import_resources);
+        self.after_random(1_500 * MS, Self::import_resources);
         let Some(life) = self.leader() else { return };
-        let (holds, minds_marks) = (self.shown_holds(life), self.rng.percent(30));
-        if !holds.iter().any(|hold| hold.blocks || minds_marks) {
+        let (holds, handles_warnings) = (self.published_holds(life), self.rng.percent(30));
+        if !holds.iter().any(|hold| hold.blocks || handles_warnings) {
             return;
         }
-        let is_named = |run: &RunId| holds.iter().any(|hold| hold.run == Some(*run));
-        let found: Vec<u64> = self.unsaved.made.iter().filter(|(_, run)| is_named(run)).map(|(id, _)| *id).collect();
-        let pulled = move |world: &mut Self, answer| {
+        let is_reported = |run: &RunId| holds.iter().any(|hold| hold.run == Some(*run));
+        let resources: Vec<u64> =
+            self.unsaved.created_resources.iter().filter(|(_, run)| is_reported(run)).map(|(id, _)| *id).collect();
+        let on_pulled = move |world: &mut Self, answer| {
             let mut state = match answer {
                 StateResponse::Content { content, .. } => State::decode(&content),
                 StateResponse::Nothing => State::default(),
                 _ => return,
             };
             state.serial += 1;
-            state.resources.extend(found);
+            state.resources.extend(resources);
             let push = StateRequest::Push { content: state.encode(MODULE), force: false };
-            let pushed = move |world: &mut Self, answer| {
+            let on_pushed = move |world: &mut Self, answer| {
                 if answer == StateResponse::Done {
                     world.stats.count("imports");
                     world.checks.resources.extend(state.resources);
-                    world.ask_leader(life, StateCaller::Operator, StateRequest::Dismiss, Box::new(|_, _| {}));
+                    world.send_state_request(
+                        life,
+                        StateCaller::Operator,
+                        StateRequest::DismissUnsaved,
+                        Box::new(|_, _| {}),
+                    );
                 }
             };
-            world.ask_leader(life, StateCaller::Operator, push, Box::new(pushed));
+            world.send_state_request(life, StateCaller::Operator, push, Box::new(on_pushed));
         };
-        self.ask_leader(life, StateCaller::Operator, StateRequest::Get { version: None }, Box::new(pulled));
+        self.send_state_request(life, StateCaller::Operator, StateRequest::Get { version: None }, Box::new(on_pulled));
     }
 
     /// Checks the unsaved state invariant. `stored` lists the resources in the leader's state.
-    pub(super) fn check_unsaved(&mut self, leader: Life, stored: &BTreeSet<u64>) -> Result<(), Broken> {
-        let holds = self.shown_holds(leader);
-        let Unsaved { files, made, dismissed, .. } = &self.unsaved;
+    pub(super) fn check_unsaved(&mut self, leader: ProcessId, stored: &BTreeSet<u64>) -> Result<(), CheckFailure> {
+        let holds = self.published_holds(leader);
+        let Unsaved { files, created_resources, dismissed, .. } = &self.unsaved;
         if let Some(file) = files.iter().find(|file| !file.is_reported) {
             return Err(("unsaved", format!("no leader knows of {file:?}")));
         }
-        let is_named = |run: &RunId| dismissed.contains(run) || holds.iter().any(|hold| hold.run == Some(*run));
-        match made.iter().find(|(resource, run)| !stored.contains(resource) && !is_named(run)) {
+        let is_reported = |run: &RunId| dismissed.contains(run) || holds.iter().any(|hold| hold.run == Some(*run));
+        match created_resources.iter().find(|(resource, run)| !stored.contains(resource) && !is_reported(run)) {
             Some((resource, run)) => Err(("unsaved", format!("nothing tells of the resource {resource} of {run}"))),
             None => Ok(()),
         }

@@ -14,7 +14,7 @@ use super::checks::Checks;
 use super::clients::Clients;
 use super::deployments::Deployments;
 use super::devices::Devices;
-use super::guards::Guarded;
+use super::guards::GuardedTask;
 use super::holds::Holds;
 use super::host::{Host, Input};
 use super::manual::Lab;
@@ -32,23 +32,23 @@ use super::sync::Resources;
 use super::unsaved::Unsaved;
 use super::witness::Witness;
 use crate::event_queue::EventQueue;
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::Violation;
 use crate::leadership::rng::Rng;
 use crate::leadership::stats::Stats;
 use crate::seeds::Outcome;
 
 /// The wall clock at the start, in microseconds since 1970.
-const WALL: i64 = 1_793_491_200_000_000;
+const WALL_CLOCK_START: i64 = 1_793_491_200_000_000;
 /// The maximum recovery time after the faults.
-const HEALS_WITHIN: Real = 60 * SECOND;
+const RECOVERY_TIMEOUT: SimTime = 60 * SECOND;
 
 /// A scheduled event.
 pub(super) type Event = Box<dyn FnOnce(&mut World)>;
 
 /// One process of an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct ProcessId {
     pub(super) host: usize,
     pub(super) number: u32,
 }
@@ -57,7 +57,7 @@ pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) rules: Rules,
     pub(super) rng: Rng,
-    pub(super) now: Real,
+    pub(super) now: SimTime,
     queue: EventQueue<Event>,
     pub(super) hosts: Vec<Host>,
     /// The directed links that drop all traffic, and those that drop only TCP.
@@ -67,11 +67,11 @@ pub(super) struct World {
     pub(super) contents: BTreeMap<BlobHash, Vec<u8>>,
     /// The Consul key's value, which only increases.
     pub(super) consul: u64,
-    pub(super) consul_down_until: Real,
+    pub(super) consul_down_until: SimTime,
     /// The active run processes, by number.
     pub(super) children: BTreeMap<u64, Child>,
     /// The guardians of dead agents that have not sent their release.
-    pub(super) orphans: Vec<(Life, Guardian)>,
+    pub(super) orphans: Vec<(ProcessId, Guardian)>,
     pub(super) successes: BTreeMap<RunId, Success>,
     pub(super) witness: Witness,
     pub(super) restores: Restores,
@@ -83,7 +83,7 @@ pub(super) struct World {
     pub(super) holds: Holds,
     pub(super) reviews: Reviews,
     pub(super) resources: Resources,
-    pub(super) guarded: Guarded,
+    pub(super) guarded: GuardedTask,
     pub(super) devices: Devices,
     pub(super) sites: Sites,
     pub(super) pools: Pools,
@@ -96,17 +96,17 @@ pub(super) struct World {
     pub(super) module: &'static str,
     pub(super) checks: Checks,
     pub(super) stats: Stats,
-    numbers: u64,
+    last_number: u64,
     tracing: bool,
-    broken: Option<Violation>,
+    violation: Option<Violation>,
 }
 
 /// Runs one seed, from bootstrap to the final checks.
 pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, tracing: bool) -> Outcome {
     let mut world = World::new(*scenario, rules, seed, tracing);
     // A panic in product code is reported like any other failure, with its seed.
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.live()));
-    let result = lived.unwrap_or_else(|cause| {
+    let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.simulate()));
+    let result = caught.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().map_or("a panic", String::as_str).to_owned();
         Err(Violation { invariant: "panic", text, at: world.now })
     });
@@ -141,39 +141,39 @@ impl World {
             holds: Holds::default(),
             reviews: Reviews::default(),
             resources: Resources::default(),
-            guarded: Guarded::default(),
+            guarded: GuardedTask::default(),
             devices: Devices::default(),
             sites: Sites::default(),
             pools: Pools::default(),
             lab: Lab::default(),
             site: Site::default(),
             deployments: Deployments::default(),
-            setup: Setup::of(seed),
+            setup: Setup::from_seed(seed),
             unsaved: Unsaved::default(),
             module: MODULE,
             checks: Checks::default(),
             stats: Stats::default(),
-            numbers: 0,
+            last_number: 0,
             tracing,
-            broken: None,
+            violation: None,
         }
     }
 
-    fn live(&mut self) -> Result<(), Violation> {
+    fn simulate(&mut self) -> Result<(), Violation> {
         for host in 0..self.hosts.len() {
-            self.soon(200 * MS, move |world| world.start(host));
+            self.after_random(200 * MS, move |world| world.start(host));
         }
         if self.scenario.has_blips() {
             return self.play_blips();
         }
         if self.scenario.has_pools() {
-            return self.play_pools();
+            return self.run_pools();
         }
-        self.after(SECOND, Self::ask);
+        self.after(SECOND, Self::send_next_request);
         self.after(SECOND, Self::change_consul);
         self.after(2 * SECOND, Self::inject_fault);
         if self.scenario.pauses {
-            self.after(2 * SECOND, Self::operate);
+            self.after(2 * SECOND, Self::operate_pause);
         }
         if self.scenario.has_devices() {
             self.after(SECOND, Self::deploy_instances);
@@ -189,13 +189,13 @@ impl World {
         if self.scenario.has_site() {
             for host in 0..self.hosts.len() {
                 let files = SiteFiles::of(if self.rng.percent(80) { 1 } else { 2 });
-                self.give_files(host, files);
+                self.write_files(host, files);
             }
             self.after(SECOND, Self::operate_site);
-            self.after(SECOND, Self::change_outside);
+            self.after(SECOND, Self::change_out_of_band);
         }
         if self.scenario.renames() {
-            self.soon(CALM_FROM, Self::rename);
+            self.after_random(CALM_FROM, Self::rename);
         }
         if self.scenario.loses_states() {
             self.after(2 * SECOND, Self::import_resources);
@@ -207,25 +207,25 @@ impl World {
         if self.scenario.has_editions() {
             self.agree_on_edition();
         }
-        let mut unmet = Ok(());
-        while self.now < CALM_FROM + HEALS_WITHIN {
+        let mut result = Ok(());
+        while self.now < CALM_FROM + RECOVERY_TIMEOUT {
             self.run_until(self.now + 700 * MS)?;
-            unmet = self.check_outcome();
-            if unmet.is_ok() {
+            result = self.check_outcome();
+            if result.is_ok() {
                 // A restore rolls back acknowledged changes.
-                unmet = if self.scenario.restores() { Ok(()) } else { self.check_histories() };
+                result = if self.scenario.restores() { Ok(()) } else { self.check_histories() };
                 break;
             }
         }
-        unmet.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })?;
-        if self.scenario.has_outages() { self.play_outages() } else { self.follow_advice() }
+        result.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })?;
+        if self.scenario.has_outages() { self.run_outages() } else { self.follow_advice() }
     }
 
-    pub(super) fn run_until(&mut self, end: Real) -> Result<(), Violation> {
+    pub(super) fn run_until(&mut self, end: SimTime) -> Result<(), Violation> {
         while let Some((at, event)) = self.queue.pop_until(end) {
             self.now = at;
             event(self);
-            if let Some(violation) = self.broken.take() {
+            if let Some(violation) = self.violation.take() {
                 return Err(violation);
             }
         }
@@ -233,28 +233,28 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn after(&mut self, delay: Real, event: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn after(&mut self, delay: SimTime, event: impl FnOnce(&mut Self) + 'static) {
         self.queue.push(self.now + delay, Box::new(event));
     }
 
     /// Schedules an event after a random delay of up to `within`.
-    pub(super) fn soon(&mut self, within: Real, event: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn after_random(&mut self, within: SimTime, event: impl FnOnce(&mut Self) + 'static) {
         let delay = self.rng.range(50, within);
         self.after(delay, event);
     }
 
     /// Schedules an input for a process, if it is still alive by then. A stopped process handles the input when it
     /// resumes.
-    pub(super) fn later(&mut self, life: Life, delay: Real, input: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn deliver_after(&mut self, life: ProcessId, delay: SimTime, input: impl FnOnce(&mut Self) + 'static) {
         let input: Input = Box::new(input);
         self.after(delay, move |world| world.deliver(life, input));
     }
 
     /// Sends over a control connection, which needs both directions.
-    pub(super) fn send(&mut self, from: usize, to: Life, input: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn send(&mut self, from: usize, to: ProcessId, input: impl FnOnce(&mut Self) + 'static) {
         if self.is_connected(from, to.host) {
             let delay = self.rng.range(200, 4 * MS);
-            self.later(to, delay, input);
+            self.deliver_after(to, delay, input);
         }
     }
 
@@ -263,7 +263,9 @@ impl World {
     }
 
     pub(super) fn wall(&self) -> DateTime<Local> {
-        DateTime::from_timestamp_micros(WALL + i64::try_from(self.now).unwrap()).unwrap().with_timezone(&Local)
+        DateTime::from_timestamp_micros(WALL_CLOCK_START + i64::try_from(self.now).unwrap())
+            .unwrap()
+            .with_timezone(&Local)
     }
 
     pub(super) fn time(&self, host: usize) -> Time {
@@ -272,8 +274,8 @@ impl World {
 
     /// Returns a unique number.
     pub(super) fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+        self.last_number += 1;
+        self.last_number
     }
 
     pub(super) fn call_id(&mut self) -> CallId {
@@ -282,13 +284,13 @@ impl World {
 
     pub(super) fn is_calm(&self) -> bool {
         if self.scenario.has_pools() {
-            return !self.pools.is_disturbed;
+            return !self.pools.faults_enabled;
         }
         self.now >= CALM_FROM || [Scenario::STORIES.name, Scenario::ADVICE.name].contains(&self.scenario.name)
     }
 
     pub(super) fn fail(&mut self, invariant: &'static str, text: String) {
-        self.broken.get_or_insert(Violation { invariant, text, at: self.now });
+        self.violation.get_or_insert(Violation { invariant, text, at: self.now });
     }
 
     pub(super) fn trace(&self, text: impl FnOnce() -> String) {

@@ -3,12 +3,12 @@
 use quorate_core::cluster::leadership::{Postponement, Rules};
 use quorate_proto::autopilot::{Cause, Protocol};
 
-use super::fleet::{Checked, Fleet, SETTLE, TEN_MINUTES};
+use super::fleet::{CheckResult, Fleet, SETTLE, TEN_MINUTES};
 use super::scenario::SECOND;
-use crate::leadership::number;
+use crate::leadership::env_number;
 
 fn cluster_with(ids: &str, rules: Rules) -> Fleet {
-    let mut fleet = Fleet::new(&ids.split(' ').collect::<Vec<_>>(), rules, number("SIM_SEED").unwrap_or(1));
+    let mut fleet = Fleet::new(&ids.split(' ').collect::<Vec<_>>(), rules, env_number("SIM_SEED").unwrap_or(1));
     fleet.bootstrap().unwrap();
     fleet
 }
@@ -17,17 +17,17 @@ fn cluster(ids: &str) -> Fleet {
     cluster_with(ids, Rules::default())
 }
 
-fn join(fleet: &mut Fleet, id: &str) -> Checked {
+fn join(fleet: &mut Fleet, id: &str) -> CheckResult {
     fleet.create(id);
-    fleet.until("the new agent is ready", 4 * SETTLE, |fleet| fleet.is_ready(id))
+    fleet.wait_until("the new agent is ready", 4 * SETTLE, |fleet| fleet.is_ready(id))
 }
 
-fn voters_become(fleet: &mut Fleet, ids: &str) -> Checked {
-    fleet.until(&format!("the voters become {ids}"), 4 * SETTLE, |fleet| fleet.voters() == ids)
+fn wait_for_voters(fleet: &mut Fleet, ids: &str) -> CheckResult {
+    fleet.wait_until(&format!("the voters become {ids}"), 4 * SETTLE, |fleet| fleet.voters() == ids)
 }
 
-fn all_explain(fleet: &mut Fleet, reason: &str) -> Checked {
-    fleet.until(reason, 2 * SETTLE, |fleet| {
+fn wait_for_explanation(fleet: &mut Fleet, reason: &str) -> CheckResult {
+    fleet.wait_until(reason, 2 * SETTLE, |fleet| {
         fleet.views().all(|view| view.lower_id_explanation.as_deref() == Some(reason))
     })
 }
@@ -35,39 +35,39 @@ fn all_explain(fleet: &mut Fleet, reason: &str) -> Checked {
 /// Returns a cluster in which the lowest ID has joined while the leader `b` is busy.
 fn half_done_swap() -> Fleet {
     let mut fleet = cluster("b c d");
-    fleet.world.with(0, |cluster, now| cluster.postpone_transfer(Some(Postponement::ActiveRuns), now));
+    fleet.world.with_cluster(0, |cluster, now| cluster.postpone_transfer(Some(Postponement::ActiveRuns), now));
     join(&mut fleet, "a").unwrap();
     assert_eq!((fleet.voters().as_str(), fleet.leader()), ("a b c d", Some("b")));
     fleet
 }
 
 #[test]
-fn reboots_move_no_vote_to_an_old_spare() -> Checked {
+fn reboots_move_no_vote_to_an_old_spare() -> CheckResult {
     let mut fleet = cluster("a c d");
     join(&mut fleet, "b")?;
-    fleet.pass(TEN_MINUTES)?;
+    fleet.run_for(TEN_MINUTES)?;
     for id in ["b", "a", "c", "d"] {
         fleet.reboot(id, 4 * SETTLE)?;
         assert_eq!(fleet.voters(), "a c d");
-        fleet.until("the agent is ready again", SETTLE, |fleet| fleet.is_ready(id))?;
+        fleet.wait_until("the agent is ready again", SETTLE, |fleet| fleet.is_ready(id))?;
     }
     fleet.destroy("a", false);
-    fleet.pass(TEN_MINUTES - 2 * SETTLE)?;
-    all_explain(&mut fleet, "b has a lower ID, but has no vote while a, which is lower still, is a voter")?;
-    voters_become(&mut fleet, "b c d")
+    fleet.run_for(TEN_MINUTES - 2 * SETTLE)?;
+    wait_for_explanation(&mut fleet, "b has a lower ID, but has no vote while a, which is lower still, is a voter")?;
+    wait_for_voters(&mut fleet, "b c d")
 }
 
 #[test]
-fn a_learner_stays_new_through_a_restart_and_a_failover() -> Checked {
+fn a_learner_stays_new_through_a_restart_and_a_failover() -> CheckResult {
     let mut fleet = cluster("a b c");
     join(&mut fleet, "d")?;
     fleet.reboot("d", SECOND)?;
     fleet.destroy("a", false);
-    voters_become(&mut fleet, "b c d")
+    wait_for_voters(&mut fleet, "b c d")
 }
 
 #[test]
-fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> Checked {
+fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> CheckResult {
     for (first, down, joins, voters, leader) in [
         ("b c d", None, "a", "a c d", "a"),
         ("b c d", Some("d"), "a", "a b c", "a"),
@@ -82,34 +82,34 @@ fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> Chec
         }
         join(&mut fleet, joins)?;
         // The transfer waits for a moment without active runs.
-        fleet.until("the lowest ID leads", TEN_MINUTES, |fleet| fleet.leader() == Some(leader))?;
-        fleet.pass(2 * SETTLE)?;
+        fleet.wait_until("the lowest ID leads", TEN_MINUTES, |fleet| fleet.leader() == Some(leader))?;
+        fleet.run_for(2 * SETTLE)?;
         assert_eq!((fleet.voters().as_str(), fleet.leader()), (voters, Some(leader)), "{joins} joins {first}");
     }
     Ok(())
 }
 
 #[test]
-fn a_busy_leader_keeps_its_vote_until_it_hands_over() -> Checked {
+fn a_busy_leader_keeps_its_vote_until_it_hands_over() -> CheckResult {
     let mut fleet = half_done_swap();
-    all_explain(&mut fleet, "a has a lower ID, but is waiting for the leader's active runs to finish")?;
-    fleet.world.with(0, |cluster, now| cluster.postpone_transfer(None, now));
-    voters_become(&mut fleet, "a c d")?;
-    fleet.until("the former leader is ready", SECOND, |fleet| fleet.is_ready("b"))
+    wait_for_explanation(&mut fleet, "a has a lower ID, but is waiting for the leader's active runs to finish")?;
+    fleet.world.with_cluster(0, |cluster, now| cluster.postpone_transfer(None, now));
+    wait_for_voters(&mut fleet, "a c d")?;
+    fleet.wait_until("the former leader is ready", SECOND, |fleet| fleet.is_ready("b"))
 }
 
 #[test]
-fn any_leader_finishes_a_swap_by_removing_a_down_voter() -> Checked {
+fn any_leader_finishes_a_swap_by_removing_a_down_voter() -> CheckResult {
     for (lost, voters) in [("a", "b c d"), ("b", "a c d"), ("d", "a b c")] {
         let mut fleet = half_done_swap();
         fleet.destroy(lost, false);
-        voters_become(&mut fleet, voters)?;
+        wait_for_voters(&mut fleet, voters)?;
     }
     Ok(())
 }
 
 #[test]
-fn a_dead_voter_does_not_count_towards_five() -> Checked {
+fn a_dead_voter_does_not_count_towards_five() -> CheckResult {
     let mut fleet = cluster("a b c");
     join(&mut fleet, "d")?;
     fleet.destroy("c", false);
@@ -119,48 +119,48 @@ fn a_dead_voter_does_not_count_towards_five() -> Checked {
 }
 
 #[test]
-fn two_dead_voters_are_removed_down_to_expect() -> Checked {
+fn two_dead_voters_are_removed_down_to_expect() -> CheckResult {
     for (first, joining, voters) in [("a b c", &["d", "e"][..], "c d e"), ("a b c d e", &[], "a b c d e")] {
         let mut fleet = cluster(first);
         joining.iter().try_for_each(|id| join(&mut fleet, id))?;
         fleet.destroy("a", false);
         fleet.destroy("b", true);
-        fleet.pass(TEN_MINUTES - SETTLE)?;
+        fleet.run_for(TEN_MINUTES - SETTLE)?;
         assert!(fleet.voters() == "a b c d e" && fleet.tolerates(0));
-        fleet.pass(4 * SETTLE)?;
+        fleet.run_for(4 * SETTLE)?;
         assert_eq!(fleet.voters(), voters);
     }
     Ok(())
 }
 
 #[test]
-fn a_learner_behind_a_relay_gets_its_vote() -> Checked {
+fn a_learner_behind_a_relay_gets_its_vote() -> CheckResult {
     for (down, joins, voters) in [(Some("f"), "z", "b c d e z"), (None, "a", "a c d e f")] {
-        let mut fleet = cluster_with("b c d e f", Rules::default().crowded());
+        let mut fleet = cluster_with("b c d e f", Rules::default().with_relays());
         join(&mut fleet, "g")?;
         join(&mut fleet, "h")?;
-        fleet.pass(TEN_MINUTES)?;
+        fleet.run_for(TEN_MINUTES)?;
         if let Some(down) = down {
             fleet.destroy(down, false);
         }
         join(&mut fleet, joins)?;
         assert!(fleet.voters().contains(joins));
-        voters_become(&mut fleet, voters)?;
+        wait_for_voters(&mut fleet, voters)?;
     }
     Ok(())
 }
 
 #[test]
-fn a_flapping_member_does_not_get_its_vote_back() -> Checked {
+fn a_flapping_member_does_not_get_its_vote_back() -> CheckResult {
     for flapping in ["a", "c"] {
         let mut fleet = cluster("a b c");
         join(&mut fleet, "d")?;
         // The first failure looks like any reboot.
         fleet.reboot(flapping, 3 * SETTLE)?;
-        fleet.pass(SETTLE * 3 / 2)?;
+        fleet.run_for(SETTLE * 3 / 2)?;
         for _ in 0..5 {
             fleet.reboot(flapping, 3 * SETTLE)?;
-            fleet.pass(SETTLE * 3 / 2)?;
+            fleet.run_for(SETTLE * 3 / 2)?;
             assert!(!fleet.voters().contains(flapping), "{}", fleet.voters());
         }
     }
@@ -168,7 +168,7 @@ fn a_flapping_member_does_not_get_its_vote_back() -> Checked {
 }
 
 #[test]
-fn a_voter_that_cannot_replicate_is_named_everywhere_and_does_not_count() -> Checked {
+fn a_voter_that_cannot_replicate_is_named_everywhere_and_does_not_count() -> CheckResult {
     type Drops = fn(usize, usize) -> bool;
     let partitions: [(Protocol, Drops, &str); 4] = [
         (Protocol::Tcp, |_, to| to == 1, "b"),
@@ -180,76 +180,76 @@ fn a_voter_that_cannot_replicate_is_named_everywhere_and_does_not_count() -> Che
         let mut fleet = cluster("a b c");
         join(&mut fleet, "d")?;
         fleet.world.block(protocol, drops);
-        fleet.pass(7 * SECOND)?;
+        fleet.run_for(7 * SECOND)?;
         assert!(fleet.tolerates(1), "a short fault raises no alarm");
-        fleet.pass(13 * SECOND)?;
+        fleet.run_for(13 * SECOND)?;
         assert!(fleet.tolerates(0));
         for fault in fleet.views().flat_map(|view| &view.replication_faults) {
             assert_eq!((fault.member.as_str(), fault.cause), (blamed, Cause::Network(protocol)));
         }
         fleet.world.blocked.clear();
-        fleet.until("the fault clears", 8 * SECOND, |fleet| fleet.tolerates(1))?;
+        fleet.wait_until("the fault clears", 8 * SECOND, |fleet| fleet.tolerates(1))?;
         assert_eq!(fleet.voters(), "a b c");
     }
     Ok(())
 }
 
 #[test]
-fn a_voter_whose_disk_hangs_does_not_count() -> Checked {
+fn a_voter_whose_disk_hangs_does_not_count() -> CheckResult {
     let mut fleet = cluster("a b c");
     fleet.world.hosts[2].disk.busy_until = fleet.world.real() + 30 * SECOND;
-    fleet.until("the fault is found", 25 * SECOND, |fleet| fleet.tolerates(0))?;
+    fleet.wait_until("the fault is found", 25 * SECOND, |fleet| fleet.tolerates(0))?;
     assert_eq!(fleet.view("b").replication_faults[0].cause, Cause::Storage);
-    fleet.until("the fault clears", 20 * SECOND, |fleet| fleet.tolerates(1))
+    fleet.wait_until("the fault clears", 20 * SECOND, |fleet| fleet.tolerates(1))
 }
 
 #[test]
-fn a_replacement_without_tcp_to_any_one_voter_is_not_ready() -> Checked {
+fn a_replacement_without_tcp_to_any_one_voter_is_not_ready() -> CheckResult {
     for voter in [0, 1] {
         let mut fleet = cluster("a b c");
         fleet.destroy("c", false);
         fleet.world.block(Protocol::Tcp, |from, to| (from, to) == (3, voter));
         fleet.create("d");
-        fleet.pass(8 * SETTLE)?;
+        fleet.run_for(8 * SETTLE)?;
         assert!(!fleet.is_ready("d"));
         fleet.world.blocked.clear();
-        fleet.until("it is ready", 3 * SETTLE, |fleet| fleet.is_ready("d"))?;
+        fleet.wait_until("it is ready", 3 * SETTLE, |fleet| fleet.is_ready("d"))?;
         assert_eq!(fleet.voters(), "a b d");
     }
     Ok(())
 }
 
 #[test]
-fn a_lowest_id_that_reaches_only_the_leader_gets_no_vote() -> Checked {
+fn a_lowest_id_that_reaches_only_the_leader_gets_no_vote() -> CheckResult {
     let mut fleet = cluster("b c d");
     let leaderships = fleet.world.led.len();
     fleet.world.block(Protocol::Tcp, |from, to| from == 3 && to != 0);
     fleet.create("a");
-    fleet.pass(15 * SECOND)?;
-    all_explain(&mut fleet, "a has a lower ID, but cannot replicate")?;
+    fleet.run_for(15 * SECOND)?;
+    wait_for_explanation(&mut fleet, "a has a lower ID, but cannot replicate")?;
     assert_eq!((fleet.voters().as_str(), fleet.world.led.len()), ("b c d", leaderships));
     assert!(fleet.tolerates(1) && !fleet.is_ready("a"));
     fleet.world.blocked.clear();
-    voters_become(&mut fleet, "a c d")
+    wait_for_voters(&mut fleet, "a c d")
 }
 
 #[test]
-fn a_leader_that_cannot_replicate_resigns_until_it_is_repaired() -> Checked {
+fn a_leader_that_cannot_replicate_resigns_until_it_is_repaired() -> CheckResult {
     let mut fleet = cluster("a b c");
     fleet.world.block(Protocol::Tcp, |_, to| to == 0);
-    fleet.until("the next voter leads", 18 * SECOND, |fleet| fleet.leader() == Some("b"))?;
+    fleet.wait_until("the next voter leads", 18 * SECOND, |fleet| fleet.leader() == Some("b"))?;
     let leaderships = fleet.world.led.len();
-    fleet.pass(30 * SECOND)?;
+    fleet.run_for(30 * SECOND)?;
     assert_eq!(fleet.world.led.len(), leaderships);
     fleet.world.blocked.clear();
-    fleet.until("the lowest ID leads again", 20 * SECOND, |fleet| fleet.leader() == Some("a"))
+    fleet.wait_until("the lowest ID leads again", 20 * SECOND, |fleet| fleet.leader() == Some("a"))
 }
 
 #[test]
-fn a_failover_passes_over_a_voter_that_cannot_replicate() -> Checked {
+fn a_failover_passes_over_a_voter_that_cannot_replicate() -> CheckResult {
     let mut fleet = cluster("a b c d e");
     fleet.world.block(Protocol::Tcp, |from, to| from == 1 || to == 1);
-    fleet.pass(20 * SECOND)?;
+    fleet.run_for(20 * SECOND)?;
     fleet.destroy("a", false);
-    fleet.until("a healthy voter leads", SECOND, |fleet| fleet.leader() == Some("c"))
+    fleet.wait_until("a healthy voter leads", SECOND, |fleet| fleet.leader() == Some("c"))
 }

@@ -19,20 +19,20 @@ const KEYS: [&str; 4] = ["task/a", "task/b", "state/a", "state/b"];
 
 /// A pending or completed call.
 #[derive(Debug, Clone)]
-struct Ask {
+struct ClientCall {
     key: usize,
     op: Op,
-    asked: u64,
-    answered: Option<(u64, Answer)>,
+    requested_at: u64,
+    response: Option<(u64, Answer)>,
     /// Whether the call is known not to have executed.
-    void: bool,
+    not_executed: bool,
     /// The number that the leader wrote for this call.
-    wrote: Option<u64>,
+    written_value: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    calls: Vec<Ask>,
+    calls: Vec<ClientCall>,
     /// The objects that the numbers in registers refer to.
     contents: Vec<Object>,
     /// The last observed serial of each key.
@@ -43,7 +43,7 @@ pub(super) struct Clients {
 impl Clients {
     /// The number that a call wrote; `None` for deletes and for calls that were not executed.
     pub(super) fn value_of(&self, call: usize) -> Option<u64> {
-        self.calls[call].wrote
+        self.calls[call].written_value
     }
 
     fn content(&self, number: Option<u64>) -> Object {
@@ -52,10 +52,10 @@ impl Clients {
 
     pub(super) fn histories(&self) -> BTreeMap<&'static str, Vec<Call>> {
         let mut all: BTreeMap<&'static str, Vec<Call>> = BTreeMap::new();
-        for call in self.calls.iter().filter(|c| !c.void) {
+        for call in self.calls.iter().filter(|c| !c.not_executed) {
             // A read without a response gives no information.
-            if call.answered.is_some() || call.op != Op::Read {
-                let seen = Call { op: call.op, asked: call.asked, answered: call.answered };
+            if call.response.is_some() || call.op != Op::Read {
+                let seen = Call { op: call.op, requested_at: call.requested_at, response: call.response };
                 all.entry(KEYS[call.key]).or_default().push(seen);
             }
         }
@@ -64,10 +64,10 @@ impl Clients {
 }
 
 impl World {
-    pub(super) fn ask(&mut self, client: u8) {
-        let next = self.rng.around(self.scenario.ask_every * 3);
-        self.after(next, SimEvent::Ask { client });
-        if !self.has_quorum() {
+    pub(super) fn send_next_request(&mut self, client: u8) {
+        let next = self.rng.exponential(self.scenario.request_interval * 3);
+        self.after(next, SimEvent::ClientRequest { client });
+        if !self.requires_quorum() {
             return; // Without a quorum, reads have no guarantees (docs/protocol.md, "Special cases").
         }
         let key = self.rng.index(KEYS.len());
@@ -75,26 +75,36 @@ impl World {
         if self.clients.lengths[key] + 4 >= history::LONGEST {
             return self.stats.count("histories full");
         }
-        let op = self.any_op(client, key);
+        let op = self.random_op(client, key);
         // Prefer an agent that considers itself the leader. There may be two.
         let real = self.real();
-        let leaders: Vec<usize> = (0..self.hosts.len()).filter(|h| self.hosts[*h].open(real).is_some()).collect();
-        let any = self.rng.index(self.hosts.len());
-        let host =
-            if leaders.is_empty() || self.rng.percent(10) { any } else { leaders[self.rng.index(leaders.len())] };
+        let leaders: Vec<usize> = (0..self.hosts.len()).filter(|h| self.hosts[*h].live_lease(real).is_some()).collect();
+        let random_host = self.rng.index(self.hosts.len());
+        let host = if leaders.is_empty() || self.rng.percent(10) {
+            random_host
+        } else {
+            leaders[self.rng.index(leaders.len())]
+        };
         let call = self.call(key, op);
-        let travel = self.rng.range(100, 2 * MS);
-        self.later(host, travel, Input::Call(call));
+        let latency = self.rng.range(100, 2 * MS);
+        self.later(host, latency, Input::Call(call));
     }
 
     pub(super) fn call(&mut self, key: usize, op: Op) -> usize {
-        let asked = self.real();
+        let requested_at = self.real();
         self.clients.lengths[key] += 1;
-        self.clients.calls.push(Ask { key, op, asked, answered: None, void: true, wrote: None });
+        self.clients.calls.push(ClientCall {
+            key,
+            op,
+            requested_at,
+            response: None,
+            not_executed: true,
+            written_value: None,
+        });
         self.clients.calls.len() - 1
     }
 
-    fn any_op(&mut self, client: u8, key: usize) -> Op {
+    fn random_op(&mut self, client: u8, key: usize) -> Op {
         let value = self.clients.calls.len() as u64 + 1;
         let serial = self.clients.serials[key];
         match (key < 2, self.rng.index(10)) {
@@ -110,27 +120,27 @@ impl World {
     }
 
     /// Handles a call on the leader.
-    pub(super) fn answer(&mut self, host: usize, call: usize) {
+    pub(super) fn handle_call(&mut self, host: usize, call: usize) {
         let real = self.real();
         let now = self.hosts[host].now(real);
-        let asked = &self.clients.calls[call];
-        let (key, op) = (KEYS[asked.key], asked.op);
+        let record = &self.clients.calls[call];
+        let (key, op) = (KEYS[record.key], record.op);
         let Some(process) = &mut self.hosts[host].process else { return };
         let busy = process.writes.values().any(|(k, _)| k == key);
-        let Some(lease) = process.cluster.lease(now).filter(|_| !busy) else { return self.unheard(call) };
+        let Some(lease) = process.cluster.lease(now).filter(|_| !busy) else { return self.reject_call(call) };
         let epoch = lease.epoch();
         let number = registers::number(&process.cluster, key);
         let object = self.clients.content(number);
         let (answer, after) = op.apply(object);
         if let Some(value) = number {
-            self.fact(&Fact::Served { key, value, epoch });
+            self.check_fact(&Fact::Served { key, value, epoch });
         }
         if after == object {
             // A machine that was frozen may treat an expired window as open, so its response proves nothing.
             if self.hosts[host].excused_until > real {
-                return self.unheard(call);
+                return self.reject_call(call);
             }
-            self.clients.calls[call].void = false;
+            self.clients.calls[call].not_executed = false;
             return self.reply(call, answer);
         }
         let written = (after != Object::default()).then_some(self.clients.contents.len() as u64);
@@ -138,30 +148,30 @@ impl World {
         let entry = registers::entry(key, written.map(|n| n.to_le_bytes().to_vec()));
         let puts = [entry, second_write(self.clients.contents.len() as u64)];
         let Some(process) = &mut self.hosts[host].process else { return };
-        let Some(write) = process.cluster.propose(&puts, now) else { return self.unheard(call) };
+        let Some(write) = process.cluster.propose(&puts, now) else { return self.reject_call(call) };
         process.writes.insert(write, (key.to_owned(), Purpose::Call(call)));
-        let stamp = registers::stamp(&process.cluster, key);
-        let asked = &mut self.clients.calls[call];
-        asked.void = false;
+        let version = registers::write_version(&process.cluster, key);
+        let record = &mut self.clients.calls[call];
+        record.not_executed = false;
         // Only the histories check keys that may be deleted.
-        asked.wrote = written.filter(|_| key.starts_with("state/"));
-        if let (Some(value), Some(stamp)) = (asked.wrote, stamp) {
-            self.fact(&Fact::Proposed { value, stamp });
+        record.written_value = written.filter(|_| key.starts_with("state/"));
+        if let (Some(value), Some(version)) = (record.written_value, version) {
+            self.check_fact(&Fact::Proposed { value, stamp: version });
         }
-        if let Some(stamp) = stamp {
-            self.fact(&Fact::Batch { stamp, puts: &puts });
+        if let Some(version) = version {
+            self.check_fact(&Fact::Batch { stamp: version, puts: &puts });
         }
         self.stats.count("calls that write");
-        self.with(host, |_, _| {});
+        self.with_cluster(host, |_, _| {});
     }
 
-    fn unheard(&mut self, call: usize) {
+    fn reject_call(&mut self, call: usize) {
         self.clients.lengths[self.clients.calls[call].key] -= 1;
         self.stats.count("calls turned away");
     }
 
     /// Responds to a call whose write was acknowledged.
-    pub(super) fn done(&mut self, call: usize) {
+    pub(super) fn complete_call(&mut self, call: usize) {
         self.reply(call, Answer::Done);
     }
 
@@ -170,28 +180,28 @@ impl World {
             return self.stats.count("answers lost");
         }
         let at = self.real() + self.rng.range(50, 1_500);
-        let asked = &mut self.clients.calls[call];
-        asked.answered = Some((at, answer));
-        if let (Answer::Is(object), key) = (answer, asked.key) {
+        let record = &mut self.clients.calls[call];
+        record.response = Some((at, answer));
+        if let (Answer::Is(object), key) = (answer, record.key) {
             self.clients.serials[key] = object.serial;
         }
         self.stats.count("calls answered");
     }
 
     /// Counts the calls whose outcome is unknown because the process that handled them exited.
-    pub(super) fn forget_calls(&mut self, writes: &BTreeMap<WriteId, (String, Purpose)>) {
+    pub(super) fn count_lost_calls(&mut self, writes: &BTreeMap<WriteId, (String, Purpose)>) {
         let calls = writes.values().filter(|(_, purpose)| matches!(purpose, Purpose::Call(_))).count();
         self.stats.add("calls of unknown outcome", calls as u64);
     }
 
     /// Reads every key from the leader at the end of the simulation.
     pub(super) fn read_all(&mut self, leader: usize) {
-        if !self.has_quorum() {
+        if !self.requires_quorum() {
             return;
         }
         for key in 0..KEYS.len() {
             let call = self.call(key, Op::Read);
-            self.answer(leader, call);
+            self.handle_call(leader, call);
         }
     }
 

@@ -13,26 +13,26 @@ use quorate_core::cluster::{Cluster, Now, Output};
 use quorate_proto::autopilot::Protocol;
 use quorate_proto::identity::Versions;
 use quorate_proto::message::{Body, Message, Put, Renewal, VOTERS_KEY, Value, Voter};
-use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
+use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAINTEXT_MAX};
 use quorate_proto::{BootNonce, Epoch, Generation, Identity, WriteVersion, codec};
 
-use super::host::{Guardian, Input, Process, SOCKET};
+use super::host::{Guardian, Input, Process, SOCKET_CAPACITY};
 use super::registers;
 use super::scenario::{MS, SECOND};
 use super::world::{SimEvent, World, address, host_of};
-use crate::leadership::clock::Flow;
+use crate::leadership::clock::ClockState;
 use crate::leadership::facts::{Fact, ProcessId};
 
 /// The interval at which seed names are resolved again.
-const SEEDS_EVERY: u64 = 5 * SECOND;
+const SEED_RESOLVE_INTERVAL: u64 = 5 * SECOND;
 
 impl World {
     pub(super) fn start(&mut self, host: usize) {
         if self.hosts[host].process.is_some() || !self.hosts[host].is_provisioned {
             return;
         }
-        self.lives += 1;
-        let (life, real) = (self.lives, self.real());
+        self.process_count += 1;
+        let (life, real) = (self.process_count, self.real());
         let mut nonce = [0; 16];
         nonce[..4].copy_from_slice(&life.to_be_bytes());
         nonce[15] = 2;
@@ -49,15 +49,15 @@ impl World {
             gossip_addr: machine.addr,
             api_addr: SocketAddr::new(machine.addr.ip(), 8558),
             address: String::new(),
-            versions: Versions::OURS,
+            versions: Versions::SUPPORTED,
             software: (0, 1, 0),
             role: self.scenario.role(host),
         };
         let mut durable = machine.disk.open();
-        durable.joined_ago = self.joined.get(&durable.instance).map(|at| Duration::from_micros(real - at));
+        durable.time_since_join = self.joined.get(&durable.instance).map(|at| Duration::from_micros(real - at));
         let (disk, promised) = (machine.disk.number, durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch));
         let now = machine.now(real);
-        let seeds = (0..self.scenario.founders).map(|i| format!("n{}:8559", i + 1)).collect();
+        let seeds = (0..self.scenario.bootstrap_voters).map(|i| format!("n{}:8559", i + 1)).collect();
         let settings = self.scenario.settings(host, seeds);
         let seed = self.rng.seed32();
         let cluster = Cluster::new(settings, durable, identity, BootNonce(nonce), self.rules, seed, now);
@@ -66,20 +66,20 @@ impl World {
             life,
             window: None,
             lease: None,
-            leads: None,
+            leader_epoch: None,
             writes: BTreeMap::new(),
-            held: VecDeque::new(),
-            held_datagrams: 0,
+            queued_inputs: VecDeque::new(),
+            queued_datagrams: 0,
             wake_at: None,
             fatal: false,
-            last_notice: real,
+            last_notification_at: real,
             active_runs: BTreeMap::new(),
             waits: BTreeMap::new(),
-            hand_over: false,
+            transfer_pending: false,
             waits_for_runs: false,
             stopping: None,
-            looking: false,
-            seen_view: 0,
+            work_check_scheduled: false,
+            view_index: 0,
         });
         let guardian = Guardian {
             life,
@@ -87,15 +87,15 @@ impl World {
             watching: false,
             runs: BTreeMap::new(),
             agent_dead: false,
-            words: None,
-            told_of_death: false,
+            death_notification: None,
+            death_reported: false,
         };
         self.hosts[host].guardians.retain(|g| !g.runs.is_empty());
         self.hosts[host].guardians.push(guardian);
         self.trace(|| format!("n{} starts as process {life}, generation {generation}", host + 1));
         self.stats.count("starts");
-        self.fact(&Fact::OnDisk { disk, promised });
-        self.take(host, Input::Seeds);
+        self.check_fact(&Fact::OnDisk { disk, promised });
+        self.handle_input(host, Input::Seeds);
     }
 
     /// Kills the agent with SIGKILL, which the guardian detects. Unsynced writes may be lost.
@@ -110,10 +110,10 @@ impl World {
             self.read_disk(host);
         }
         let addr = self.hosts[host].addr;
-        self.net.forget(addr);
-        let still = self.hosts[host].still;
-        self.hosts[host].paused = still;
-        self.forget_calls(&process.writes);
+        self.net.remove_host(addr);
+        let machine_paused = self.hosts[host].machine_paused;
+        self.hosts[host].paused = machine_paused;
+        self.count_lost_calls(&process.writes);
         self.agent_died(host, process.life);
         true
     }
@@ -127,8 +127,8 @@ impl World {
         }
         let killed = self.kill(host);
         let machine = &mut self.hosts[host];
-        (machine.paused, machine.still, machine.pause) = (false, false, 0);
-        machine.clock.set_flow(Flow::Runs, real);
+        (machine.paused, machine.machine_paused, machine.pause) = (false, false, 0);
+        machine.clock.set_state(ClockState::Running, real);
         killed
     }
 
@@ -139,39 +139,41 @@ impl World {
             return;
         }
         if !machine.paused {
-            return self.take(host, input);
+            return self.handle_input(host, input);
         }
         if matches!(input, Input::Datagram(..)) {
-            if process.held_datagrams >= SOCKET {
+            if process.queued_datagrams >= SOCKET_CAPACITY {
                 self.stats.count("socket overruns");
                 return;
             }
-            process.held_datagrams += 1;
+            process.queued_datagrams += 1;
         }
-        process.held.push_back(input);
+        process.queued_inputs.push_back(input);
     }
 
     /// Handles one input on the host's agent.
-    pub(super) fn take(&mut self, host: usize, input: Input) {
+    pub(super) fn handle_input(&mut self, host: usize, input: Input) {
         match input {
-            Input::Datagram(from, bytes) => self.with(host, |cluster, now| datagram(cluster, from, &bytes, now)),
-            Input::Frame(from, bytes) => self.with(host, |cluster, now| {
+            Input::Datagram(from, bytes) => {
+                self.with_cluster(host, |cluster, now| handle_datagram(cluster, from, &bytes, now))
+            }
+            Input::Frame(from, bytes) => self.with_cluster(host, |cluster, now| {
                 cluster.handle_control(from, &bytes, now).unwrap();
             }),
-            Input::Persisted(ticket) => self.with(host, |cluster, now| cluster.handle_persisted(ticket, now)),
-            Input::Generation(generation) => self.with(host, |cluster, now| {
+            Input::Persisted(ticket) => self.with_cluster(host, |cluster, now| cluster.handle_persisted(ticket, now)),
+            Input::Generation(generation) => self.with_cluster(host, |cluster, now| {
                 cluster.handle_generation(generation, now);
             }),
             Input::Seeds => {
                 let seeds = (0..self.seeds).map(|i| (format!("n{}:8559", i + 1), vec![address(i)])).collect();
-                self.with(host, |cluster, now| cluster.handle_seeds(seeds, now));
-                self.later(host, SEEDS_EVERY, Input::Seeds);
+                self.with_cluster(host, |cluster, now| cluster.handle_seeds(seeds, now));
+                self.later(host, SEED_RESOLVE_INTERVAL, Input::Seeds);
             }
-            Input::Notice(notice) => self.notice(host, notice),
-            Input::RunEnded(run) => self.run_ended(host, run),
-            Input::Look => self.look_for_work(host),
-            Input::HandOverTimeout => self.handle_hand_over_timeout(host),
-            Input::Call(call) => self.answer(host, call),
+            Input::Notification(notification) => self.handle_notification(host, notification),
+            Input::RunEnded(run) => self.handle_run_ended(host, run),
+            Input::CheckForWork => self.poll_for_work(host),
+            Input::TransferTimeout => self.handle_transfer_timeout(host),
+            Input::Call(call) => self.handle_call(host, call),
         }
     }
 
@@ -196,11 +198,11 @@ impl World {
             self.schedule_wake(host);
             return;
         }
-        self.with(host, Cluster::handle_timeout);
+        self.with_cluster(host, Cluster::handle_timeout);
         let Some(process) = &self.hosts[host].process else { return };
         match process.cluster.poll_timeout() {
-            Some((at, reason)) if at <= now.mono => self.fact(&Fact::Spins { life, reason }),
-            Some(_) | None => self.fact(&Fact::Sleeps { life }),
+            Some((at, reason)) if at <= now.mono => self.check_fact(&Fact::PastDeadline { life, reason }),
+            Some(_) | None => self.check_fact(&Fact::FutureDeadline { life }),
         }
     }
 
@@ -210,7 +212,7 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         let at = process.cluster.poll_timeout().map(|(mono, _)| machine.clock.real_at(mono, real));
         // An early wakeup is harmless, because the process then requests the next one.
-        if process.wake_at.is_none_or(|had| had < real || at.is_some_and(|at| at < had)) {
+        if process.wake_at.is_none_or(|scheduled_at| scheduled_at < real || at.is_some_and(|at| at < scheduled_at)) {
             process.wake_at = at;
             let addr = machine.addr;
             self.net.wake(addr, at.map(Duration::from_micros));
@@ -218,7 +220,7 @@ impl World {
     }
 
     /// Calls a host's core and handles its outputs.
-    pub(super) fn with(&mut self, host: usize, call: impl FnOnce(&mut Cluster, Now)) {
+    pub(super) fn with_cluster(&mut self, host: usize, call: impl FnOnce(&mut Cluster, Now)) {
         let now = self.hosts[host].now(self.real());
         let Some(process) = &mut self.hosts[host].process else { return };
         if process.fatal {
@@ -229,7 +231,7 @@ impl World {
         loop {
             let Some(process) = &mut self.hosts[host].process else { return };
             let Some(output) = process.cluster.poll_output() else { break };
-            self.fact(&Fact::Output { life });
+            self.check_fact(&Fact::Output { life });
             self.handle_output(host, output);
         }
         let Some(process) = &mut self.hosts[host].process else { return };
@@ -239,57 +241,57 @@ impl World {
             let delay = self.rng.range(200, self.scenario.fsync);
             self.after(delay, SimEvent::GenerationDone { host, life, generation });
         }
-        self.fact(&Fact::Knows { life, epoch });
-        self.renew_death_notice(host);
+        self.check_fact(&Fact::HighestEpoch { life, epoch });
+        self.refresh_death_notification(host);
         let Some(process) = &self.hosts[host].process else { return };
         if process.cluster.has_left() {
             self.stats.count("goodbyes");
             self.kill(host);
-            let back = self.rng.around(1_500 * MS);
-            self.after(back, SimEvent::Start { host });
+            let restart_delay = self.rng.exponential(1_500 * MS);
+            self.after(restart_delay, SimEvent::Start { host });
             return;
         }
         self.schedule_wake(host);
     }
 
-    fn renew_death_notice(&mut self, host: usize) {
+    fn refresh_death_notification(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
         let index = process.cluster.view().index;
-        if process.seen_view != index {
-            process.seen_view = index;
-            let words = process.cluster.death_notification();
+        if process.view_index != index {
+            process.view_index = index;
+            let notification = process.cluster.death_notification();
             let life = process.life;
             if let Some(guardian) = machine.guardians.iter_mut().find(|g| g.life == life) {
-                guardian.words = words;
+                guardian.death_notification = notification;
             }
         }
     }
 
     fn handle_output(&mut self, host: usize, output: Output) {
-        let Some(who) = self.hosts[host].who(host) else { return };
+        let Some(process_id) = self.hosts[host].process_id(host) else { return };
         match output {
-            Output::Transmit { to, plain } => self.transmit(host, who, to, plain),
-            Output::Persist { ticket, changes } => self.persist(host, who, ticket, changes),
-            Output::Event(event) => self.event(host, who, &event),
+            Output::Transmit { to, plaintext } => self.transmit(host, process_id, to, plaintext),
+            Output::Persist { ticket, changes } => self.persist(host, process_id, ticket, changes),
+            Output::Event(event) => self.handle_core_event(host, process_id, &event),
             // Only the `leadership` scenarios have large values.
             Output::Fetch { .. } | Output::DropBlob { .. } | Output::QueryWitness { .. } => {}
         }
     }
 
-    fn transmit(&mut self, host: usize, who: ProcessId, to: SocketAddr, plain: Vec<u8>) {
+    fn transmit(&mut self, host: usize, process_id: ProcessId, to: SocketAddr, plain: Vec<u8>) {
         if plain[0] == KIND_RENEWAL {
             let renewal: Renewal = codec::decode_datagram(&plain[1..]).unwrap();
             self.trace(|| format!("n{} -> {to}: {renewal:?}", host + 1));
             self.stats.count("short renewals");
-            if self.has_quorum() {
-                self.leads(host, who, renewal.epoch);
+            if self.requires_quorum() {
+                self.record_leader(host, process_id, renewal.epoch);
             }
         } else if plain[0] == KIND_CONTROL {
             let message: Message = codec::decode_frame(&plain[1..]).unwrap();
             self.trace(|| format!("n{} -> {to}: {}", host + 1, without_padding(&message.body)));
-            if self.has_quorum() {
-                self.seen(host, who, &message);
+            if self.requires_quorum() {
+                self.record_sent_message(host, process_id, &message);
             }
             let data = matches!(message.body, Body::Write { .. } | Body::Values { .. });
             if data && !self.stopped_faults && self.rng.percent(self.scenario.write_loss) {
@@ -302,7 +304,7 @@ impl World {
             return;
         }
         let Some(target) = host_of(to).filter(|t| *t < self.hosts.len()) else { return };
-        let protocol = if plain.len() > PLAIN_MAX { Protocol::Tcp } else { Protocol::Udp };
+        let protocol = if plain.len() > PLAINTEXT_MAX { Protocol::Tcp } else { Protocol::Udp };
         if self.blocked.contains(&(host, target, protocol)) {
             return;
         }
@@ -316,27 +318,27 @@ impl World {
     }
 
     /// Reports a sent message to the checkers.
-    fn seen(&mut self, host: usize, who: ProcessId, message: &Message) {
+    fn record_sent_message(&mut self, host: usize, process_id: ProcessId, message: &Message) {
         match &message.body {
             Body::Write { epoch, seq, entries } => {
                 let stamp = WriteVersion { epoch: *epoch, seq: *seq };
                 for Put { key, value } in entries {
-                    self.fact(&Fact::Stamped { key, stamp, value: value.as_ref() });
+                    self.check_fact(&Fact::RegisterWritten { key, stamp, value: value.as_ref() });
                     if key == VOTERS_KEY && self.sent_voters.insert(stamp) {
-                        self.voters_sent(stamp, value.as_ref().and_then(Value::inline).unwrap_or_default());
+                        self.record_sent_voters(stamp, value.as_ref().and_then(Value::inline).unwrap_or_default());
                     }
                 }
-                self.leads(host, who, *epoch);
+                self.record_leader(host, process_id, *epoch);
             }
-            Body::Renew { epoch, .. } => self.leads(host, who, *epoch),
+            Body::Renew { epoch, .. } => self.record_leader(host, process_id, *epoch),
             Body::Grant { epoch, .. } | Body::Ack { epoch, .. } => {
-                self.fact(&Fact::Answered { disk: who.disk, epoch: *epoch });
+                self.check_fact(&Fact::VoterResponded { disk: process_id.disk, epoch: *epoch });
             }
             _ => {}
         }
     }
 
-    fn voters_sent(&mut self, stamp: WriteVersion, value: &[u8]) {
+    fn record_sent_voters(&mut self, stamp: WriteVersion, value: &[u8]) {
         let Ok(voters) = codec::decode_frame(value) else { return };
         let mut on_disk = self.lost.clone();
         on_disk.extend(self.hosts.iter().filter_map(|h| {
@@ -345,36 +347,36 @@ impl World {
         }));
         self.trace(|| format!("voters {stamp}: {voters:?}"));
         self.stats.count("voter sets");
-        self.fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
+        self.check_fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
     }
 
-    fn leads(&mut self, host: usize, who: ProcessId, epoch: Epoch) {
-        self.fact(&Fact::Leads { epoch, who });
+    fn record_leader(&mut self, host: usize, process_id: ProcessId, epoch: Epoch) {
+        self.check_fact(&Fact::Leads { epoch, who: process_id });
         let Some(process) = &mut self.hosts[host].process else { return };
-        if process.leads == Some(epoch) {
+        if process.leader_epoch == Some(epoch) {
             return;
         }
-        process.leads = Some(epoch);
+        process.leader_epoch = Some(epoch);
         // A majority has granted the new epoch, so no agent may act under an older one.
         let mut open = self.open_windows(host);
         if !self.is_exempt(host) {
-            open.push((epoch, who));
+            open.push((epoch, process_id));
         }
-        self.fact(&Fact::Windows { open: &open });
+        self.check_fact(&Fact::Windows { open: &open });
     }
 
-    fn persist(&mut self, host: usize, who: ProcessId, ticket: Ticket, changes: Vec<Change>) {
+    fn persist(&mut self, host: usize, process_id: ProcessId, ticket: Ticket, changes: Vec<Change>) {
         let delay = self.rng.range(200, self.scenario.fsync);
         let real = self.real();
         let disk = &mut self.hosts[host].disk;
         let done = real.max(disk.busy_until) + delay;
         disk.busy_until = done;
         disk.pending.push_back((ticket, changes));
-        self.at(done, SimEvent::DiskDone { host, life: who.life, ticket });
+        self.at(done, SimEvent::DiskDone { host, life: process_id.life, ticket });
     }
 
     pub(super) fn disk_done(&mut self, host: usize, life: u32, ticket: Ticket) {
-        if !self.lives_on(host, life) {
+        if !self.is_process_alive(host, life) {
             return;
         }
         let completed = self.hosts[host].disk.complete();
@@ -387,16 +389,16 @@ impl World {
         let disk = &self.hosts[host].disk;
         let promised = disk.durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
         let (number, cluster) = (disk.number, disk.durable.cluster);
-        self.fact(&Fact::OnDisk { disk: number, promised });
+        self.check_fact(&Fact::OnDisk { disk: number, promised });
         if let Some(cluster) = cluster {
-            self.fact(&Fact::Formed { cluster });
+            self.check_fact(&Fact::Formed { cluster });
             let real = self.real();
             self.joined.entry(self.hosts[host].disk.durable.instance).or_insert(real);
         }
     }
 }
 
-fn datagram(cluster: &mut Cluster, from: SocketAddr, plain: &[u8], now: Now) {
+fn handle_datagram(cluster: &mut Cluster, from: SocketAddr, plain: &[u8], now: Now) {
     match plain[0] {
         KIND_CONTROL => cluster.handle_control(from, &plain[1..], now).unwrap(),
         // A voter drops the renewal if it has since restarted or promised a later epoch.

@@ -8,19 +8,19 @@ use quorate_proto::MemberId;
 
 use super::registers;
 use super::scenario::{MS, SECOND, Scenario};
-use super::world::{World, usual};
-use crate::leadership::clock::Real;
+use super::world::{World, typical_link};
+use crate::leadership::clock::SimTime;
+use crate::leadership::env_number;
 use crate::leadership::facts::Violation;
-use crate::leadership::number;
 
 /// The `settle` period of the `local` profile.
-pub(super) const SETTLE: Real = 2 * SECOND;
+pub(super) const SETTLE: SimTime = 2 * SECOND;
 /// The shortened equivalent of the ten minutes in the voter rules.
-pub(super) const TEN_MINUTES: Real = 40 * SECOND;
+pub(super) const TEN_MINUTES: SimTime = 40 * SECOND;
 const HOSTS: usize = 8;
-const STEP: Real = 20 * MS;
+const STEP: SimTime = 20 * MS;
 
-pub(super) type Checked = Result<(), Violation>;
+pub(super) type CheckResult = Result<(), Violation>;
 
 /// A scripted set of machines. An ID that ends with `w` denotes a witness.
 pub(super) struct Fleet {
@@ -32,15 +32,15 @@ impl Fleet {
     /// Provisions the initial machines without starting them.
     pub(super) fn new(ids: &[impl AsRef<str>], rules: Rules, seed: u64) -> Self {
         let scenario = Scenario {
-            founders: ids.len(),
-            ask_every: 2 * SECOND,
-            run_every: SECOND,
+            bootstrap_voters: ids.len(),
+            request_interval: 2 * SECOND,
+            run_interval: SECOND,
             drift: 0.002,
             replace_after: TEN_MINUTES,
             ..Scenario::calm(Profile::Local, HOSTS)
         };
-        let mut world = World::new(scenario, rules, seed, number("SIM_SEED").is_some());
-        world.net.set_link(usual(&world.scenario));
+        let mut world = World::new(scenario, rules, seed, env_number("SIM_SEED").is_some());
+        world.net.set_link(typical_link(&world.scenario));
         world.hosts.iter_mut().for_each(|host| host.is_provisioned = false);
         let mut fleet = Self { world, last_host: HOSTS - 1 };
         for id in ids {
@@ -50,8 +50,8 @@ impl Fleet {
     }
 
     /// Runs until the cluster has formed and its lowest ID is the leader.
-    pub(super) fn bootstrap(&mut self) -> Checked {
-        self.pass(3 * SETTLE)?;
+    pub(super) fn bootstrap(&mut self) -> CheckResult {
+        self.run_for(3 * SETTLE)?;
         self.world.seeds = HOSTS;
         Ok(())
     }
@@ -89,30 +89,30 @@ impl Fleet {
         }
     }
 
-    pub(super) fn reboot(&mut self, id: &str, down_for: Real) -> Checked {
+    pub(super) fn reboot(&mut self, id: &str, down_for: SimTime) -> CheckResult {
         let host = self.host(id);
         self.world.power_off(host);
-        self.pass(down_for)?;
+        self.run_for(down_for)?;
         self.world.start(host);
         Ok(())
     }
 
-    pub(super) fn pass(&mut self, time: Real) -> Checked {
+    pub(super) fn run_for(&mut self, time: SimTime) -> CheckResult {
         self.world.run_until(self.world.real() + time)
     }
 
     /// Runs until the condition holds, and fails if that takes longer than `limit`.
-    pub(super) fn until(&mut self, what: &str, limit: Real, holds: impl Fn(&Self) -> bool) -> Checked {
+    pub(super) fn wait_until(&mut self, what: &str, limit: SimTime, condition: impl Fn(&Self) -> bool) -> CheckResult {
         let end = self.world.real() + limit;
-        while !holds(self) {
+        while !condition(self) {
             self.check(self.world.real() < end, what)?;
-            self.pass(STEP)?;
+            self.run_for(STEP)?;
         }
         Ok(())
     }
 
-    pub(super) fn check(&self, holds: bool, what: &str) -> Checked {
-        if holds {
+    pub(super) fn check(&self, condition: bool, what: &str) -> CheckResult {
+        if condition {
             return Ok(());
         }
         let state =
@@ -151,7 +151,7 @@ impl Fleet {
     /// The IDs of the latest voter set on any disk, separated by spaces.
     pub(super) fn voters(&self) -> String {
         let stored = self.world.hosts.iter().filter_map(|host| registers::voters(&host.disk.durable));
-        let voters = stored.max_by_key(|(stamp, _)| *stamp).map(|(_, voters)| voters.0).unwrap_or_default();
+        let voters = stored.max_by_key(|(version, _)| *version).map(|(_, voters)| voters.0).unwrap_or_default();
         voters.iter().map(|voter| voter.id.as_str()).collect::<Vec<_>>().join(" ")
     }
 }

@@ -9,14 +9,14 @@ use quorate_core::cluster::output::{Ticket, WriteId};
 use quorate_core::cluster::{Cluster, EncodedDeathNotification, Now};
 use quorate_proto::{Epoch, Generation, MemberId};
 
-use crate::leadership::clock::{HostClock, Real};
+use crate::leadership::clock::{HostClock, SimTime};
 use crate::leadership::disk::Disk;
 use crate::leadership::facts::ProcessId;
 
 /// The number of datagrams that a stopped agent's socket buffers.
-pub(super) const SOCKET: usize = 300;
+pub(super) const SOCKET_CAPACITY: usize = 300;
 /// The time between SIGINT and SIGKILL.
-pub(super) const GRACE: Real = 600_000;
+pub(super) const GRACE: SimTime = 600_000;
 
 /// A run number, unique within a simulation.
 pub(super) type RunNumber = u64;
@@ -41,24 +41,24 @@ pub(super) enum Input {
     Generation(Generation),
     Seeds,
     /// A notification from the core's thread to the agent's event loop.
-    Notice(Notice),
+    Notification(Notification),
     /// The guardian reports that a run exited.
     RunEnded(RunNumber),
     /// The event loop checks for a task to run, and whether it can shut down.
-    Look,
-    HandOverTimeout,
+    CheckForWork,
+    TransferTimeout,
     Call(usize),
 }
 
 /// The simulated equivalent of `peer::gossip::PeerEvent`.
 #[derive(Debug, Clone)]
-pub(super) enum Notice {
+pub(super) enum Notification {
     /// The agent became the leader. Lists how many microseconds each task waits for unfinished runs.
-    Led(Lease, Vec<(usize, Real)>),
+    Elected(Lease, Vec<(usize, SimTime)>),
     Extended(Lease),
     Suspended,
     Lost,
-    HandOver {
+    Transfer {
         after_runs: bool,
     },
     Committed(Purpose),
@@ -75,8 +75,8 @@ pub(super) struct ActiveRun {
 /// The shutdown state after SIGTERM.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopping {
-    pub(super) until: Option<Real>,
-    pub(super) said_goodbye: bool,
+    pub(super) until: Option<SimTime>,
+    pub(super) leave_sent: bool,
 }
 
 pub(super) struct Process {
@@ -86,23 +86,23 @@ pub(super) struct Process {
     pub(super) window: Option<Lease>,
     /// The lease as the loop sees it, which lags `window` by one notification.
     pub(super) lease: Option<Lease>,
-    pub(super) leads: Option<Epoch>,
+    pub(super) leader_epoch: Option<Epoch>,
     pub(super) writes: BTreeMap<WriteId, (String, Purpose)>,
-    pub(super) held: VecDeque<Input>,
-    pub(super) held_datagrams: usize,
-    pub(super) wake_at: Option<Real>,
+    pub(super) queued_inputs: VecDeque<Input>,
+    pub(super) queued_datagrams: usize,
+    pub(super) wake_at: Option<SimTime>,
     pub(super) fatal: bool,
     /// When the last notification arrives. Notifications are delivered in order.
-    pub(super) last_notice: Real,
+    pub(super) last_notification_at: SimTime,
     pub(super) active_runs: BTreeMap<RunNumber, ActiveRun>,
     /// Tasks that wait for a previous leader's runs (monotonic clock).
     pub(super) waits: BTreeMap<usize, Duration>,
-    pub(super) hand_over: bool,
+    pub(super) transfer_pending: bool,
     /// Whether a leadership transfer to a lower ID is waiting for active runs to finish.
     pub(super) waits_for_runs: bool,
     pub(super) stopping: Option<Stopping>,
-    pub(super) looking: bool,
-    pub(super) seen_view: u64,
+    pub(super) work_check_scheduled: bool,
+    pub(super) view_index: u64,
 }
 
 /// A child process group.
@@ -120,8 +120,8 @@ pub(super) struct Guardian {
     pub(super) watching: bool,
     pub(super) runs: BTreeMap<RunNumber, Run>,
     pub(super) agent_dead: bool,
-    pub(super) words: Option<EncodedDeathNotification>,
-    pub(super) told_of_death: bool,
+    pub(super) death_notification: Option<EncodedDeathNotification>,
+    pub(super) death_reported: bool,
 }
 
 pub(super) struct Host {
@@ -136,23 +136,23 @@ pub(super) struct Host {
     pub(super) guardians: Vec<Guardian>,
     /// Whether the agent is paused, and whether the whole machine is.
     pub(super) paused: bool,
-    pub(super) still: bool,
+    pub(super) machine_paused: bool,
     pub(super) pause: u32,
     /// The machine's leases are exempt from checks until this time, because its clocks were frozen.
-    pub(super) excused_until: Real,
+    pub(super) excused_until: SimTime,
     /// The machine's runs may overlap with others until this time, because nothing could terminate them during a
     /// freeze.
-    pub(super) runs_excused_until: Real,
+    pub(super) runs_excused_until: SimTime,
     /// Whether the machine currently exists. If not, nothing starts on it.
     pub(super) is_provisioned: bool,
 }
 
 impl Host {
-    pub(super) fn now(&self, real: Real) -> Now {
+    pub(super) fn now(&self, real: SimTime) -> Now {
         self.clock.now(real)
     }
 
-    pub(super) fn who(&self, host: usize) -> Option<ProcessId> {
+    pub(super) fn process_id(&self, host: usize) -> Option<ProcessId> {
         self.process.as_ref().map(|p| ProcessId { host, disk: self.disk.number, life: p.life })
     }
 
@@ -161,7 +161,7 @@ impl Host {
     }
 
     /// The lease, if its window is open, even if the agent is stopped.
-    pub(super) fn open(&self, real: Real) -> Option<Lease> {
+    pub(super) fn live_lease(&self, real: SimTime) -> Option<Lease> {
         let lease = self.process.as_ref()?.window?;
         lease.is_live(Duration::ZERO, self.now(real)).then_some(lease)
     }

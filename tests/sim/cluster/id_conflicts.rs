@@ -9,7 +9,7 @@ use quorate_proto::Instance;
 use super::registers;
 use super::scenario::{MS, SECOND, Scenario};
 use super::world::{SimEvent, World, member};
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 use crate::leadership::disk::Disk;
 
 const VOTERS: usize = 3;
@@ -19,8 +19,9 @@ const ITS_INSTANCE: Instance = Instance([99; 16]);
 
 /// Creates three agents without faults, then starts a fourth with the ID of `copied`.
 fn cluster(copied: usize, seed: u64) -> World {
-    let calm = Scenario { founders: VOTERS, from: 5 * SECOND, ..Scenario::calm(Profile::Lan, VOTERS + 1) };
-    let mut world = World::new(calm, Rules::default(), seed, crate::leadership::number("SIM_SEED").is_some());
+    let calm =
+        Scenario { bootstrap_voters: VOTERS, faults_start: 5 * SECOND, ..Scenario::calm(Profile::Lan, VOTERS + 1) };
+    let mut world = World::new(calm, Rules::default(), seed, crate::leadership::env_number("SIM_SEED").is_some());
     world.hosts[SECOND_AGENT].id = member(copied);
     world.hosts[SECOND_AGENT].disk = Disk::new(99, Durable::fresh(member(copied), ITS_INSTANCE));
     world.run_until(20 * SECOND).unwrap();
@@ -33,7 +34,7 @@ fn voters(world: &World, host: usize) -> Vec<Instance> {
 }
 
 /// Restarts the voter after a downtime of `away`.
-fn restart(copied: usize, away: Real, seed: u64) {
+fn restart(copied: usize, away: SimTime, seed: u64) {
     let mut world = cluster(copied, seed);
     assert!(world.stats.get("processes told to stop") > 0, "seed {seed}");
     let before = voters(&world, 0);

@@ -4,7 +4,7 @@ use quorate_core::cluster::leadership::{Rule, Rules};
 
 use super::runner::run;
 use super::scenario::{Fault, MS, SECOND, Scenario};
-use crate::seeds::run_band;
+use crate::seeds::run_seeds;
 
 /// The number of seeds to try for each rule.
 const SEEDS: u64 = 3_000;
@@ -43,9 +43,9 @@ fn quick(name: &'static str, faults: &'static [(Fault, u32)]) -> Scenario {
     Scenario {
         name,
         faults,
-        until: 25 * SECOND,
-        every: 500 * MS,
-        ask_every: 30 * MS,
+        faults_end: 25 * SECOND,
+        fault_interval: 500 * MS,
+        request_interval: 30 * MS,
         heals_within: None,
         ..Scenario::mixed()
     }
@@ -69,12 +69,12 @@ fn all() -> Vec<Mutation> {
     vec![
         mutation(Rule::PromiseIsDurable, restarts(), &["I2", "I1"]),
         mutation(Rule::WriteIsDurable, restarts(), &["I4", "I5", "I8", "linearizable"]),
-        mutation(Rule::StaleEpochIsRefused, splits(), &["I4", "I5", "I8", "linearizable"]),
+        mutation(Rule::RejectStaleEpoch, splits(), &["I4", "I5", "I8", "linearizable"]),
         mutation(Rule::MergeOverQuorum, splits(), &["I4", "I5", "I8", "linearizable"]),
         Mutation { from: 449, ..mutation(Rule::WriteBack, unwritten(), &["I4", "I5", "I8", "linearizable"]) },
         mutation(Rule::Majority, splits(), &["I1", "I3", "I4", "I6", "I7"]),
         Mutation { from: 779, ..mutation(Rule::QuietPeriod, restarts(), &["I6"]) },
-        mutation(Rule::CountFromSending, splits(), &["I6"]),
+        mutation(Rule::LeaseFromSendTime, splits(), &["I6"]),
     ]
 }
 
@@ -88,7 +88,7 @@ fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
     for Mutation { rule, scenario, breaks, from } in all() {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
-        let band = run_band(scenario.name, from..from + SEEDS, run_without, |v| breaks.contains(&v.invariant));
+        let band = run_seeds(scenario.name, from..from + SEEDS, run_without, |v| breaks.contains(&v.invariant));
         let Some(found) = band.failures.iter().find(|f| breaks.contains(&f.violation.invariant)) else {
             println!("without {rule:?}: nothing in {} runs of {}", band.runs, scenario.name);
             unnoticed.push(rule);

@@ -8,12 +8,12 @@ use super::host::RunNumber;
 use crate::leadership::facts::ProcessId;
 
 /// A violated invariant and a description of the violation.
-pub(super) type Broken = (&'static str, String);
+pub(super) type CheckFailure = (&'static str, String);
 
 /// The active runs, as an external resource would see them.
 #[derive(Debug, Default)]
 pub(super) struct Overlaps {
-    alive: BTreeMap<RunNumber, (usize, Epoch, ProcessId)>,
+    active_runs: BTreeMap<RunNumber, (usize, Epoch, ProcessId)>,
     /// The number of overlaps tolerated because a machine was frozen.
     pub(super) excused: u64,
 }
@@ -27,9 +27,9 @@ impl Overlaps {
         epoch: Epoch,
         who: ProcessId,
         excused: impl Fn(usize) -> bool,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), CheckFailure> {
         let mut result = Ok(());
-        for (other, (_, under, by)) in self.alive.iter().filter(|(_, (t, ..))| *t == task) {
+        for (other, (_, under, by)) in self.active_runs.iter().filter(|(_, (t, ..))| *t == task) {
             if excused(who.host) || excused(by.host) {
                 self.excused += 1;
             } else {
@@ -39,12 +39,12 @@ impl Overlaps {
                 result = Err(("I9", text));
             }
         }
-        self.alive.insert(run, (task, epoch, who));
+        self.active_runs.insert(run, (task, epoch, who));
         result
     }
 
     pub(super) fn end(&mut self, run: RunNumber) {
-        self.alive.remove(&run);
+        self.active_runs.remove(&run);
     }
 }
 
@@ -54,15 +54,19 @@ pub(super) struct Journal(BTreeMap<usize, BTreeMap<Epoch, RunNumber>>);
 
 impl Journal {
     /// Records that a run's start was acknowledged.
-    pub(super) fn acknowledged(&mut self, task: usize, epoch: Epoch, run: RunNumber) {
+    pub(super) fn record_ack(&mut self, task: usize, epoch: Epoch, run: RunNumber) {
         let newest = self.0.entry(task).or_default().entry(epoch).or_default();
         *newest = (*newest).max(run);
     }
 
     /// Checks the journal that the leader of `epoch` has when it becomes active.
-    pub(super) fn found(&self, epoch: Epoch, journal: &BTreeMap<usize, (Epoch, RunNumber)>) -> Result<(), Broken> {
-        for (task, entered) in &self.0 {
-            let Some((under, run)) = entered.range(..epoch).next_back() else { continue };
+    pub(super) fn found(
+        &self,
+        epoch: Epoch,
+        journal: &BTreeMap<usize, (Epoch, RunNumber)>,
+    ) -> Result<(), CheckFailure> {
+        for (task, entries) in &self.0 {
+            let Some((under, run)) = entries.range(..epoch).next_back() else { continue };
             let found = journal.get(task).copied().unwrap_or_default();
             if found < (*under, *run) {
                 let text = format!(
@@ -104,7 +108,7 @@ mod tests {
     #[test]
     fn a_journal_that_forgets_a_run_is_found() {
         let mut journal = Journal::default();
-        journal.acknowledged(0, Epoch(1), 5);
+        journal.record_ack(0, Epoch(1), 5);
         let has = |run| BTreeMap::from([(0, (Epoch(1), run))]);
         assert_eq!(journal.found(Epoch(2), &has(5)), Ok(()));
         assert_eq!(journal.found(Epoch(2), &has(4)).unwrap_err().0, "I8");

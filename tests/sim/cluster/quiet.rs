@@ -5,7 +5,7 @@ use quorate_core::cluster::settings::Profile;
 
 use super::scenario::{MS, SECOND, Scenario};
 use super::world::World;
-use crate::leadership::number;
+use crate::leadership::env_number;
 
 /// The simulated minutes per profile. Set `SIM_CALM_MINUTES` to simulate hours.
 const MINUTES: u64 = 4;
@@ -13,18 +13,18 @@ const MINUTES: u64 = 4;
 fn check(profile: Profile, agents: usize, factor: u64) {
     let busy = Scenario {
         drift: 0.0049,
-        ask_every: 200 * MS * factor,
-        run_every: SECOND * factor,
+        request_interval: 200 * MS * factor,
+        run_interval: SECOND * factor,
         ..Scenario::calm(profile, agents)
     };
-    let mut world = World::new(busy, Rules::default(), 1, number("SIM_SEED").is_some());
+    let mut world = World::new(busy, Rules::default(), 1, env_number("SIM_SEED").is_some());
     // Allow for bootstrap, and a leadership transfer if the lowest ID was not the first leader.
-    let settled = micros(profile) * 4 + 20 * SECOND;
+    let settled = settle_micros(profile) * 4 + 20 * SECOND;
     world.run_until(settled).unwrap();
     let (before, down) = (world.led.len(), world.stats.get("members down"));
     let leader = world.only_leader();
     assert_eq!(leader, Some(0), "{profile}: the lowest id leads");
-    let minutes = number("SIM_CALM_MINUTES").unwrap_or(MINUTES) * factor;
+    let minutes = env_number("SIM_CALM_MINUTES").unwrap_or(MINUTES) * factor;
     world.run_until(settled + minutes * 60 * SECOND).unwrap();
     assert_eq!(world.led.len(), before, "{profile}: a leader fell though nothing was wrong: {:?}", world.led);
     assert_eq!(world.stats.get("members down"), down, "{profile}: somebody was taken for dead");
@@ -34,13 +34,13 @@ fn check(profile: Profile, agents: usize, factor: u64) {
     println!("{profile}: {agents} agents, {minutes} quiet minutes; {}", world.stats);
 }
 
-fn micros(profile: Profile) -> u64 {
+fn settle_micros(profile: Profile) -> u64 {
     u64::try_from(profile.timing().lease.settle.as_micros()).unwrap()
 }
 
 /// Returns the leader and the number of leadership terms after `minutes` at these clock rates.
 fn with_clocks(rates: [f64; 3], minutes: u64) -> (Option<usize>, usize) {
-    let slow = Scenario { ask_every: 10 * SECOND, run_every: 10 * SECOND, ..Scenario::calm(Profile::Lan, 3) };
+    let slow = Scenario { request_interval: 10 * SECOND, run_interval: 10 * SECOND, ..Scenario::calm(Profile::Lan, 3) };
     let mut world = World::new(slow, Rules::default(), 1, false);
     for (host, rate) in rates.into_iter().enumerate() {
         world.hosts[host].clock.set_rate(rate, 0);

@@ -14,7 +14,7 @@ pub(super) fn entry(key: &str, value: Option<Vec<u8>>) -> Put {
     Put { key: key.to_owned(), value: value.map(Value::Inline) }
 }
 
-pub(super) fn stamp(cluster: &Cluster, key: &str) -> Option<WriteVersion> {
+pub(super) fn write_version(cluster: &Cluster, key: &str) -> Option<WriteVersion> {
     Some(cluster.registers().get(key)?.0)
 }
 
@@ -34,9 +34,9 @@ pub(super) fn journal(registers: &Registers) -> BTreeMap<String, Vec<u8>> {
 pub(super) fn newest_runs(journal: &BTreeMap<String, Vec<u8>>) -> BTreeMap<usize, (Epoch, RunNumber)> {
     let read = |(key, value): (&String, &Vec<u8>)| {
         let task = task_of(key)?;
-        let entered = RUN.decode(value)?;
-        let run = u64::from_be_bytes(entered.run.into_bytes()[..8].try_into().ok()?);
-        Some((task, (entered.epoch, run)))
+        let journal_entry = RUN.decode(value)?;
+        let run = u64::from_be_bytes(journal_entry.run.into_bytes()[..8].try_into().ok()?);
+        Some((task, (journal_entry.epoch, run)))
     };
     journal.iter().filter_map(read).collect()
 }
@@ -47,6 +47,6 @@ pub(super) fn task_of(key: &str) -> Option<usize> {
 
 /// Returns a store's voter set and its version.
 pub(super) fn voters(durable: &Durable) -> Option<(WriteVersion, Voters)> {
-    let (stamp, value) = durable.registers.get(VOTERS_KEY)?;
-    Some((*stamp, decode_voters(value.as_ref()?.inline()?).ok()?.0))
+    let (version, value) = durable.registers.get(VOTERS_KEY)?;
+    Some((*version, decode_voters(value.as_ref()?.inline()?).ok()?.0))
 }

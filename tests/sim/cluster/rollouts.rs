@@ -4,11 +4,11 @@
 
 use quorate_core::cluster::leadership::Rules;
 
-use super::fleet::{Checked, Fleet, SETTLE, TEN_MINUTES};
+use super::fleet::{CheckResult, Fleet, SETTLE, TEN_MINUTES};
 use super::scenario::{MS, SECOND};
 use crate::leadership::rng::Rng;
-use crate::leadership::{fresh_seed, number, wanted};
-use crate::seeds::{Outcome, run_band};
+use crate::leadership::{env_number, fresh_seed, requested_scenario};
+use crate::seeds::{Outcome, run_seeds};
 
 const NAME: &str = "cluster-rollout";
 
@@ -36,21 +36,21 @@ fn run(seed: u64, gate: Gate) -> Outcome {
     Outcome { result, simulated: world.real(), gap: world.gaps.longest, stats: world.stats }
 }
 
-fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rng: &mut Rng) -> Checked {
+fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rng: &mut Rng) -> CheckResult {
     let order = [Order::StopFirst, Order::StartFirst, Order::Overlap][rng.index(3)];
     fleet.world.trace(|| format!("{order:?}: {old:?} to {new:?}"));
     fleet.bootstrap()?;
-    fleet.pass(if rng.percent(50) { TEN_MINUTES } else { 0 })?;
-    let began = fleet.world.real();
+    fleet.run_for(if rng.percent(50) { TEN_MINUTES } else { 0 })?;
+    let started_at = fleet.world.real();
     for (at, id) in new.iter().enumerate() {
         if order == Order::StopFirst {
             fleet.destroy(&old[at], rng.percent(50));
         }
-        fleet.pass([0, 0, 400 * MS, SETTLE, 3 * SETTLE][rng.index(5)])?;
+        fleet.run_for([0, 0, 400 * MS, SETTLE, 3 * SETTLE][rng.index(5)])?;
         fleet.create(id);
         // A new witness cannot replace an agent. If a lower ID has turned an old voter into a spare, it waits for that spare.
         let limit = 6 * SETTLE + if id.ends_with('w') && order != Order::StopFirst { TEN_MINUTES } else { 0 };
-        fleet.until(&format!("{id} becomes ready ({order:?})"), limit, |fleet| gate(fleet, id))?;
+        fleet.wait_until(&format!("{id} becomes ready ({order:?})"), limit, |fleet| gate(fleet, id))?;
         match order {
             Order::StartFirst => fleet.destroy(&old[at], rng.percent(50)),
             Order::Overlap if at > 0 => fleet.destroy(&old[at - 1], rng.percent(50)),
@@ -58,41 +58,41 @@ fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rn
         }
     }
     if order == Order::Overlap {
-        fleet.pass(3 * SETTLE)?;
+        fleet.run_for(3 * SETTLE)?;
         fleet.destroy(&old[old.len() - 1], rng.percent(50));
     }
     // After a long rollout, the last learner may have become a spare.
-    let may_wait = order == Order::Overlap || fleet.world.real() + 3 * SETTLE > began + TEN_MINUTES;
+    let may_wait = order == Order::Overlap || fleet.world.real() + 3 * SETTLE > started_at + TEN_MINUTES;
     let limit = 6 * SETTLE + if may_wait { TEN_MINUTES } else { 0 };
     let mut sorted = new.to_vec();
     sorted.sort();
     let lowest = sorted.iter().find(|id| !id.ends_with('w')).map(String::as_str);
-    fleet.until(&format!("exactly the new machines vote ({order:?})"), limit, |fleet| {
+    fleet.wait_until(&format!("exactly the new machines vote ({order:?})"), limit, |fleet| {
         fleet.voters() == sorted.join(" ")
     })?;
-    fleet.until("the lowest ID leads", 30 * SECOND, |fleet| {
+    fleet.wait_until("the lowest ID leads", 30 * SECOND, |fleet| {
         fleet.leader() == lowest && fleet.tolerates(new.len() / 2)
     })?;
     fleet.world.check_histories();
-    fleet.pass(0)
+    fleet.run_for(0)
 }
 
 #[test]
 fn a_band_of_seeds_replaces_every_machine() {
-    if wanted().is_some_and(|name| name != NAME) {
+    if requested_scenario().is_some_and(|name| name != NAME) {
         return;
     }
-    let from = number("SIM_SEED").or(number("SIM_FROM")).unwrap_or_else(fresh_seed);
-    let seeds = number("SIM_SEED").map_or(number("SIM_SEEDS").unwrap_or(20), |_| 1);
-    let keep_going = number("SIM_KEEP_GOING").is_some();
-    let band = run_band(NAME, from..from + seeds, |seed| run(seed, Fleet::is_ready), |_| !keep_going);
+    let from = env_number("SIM_SEED").or(env_number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let seeds = env_number("SIM_SEED").map_or(env_number("SIM_SEEDS").unwrap_or(20), |_| 1);
+    let keep_going = env_number("SIM_KEEP_GOING").is_some();
+    let band = run_seeds(NAME, from..from + seeds, |seed| run(seed, Fleet::is_ready), |_| !keep_going);
     println!("{NAME}: {band}; {}", band.stats);
     let failures: Vec<String> = band.failures.iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn a_voter_that_takes_longer_than_settle_to_stop_does_not_count() -> Checked {
+fn a_voter_that_takes_longer_than_settle_to_stop_does_not_count() -> CheckResult {
     [108, 277].into_iter().try_for_each(|seed| run(seed, Fleet::is_ready).result)
 }
 

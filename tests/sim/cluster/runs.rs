@@ -9,7 +9,7 @@ use quorate_core::task::RunId;
 use quorate_proto::Epoch;
 use quorate_proto::message::Put;
 
-use super::host::{ActiveRun, GRACE, Input, Notice, Purpose, Run, RunNumber, Stopping};
+use super::host::{ActiveRun, GRACE, Input, Notification, Purpose, Run, RunNumber, Stopping};
 use super::scenario::{MS, SECOND};
 use super::world::{SimEvent, World, address, micros};
 use crate::leadership::facts::Fact;
@@ -20,94 +20,95 @@ const TASKS: usize = 3;
 const SUCCESSOR_WAIT: u64 = 2 * SECOND;
 
 impl World {
-    pub(super) fn notice(&mut self, host: usize, notice: Notice) {
+    pub(super) fn handle_notification(&mut self, host: usize, notification: Notification) {
         let now = self.hosts[host].now(self.real());
         let Some(process) = &mut self.hosts[host].process else { return };
-        match notice {
-            Notice::Led(lease, waits) => {
+        match notification {
+            Notification::Elected(lease, waits) => {
                 process.lease = Some(lease);
-                process.hand_over = false;
+                process.transfer_pending = false;
                 process.waits =
                     waits.into_iter().map(|(t, wait)| (t, now.mono + std::time::Duration::from_micros(wait))).collect();
                 self.renew_deadline(host);
-                self.start_looking(host);
+                self.start_polling(host);
             }
-            Notice::Extended(lease) => {
+            Notification::Extended(lease) => {
                 process.lease = Some(lease);
                 self.renew_deadline(host);
             }
-            Notice::Suspended => process.lease = None,
-            Notice::Lost => {
+            Notification::Suspended => process.lease = None,
+            Notification::Lost => {
                 process.lease = None;
-                (process.hand_over, process.waits_for_runs) = (false, false);
+                (process.transfer_pending, process.waits_for_runs) = (false, false);
                 let life = process.life;
                 self.stop_all(host, life);
                 self.check_stop(host);
             }
-            Notice::HandOver { after_runs: true } if !process.active_runs.is_empty() => {
+            Notification::Transfer { after_runs: true } if !process.active_runs.is_empty() => {
                 self.stats.count("hand-overs after runs");
                 process.waits_for_runs = true;
-                self.with(host, |cluster, now| cluster.postpone_transfer(Some(Postponement::ActiveRuns), now));
+                self.with_cluster(host, |cluster, now| cluster.postpone_transfer(Some(Postponement::ActiveRuns), now));
             }
-            Notice::HandOver { .. } => {
-                process.hand_over = true;
+            Notification::Transfer { .. } => {
+                process.transfer_pending = true;
                 let (stopping, life) = (process.stopping.is_some(), process.life);
                 if stopping {
                     self.stop_all(host, life);
                 } else {
-                    self.later(host, GRACE, Input::HandOverTimeout);
+                    self.later(host, GRACE, Input::TransferTimeout);
                 }
-                self.check_hand_over(host);
+                self.check_transfer(host);
             }
-            Notice::Committed(Purpose::Started(run)) => self.spawn(host, run),
-            Notice::Unknown(Purpose::Started(run) | Purpose::Ended(run)) | Notice::Committed(Purpose::Ended(run)) => {
-                self.over(host, run);
+            Notification::Committed(Purpose::Started(run)) => self.spawn(host, run),
+            Notification::Unknown(Purpose::Started(run) | Purpose::Ended(run))
+            | Notification::Committed(Purpose::Ended(run)) => {
+                self.remove_run(host, run);
             }
-            Notice::Committed(Purpose::Call(call)) => self.done(call),
-            Notice::Unknown(Purpose::Call(_)) => self.stats.count("calls of unknown outcome"),
+            Notification::Committed(Purpose::Call(call)) => self.complete_call(call),
+            Notification::Unknown(Purpose::Call(_)) => self.stats.count("calls of unknown outcome"),
         }
     }
 
-    fn start_looking(&mut self, host: usize) {
-        let every = self.scenario.run_every;
+    fn start_polling(&mut self, host: usize) {
+        let interval = self.scenario.run_interval;
         let Some(process) = &mut self.hosts[host].process else { return };
-        if !process.looking {
-            process.looking = true;
-            let first = self.rng.range(0, every);
-            self.later(host, first, Input::Look);
+        if !process.work_check_scheduled {
+            process.work_check_scheduled = true;
+            let first = self.rng.range(0, interval);
+            self.later(host, first, Input::CheckForWork);
         }
     }
 
     /// Checks for a task to run, and whether the agent can shut down.
-    pub(super) fn look_for_work(&mut self, host: usize) {
-        let next = self.rng.around(self.scenario.run_every);
+    pub(super) fn poll_for_work(&mut self, host: usize) {
+        let next = self.rng.exponential(self.scenario.run_interval);
         let task = self.rng.index(TASKS);
         let margin = self.scenario.profile.timing().lease.start_margin;
         let now = self.hosts[host].now(self.real());
         let Some(process) = &mut self.hosts[host].process else { return };
         if process.lease.is_none() && process.stopping.is_none() {
-            process.looking = false;
+            process.work_check_scheduled = false;
             return;
         }
         let stopping = process.stopping.is_some();
-        self.later(host, if stopping { 50 * MS } else { next }, Input::Look);
+        self.later(host, if stopping { 50 * MS } else { next }, Input::CheckForWork);
         if stopping {
             return self.check_stop(host);
         }
         let Some(process) = &mut self.hosts[host].process else { return };
-        let free = !process.hand_over && process.active_runs.values().all(|held| held.task != task);
+        let free = !process.transfer_pending && process.active_runs.values().all(|held| held.task != task);
         let waits = process.waits.get(&task).is_some_and(|until| *until > now.mono);
         let Some(lease) = process.lease.filter(|lease| free && !waits && lease.is_live(margin, now)) else { return };
         self.runs += 1;
         let run = self.runs;
         process.active_runs.insert(run, ActiveRun { task, epoch: lease.epoch() });
-        if !self.enter(host, run, false) {
-            self.over(host, run);
+        if !self.write_journal(host, run, false) {
+            self.remove_run(host, run);
         }
     }
 
     /// Writes to the journal. Returns `false` if nothing was written.
-    fn enter(&mut self, host: usize, run: RunNumber, finished: bool) -> bool {
+    fn write_journal(&mut self, host: usize, run: RunNumber, finished: bool) -> bool {
         let now = self.hosts[host].now(self.real());
         let agent = self.hosts[host].id.clone();
         let Some(process) = &mut self.hosts[host].process else { return false };
@@ -118,13 +119,13 @@ impl World {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&run.to_be_bytes());
         let id = RunId::from_bytes(id);
-        let entered = JournalEntry { finished, ..JournalEntry::new(held.epoch, id, agent, GRACE / MS) };
-        let entry = quorate_core::records::RUN.put(&format!("t{}", held.task), &entered);
+        let journal_entry = JournalEntry { finished, ..JournalEntry::new(held.epoch, id, agent, GRACE / MS) };
+        let entry = quorate_core::records::RUN.put(&format!("t{}", held.task), &journal_entry);
         let purpose = if finished { Purpose::Ended(run) } else { Purpose::Started(run) };
         let key = entry.key.clone();
         let Some(write) = process.cluster.propose(&[Put::from(&entry)], now) else { return false };
         process.writes.insert(write, (key, purpose));
-        self.with(host, |_, _| {});
+        self.with_cluster(host, |_, _| {});
         true
     }
 
@@ -133,46 +134,46 @@ impl World {
         let real = self.real();
         let now = self.hosts[host].now(real);
         let margin = self.scenario.profile.timing().lease.start_margin;
-        let Some(who) = self.hosts[host].who(host) else { return };
+        let Some(who) = self.hosts[host].process_id(host) else { return };
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
-        let Some(held) = process.active_runs.get(&run).copied() else { return };
-        let lease = process.lease.filter(|l| l.epoch() == held.epoch && l.is_live(margin, now));
+        let Some(active_run) = process.active_runs.get(&run).copied() else { return };
+        let lease = process.lease.filter(|l| l.epoch() == active_run.epoch && l.is_live(margin, now));
         let guardian = machine.guardians.iter_mut().find(|g| g.life == who.life);
         let (Some(lease), Some(guardian)) = (lease, guardian.filter(|g| g.deadline > now.boot)) else {
             self.stats.count("starts refused");
-            if !self.enter(host, run, true) {
-                self.over(host, run);
+            if !self.write_journal(host, run, true) {
+                self.remove_run(host, run);
             }
             return;
         };
-        guardian.runs.insert(run, Run { epoch: held.epoch, stopped: false });
+        guardian.runs.insert(run, Run { epoch: active_run.epoch, stopped: false });
         self.stats.count("runs");
         let excused = self.is_exempt(host);
         let live = lease.is_live(std::time::Duration::ZERO, now);
-        if self.has_quorum() {
-            self.fact(&Fact::Effect { epoch: held.epoch, who, live, excused });
+        if self.requires_quorum() {
+            self.check_fact(&Fact::Effect { epoch: active_run.epoch, who, live, excused });
             let hosts = &self.hosts;
-            let pardon = |h: usize| hosts[h].still || hosts[h].runs_excused_until > real;
-            let begun = self.overlaps.begin(run, held.task, held.epoch, who, pardon);
-            self.record_check(begun);
-            self.effect(held.epoch);
+            let is_host_exempt = |h: usize| hosts[h].machine_paused || hosts[h].runs_excused_until > real;
+            let overlap_check = self.overlaps.begin(run, active_run.task, active_run.epoch, who, is_host_exempt);
+            self.record_check(overlap_check);
+            self.send_effect(active_run.epoch);
         }
         let length = if self.rng.percent(15) { 3 * SECOND } else { 150 * MS };
-        let ends = self.rng.around(length);
-        self.after(ends, SimEvent::RunEnds { host, run });
+        let exit_delay = self.rng.exponential(length);
+        self.after(exit_delay, SimEvent::RunEnds { host, run });
     }
 
     /// Sends an effect to the external resource that checks fencing tokens.
-    fn effect(&mut self, token: Epoch) {
+    fn send_effect(&mut self, token: Epoch) {
         let delay = if self.rng.percent(10) { 2 * SECOND } else { 10 * MS };
         let arrival = self.rng.range(0, delay);
         self.after(arrival, SimEvent::Effect { token });
     }
 
     /// Handles the exit of a child process.
-    pub(super) fn run_ends(&mut self, host: usize, run: RunNumber) {
-        if self.hosts[host].still {
+    pub(super) fn handle_child_exit(&mut self, host: usize, run: RunNumber) {
+        if self.hosts[host].machine_paused {
             return self.after(10 * MS, SimEvent::RunEnds { host, run });
         }
         let Some(at) = self.hosts[host].guardians.iter().position(|g| g.runs.contains_key(&run)) else { return };
@@ -180,47 +181,47 @@ impl World {
         let ended = guardian.runs.remove(&run);
         let life = guardian.life;
         self.overlaps.end(run);
-        if let Some(ended) = ended.filter(|_| self.has_quorum()) {
-            self.effect(ended.epoch);
+        if let Some(ended) = ended.filter(|_| self.requires_quorum()) {
+            self.send_effect(ended.epoch);
         }
-        if self.lives_on(host, life) {
+        if self.is_process_alive(host, life) {
             let delay = self.rng.range(0, MS);
             self.after(delay, SimEvent::Input { host, life, input: Input::RunEnded(run) });
         }
-        self.release_for_the_dead(host, life);
+        self.release_dead_agent_lease(host, life);
     }
 
-    pub(super) fn run_ended(&mut self, host: usize, run: RunNumber) {
-        if !self.enter(host, run, true) {
-            self.over(host, run);
+    pub(super) fn handle_run_ended(&mut self, host: usize, run: RunNumber) {
+        if !self.write_journal(host, run, true) {
+            self.remove_run(host, run);
         }
     }
 
     /// Removes a finished run from the event loop.
-    fn over(&mut self, host: usize, run: RunNumber) {
+    fn remove_run(&mut self, host: usize, run: RunNumber) {
         let Some(process) = &mut self.hosts[host].process else { return };
         process.active_runs.remove(&run);
-        self.check_hand_over(host);
+        self.check_transfer(host);
         self.check_stop(host);
     }
 
-    fn check_hand_over(&mut self, host: usize) {
+    fn check_transfer(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
         if !process.active_runs.is_empty() {
             return;
         }
         if std::mem::take(&mut process.waits_for_runs) {
-            self.with(host, |cluster, now| cluster.postpone_transfer(None, now));
+            self.with_cluster(host, |cluster, now| cluster.postpone_transfer(None, now));
         }
         let Some(process) = &mut self.hosts[host].process else { return };
-        if std::mem::take(&mut process.hand_over) {
-            self.with(host, Cluster::runs_stopped);
+        if std::mem::take(&mut process.transfer_pending) {
+            self.with_cluster(host, Cluster::runs_stopped);
         }
     }
 
-    pub(super) fn handle_hand_over_timeout(&mut self, host: usize) {
+    pub(super) fn handle_transfer_timeout(&mut self, host: usize) {
         let Some(process) = &self.hosts[host].process else { return };
-        if process.hand_over {
+        if process.transfer_pending {
             let life = process.life;
             self.stop_all(host, life);
         }
@@ -233,13 +234,13 @@ impl World {
         if process.stopping.is_some() {
             return;
         }
-        process.stopping = Some(Stopping { until: None, said_goodbye: false });
-        let (hand_over, life) = (process.hand_over, process.life);
-        if hand_over {
+        process.stopping = Some(Stopping { until: None, leave_sent: false });
+        let (transferring, life) = (process.transfer_pending, process.life);
+        if transferring {
             self.stop_all(host, life);
         }
-        self.with(host, |cluster, now| cluster.step_down("this agent stops", true, now));
-        self.start_looking(host);
+        self.with_cluster(host, |cluster, now| cluster.step_down("this agent stops", true, now));
+        self.start_polling(host);
     }
 
     fn check_stop(&mut self, host: usize) {
@@ -247,14 +248,14 @@ impl World {
         let machine = &mut self.hosts[host];
         let Some(process) = &mut machine.process else { return };
         let Some(stopping) = &mut process.stopping else { return };
-        if stopping.said_goodbye || process.lease.is_some() || !process.active_runs.is_empty() {
+        if stopping.leave_sent || process.lease.is_some() || !process.active_runs.is_empty() {
             return;
         }
         let until = *stopping.until.get_or_insert(real + SUCCESSOR_WAIT);
-        let succeeded = process.cluster.view().leader.as_ref().is_some_and(|leader| *leader != machine.id);
-        if succeeded || real >= until {
-            stopping.said_goodbye = true;
-            self.with(host, Cluster::leave);
+        let has_successor = process.cluster.view().leader.as_ref().is_some_and(|leader| *leader != machine.id);
+        if has_successor || real >= until {
+            stopping.leave_sent = true;
+            self.with_cluster(host, Cluster::leave);
         }
     }
 
@@ -272,18 +273,18 @@ impl World {
         }
     }
 
-    pub(super) fn deadline(&mut self, host: usize, life: u32) {
+    pub(super) fn check_deadline(&mut self, host: usize, life: u32) {
         let real = self.real();
         let machine = &mut self.hosts[host];
         let now = machine.now(real);
         let Some(guardian) = machine.guardians.iter_mut().find(|g| g.life == life) else { return };
-        if machine.still {
+        if machine.machine_paused {
             return self.after(5 * MS, SimEvent::Deadline { host, life });
         }
         if now.boot < guardian.deadline {
             // If this is too early for a slow clock, the guardian checks again.
-            let left = micros(guardian.deadline.saturating_sub(now.boot));
-            return self.after(left + 500, SimEvent::Deadline { host, life });
+            let remaining = micros(guardian.deadline.saturating_sub(now.boot));
+            return self.after(remaining + 500, SimEvent::Deadline { host, life });
         }
         guardian.watching = false;
         if !guardian.runs.is_empty() {
@@ -295,16 +296,16 @@ impl World {
     /// Sends SIGINT to all runs, and SIGKILL after the grace period.
     fn stop_all(&mut self, host: usize, life: u32) {
         let Some(guardian) = self.hosts[host].guardians.iter_mut().find(|g| g.life == life) else { return };
-        let mut told = Vec::new();
+        let mut signaled_runs = Vec::new();
         for (run, state) in guardian.runs.iter_mut().filter(|(_, state)| !state.stopped) {
             state.stopped = true;
-            told.push(*run);
+            signaled_runs.push(*run);
         }
-        for run in told {
+        for run in signaled_runs {
             self.stats.count("runs stopped");
             let slow_to_stop = self.rng.percent(30);
-            let ends = if slow_to_stop { GRACE + 20 * MS } else { self.rng.range(0, GRACE) };
-            self.after(ends, SimEvent::RunEnds { host, run });
+            let exit_delay = if slow_to_stop { GRACE + 20 * MS } else { self.rng.range(0, GRACE) };
+            self.after(exit_delay, SimEvent::RunEnds { host, run });
         }
     }
 
@@ -313,31 +314,31 @@ impl World {
         let Some(guardian) = self.hosts[host].guardians.iter_mut().find(|g| g.life == life) else { return };
         guardian.agent_dead = true;
         self.stop_all(host, life);
-        self.release_for_the_dead(host, life);
+        self.release_dead_agent_lease(host, life);
     }
 
-    fn release_for_the_dead(&mut self, host: usize, life: u32) {
+    fn release_dead_agent_lease(&mut self, host: usize, life: u32) {
         let Some(guardian) = self.hosts[host].guardians.iter_mut().find(|g| g.life == life) else { return };
         if !guardian.agent_dead {
             return;
         }
         if !guardian.runs.is_empty() {
-            if !std::mem::replace(&mut guardian.told_of_death, true)
-                && let Some(words) = guardian.words.clone()
+            if !std::mem::replace(&mut guardian.death_reported, true)
+                && let Some(notification) = guardian.death_notification.clone()
             {
                 self.stats.count("deaths told");
-                for to in words.to {
-                    self.net.send(address(host), to, words.lease_ended.clone());
+                for to in notification.recipients {
+                    self.net.send(address(host), to, notification.lease_ended.clone());
                 }
             }
             return;
         }
-        let words = guardian.words.take();
+        let notification = guardian.death_notification.take();
         self.hosts[host].guardians.retain(|g| g.life != life);
-        let Some(words) = words else { return };
+        let Some(notification) = notification else { return };
         self.stats.count("releases for the dead");
-        for to in words.to {
-            self.net.send(address(host), to, words.release.clone());
+        for to in notification.recipients {
+            self.net.send(address(host), to, notification.release.clone());
         }
     }
 }

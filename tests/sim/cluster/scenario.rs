@@ -8,10 +8,10 @@ use quorate_core::cluster::version::NEWEST;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 
-pub(super) const MS: Real = 1_000;
-pub(super) const SECOND: Real = 1_000_000;
+pub(super) const MS: SimTime = 1_000;
+pub(super) const SECOND: SimTime = 1_000_000;
 
 /// One kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,34 +92,34 @@ pub(super) struct Scenario {
     pub(super) name: &'static str,
     pub(super) agents: usize,
     /// The first `founders` agents bootstrap the cluster. The others join when the faults start.
-    pub(super) founders: usize,
+    pub(super) bootstrap_voters: usize,
     pub(super) profile: Profile,
     pub(super) mode: LeadershipMode,
     /// When faults start and stop, and the interval between them.
-    pub(super) from: Real,
-    pub(super) until: Real,
-    pub(super) every: Real,
+    pub(super) faults_start: SimTime,
+    pub(super) faults_end: SimTime,
+    pub(super) fault_interval: SimTime,
     pub(super) faults: &'static [(Fault, u32)],
     pub(super) drift: f64,
     /// The maximum disk write latency.
-    pub(super) fsync: Real,
+    pub(super) fsync: SimTime,
     /// The intervals between client requests and between task starts.
-    pub(super) ask_every: Real,
-    pub(super) run_every: Real,
+    pub(super) request_interval: SimTime,
+    pub(super) run_interval: SimTime,
     /// Additional loss of control messages with data, in percent.
     pub(super) write_loss: u32,
     /// Whether machines may freeze. Then windows may overlap, but epochs and fences still hold.
-    pub(super) excuse_windows: bool,
+    pub(super) allow_window_overlap: bool,
     /// The maximum recovery time after the faults.
-    pub(super) heals_within: Option<Real>,
+    pub(super) heals_within: Option<SimTime>,
     /// One in this many seeds also runs until the lowest ID is the leader.
-    pub(super) lowest_in: u64,
+    pub(super) lowest_id_check_period: u64,
     /// A bitmask of the agents that are witnesses.
     pub(super) witnesses: u8,
     /// Whether the agents that join later have lower IDs than the initial voters.
     pub(super) joiners_sort_first: bool,
     /// The simulated equivalent of the ten minutes after which any learner replaces a voter.
-    pub(super) replace_after: Real,
+    pub(super) replace_after: SimTime,
 }
 
 const MIXED: &[(Fault, u32)] = &[
@@ -198,21 +198,21 @@ impl Scenario {
         Self {
             name: "cluster-mixed",
             agents: 3,
-            founders: 3,
+            bootstrap_voters: 3,
             profile: Profile::Local,
             mode: LeadershipMode::Quorum,
-            from: 1_200 * MS,
-            until: 5_500 * MS,
-            every: 400 * MS,
+            faults_start: 1_200 * MS,
+            faults_end: 5_500 * MS,
+            fault_interval: 400 * MS,
             faults: MIXED,
             drift: 0.0099,
             fsync: 4 * MS,
-            ask_every: 70 * MS,
-            run_every: 250 * MS,
+            request_interval: 70 * MS,
+            run_interval: 250 * MS,
             write_loss: 0,
-            excuse_windows: false,
+            allow_window_overlap: false,
             heals_within: Some(30 * SECOND),
-            lowest_in: 64,
+            lowest_id_check_period: 64,
             witnesses: 0,
             joiners_sort_first: false,
             replace_after: 4 * SECOND,
@@ -224,13 +224,13 @@ impl Scenario {
         Self {
             name: "cluster-lan",
             agents: 5,
-            founders: 5,
+            bootstrap_voters: 5,
             profile: Profile::Lan,
-            from: 3 * SECOND,
-            until: 30 * SECOND,
-            every: 1_200 * MS,
+            faults_start: 3 * SECOND,
+            faults_end: 30 * SECOND,
+            fault_interval: 1_200 * MS,
             heals_within: Some(60 * SECOND),
-            lowest_in: 8,
+            lowest_id_check_period: 8,
             ..Self::mixed()
         }
     }
@@ -240,13 +240,13 @@ impl Scenario {
         Self {
             name: "cluster-wan",
             profile: Profile::Wan,
-            from: 20 * SECOND,
-            until: 200 * SECOND,
-            every: 8 * SECOND,
-            ask_every: 800 * MS,
-            run_every: 3 * SECOND,
+            faults_start: 20 * SECOND,
+            faults_end: 200 * SECOND,
+            fault_interval: 8 * SECOND,
+            request_interval: 800 * MS,
+            run_interval: 3 * SECOND,
             heals_within: Some(400 * SECOND),
-            lowest_in: 16,
+            lowest_id_check_period: 16,
             ..Self::lan()
         }
     }
@@ -263,7 +263,7 @@ impl Scenario {
     }
 
     pub(super) fn two() -> Self {
-        Self { name: "cluster-two", agents: 2, founders: 2, ..Self::mixed() }
+        Self { name: "cluster-two", agents: 2, bootstrap_voters: 2, ..Self::mixed() }
     }
 
     /// Seven agents, four of which join later. The voter set changes, and disks are lost.
@@ -271,10 +271,10 @@ impl Scenario {
         Self {
             name: "cluster-changing",
             agents: 7,
-            founders: 3,
+            bootstrap_voters: 3,
             faults: CHANGING,
-            until: 14 * SECOND,
-            every: 700 * MS,
+            faults_end: 14 * SECOND,
+            fault_interval: 700 * MS,
             heals_within: Some(90 * SECOND),
             ..Self::mixed()
         }
@@ -286,9 +286,9 @@ impl Scenario {
             name: "cluster-late-joiner",
             agents: 4,
             faults: JOINING,
-            until: 20 * SECOND,
-            every: 1_200 * MS,
-            lowest_in: 1,
+            faults_end: 20 * SECOND,
+            fault_interval: 1_200 * MS,
+            lowest_id_check_period: 1,
             joiners_sort_first: true,
             replace_after: 15 * SECOND,
             ..Self::changing()
@@ -297,12 +297,18 @@ impl Scenario {
 
     /// Two lower IDs join five voters later.
     pub(super) fn late_joiners() -> Self {
-        Self { name: "cluster-late-joiners", agents: 7, founders: 5, lowest_in: 2, ..Self::late_joiner() }
+        Self {
+            name: "cluster-late-joiners",
+            agents: 7,
+            bootstrap_voters: 5,
+            lowest_id_check_period: 2,
+            ..Self::late_joiner()
+        }
     }
 
     /// Virtual machines freeze with their clocks. Leases may then overlap, but the guarantees of epochs must hold.
     pub(super) fn frozen() -> Self {
-        Self { name: "cluster-frozen", faults: FREEZING, excuse_windows: true, ..Self::mixed() }
+        Self { name: "cluster-frozen", faults: FREEZING, allow_window_overlap: true, ..Self::mixed() }
     }
 
     /// The lowest live ID becomes the leader without a quorum. Nothing is guaranteed across a partition.
@@ -310,17 +316,25 @@ impl Scenario {
         Self {
             name: "cluster-alive",
             agents: 4,
-            founders: 4,
+            bootstrap_voters: 4,
             mode: LeadershipMode::Alive,
             faults: SPLITS,
-            excuse_windows: true,
+            allow_window_overlap: true,
             ..Self::mixed()
         }
     }
 
     /// A scenario without faults.
     pub(super) fn calm(profile: Profile, agents: usize) -> Self {
-        Self { name: "cluster-calm", agents, founders: agents, profile, faults: &[], until: 0, ..Self::mixed() }
+        Self {
+            name: "cluster-calm",
+            agents,
+            bootstrap_voters: agents,
+            profile,
+            faults: &[],
+            faults_end: 0,
+            ..Self::mixed()
+        }
     }
 
     pub(super) fn all() -> Vec<Self> {
@@ -332,7 +346,7 @@ impl Scenario {
     }
 
     pub(super) fn id(&self, host: usize) -> MemberId {
-        let prefix = if self.joiners_sort_first && host >= self.founders { 'm' } else { 'n' };
+        let prefix = if self.joiners_sort_first && host >= self.bootstrap_voters { 'm' } else { 'n' };
         MemberId::new(format!("{prefix}{}", host + 1)).unwrap()
     }
 
@@ -341,7 +355,7 @@ impl Scenario {
     }
 
     /// Returns a bitmask of the hosts that are eligible for leadership.
-    pub(super) fn able(&self) -> u8 {
+    pub(super) fn eligible_hosts(&self) -> u8 {
         !self.witnesses
     }
 
@@ -349,7 +363,7 @@ impl Scenario {
     pub(super) fn settings(&self, host: usize, seeds: Vec<String>) -> Settings {
         Settings {
             name: "sim".to_owned(),
-            expect: u16::try_from(self.founders).unwrap(),
+            expect: u16::try_from(self.bootstrap_voters).unwrap(),
             seeds,
             mode: self.mode,
             timing: self.profile.timing(),
@@ -374,7 +388,7 @@ impl Scenario {
     }
 
     /// Returns the grant duration D.
-    pub(super) fn grant(&self) -> Real {
+    pub(super) fn grant(&self) -> SimTime {
         u64::try_from(self.profile.timing().lease.grant.as_micros()).unwrap()
     }
 }

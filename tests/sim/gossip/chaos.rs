@@ -11,7 +11,7 @@ use super::world::{World, addr, identity, ms, secs};
 use crate::net::Link;
 
 /// The generation and bump that each observer has seen per member. They only increase.
-type Seen = BTreeMap<(usize, MemberId), (Generation, u32)>;
+type ObservedGenerations = BTreeMap<(usize, MemberId), (Generation, u32)>;
 
 struct Chaos {
     world: World,
@@ -19,17 +19,24 @@ struct Chaos {
     generation: u64,
     running: Vec<bool>,
     faults: BTreeMap<&'static str, u32>,
-    seen: Seen,
+    seen: ObservedGenerations,
 }
 
 impl Chaos {
     fn new(seed: u64) -> Self {
         let count = 3 + usize::try_from(seed % 5).unwrap();
         let world = World::formed(seed, count, Link::LAN);
-        Self { world, count, generation: 2_000, running: vec![true; count], faults: BTreeMap::new(), seen: Seen::new() }
+        Self {
+            world,
+            count,
+            generation: 2_000,
+            running: vec![true; count],
+            faults: BTreeMap::new(),
+            seen: ObservedGenerations::new(),
+        }
     }
 
-    fn one_fault(&mut self) {
+    fn inject_fault(&mut self) {
         let number = self.world.net.rng().random_range(0..self.count);
         let kind = self.world.net.rng().random_range(0..9);
         let name = match (kind, self.running[number]) {
@@ -61,9 +68,9 @@ impl Chaos {
             }
             (4, true) => {
                 let border = self.world.net.rng().random_range(1..self.count);
-                let (here, there): (Vec<_>, Vec<_>) =
+                let (side_a, side_b): (Vec<_>, Vec<_>) =
                     ((0..border).map(addr).collect(), (border..self.count).map(addr).collect());
-                self.world.net.part(&here, &there);
+                self.world.net.partition(&side_a, &side_b);
                 "partition"
             }
             (5, true) => {
@@ -73,7 +80,7 @@ impl Chaos {
             }
             (6, true) => {
                 let loss = self.world.net.rng().random_range(0.0..0.5);
-                self.world.net.set_link(Link { duplicate: 0.1, jitter: ms(20), ..Link::LAN.losing(loss) });
+                self.world.net.set_link(Link { duplicate: 0.1, jitter: ms(20), ..Link::LAN.with_loss(loss) });
                 "loss"
             }
             _ => {
@@ -94,7 +101,7 @@ impl Chaos {
         self.seen.retain(|(observer, _), _| *observer != number);
     }
 
-    fn watch(&mut self) {
+    fn check_generations(&mut self) {
         for number in (0..self.count).filter(|number| self.running[*number]) {
             for member in self.world.agent(number).membership.members() {
                 let now = (member.identity.generation, member.identity.bump);
@@ -111,11 +118,11 @@ fn all_members_see_each_other_again_after_any_faults() {
     for seed in (0..60).chain([740]) {
         let mut chaos = Chaos::new(seed);
         for _ in 0..25 {
-            chaos.one_fault();
+            chaos.inject_fault();
             let wait = Duration::from_millis(chaos.world.net.rng().random_range(10..4_000));
             for _ in 0..10 {
                 chaos.world.run_for(wait / 10);
-                chaos.watch();
+                chaos.check_generations();
             }
         }
         chaos.world.net.heal();

@@ -13,10 +13,10 @@ use crate::net::Link;
 fn a_healed_partition_is_whole_again_within_the_reseed_period_and_two_seconds() {
     let limit = Profile::Lan.timing().gossip.reseed_period.mul_f64(1.1) + secs(2);
     for (count, seed) in [(5, 1), (5, 2), (6, 3), (6, 4), (3, 5), (7, 6), (2, 7)] {
-        let mut world = World::formed(seed, count, Link::LAN.losing(0.05));
-        let (here, there): (Vec<_>, Vec<_>) =
+        let mut world = World::formed(seed, count, Link::LAN.with_loss(0.05));
+        let (side_a, side_b): (Vec<_>, Vec<_>) =
             ((0..count / 2).map(addr).collect(), (count / 2..count).map(addr).collect());
-        world.net.part(&here, &there);
+        world.net.partition(&side_a, &side_b);
         world.run_for(secs(30));
         assert!(world.count(|event| matches!(event, Event::Down { .. })) >= count);
         world.net.heal();
@@ -33,7 +33,7 @@ fn members_isolated_for_a_day_find_each_other_again() {
     let hosts: Vec<_> = (0..3).map(addr).collect();
     for host in &hosts {
         let others: Vec<_> = hosts.iter().copied().filter(|other| other != host).collect();
-        world.net.part(&[*host], &others);
+        world.net.partition(&[*host], &others);
     }
     world.run_for(secs(26 * 60 * 60));
     assert!(world.agents.values().all(|agent| agent.membership.members().count() == 1), "the dead are forgotten");
@@ -59,7 +59,7 @@ fn a_cut_between_two_members_is_bridged_by_the_others() {
 #[test]
 fn a_link_that_loses_most_in_one_direction_is_bridged_as_well() {
     let mut world = World::formed(1, 5, Link::LAN);
-    world.net.set_link_between(addr(0), addr(1), Link::LAN.losing(0.9));
+    world.net.set_link_between(addr(0), addr(1), Link::LAN.with_loss(0.9));
     world.run_for(secs(120));
     assert!(world.net.counts.lost > 50);
     assert_eq!(world.false_downs, []);
@@ -81,8 +81,8 @@ fn a_pause_shorter_than_p_plus_s_is_forgiven() {
 #[test]
 fn an_agent_that_slept_comes_back_and_suspects_no_member() {
     for seed in 0..10 {
-        let mut world = World::formed(seed, 5, Link::LAN.losing(0.1));
-        world.forget_events();
+        let mut world = World::formed(seed, 5, Link::LAN.with_loss(0.1));
+        world.clear_events();
         world.net.pause(addr(0), secs(5));
         world.run_for(secs(4));
         assert_eq!(world.state(1, 0), Some(MemberState::Down));
@@ -100,7 +100,7 @@ fn a_renewed_agent_whose_first_words_were_lost_is_heard_again() {
         declare_down(&mut world, 2);
         world.run_until("it hears of it", secs(1), |world| world.stats(2).phase == "declared down");
         let others: Vec<_> = (0..2).map(addr).collect();
-        world.net.part(&[addr(2)], &others);
+        world.net.partition(&[addr(2)], &others);
         world.run_until("it renews", ms(200), |world| world.stats(2).renewals == 1);
         world.run_for(ms(50));
         world.net.heal();

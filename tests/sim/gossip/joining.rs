@@ -23,7 +23,7 @@ fn agents_started_together_all_see_each_other_within_two_seconds() {
 #[test]
 fn a_lossy_network_does_not_keep_agents_apart() {
     for seed in 0..20 {
-        let mut world = World::new(seed, Link::LAN.losing(0.3));
+        let mut world = World::new(seed, Link::LAN.with_loss(0.3));
         world.start_all(5);
         world.run_until("all see all", secs(10), World::all_see_all);
     }
@@ -48,8 +48,8 @@ fn islands_that_never_met_merge_when_the_cut_heals() {
     for seed in 0..10 {
         let mut world = World::new(seed, Link::LAN);
         world.seeds = (0..6).map(addr).collect();
-        let (here, there): (Vec<_>, Vec<_>) = ((0..3).map(addr).collect(), (3..6).map(addr).collect());
-        world.net.part(&here, &there);
+        let (side_a, side_b): (Vec<_>, Vec<_>) = ((0..3).map(addr).collect(), (3..6).map(addr).collect());
+        world.net.partition(&side_a, &side_b);
         world.start_all(6);
         world.run_for(secs(20));
         assert!(!world.all_see_all());
@@ -94,14 +94,14 @@ fn seeds_may_be_dialled_at_addresses_that_nobody_advertises() {
 fn a_restart_at_another_address_is_no_down_and_one_restart() {
     for seed in 0..20 {
         let mut world = World::formed(seed, 5, Link::LAN);
-        world.forget_events();
+        world.clear_events();
         world.kill(4);
         world.start(Identity { gossip_addr: addr(9), ..identity(4, 2_000) });
         world.run_until("the new address is known", secs(2), World::all_see_all);
         world.run_for(secs(10));
         assert_eq!(world.count(|event| matches!(event, Event::Down { .. } | Event::Suspect { .. })), 0);
         assert_eq!(world.count(|event| *event == Event::Up { id: id(4), restarted: true }), 4);
-        assert_eq!(world.count(|event| matches!(event, Event::Conflict { .. } | Event::Twin { .. })), 0);
+        assert_eq!(world.count(|event| matches!(event, Event::Conflict { .. } | Event::DuplicateProcess { .. })), 0);
     }
 }
 
@@ -126,7 +126,7 @@ fn a_new_data_directory_whose_clock_is_behind_joins_in_place_of_the_one_that_is_
     world.run_for(secs(10));
     world.start(Identity { instance: quorate_proto::Instance([77; 16]), ..identity(2, 5) });
     world.run_until("it is in", secs(8), World::all_see_all);
-    assert_eq!(world.count(|event| matches!(event, Event::Conflict { .. } | Event::Twin { .. })), 0);
+    assert_eq!(world.count(|event| matches!(event, Event::Conflict { .. } | Event::DuplicateProcess { .. })), 0);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn an_idle_agent_of_three_costs_less_than_800_bytes_a_second() {
 #[test]
 fn one_seed_gives_one_run() {
     let run = |seed| {
-        let mut world = World::formed(seed, 5, Link::LAN.losing(0.2));
+        let mut world = World::formed(seed, 5, Link::LAN.with_loss(0.2));
         world.run_for(secs(60));
         world.net.trace()
     };

@@ -10,8 +10,8 @@ use crate::net::Link;
 fn all_members_see_a_leave_despite_packet_loss() {
     for count in [3, 5, 10] {
         for seed in 0..15 {
-            let mut world = World::formed(seed, count, Link::LAN.losing(0.2));
-            world.forget_events();
+            let mut world = World::formed(seed, count, Link::LAN.with_loss(0.2));
+            world.clear_events();
             world.act(addr(1), Membership::leave);
             world.run_until("the leave is said", ms(200), |world| world.agent(1).left);
             world.run_until("all know", ms(1_000), |world| world.all_see(1, MemberState::Left));
@@ -25,7 +25,7 @@ fn all_members_see_a_leave_despite_packet_loss() {
 
 #[test]
 fn a_leave_in_a_large_cluster_reaches_all() {
-    let mut world = World::formed(1, 40, Link::LAN.losing(0.1));
+    let mut world = World::formed(1, 40, Link::LAN.with_loss(0.1));
     world.act(addr(7), Membership::leave);
     world.run_until("all know", secs(2), |world| world.all_see(7, MemberState::Left));
     assert_eq!(world.false_downs, []);

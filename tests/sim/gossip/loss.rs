@@ -11,7 +11,7 @@ use crate::net::Link;
 #[test]
 fn no_member_is_declared_down_in_half_an_hour_of_20_percent_loss() {
     for (count, seed) in [(3, 1), (5, 2)] {
-        let mut world = World::formed(seed, count, Link::LAN.losing(0.2));
+        let mut world = World::formed(seed, count, Link::LAN.with_loss(0.2));
         world.run_for(secs(30 * 60));
         assert_eq!(world.false_downs, [], "{count} agents");
         assert_eq!(world.total(|stats| stats.renewals), 0, "{count} agents");
@@ -23,14 +23,14 @@ fn no_member_is_declared_down_in_half_an_hour_of_20_percent_loss() {
 
 #[test]
 fn two_agents_alone_survive_loss_as_well() {
-    let mut world = World::formed(3, 2, Link::LAN.losing(0.2));
+    let mut world = World::formed(3, 2, Link::LAN.with_loss(0.2));
     world.run_for(secs(10 * 60));
     assert_eq!(world.false_downs, []);
 }
 
 #[test]
 fn repeated_and_reordered_packets_change_nothing() {
-    let link = Link { duplicate: 0.3, jitter: ms(30), ..Link::LAN.losing(0.05) };
+    let link = Link { duplicate: 0.3, jitter: ms(30), ..Link::LAN.with_loss(0.05) };
     let mut world = World::formed(4, 5, link);
     world.run_for(secs(5 * 60));
     assert!(world.net.counts.duplicated > 1_000);
@@ -44,7 +44,7 @@ fn repeated_and_reordered_packets_change_nothing() {
 fn a_death_is_known_to_all_within_p_plus_s_plus_4p() {
     for (count, loss) in [(3, 0.0), (5, 0.0), (3, 0.1), (5, 0.1)] {
         for seed in 0..15 {
-            let mut world = World::formed(seed, count, Link::LAN.losing(loss));
+            let mut world = World::formed(seed, count, Link::LAN.with_loss(loss));
             let timing = Profile::Lan.timing().gossip;
             world.run_for(ms(1_000 + 37 * seed));
             world.kill(count - 1);
@@ -65,7 +65,7 @@ fn every_profile_is_sure_and_as_fast_as_it_promises() {
             let mut world = World::new(seed, link).profile(profile);
             world.start_all(3);
             world.run_until("all see all", secs(3), World::all_see_all);
-            world.net.set_link(link.losing(0.2));
+            world.net.set_link(link.with_loss(0.2));
             world.run_for(secs(180));
             assert_eq!(world.false_downs, [], "{profile}");
             world.net.set_link(link);
@@ -79,7 +79,7 @@ fn every_profile_is_sure_and_as_fast_as_it_promises() {
 
 #[test]
 fn a_process_known_to_have_ended_is_down_at_once_everywhere() {
-    let mut world = World::formed(1, 5, Link::LAN.losing(0.1));
+    let mut world = World::formed(1, 5, Link::LAN.with_loss(0.1));
     world.kill(4);
     world.act(super::world::addr(0), |membership, now| {
         membership.handle_process_exit(&id(4), quorate_proto::Generation(1_000), now);

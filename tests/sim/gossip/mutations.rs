@@ -11,10 +11,10 @@ use crate::net::Link;
 #[test]
 fn without_rejoining_a_lost_first_message_is_not_repeated() {
     let slow = |tweak: fn(&mut Membership)| {
-        let mut world = World::with(1, tweak);
+        let mut world = World::with_tweak(1, tweak);
         let others: Vec<_> = (1..3).map(addr).collect();
-        world.net.part(&[addr(0)], &others);
-        world.net.part(&[addr(1)], &[addr(2)]);
+        world.net.partition(&[addr(0)], &others);
+        world.net.partition(&[addr(1)], &[addr(2)]);
         world.start_all(3);
         world.run_for(secs(1));
         world.net.heal();
@@ -30,10 +30,10 @@ fn without_rejoining_a_lost_first_message_is_not_repeated() {
 
 #[test]
 fn without_reseeding_islands_stay_islands() {
-    let mut world = World::with(1, |membership| membership.disable_rule(Rule::Reseed));
+    let mut world = World::with_tweak(1, |membership| membership.disable_rule(Rule::Reseed));
     world.seeds = (0..6).map(addr).collect();
-    let (here, there): (Vec<_>, Vec<_>) = ((0..3).map(addr).collect(), (3..6).map(addr).collect());
-    world.net.part(&here, &there);
+    let (side_a, side_b): (Vec<_>, Vec<_>) = ((0..3).map(addr).collect(), (3..6).map(addr).collect());
+    world.net.partition(&side_a, &side_b);
     world.start_all(6);
     world.run_for(secs(20));
     world.net.heal();
@@ -43,9 +43,9 @@ fn without_reseeding_islands_stay_islands() {
 
 #[test]
 fn without_the_join_burst_a_large_cluster_is_slow_to_be_whole() {
-    let mut world = World::with(1, |membership| {
+    let mut world = World::with_tweak(1, |membership| {
         membership.disable_rule(Rule::Burst);
-        membership.disable_rule(Rule::Budget);
+        membership.disable_rule(Rule::RetransmitBudget);
     });
     world.start_all(50);
     world.run_for(secs(2));
@@ -55,7 +55,7 @@ fn without_the_join_burst_a_large_cluster_is_slow_to_be_whole() {
 #[test]
 fn without_dropping_refuted_suspicions_healthy_agents_are_turned_out() {
     let mut world =
-        World::formed_with(1, 3, Link::LAN.losing(0.2), |membership| membership.disable_rule(Rule::StaleTimer));
+        World::formed_with(1, 3, Link::LAN.with_loss(0.2), |membership| membership.disable_rule(Rule::StaleTimer));
     world.run_for(secs(600));
     assert!(world.total(|stats| stats.renewals) > 10, "{}", world.total(|stats| stats.renewals));
 }
@@ -73,7 +73,7 @@ fn without_a_back_off_renewals_come_at_the_speed_of_the_wire() {
 
 #[test]
 fn without_adopting_a_generation_an_agent_behind_its_past_stays_out() {
-    let mut world = World::formed_with(1, 3, Link::LAN, |membership| membership.disable_rule(Rule::Adopt));
+    let mut world = World::formed_with(1, 3, Link::LAN, |membership| membership.disable_rule(Rule::AdoptGeneration));
     world.kill(2);
     world.run_for(secs(10));
     world.start(identity(2, 5));
@@ -84,33 +84,34 @@ fn without_adopting_a_generation_an_agent_behind_its_past_stays_out() {
 #[test]
 fn a_leave_sent_once_is_sometimes_not_heard_in_time() {
     use quorate_core::cluster::member::MemberState;
-    let late = |tweak: fn(&mut Membership)| {
+    let count_late_leaves = |tweak: fn(&mut Membership)| {
         (0..150)
             .filter(|seed| {
-                let mut world = World::formed_with(*seed, 3, Link::LAN.losing(0.3), tweak);
+                let mut world = World::formed_with(*seed, 3, Link::LAN.with_loss(0.3), tweak);
                 world.act(addr(1), Membership::leave);
                 world.run_for(secs(1));
                 !world.all_see(1, MemberState::Left)
             })
             .count()
     };
-    let (with, without) = (late(|_| {}), late(|membership| membership.disable_rule(Rule::LeaveRepeats)));
+    let (with, without) =
+        (count_late_leaves(|_| {}), count_late_leaves(|membership| membership.disable_rule(Rule::LeaveRepeats)));
     assert!(with == 0 && without > 3, "{with} with the rule, {without} without");
 }
 
 #[test]
 fn without_budget_and_buddy_uninformed_suspects_are_declared_down() {
     let false_downs = |tweak: fn(&mut Membership)| {
-        let mut world = World::formed_with(1, 3, Link::LAN.losing(0.2), tweak);
+        let mut world = World::formed_with(1, 3, Link::LAN.with_loss(0.2), tweak);
         world.run_for(secs(600));
         world.false_downs.len()
     };
     let neither = false_downs(|membership| {
-        membership.disable_rule(Rule::Budget);
-        membership.disable_rule(Rule::Buddy);
+        membership.disable_rule(Rule::RetransmitBudget);
+        membership.disable_rule(Rule::NotifySuspects);
     });
-    let no_buddy = false_downs(|membership| membership.disable_rule(Rule::Buddy));
-    let no_budget = false_downs(|membership| membership.disable_rule(Rule::Budget));
+    let no_buddy = false_downs(|membership| membership.disable_rule(Rule::NotifySuspects));
+    let no_budget = false_downs(|membership| membership.disable_rule(Rule::RetransmitBudget));
     assert!(neither > 50, "{neither}");
     assert_eq!((no_buddy, no_budget), (0, 0), "either alone is enough for three agents");
 }
@@ -134,7 +135,7 @@ fn an_agent_that_slept_accuses_others_unless_its_sleep_is_discounted() {
     let suspicions = |tweak: fn(&mut Membership)| {
         let mut total = 0;
         for seed in 0..20 {
-            let slow = Link { delay: ms(20), ..Link::LAN.losing(0.3) };
+            let slow = Link { delay: ms(20), ..Link::LAN.with_loss(0.3) };
             let mut world = World::formed_with(seed, 3, slow, tweak);
             for _ in 0..20 {
                 let before = world.stats(0).suspicions;
@@ -152,19 +153,24 @@ fn an_agent_that_slept_accuses_others_unless_its_sleep_is_discounted() {
 
 #[test]
 fn a_member_that_was_cut_off_turns_healthy_ones_out_unless_its_verdicts_are_ignored() {
-    let turned_out = |tweak: fn(&mut Membership)| {
+    let count_false_downs = |tweak: fn(&mut Membership)| {
         let mut total = 0;
         for seed in 0..30 {
             let mut world = World::formed_with(seed, 5, Link::LAN, tweak);
-            world.net.part(&[addr(4)], &(0..4).map(addr).collect::<Vec<_>>());
+            world.net.partition(&[addr(4)], &(0..4).map(addr).collect::<Vec<_>>());
             world.run_for(ms(2_000 + 250 * seed));
             world.net.heal();
             world.run_until("all see all", secs(15), World::all_see_all);
             world.run_for(secs(5));
-            total += world.false_downs.iter().filter(|(_, by, about)| *by != addr(4) && *about != id(4)).count();
+            total += world
+                .false_downs
+                .iter()
+                .filter(|(_, observer, subject)| *observer != addr(4) && *subject != id(4))
+                .count();
         }
         total
     };
-    let (with, without) = (turned_out(|_| {}), turned_out(|membership| membership.disable_rule(Rule::OldVerdicts)));
+    let (with, without) =
+        (count_false_downs(|_| {}), count_false_downs(|membership| membership.disable_rule(Rule::IgnoreStaleVerdicts)));
     assert!(with == 0 && without > 30, "{with} with the rule, {without} without");
 }

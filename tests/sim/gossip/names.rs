@@ -12,7 +12,7 @@ fn is_conflict(event: &Event) -> bool {
 }
 
 fn is_duplicate_agent(event: &Event) -> bool {
-    matches!(event, Event::Twin { id: name, .. } if *name == id(2))
+    matches!(event, Event::DuplicateProcess { id: name, .. } if *name == id(2))
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_voter_keeps_its_id_against_another_data_directory() {
 
 #[test]
 fn generations_never_fall() {
-    let mut world = World::formed(1, 3, Link::LAN.losing(0.1));
+    let mut world = World::formed(1, 3, Link::LAN.with_loss(0.1));
     let mut last = Generation(0);
     for round in 0..20 {
         super::faults::declare_down(&mut world, 2);

@@ -43,7 +43,7 @@ pub(super) fn identity(number: usize, generation: u64) -> Identity {
         gossip_addr,
         api_addr: SocketAddr::new(gossip_addr.ip(), 8558),
         address: String::new(),
-        versions: Versions::OURS,
+        versions: Versions::SUPPORTED,
         software: (0, 1, 0),
         role: AgentRole::Agent,
     }
@@ -98,7 +98,7 @@ impl World {
         world
     }
 
-    pub(super) fn with(seed: u64, tweak: fn(&mut Membership)) -> Self {
+    pub(super) fn with_tweak(seed: u64, tweak: fn(&mut Membership)) -> Self {
         Self { tweak, ..Self::new(seed, Link::LAN) }
     }
 
@@ -123,7 +123,7 @@ impl World {
             Membership::new(identity, &self.profile.timing().gossip, self.net.rng().random(), self.now());
         (self.tweak)(&mut membership);
         membership.handle_seeds(self.seeds.clone(), self.now());
-        self.net.forget(host);
+        self.net.remove_host(host);
         self.agents.insert(host, Agent { membership, events: Vec::new(), left: false });
         self.drain(host);
     }
@@ -131,7 +131,7 @@ impl World {
     /// Kills an agent without notifying its peers.
     pub(super) fn kill(&mut self, number: usize) {
         self.agents.remove(&addr(number));
-        self.net.forget(addr(number));
+        self.net.remove_host(addr(number));
     }
 
     /// Applies an action to one agent immediately.
@@ -141,15 +141,15 @@ impl World {
         self.drain(host);
     }
 
-    pub(super) fn run_for(&mut self, length: Duration) {
-        let until = self.net.now() + length;
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let until = self.net.now() + duration;
         while self.step(until) {}
     }
 
     /// Runs until a condition holds, and returns the elapsed time.
-    pub(super) fn run_until(&mut self, what: &str, limit: Duration, reached: impl Fn(&Self) -> bool) -> Duration {
+    pub(super) fn run_until(&mut self, what: &str, limit: Duration, condition: impl Fn(&Self) -> bool) -> Duration {
         let start = self.net.now();
-        while !reached(self) {
+        while !condition(self) {
             assert!(self.net.now() < start + limit, "{what}: not within {limit:?}\n{}", self.describe());
             self.run_for(ms(5));
         }
@@ -179,16 +179,16 @@ impl World {
         seen == running
     }
 
-    pub(super) fn state(&self, observer: usize, about: usize) -> Option<MemberState> {
-        self.agent(observer).membership.member(&id(about)).map(|member| member.state)
+    pub(super) fn state(&self, observer: usize, subject: usize) -> Option<MemberState> {
+        self.agent(observer).membership.member(&id(subject)).map(|member| member.state)
     }
 
     /// Whether all other running agents see member `about` in `state`.
-    pub(super) fn all_see(&self, about: usize, state: MemberState) -> bool {
+    pub(super) fn all_see(&self, subject: usize, state: MemberState) -> bool {
         self.agents
             .iter()
-            .filter(|(host, _)| **host != addr(about))
-            .all(|(_, agent)| agent.membership.member(&id(about)).is_some_and(|member| member.state == state))
+            .filter(|(host, _)| **host != addr(subject))
+            .all(|(_, agent)| agent.membership.member(&id(subject)).is_some_and(|member| member.state == state))
     }
 
     /// Counts the matching events across all agents.
@@ -196,7 +196,7 @@ impl World {
         self.agents.values().flat_map(|agent| &agent.events).filter(|(_, event)| matching(event)).count()
     }
 
-    pub(super) fn forget_events(&mut self) {
+    pub(super) fn clear_events(&mut self) {
         self.agents.values_mut().for_each(|agent| agent.events.clear());
     }
 
@@ -262,13 +262,13 @@ impl World {
                 }
             }
         }
-        let wrong = downs.into_iter().filter(|id| self.runs(id)).map(|id| (now.mono, host, id));
+        let wrong = downs.into_iter().filter(|id| self.is_running(id)).map(|id| (now.mono, host, id));
         self.false_downs.extend(wrong.collect::<Vec<_>>());
         let agent = &self.agents[&host];
         self.net.wake(host, agent.membership.poll_timeout().map(|(at, _)| at));
     }
 
-    fn runs(&self, id: &MemberId) -> bool {
+    fn is_running(&self, id: &MemberId) -> bool {
         self.agents.values().any(|agent| agent.membership.identity().is_some_and(|own| own.id == *id))
     }
 }

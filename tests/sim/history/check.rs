@@ -15,8 +15,8 @@ pub(crate) const LONGEST: usize = 128;
 pub(crate) fn check(history: &[Call]) -> Result<(), String> {
     assert!(history.len() <= LONGEST, "a history of {} calls is too long", history.len());
     let mut calls: Vec<&Call> = history.iter().collect();
-    calls.sort_by_key(|call| call.asked);
-    let required: u128 = bits(calls.iter().map(|call| call.answered.is_some()));
+    calls.sort_by_key(|call| call.requested_at);
+    let required: u128 = bits(calls.iter().map(|call| call.response.is_some()));
     let mut tried: BTreeSet<(u128, Object)> = BTreeSet::new();
     let mut open = vec![(0_u128, Object::default())];
     let (mut best, mut best_object) = (0_u128, Object::default());
@@ -30,16 +30,18 @@ pub(crate) fn check(history: &[Call]) -> Result<(), String> {
         if (placed & required).count_ones() > (best & required).count_ones() {
             (best, best_object) = (placed, object);
         }
-        let left = |i: &usize| placed & (1 << i) == 0;
-        let first_answer = (0..calls.len()).filter(left).filter_map(|i| Some(calls[i].answered?.0)).min();
+        let is_unplaced = |i: &usize| placed & (1 << i) == 0;
+        let first_response_at = (0..calls.len()).filter(is_unplaced).filter_map(|i| Some(calls[i].response?.0)).min();
         // Unanswered calls are pushed first, so that they are tried last.
-        let mut next: Vec<usize> =
-            (0..calls.len()).filter(left).filter(|i| first_answer.is_none_or(|at| calls[*i].asked <= at)).collect();
-        next.sort_by_key(|i| (calls[*i].answered.is_some(), std::cmp::Reverse(*i)));
+        let mut next: Vec<usize> = (0..calls.len())
+            .filter(is_unplaced)
+            .filter(|i| first_response_at.is_none_or(|at| calls[*i].requested_at <= at))
+            .collect();
+        next.sort_by_key(|i| (calls[*i].response.is_some(), std::cmp::Reverse(*i)));
         for i in next {
-            let (answer, after) = calls[i].op.apply(object);
-            match calls[i].answered {
-                Some((_, told)) if told != answer => {}
+            let (response, after) = calls[i].op.apply(object);
+            match calls[i].response {
+                Some((_, observed)) if observed != response => {}
                 // A call without a response and without an effect explains nothing.
                 None if after == object => {}
                 _ => open.push((placed | (1 << i), after)),
@@ -47,13 +49,13 @@ pub(crate) fn check(history: &[Call]) -> Result<(), String> {
         }
     }
     let stuck: Vec<String> = (0..calls.len())
-        .filter(|i| best & (1 << i) == 0 && calls[*i].answered.is_some())
+        .filter(|i| best & (1 << i) == 0 && calls[*i].response.is_some())
         .take(4)
         .map(|i| format!("{:?}", calls[i]))
         .collect();
     Err(format!("no order explains the answers: at best the object is {best_object:?} before {}", stuck.join(" or ")))
 }
 
-fn bits(which: impl Iterator<Item = bool>) -> u128 {
-    which.enumerate().filter(|(_, set)| *set).fold(0, |all, (i, _)| all | (1 << i))
+fn bits(flags: impl Iterator<Item = bool>) -> u128 {
+    flags.enumerate().filter(|(_, set)| *set).fold(0, |all, (i, _)| all | (1 << i))
 }

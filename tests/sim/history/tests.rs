@@ -5,12 +5,12 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 use super::{Answer, Call, LONGEST, Object, Op, check};
 use crate::leadership::rng::Rng;
 
-fn call(op: Op, asked: u64, answered: u64, answer: Answer) -> Call {
-    Call { op, asked, answered: Some((answered, answer)) }
+fn call(op: Op, requested_at: u64, answered: u64, response: Answer) -> Call {
+    Call { op, requested_at, response: Some((answered, response)) }
 }
 
-fn unknown(op: Op, asked: u64) -> Call {
-    Call { op, asked, answered: None }
+fn unknown(op: Op, requested_at: u64) -> Call {
+    Call { op, requested_at, response: None }
 }
 
 fn task(value: u64) -> Answer {
@@ -89,16 +89,16 @@ fn two_writes_on_one_serial_and_two_holders_of_one_lock_are_found() {
 
 /// The sequential specification for the other checker implementation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-struct Other(Object);
+struct ReferenceSpec(Object);
 
-impl SequentialSpec for Other {
+impl SequentialSpec for ReferenceSpec {
     type Op = Op;
     type Ret = Answer;
 
     fn invoke(&mut self, op: &Op) -> Answer {
-        let (answer, after) = op.apply(self.0);
+        let (response, after) = op.apply(self.0);
         self.0 = after;
-        answer
+        response
     }
 }
 
@@ -106,14 +106,14 @@ impl SequentialSpec for Other {
 fn by_stateright(history: &[Call]) -> bool {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (i, call) in history.iter().enumerate() {
-        events.push((call.asked, false, i));
-        events.extend(call.answered.map(|(at, _)| (at, true, i)));
+        events.push((call.requested_at, false, i));
+        events.extend(call.response.map(|(at, _)| (at, true, i)));
     }
     events.sort_unstable();
-    let mut tester = LinearizabilityTester::new(Other::default());
+    let mut tester = LinearizabilityTester::new(ReferenceSpec::default());
     for (_, answered, i) in events {
-        if let (true, Some((_, answer))) = (answered, history[i].answered) {
-            tester.on_return(i, answer).unwrap();
+        if let (true, Some((_, response))) = (answered, history[i].response) {
+            tester.on_return(i, response).unwrap();
         } else {
             tester.on_invoke(i, history[i].op).unwrap();
         }
@@ -121,7 +121,7 @@ fn by_stateright(history: &[Call]) -> bool {
     tester.is_consistent()
 }
 
-fn any_op(rng: &mut Rng, value: u64) -> Op {
+fn random_op(rng: &mut Rng, value: u64) -> Op {
     let holder = u8::try_from(rng.range(0, 2)).unwrap();
     match rng.index(9) {
         0..=2 => Op::Read,
@@ -135,26 +135,26 @@ fn any_op(rng: &mut Rng, value: u64) -> Op {
 }
 
 /// Generates overlapping calls to an object that behaves correctly, except that some responses are stale.
-fn any_history(rng: &mut Rng) -> Vec<Call> {
+fn random_history(rng: &mut Rng) -> Vec<Call> {
     let mut object = Object::default();
     let mut history = Vec::new();
     let mut before = object;
     let broken = rng.percent(50);
     for value in 1..=rng.range(2, 7) {
-        let op = any_op(rng, value);
+        let op = random_op(rng, value);
         let stale = broken && rng.percent(60);
-        let (answer, after) = op.apply(if stale { before } else { object });
+        let (response, after) = op.apply(if stale { before } else { object });
         before = object;
-        let happened = value * 100;
-        let (asked, answered) = (happened - rng.range(1, 120).min(happened), happened + rng.range(1, 120));
-        let never = rng.percent(15);
-        if !(never && rng.percent(50)) {
+        let applied_at = value * 100;
+        let (requested_at, answered) = (applied_at - rng.range(1, 120).min(applied_at), applied_at + rng.range(1, 120));
+        let is_unanswered = rng.percent(15);
+        if !(is_unanswered && rng.percent(50)) {
             object = after;
         }
         // All timestamps are distinct, so that every checker sees the same order.
-        let times = (asked * 16 + value, answered * 16 + value + 8);
-        let answered = (!never).then_some((times.1, answer));
-        history.push(Call { op, asked: times.0, answered });
+        let times = (requested_at * 16 + value, answered * 16 + value + 8);
+        let answered = (!is_unanswered).then_some((times.1, response));
+        history.push(Call { op, requested_at: times.0, response: answered });
     }
     history
 }
@@ -163,7 +163,7 @@ fn any_history(rng: &mut Rng) -> Vec<Call> {
 fn another_implementation_comes_to_the_same_verdicts() {
     let (mut fine, mut broken) = (0, 0);
     for seed in 0..4_000 {
-        let history = any_history(&mut Rng::new(seed));
+        let history = random_history(&mut Rng::new(seed));
         let ours = check(&history).is_ok();
         assert_eq!(ours, by_stateright(&history), "seed {seed}: {history:#?}");
         if ours { fine += 1 } else { broken += 1 }

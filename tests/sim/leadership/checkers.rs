@@ -22,15 +22,15 @@ mod voter_sets;
 mod windows;
 mod witnesses;
 
-use super::clock::Real;
+use super::clock::SimTime;
 use super::facts::{Fact, Violation};
 
 /// A violated invariant and a description of the violation.
-pub(crate) type Broken = (&'static str, String);
+pub(crate) type CheckFailure = (&'static str, String);
 
 /// Checks an invariant against a stream of facts.
 pub(crate) trait Checker {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken>;
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure>;
 }
 
 /// The full set of checkers.
@@ -57,18 +57,18 @@ pub(crate) struct Checkers {
 
 impl Checkers {
     #[inline]
-    pub(crate) fn check(&mut self, fact: &Fact<'_>, at: Real) -> Result<(), Violation> {
+    pub(crate) fn check(&mut self, fact: &Fact<'_>, at: SimTime) -> Result<(), Violation> {
         // Most facts are of these kinds, and each kind has only one checker.
         let checked = match fact {
             Fact::Output { .. } => self.silence.check(fact),
-            Fact::Knows { .. } => self.epochs.check(fact),
-            Fact::Sleeps { .. } => self.timers.check(fact),
+            Fact::HighestEpoch { .. } => self.epochs.check(fact),
+            Fact::FutureDeadline { .. } => self.timers.check(fact),
             _ => self.check_all(fact),
         };
         checked.map_err(|(invariant, text)| Violation { invariant, text, at })
     }
 
-    fn check_all(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check_all(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         self.one_actor.check(fact)?;
         self.promises.check(fact)?;
         self.stamps.check(fact)?;

@@ -7,15 +7,15 @@ use std::time::Duration;
 use quorate_core::cluster::Now;
 
 /// Real time of the simulation, in microseconds since its start.
-pub(crate) type Real = u64;
+pub(crate) type SimTime = u64;
 
 /// The maximum relative clock rate error in the absence of faults.
 pub(crate) const CALM_DRIFT: f64 = 0.0009;
 
 /// How the host's time passes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
-    Runs,
+pub(crate) enum ClockState {
+    Running,
     /// Both clocks are stopped.
     Frozen,
     /// Only the boot clock runs.
@@ -24,21 +24,21 @@ pub(crate) enum Flow {
 
 #[derive(Debug, Clone)]
 pub(crate) struct HostClock {
-    since: Real,
+    since: SimTime,
     mono: Duration,
     boot: Duration,
     rate: f64,
-    flow: Flow,
+    state: ClockState,
     /// The last result of `now`. Most events query the same moment several times.
-    last: Cell<Option<(Real, Now)>>,
+    last: Cell<Option<(SimTime, Now)>>,
 }
 
 impl HostClock {
     pub(crate) fn new(rate: f64, origin: Duration) -> Self {
-        Self { since: 0, mono: origin, boot: origin * 3, rate, flow: Flow::Runs, last: Cell::new(None) }
+        Self { since: 0, mono: origin, boot: origin * 3, rate, state: ClockState::Running, last: Cell::new(None) }
     }
 
-    pub(crate) fn now(&self, real: Real) -> Now {
+    pub(crate) fn now(&self, real: SimTime) -> Now {
         match self.last.get() {
             Some((at, now)) if at == real => now,
             _ => {
@@ -49,39 +49,39 @@ impl HostClock {
         }
     }
 
-    fn compute(&self, real: Real) -> Now {
-        let passed = Duration::from_nanos(scale(real.saturating_sub(self.since) * 1_000, self.rate));
-        match self.flow {
-            Flow::Runs => Now { mono: self.mono + passed, boot: self.boot + passed },
-            Flow::Frozen => Now { mono: self.mono, boot: self.boot },
-            Flow::Suspended => Now { mono: self.mono, boot: self.boot + passed },
+    fn compute(&self, real: SimTime) -> Now {
+        let elapsed = Duration::from_nanos(scale(real.saturating_sub(self.since) * 1_000, self.rate));
+        match self.state {
+            ClockState::Running => Now { mono: self.mono + elapsed, boot: self.boot + elapsed },
+            ClockState::Frozen => Now { mono: self.mono, boot: self.boot },
+            ClockState::Suspended => Now { mono: self.mono, boot: self.boot + elapsed },
         }
     }
 
     /// Estimates the real time at which the monotonic clock reaches `mono`, rounding up.
-    pub(crate) fn real_at(&self, mono: Duration, real: Real) -> Real {
-        let left = mono.saturating_sub(self.now(real).mono);
-        if left.is_zero() {
+    pub(crate) fn real_at(&self, mono: Duration, real: SimTime) -> SimTime {
+        let remaining = mono.saturating_sub(self.now(real).mono);
+        if remaining.is_zero() {
             return real;
         }
-        let nanos = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = u64::try_from(remaining.as_nanos()).unwrap_or(u64::MAX);
         real + scale(nanos, self.rate.recip()) / 1_000 + 2
     }
 
-    fn rebase(&mut self, real: Real) {
+    fn rebase(&mut self, real: SimTime) {
         let now = self.now(real);
         (self.since, self.mono, self.boot) = (real, now.mono, now.boot);
         self.last.set(None);
     }
 
-    pub(crate) fn set_rate(&mut self, rate: f64, real: Real) {
+    pub(crate) fn set_rate(&mut self, rate: f64, real: SimTime) {
         self.rebase(real);
         self.rate = rate;
     }
 
-    pub(crate) fn set_flow(&mut self, flow: Flow, real: Real) {
+    pub(crate) fn set_state(&mut self, state: ClockState, real: SimTime) {
         self.rebase(real);
-        self.flow = flow;
+        self.state = state;
     }
 }
 
@@ -104,9 +104,9 @@ mod tests {
     fn a_fast_clock_gains_and_a_frozen_one_stands() {
         let mut clock = HostClock::new(1.01, Duration::ZERO);
         assert_eq!(clock.now(1_000_000).mono, Duration::from_millis(1010));
-        clock.set_flow(Flow::Frozen, 1_000_000);
+        clock.set_state(ClockState::Frozen, 1_000_000);
         assert_eq!(clock.now(9_000_000).mono, Duration::from_millis(1010));
-        clock.set_flow(Flow::Suspended, 9_000_000);
+        clock.set_state(ClockState::Suspended, 9_000_000);
         let now = clock.now(10_000_000);
         assert_eq!((now.mono, now.boot), (Duration::from_millis(1010), Duration::from_millis(2020)));
     }

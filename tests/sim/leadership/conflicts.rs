@@ -25,11 +25,11 @@ fn told_to_stop(follower_is_dead: bool) -> u64 {
         voters: WriteVersion::default(),
         commits: Commits::default(),
     };
-    let body = Body::Pull { epoch: machine.epoch(), round: Round::default(), have: Vec::new() };
+    let body = Body::Pull { epoch: machine.epoch(), round: Round::default(), bucket_hashes: Vec::new() };
     let message = Message { header, body };
     for n in 0..25 {
         let (from, message) = (world.hosts[follower].addr, Box::new(message.clone()));
-        world.after(n * 200 * MS, SimEvent::Arrives { to: leader, from, message });
+        world.after(n * 200 * MS, SimEvent::MessageArrived { to: leader, from, message });
     }
     world.run_until(15 * SECOND).unwrap();
     world.stats.get("conflicts told")
@@ -46,7 +46,7 @@ fn an_agent_that_lost_its_disk_is_not_told_to_stop() {
 }
 
 /// Restarts one follower, from a stale copy of its data directory if `rest` is set. Returns the report and stop counts.
-fn put_back(rest: bool) -> (u64, u64) {
+fn put_back(use_stale_copy: bool) -> (u64, u64) {
     let quiet = Scenario { faults: &[], ..Scenario::three() };
     let mut world = World::new(quiet, Rules::default(), 1, false);
     world.run_until(9 * SECOND).unwrap();
@@ -54,7 +54,7 @@ fn put_back(rest: bool) -> (u64, u64) {
     let copy = world.hosts[follower].disk.durable.clone();
     world.run_until(15 * SECOND).unwrap();
     assert!(world.crash(follower));
-    if rest {
+    if use_stale_copy {
         world.hosts[follower].disk.durable = copy;
     }
     world.after(SECOND, SimEvent::Start { host: follower });

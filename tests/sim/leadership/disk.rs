@@ -23,12 +23,12 @@ pub(crate) struct Disk {
     /// The disk is full.
     pub(crate) full: bool,
     /// Whether the process was notified that the disk is full.
-    pub(crate) told: bool,
+    pub(crate) full_reported: bool,
 }
 
 impl Disk {
     pub(crate) fn new(number: u32, durable: Durable) -> Self {
-        Self { number, durable, pending: VecDeque::new(), busy_until: 0, full: false, told: false }
+        Self { number, durable, pending: VecDeque::new(), busy_until: 0, full: false, full_reported: false }
     }
 
     /// Completes the oldest write and returns its ticket.
@@ -42,7 +42,7 @@ impl Disk {
     }
 
     /// Whether a register references a blob that is missing from this disk.
-    pub(crate) fn lacks_contents(&self) -> bool {
+    pub(crate) fn is_missing_blobs(&self) -> bool {
         let blob = |(_, value): &(_, Option<Value>)| value.as_ref()?.blob().map(|(hash, _)| hash);
         self.durable.registers.values().filter_map(blob).any(|hash| !self.durable.blobs.contains(&hash))
     }
@@ -51,20 +51,20 @@ impl Disk {
     pub(crate) fn open(&mut self) -> Durable {
         self.durable.commits += 1;
         let blob = |(_, value): &(_, Option<Value>)| value.as_ref()?.blob().map(|(hash, _)| hash);
-        let named: BTreeSet<_> = self.durable.registers.values().filter_map(blob).collect();
-        self.durable.blobs.retain(|hash| named.contains(hash));
-        self.told = false;
+        let referenced: BTreeSet<_> = self.durable.registers.values().filter_map(blob).collect();
+        self.durable.blobs.retain(|hash| referenced.contains(hash));
+        self.full_reported = false;
         self.durable.clone()
     }
 
     /// Simulates a crash, which persists a prefix of the pending writes and loses the rest. Returns whether any were
     /// persisted.
     pub(crate) fn crash(&mut self, rng: &mut Rng) -> bool {
-        let kept = if rng.percent(50) && !self.full { rng.index(self.pending.len() + 1) } else { 0 };
-        for _ in 0..kept {
+        let persisted_count = if rng.percent(50) && !self.full { rng.index(self.pending.len() + 1) } else { 0 };
+        for _ in 0..persisted_count {
             self.complete();
         }
         self.pending.clear();
-        kept > 0
+        persisted_count > 0
     }
 }

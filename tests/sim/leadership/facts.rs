@@ -6,7 +6,7 @@ use quorate_core::cluster::leadership::registers::Registers;
 use quorate_proto::message::{self, Voter, Voters};
 use quorate_proto::{ClusterId, Epoch, WriteVersion};
 
-use super::clock::Real;
+use super::clock::SimTime;
 
 /// Identifies a process by host, data directory and process number. The last two are unique within a simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,13 +32,13 @@ pub(crate) enum Fact<'a> {
     /// A witness claimed an epoch, or became its leader.
     WitnessClaims { epoch: Epoch, who: ProcessId },
     /// A process abandoned its claim to an epoch.
-    GivesUp { epoch: Epoch, who: ProcessId },
+    ClaimAbandoned { epoch: Epoch, who: ProcessId },
     /// A voter sent a grant or acknowledgment.
-    Answered { disk: u32, epoch: Epoch },
+    VoterResponded { disk: u32, epoch: Epoch },
     /// The contents of a disk after a transaction, or when a process starts from it.
     OnDisk { disk: u32, promised: Epoch },
     /// A register was sent or stored with this version and value.
-    Stamped { key: &'a str, stamp: WriteVersion, value: Option<&'a message::Value> },
+    RegisterWritten { key: &'a str, stamp: WriteVersion, value: Option<&'a message::Value> },
     /// An agent wrote a value for the first time.
     Proposed { value: Value, stamp: WriteVersion },
     /// An agent proposed these writes together.
@@ -52,7 +52,7 @@ pub(crate) enum Fact<'a> {
     /// A leader became active with these registers.
     Active { epoch: Epoch, registers: &'a Registers },
     /// An active leader's register references a blob. `here` is whether the blob is on the leader's disk.
-    Contents { key: &'a str, epoch: Epoch, here: bool },
+    Contents { key: &'a str, epoch: Epoch, on_disk: bool },
     /// The processes whose windows are currently open.
     Windows { open: &'a [(Epoch, ProcessId)] },
     /// A holder of this epoch changed an external resource. `live` is whether the lease was valid when checked.
@@ -64,13 +64,13 @@ pub(crate) enum Fact<'a> {
     /// A disk belongs to a cluster.
     Formed { cluster: ClusterId },
     /// The highest epoch a process knows.
-    Knows { life: u32, epoch: Epoch },
+    HighestEpoch { life: u32, epoch: Epoch },
     /// A lease was issued, with its remaining and maximum durations in microseconds.
     Lease { left: u64, longest: u64 },
     /// A process woke at its deadline and requested a wake-up in the past.
-    Spins { life: u32, reason: &'static str },
+    PastDeadline { life: u32, reason: &'static str },
     /// A process woke at its deadline and requested a later one.
-    Sleeps { life: u32 },
+    FutureDeadline { life: u32 },
     /// A process produced an output.
     Output { life: u32 },
     /// A process reported a fatal error.
@@ -82,7 +82,7 @@ pub(crate) struct Violation {
     /// The invariant's name in docs/protocol.md, "Invariants".
     pub(crate) invariant: &'static str,
     pub(crate) text: String,
-    pub(crate) at: Real,
+    pub(crate) at: SimTime,
 }
 
 impl std::fmt::Display for Violation {

@@ -2,17 +2,17 @@
 
 use quorate_proto::message::{VOTERS_KEY, Value, decode_voters};
 
-use super::clock::{Flow, Real};
+use super::clock::{ClockState, SimTime};
 use super::network::LinkQuality;
-use super::scenario::{Advice, Fault, MS, SECOND};
-use super::world::{Healing, SimEvent, World};
+use super::scenario::{Fault, MS, SECOND, ViewAccuracy};
+use super::world::{SimEvent, TransientFault, World};
 
 impl World {
     pub(crate) fn next_fault(&mut self) {
-        if self.stopped_faults || self.real >= self.scenario.until {
+        if self.stopped_faults || self.real >= self.scenario.faults_end {
             return;
         }
-        let next = self.rng.around(self.scenario.every);
+        let next = self.rng.exponential(self.scenario.fault_interval);
         self.after(next, SimEvent::NextFault);
         let total: u32 = self.scenario.faults.iter().map(|(_, weight)| weight).sum();
         let mut drawn = u32::try_from(self.rng.range(0, u64::from(total))).unwrap_or(0);
@@ -36,9 +36,9 @@ impl World {
         self.hosts.iter().position(leads)
     }
 
-    fn downtime(&mut self) -> Real {
+    fn downtime(&mut self) -> SimTime {
         let mean = [100 * MS, 900 * MS, 3 * SECOND, 10 * SECOND][self.rng.index(4)];
-        self.rng.around(mean).min(20 * SECOND)
+        self.rng.exponential(mean).min(20 * SECOND)
     }
 
     pub(crate) fn inject(&mut self, fault: Fault) {
@@ -50,26 +50,26 @@ impl World {
 
     /// Causes a fault. Returns whether it had any effect.
     fn inject_fault(&mut self, fault: Fault) -> bool {
-        let any = self.rng.index(self.hosts.len());
-        let leader = self.leading_host().unwrap_or(any);
+        let random_host = self.rng.index(self.hosts.len());
+        let leader = self.leading_host().unwrap_or(random_host);
         match fault {
-            Fault::Crash => self.crash_for_a_while(any),
-            Fault::CrashLeader => self.crash_for_a_while(leader),
+            Fault::Crash => self.crash_and_restart(random_host),
+            Fault::CrashLeader => self.crash_and_restart(leader),
             Fault::RestartFollowers => self.restart_followers(),
             Fault::CrashLeaderWithRelease => self.crash_with_release(leader),
             Fault::PowerLoss => {
                 for host in 0..self.hosts.len() {
-                    self.crash_for_a_while(host);
+                    self.crash_and_restart(host);
                 }
                 true
             }
-            Fault::LoseDisk => self.crash_and_lose_disk(any),
+            Fault::LoseDisk => self.crash_and_lose_disk(random_host),
             Fault::Partition => self.partition(),
             Fault::IsolateLeader => self.isolate(leader),
             Fault::OneWay => {
-                let other = (any + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
-                self.network.set_cut(any, other, true);
-                self.heal_links()
+                let other = (random_host + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len();
+                self.network.set_cut(random_host, other, true);
+                self.schedule_link_heal()
             }
             Fault::RandomCuts => {
                 for from in 0..self.hosts.len() {
@@ -79,95 +79,95 @@ impl World {
                         }
                     }
                 }
-                self.heal_links()
+                self.schedule_link_heal()
             }
             Fault::Storm => {
                 self.network.link_quality = LinkQuality::STORM;
-                let length = self.rng.around(3 * SECOND);
-                self.after(length, SimEvent::Heal { what: Healing::LinkQuality });
+                let duration = self.rng.exponential(3 * SECOND);
+                self.after(duration, SimEvent::Heal { what: TransientFault::LinkQuality });
                 true
             }
-            Fault::Pause => self.pause_for_a_while(any, Flow::Runs),
-            Fault::PauseLeader => self.pause_for_a_while(leader, Flow::Runs),
-            Fault::FreezeLeader => self.pause_for_a_while(leader, Flow::Frozen),
-            Fault::Suspend => self.pause_for_a_while(leader, Flow::Suspended),
+            Fault::Pause => self.pause_temporarily(random_host, ClockState::Running),
+            Fault::PauseLeader => self.pause_temporarily(leader, ClockState::Running),
+            Fault::FreezeLeader => self.pause_temporarily(leader, ClockState::Frozen),
+            Fault::Suspend => self.pause_temporarily(leader, ClockState::Suspended),
             Fault::SlowDisk => {
-                let until = self.real + self.rng.around(1_500 * MS);
-                let disk = &mut self.hosts[any].disk;
+                let until = self.real + self.rng.exponential(1_500 * MS);
+                let disk = &mut self.hosts[random_host].disk;
                 disk.busy_until = disk.busy_until.max(until);
                 true
             }
             Fault::FullDisk => {
-                let host = if self.rng.percent(40) { leader } else { any };
-                let length = self.rng.around(4 * SECOND);
+                let host = if self.rng.percent(40) { leader } else { random_host };
+                let duration = self.rng.exponential(4 * SECOND);
                 let filled = !std::mem::replace(&mut self.hosts[host].disk.full, true);
-                self.after(length, SimEvent::SpaceFreed { host });
+                self.after(duration, SimEvent::SpaceFreed { host });
                 filled
             }
-            Fault::ClockRate => self.drift(any),
+            Fault::ClockRate => self.drift(random_host),
             Fault::StepDown => {
                 let up = self.hosts[leader].is_up();
                 if up {
-                    self.with(leader, |machine, now| machine.step_down("asked", false, now));
+                    self.with_machine(leader, |machine, now| machine.step_down("asked", false, now));
                 }
                 up
             }
-            Fault::Leave => self.leave(any),
-            Fault::RemoveVoter => self.remove_voter(any),
+            Fault::Leave => self.leave(random_host),
+            Fault::RemoveVoter => self.remove_voter(random_host),
             Fault::CrashInRemoval => {
-                let removes = self.remove_voter(any);
-                if let Some(life) = self.hosts[leader].running.as_ref().filter(|_| removes).map(|r| r.life) {
-                    let (gone, back) = (self.rng.range(0, 20 * MS), self.downtime());
-                    self.after(gone, SimEvent::Stop { host: leader, life, back });
+                let removal_accepted = self.remove_voter(random_host);
+                if let Some(life) = self.hosts[leader].running.as_ref().filter(|_| removal_accepted).map(|r| r.life) {
+                    let (exit_delay, restart_delay) = (self.rng.range(0, 20 * MS), self.downtime());
+                    self.after(exit_delay, SimEvent::Stop { host: leader, life, restart_delay });
                 }
-                removes
+                removal_accepted
             }
-            Fault::Duel => {
-                self.advice = Advice::Alone;
-                let length = self.rng.around(500 * MS);
-                self.after(length, SimEvent::Heal { what: Healing::Advice });
-                self.crash_for_a_while(leader)
+            Fault::CompetingClaims => {
+                self.view_accuracy = ViewAccuracy::Alone;
+                let duration = self.rng.exponential(500 * MS);
+                self.after(duration, SimEvent::Heal { what: TransientFault::ViewAccuracy });
+                self.crash_and_restart(leader)
             }
-            Fault::Advice => {
-                self.advice = [Advice::Erratic, Advice::Lying][self.rng.index(2)];
-                let length = self.rng.around(4 * SECOND);
-                self.after(length, SimEvent::Heal { what: Healing::Advice });
+            Fault::InaccurateViews => {
+                self.view_accuracy = [ViewAccuracy::Erratic, ViewAccuracy::Lying][self.rng.index(2)];
+                let duration = self.rng.exponential(4 * SECOND);
+                self.after(duration, SimEvent::Heal { what: TransientFault::ViewAccuracy });
                 true
             }
         }
     }
 
     fn drift(&mut self, host: usize) -> bool {
-        let (rate, real) = (self.any_rate(), self.real);
+        let (rate, real) = (self.random_clock_rate(), self.real);
         self.hosts[host].clock.set_rate(rate, real);
         // The host now reaches its next deadline at a different time.
         if let Some(running) = &mut self.hosts[host].running {
             running.wake_at = None;
         }
         if self.hosts[host].is_up() {
-            self.with(host, |_, _| {});
+            self.with_machine(host, |_, _| {});
         }
         true
     }
 
-    fn crash_for_a_while(&mut self, host: usize) -> bool {
+    fn crash_and_restart(&mut self, host: usize) -> bool {
         let crashed = self.crash(host);
         if crashed {
-            let back = self.downtime();
-            self.after(back, SimEvent::Start { host });
+            let restart_delay = self.downtime();
+            self.after(restart_delay, SimEvent::Start { host });
         }
         crashed
     }
 
     fn crash_with_release(&mut self, host: usize) -> bool {
-        let words = self.hosts[host].running.as_ref().and_then(|r| r.machine.death_notification());
-        if !self.crash_for_a_while(host) {
+        let notification = self.hosts[host].running.as_ref().and_then(|r| r.machine.death_notification());
+        if !self.crash_and_restart(host) {
             return false;
         }
-        let Some(words) = words else { return false };
+        let Some(notification) = notification else { return false };
         // While runs are still exiting, the guardian sends only the first message. Nothing here waits for the second.
-        let message = if self.rng.percent(50) { words.lease_ended } else { words.release };
-        for to in words.to {
+        let message = if self.rng.percent(50) { notification.lease_ended } else { notification.release };
+        for to in notification.recipients {
             self.post(host, to, message.clone());
         }
         true
@@ -175,9 +175,9 @@ impl World {
 
     /// Loses a disk only if a majority of every voter set in use keeps its disks.
     fn crash_and_lose_disk(&mut self, host: usize) -> bool {
-        let founding = self.hosts.iter().all(|h| h.disk.durable.cluster.is_none());
+        let is_bootstrapping = self.hosts.iter().all(|h| h.disk.durable.cluster.is_none());
         let instance = self.hosts[host].disk.durable.instance;
-        let tolerable = if founding || self.scenario.from == 0 {
+        let tolerable = if is_bootstrapping || self.scenario.faults_start == 0 {
             // Only one disk may be lost during bootstrap (docs/protocol.md, "Bootstrap").
             self.lost.is_empty()
         } else {
@@ -185,11 +185,11 @@ impl World {
                 let set = h.running.as_ref().map_or(&h.disk.durable, |r| r.machine.durable());
                 let Some((_, Some(Value::Inline(value)))) = set.registers.get(VOTERS_KEY) else { return true };
                 let Ok((voters, _)) = decode_voters(value) else { return true };
-                let gone = voters.0.iter().filter(|v| self.lost.contains_key(v) || v.instance == instance);
-                gone.count() <= (voters.0.len() - 1) / 2
+                let lost_voters = voters.0.iter().filter(|v| self.lost.contains_key(v) || v.instance == instance);
+                lost_voters.count() <= (voters.0.len() - 1) / 2
             })
         };
-        if !tolerable || !self.crash_for_a_while(host) {
+        if !tolerable || !self.crash_and_restart(host) {
             return false;
         }
         self.lose_disk(host);
@@ -205,7 +205,7 @@ impl World {
                 }
             }
         }
-        self.heal_links()
+        self.schedule_link_heal()
     }
 
     fn isolate(&mut self, host: usize) -> bool {
@@ -214,7 +214,7 @@ impl World {
             self.network.set_cut(other, host, inward);
             self.network.set_cut(host, other, outward);
         }
-        self.heal_links()
+        self.schedule_link_heal()
     }
 
     fn restart_followers(&mut self) -> bool {
@@ -223,35 +223,35 @@ impl World {
             self.network.set_cut(other, leader, true);
             self.network.set_cut(leader, other, true);
             if self.crash(other) {
-                let back = self.rng.range(10 * MS, 300 * MS);
-                self.after(back, SimEvent::Start { host: other });
+                let restart_delay = self.rng.range(10 * MS, 300 * MS);
+                self.after(restart_delay, SimEvent::Start { host: other });
             }
         }
-        self.heal_links()
+        self.schedule_link_heal()
     }
 
-    fn heal_links(&mut self) -> bool {
-        let length = self.rng.around(3 * SECOND);
-        self.after(length, SimEvent::Heal { what: Healing::Links });
+    fn schedule_link_heal(&mut self) -> bool {
+        let duration = self.rng.exponential(3 * SECOND);
+        self.after(duration, SimEvent::Heal { what: TransientFault::Links });
         true
     }
 
-    fn pause_for_a_while(&mut self, host: usize, flow: Flow) -> bool {
+    fn pause_temporarily(&mut self, host: usize, clock_state: ClockState) -> bool {
         let mean = [300 * MS, SECOND, 3 * SECOND][self.rng.index(3)];
-        let length = self.rng.around(mean);
-        self.pause(host, flow, length)
+        let duration = self.rng.exponential(mean);
+        self.pause(host, clock_state, duration)
     }
 
     fn leave(&mut self, host: usize) -> bool {
         if !self.hosts[host].is_up() {
             return false;
         }
-        self.with(host, |machine, now| machine.step_down("leaving", true, now));
+        self.with_machine(host, |machine, now| machine.step_down("leaving", true, now));
         // The process exits shortly afterward, regardless of its progress, and is restarted.
-        let gone = self.rng.around(800 * MS);
+        let exit_delay = self.rng.exponential(800 * MS);
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return true };
-        let back = self.downtime();
-        self.after(gone, SimEvent::Stop { host, life, back });
+        let restart_delay = self.downtime();
+        self.after(exit_delay, SimEvent::Stop { host, life, restart_delay });
         true
     }
 
@@ -262,23 +262,23 @@ impl World {
         let id = self.hosts[host].id.clone();
         let mut accepted = false;
         if voters > 2 {
-            self.with(leader, |machine, now| accepted = machine.remove_voter(&id, now).is_ok());
+            self.with_machine(leader, |machine, now| accepted = machine.remove_voter(&id, now).is_ok());
         }
         // The removed member stops, and may come back later.
         let life = self.hosts[host].running.as_ref().map(|r| r.life);
         if let (true, Some(life)) = (accepted, life) {
-            let gone = self.rng.around(SECOND);
-            let back = self.downtime();
-            self.after(gone, SimEvent::Stop { host, life, back });
+            let exit_delay = self.rng.exponential(SECOND);
+            let restart_delay = self.downtime();
+            self.after(exit_delay, SimEvent::Stop { host, life, restart_delay });
         }
         accepted
     }
 
-    pub(crate) fn heal(&mut self, what: Healing) {
+    pub(crate) fn heal(&mut self, what: TransientFault) {
         match what {
-            Healing::Links => self.network.heal(),
-            Healing::LinkQuality => self.network.link_quality = LinkQuality::USUAL,
-            Healing::Advice => self.advice = self.scenario.advice,
+            TransientFault::Links => self.network.heal(),
+            TransientFault::LinkQuality => self.network.link_quality = LinkQuality::USUAL,
+            TransientFault::ViewAccuracy => self.view_accuracy = self.scenario.view_accuracy,
         }
         self.trace(|| format!("healed: {what:?}"));
     }

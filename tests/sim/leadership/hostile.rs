@@ -12,7 +12,7 @@ pub(crate) fn inject_huge_number(message: &mut Message, rng: &mut Rng) {
     match rng.index(5) {
         0 => header.voters.epoch = Epoch(huge),
         1 => header.voters.seq = Seq(huge),
-        2 => header.commits.now = huge,
+        2 => header.commits.current = huge,
         _ => inject_into_body(&mut message.body, huge, rng),
     }
 }
@@ -62,9 +62,9 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
         Body::Values { registers, .. } => {
             for register in registers {
                 if first {
-                    register.stamp.epoch = Epoch(huge);
+                    register.version.epoch = Epoch(huge);
                 } else {
-                    register.stamp.seq = Seq(huge);
+                    register.version.seq = Seq(huge);
                 }
             }
         }

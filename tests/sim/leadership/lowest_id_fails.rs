@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use quorate_core::cluster::leadership::Rules;
 
-use super::clock::Real;
+use super::clock::SimTime;
 use super::scenario::{SECOND, Scenario};
 use super::world::World;
 
-const STEP: Real = SECOND / 20;
-const LENGTH: Real = 1_200 * SECOND;
+const STEP: SimTime = SECOND / 20;
+const LENGTH: SimTime = 1_200 * SECOND;
 
 /// Returns the percentage of time without a leader, and the longest leaderless period.
-fn without_leader(world: &mut World) -> (f64, Real) {
+fn measure_leaderless(world: &mut World) -> (f64, SimTime) {
     world.run_until(10 * SECOND).unwrap();
-    let (mut total, mut now, mut longest) = (0, 0, 0);
+    let (mut total, mut current_gap, mut longest) = (0, 0, 0);
     while world.real < LENGTH {
         world.run_until(world.real + STEP).unwrap();
         if world.leaders().is_empty() {
             total += STEP;
-            now += STEP;
-            longest = longest.max(now);
+            current_gap += STEP;
+            longest = longest.max(current_gap);
         } else {
-            now = 0;
+            current_gap = 0;
         }
     }
     (100.0 * Duration::from_micros(total).div_duration_f64(Duration::from_micros(LENGTH)), longest)
@@ -31,10 +31,10 @@ fn without_leader(world: &mut World) -> (f64, Real) {
 
 #[test]
 fn while_the_disk_of_the_lowest_id_hangs_the_others_lead() {
-    let scenario = Scenario { faults: &[], work_every: 20 * SECOND, ..Scenario::hanging_first() };
+    let scenario = Scenario { faults: &[], work_interval: 20 * SECOND, ..Scenario::hanging_first() };
     for seed in 0..20 {
         let mut world = World::new(scenario.clone(), Rules::default(), seed, false);
-        let (share, longest) = without_leader(&mut world);
+        let (share, longest) = measure_leaderless(&mut world);
         let longest = Duration::from_micros(longest);
         assert!(share < 6.0 && longest < Duration::from_secs(20), "seed {seed}: {share:.1} %, at most {longest:?}");
     }
@@ -42,10 +42,11 @@ fn while_the_disk_of_the_lowest_id_hangs_the_others_lead() {
 
 #[test]
 fn while_the_writes_of_the_lowest_id_get_lost_the_others_lead() {
-    let scenario = Scenario { faults: &[], blocked_tcp: [true, false], work_every: 20 * SECOND, ..Scenario::three() };
+    let scenario =
+        Scenario { faults: &[], blocked_tcp: [true, false], work_interval: 20 * SECOND, ..Scenario::three() };
     for seed in 0..20 {
         let mut world = World::new(scenario.clone(), Rules::default(), seed, false);
-        let (share, longest) = without_leader(&mut world);
+        let (share, longest) = measure_leaderless(&mut world);
         let longest = Duration::from_micros(longest);
         assert!(share < 20.0 && longest < Duration::from_secs(20), "seed {seed}: {share:.1} %, at most {longest:?}");
     }
@@ -75,7 +76,7 @@ fn a_lowest_id_that_gets_no_data_leaves_the_leadership_to_others() {
 #[test]
 fn an_active_leader_whose_writes_get_lost_leaves_the_leadership_to_another() {
     for seed in 0..5 {
-        let scenario = Scenario { faults: &[], work_every: 2 * SECOND, ..Scenario::three() };
+        let scenario = Scenario { faults: &[], work_interval: 2 * SECOND, ..Scenario::three() };
         let mut world = World::new(scenario, Rules::default(), seed, false);
         world.run_until(10 * SECOND).unwrap();
         assert_eq!(world.leaders(), [0]);

@@ -3,22 +3,22 @@
 //! Each rule has a scenario that frequently produces the situations that the rule guards against. One of the listed
 //! invariants must be violated within a bounded number of seeds.
 //!
-//! `HorizonFirst` is omitted, because disabling it causes an error only after three rare losses in a row.
+//! `WatermarkFirst` is omitted, because disabling it causes an error only after three rare losses in a row.
 //! `leadership::replication::forgetting` tests that history.
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 
 use super::runner::run;
-use super::scenario::{Advice, Fault, MS, SECOND, Scenario};
-use crate::seeds::{Failure, run_band};
+use super::scenario::{Fault, MS, SECOND, Scenario, ViewAccuracy};
+use crate::seeds::{Failure, run_seeds};
 
 /// A disabled rule, its scenario, and the invariants that may be violated.
 struct Mutation {
     rule: Rule,
     scenario: Scenario,
-    breaks: &'static [&'static str],
+    invariants: &'static [&'static str],
     /// The number of seeds to try.
-    within: u64,
+    max_seeds: u64,
 }
 
 const RESTARTS: &[(Fault, u32)] = &[
@@ -30,7 +30,7 @@ const RESTARTS: &[(Fault, u32)] = &[
     (Fault::IsolateLeader, 6),
     (Fault::Storm, 4),
     (Fault::StepDown, 4),
-    (Fault::Advice, 6),
+    (Fault::InaccurateViews, 6),
 ];
 
 const SPLITS: &[(Fault, u32)] = &[
@@ -41,7 +41,7 @@ const SPLITS: &[(Fault, u32)] = &[
     (Fault::PauseLeader, 6),
     (Fault::SlowDisk, 3),
     (Fault::Crash, 3),
-    (Fault::Advice, 8),
+    (Fault::InaccurateViews, 8),
 ];
 
 const VOTERS: &[(Fault, u32)] = &[
@@ -60,20 +60,26 @@ const CONTENTION: &[(Fault, u32)] = &[
     (Fault::StepDown, 6),
     (Fault::SlowDisk, 6),
     (Fault::Storm, 10),
-    (Fault::Advice, 10),
+    (Fault::InaccurateViews, 10),
 ];
 
 fn restarts() -> Scenario {
-    Scenario { name: "restarts", faults: RESTARTS, every: 900 * MS, work_every: 60 * MS, ..quick() }
+    Scenario { name: "restarts", faults: RESTARTS, fault_interval: 900 * MS, work_interval: 60 * MS, ..quick() }
 }
 
 fn splits() -> Scenario {
-    Scenario { name: "splits", faults: SPLITS, every: 1_200 * MS, work_every: 60 * MS, ..quick() }
+    Scenario { name: "splits", faults: SPLITS, fault_interval: 1_200 * MS, work_interval: 60 * MS, ..quick() }
 }
 
 /// Leaders die and their guardians report it, so two agents often claim one epoch. Grants arrive late.
 pub(crate) fn contention() -> Scenario {
-    Scenario { name: "contention", faults: CONTENTION, advice: Advice::Erratic, every: 500 * MS, ..quick() }
+    Scenario {
+        name: "contention",
+        faults: CONTENTION,
+        view_accuracy: ViewAccuracy::Erratic,
+        fault_interval: 500 * MS,
+        ..quick()
+    }
 }
 
 fn drifting() -> Scenario {
@@ -84,19 +90,19 @@ fn voters() -> Scenario {
     Scenario {
         name: "voters",
         agents: 6,
-        late: Some((3, 3 * SECOND)),
+        late_start: Some((3, 3 * SECOND)),
         faults: VOTERS,
-        every: 900 * MS,
-        work_every: 100 * MS,
+        fault_interval: 900 * MS,
+        work_interval: 100 * MS,
         replace_after: std::time::Duration::from_secs(3),
-        until: 60 * SECOND,
+        faults_end: 60 * SECOND,
         ..quick()
     }
 }
 
 /// Most values are large, and leaders are short-lived.
 fn without_contents() -> Scenario {
-    Scenario { name: "contents", large: 80, ..restarts() }
+    Scenario { name: "contents", blob_percent: 80, ..restarts() }
 }
 
 /// Claims and renewals arrive, but most data is lost.
@@ -112,11 +118,11 @@ fn behind() -> Scenario {
         expect: 5,
         seeds: 5,
         faults: &[(Fault::RemoveVoter, 30), (Fault::CrashLeader, 10), (Fault::IsolateLeader, 5)],
-        every: 500 * MS,
-        work_every: 300 * MS,
+        fault_interval: 500 * MS,
+        work_interval: 300 * MS,
         write_loss: 60,
         values_loss: 100,
-        until: 15 * SECOND,
+        faults_end: 15 * SECOND,
         ..quick()
     }
 }
@@ -128,21 +134,21 @@ fn witness() -> Scenario {
 
 /// Keys are deleted and their tombstones pruned while members lag.
 fn forgetting() -> Scenario {
-    Scenario { name: "deleted", deletes: 50, keys: 6, small: true, write_loss: 40, ..splits() }
+    Scenario { name: "deleted", deletes: 50, keys: 6, small_limits: true, write_loss: 40, ..splits() }
 }
 
 /// Recoveries have many parts, most data is lost, and leaders are short-lived.
 fn broken_recoveries() -> Scenario {
-    Scenario { name: "broken-recoveries", deletes: 40, keys: 9, small: true, write_loss: 60, ..restarts() }
+    Scenario { name: "broken-recoveries", deletes: 40, keys: 9, small_limits: true, write_loss: 60, ..restarts() }
 }
 
 /// Two of five agents do not support tombstone watermarks, and claim as often as the others.
 fn forgetting_mixed() -> Scenario {
-    Scenario { name: "deleted-mixed", agents: 5, expect: 5, seeds: 5, older: 2, ..forgetting() }
+    Scenario { name: "deleted-mixed", agents: 5, expect: 5, seeds: 5, old_version_agents: 2, ..forgetting() }
 }
 
 fn quick() -> Scenario {
-    Scenario { name: "quick", until: 40 * SECOND, must_heal: false, ..Scenario::three() }
+    Scenario { name: "quick", faults_end: 40 * SECOND, must_heal: false, ..Scenario::three() }
 }
 
 fn founding(extra: usize, name: &'static str) -> Scenario {
@@ -155,47 +161,53 @@ pub(crate) fn scenarios() -> Vec<Scenario> {
 }
 
 fn all() -> Vec<Mutation> {
-    let mutation = |rule, scenario, breaks, within| Mutation { rule, scenario, breaks, within };
+    let mutation = |rule, scenario, invariants, max_seeds| Mutation { rule, scenario, invariants, max_seeds };
     vec![
-        mutation(Rule::ContentsFirst, without_contents(), &["contents"], 1_000),
+        mutation(Rule::BlobsFirst, without_contents(), &["contents"], 1_000),
         mutation(Rule::OneClaimantPerEpoch, splits(), &["I1", "I3"], 1_000),
         mutation(Rule::PromiseIsDurable, restarts(), &["I2", "I1"], 1_000),
         mutation(Rule::WriteIsDurable, restarts(), &["I4", "I5"], 1_000),
-        mutation(Rule::StaleEpochIsRefused, splits(), &["I4", "I5"], 1_000),
+        mutation(Rule::RejectStaleEpoch, splits(), &["I4", "I5"], 1_000),
         mutation(Rule::OwnPromiseFirst, restarts(), &["I1", "I2", "I3"], 1_000),
-        mutation(Rule::GivenUpIsOver, contention(), &["given up", "I6", "I7"], 1_000),
+        mutation(Rule::DropAbandonedClaim, contention(), &["given up", "I6", "I7"], 1_000),
         mutation(Rule::MergeOverQuorum, splits(), &["I4", "I5"], 1_000),
         mutation(Rule::WriteBack, unwritten(), &["I5", "I4"], 1_000),
         mutation(Rule::Majority, splits(), &["I1", "I3", "I4", "I6", "I7"], 1_000),
         mutation(Rule::QuietPeriod, restarts(), &["I6"], 1_000),
-        mutation(Rule::CountFromSending, splits(), &["I6"], 1_000),
+        mutation(Rule::LeaseFromSendTime, splits(), &["I6"], 1_000),
         mutation(Rule::RateMargin, drifting(), &["I6"], 1_000),
         mutation(Rule::HighestVoterSet, voters(), &["I4", "I5", "I6", "I10"], 4_000),
         mutation(Rule::OneVoterAtATime, voters(), &["I10", "I4", "I5"], 1_000),
-        mutation(Rule::StateFirst, behind(), &["I4", "I5"], 8_000),
-        mutation(Rule::WindowFirst, voters(), &["I6"], 4_000),
-        mutation(Rule::BelowIsDeleted, forgetting(), &["I4", "I5"], 4_000),
+        mutation(Rule::CatchUpBeforeVoterChange, behind(), &["I4", "I5"], 8_000),
+        mutation(Rule::LeaseBeforeVoterChange, voters(), &["I6"], 4_000),
+        mutation(Rule::DeleteBelowWatermark, forgetting(), &["I4", "I5"], 4_000),
         mutation(Rule::RewriteFirst, forgetting(), &["I4", "I5"], 1_000),
-        mutation(Rule::HorizonWithVoters, forgetting_mixed(), &["I4", "I5"], 4_000),
+        mutation(Rule::WatermarkWithVoters, forgetting_mixed(), &["I4", "I5"], 4_000),
         mutation(Rule::NoLeftovers, broken_recoveries(), &["I16"], 4_000),
-        mutation(Rule::WholeRecovery, broken_recoveries(), &["I16"], 4_000),
-        mutation(Rule::NumbersAreChecked, Scenario::hostile(), &["healing", "I4", "I5", "I6", "I10", "panic"], 1_000),
+        mutation(Rule::AtomicRecovery, broken_recoveries(), &["I16"], 4_000),
+        mutation(
+            Rule::RejectImplausibleNumbers,
+            Scenario::hostile(),
+            &["healing", "I4", "I5", "I6", "I10", "panic"],
+            1_000,
+        ),
         mutation(Rule::SeedsInProposal, founding(3, "seeds"), &["I11"], 1_000),
-        mutation(Rule::AllFounders, Scenario::few_seeds(), &["I11"], 1_000),
+        mutation(Rule::UnanimousBootstrap, Scenario::few_seeds(), &["I11"], 1_000),
         mutation(Rule::WitnessNeverLeads, witness(), &["witness"], 1_000),
-        mutation(Rule::WitnessKeeps, witness(), &["I4", "I5"], 1_000),
+        mutation(Rule::WitnessPersists, witness(), &["I4", "I5"], 1_000),
     ]
 }
 
 #[test]
 fn removing_any_rule_breaks_an_invariant() {
     let mut unnoticed = Vec::new();
-    let asked = super::wanted();
-    let chosen = all().into_iter().filter(|mutation| asked.as_ref().is_none_or(|name| name == mutation.scenario.name));
-    for Mutation { rule, scenario, breaks, within } in chosen {
+    let requested = super::requested_scenario();
+    let chosen =
+        all().into_iter().filter(|mutation| requested.as_ref().is_none_or(|name| name == mutation.scenario.name));
+    for Mutation { rule, scenario, invariants, max_seeds } in chosen {
         let run_without = |seed| run(&scenario, Rules::without(rule), seed, false);
-        let band = run_band(scenario.name, 1..within + 1, run_without, |v| breaks.contains(&v.invariant));
-        let found: Option<&Failure> = band.failures.iter().find(|f| breaks.contains(&f.violation.invariant));
+        let band = run_seeds(scenario.name, 1..max_seeds + 1, run_without, |v| invariants.contains(&v.invariant));
+        let found: Option<&Failure> = band.failures.iter().find(|f| invariants.contains(&f.violation.invariant));
         let Some(Failure { seed, violation, .. }) = found else {
             println!("without {rule:?}: nothing in {} runs of {}", band.runs, scenario.name);
             unnoticed.push(rule);

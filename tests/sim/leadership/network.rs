@@ -1,6 +1,6 @@
 //! The network between agents. Each direction of each pair can fail on its own.
 
-use super::clock::Real;
+use super::clock::SimTime;
 use super::rng::Rng;
 
 /// The quality of all links.
@@ -15,14 +15,15 @@ pub(crate) struct LinkQuality {
     /// The maximum normal delay, in microseconds.
     pub(crate) delay: u64,
     /// The maximum delay of a straggler.
-    pub(crate) straggle: u64,
+    pub(crate) straggler_delay: u64,
 }
 
 impl LinkQuality {
-    pub(crate) const FINE: Self = Self { loss: 0, duplicates: 0, stragglers: 0, delay: 1_500, straggle: 0 };
-    pub(crate) const USUAL: Self = Self { loss: 1, duplicates: 2, stragglers: 1, delay: 3_000, straggle: 400_000 };
+    pub(crate) const FINE: Self = Self { loss: 0, duplicates: 0, stragglers: 0, delay: 1_500, straggler_delay: 0 };
+    pub(crate) const USUAL: Self =
+        Self { loss: 1, duplicates: 2, stragglers: 1, delay: 3_000, straggler_delay: 400_000 };
     pub(crate) const STORM: Self =
-        Self { loss: 25, duplicates: 15, stragglers: 15, delay: 40_000, straggle: 2_500_000 };
+        Self { loss: 25, duplicates: 15, stragglers: 15, delay: 40_000, straggler_delay: 2_500_000 };
 }
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Network {
     }
 
     /// Returns the arrival times of a message's zero, one or two copies.
-    pub(crate) fn arrivals(&mut self, from: usize, to: usize, now: Real, rng: &mut Rng) -> [Option<Real>; 2] {
+    pub(crate) fn arrivals(&mut self, from: usize, to: usize, now: SimTime, rng: &mut Rng) -> [Option<SimTime>; 2] {
         if self.is_cut(from, to) {
             self.cut_off += 1;
             return [None, None];
@@ -79,7 +80,7 @@ impl Network {
 
     fn delay(&self, rng: &mut Rng) -> u64 {
         if rng.percent(self.link_quality.stragglers) {
-            return rng.range(self.link_quality.delay, self.link_quality.straggle);
+            return rng.range(self.link_quality.delay, self.link_quality.straggler_delay);
         }
         rng.range(100, self.link_quality.delay)
     }

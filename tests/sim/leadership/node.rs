@@ -12,7 +12,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::Message;
 use quorate_proto::{BlobHash, Epoch, Instance, MemberId};
 
-use super::clock::{HostClock, Real};
+use super::clock::{HostClock, SimTime};
 use super::disk::Disk;
 use super::facts::{ProcessId, Value};
 
@@ -39,13 +39,13 @@ pub(crate) struct Running {
     /// The lease that the driver currently holds.
     pub(crate) lease: Option<Lease>,
     /// The epoch under which the process last wrote as the leader.
-    pub(crate) leads: Option<Epoch>,
+    pub(crate) leader_epoch: Option<Epoch>,
     pub(crate) writes: BTreeMap<WriteId, (String, Value)>,
     /// The state machine's timeout after its last input.
     pub(crate) timeout: Option<(Duration, &'static str)>,
     /// The next scheduled wakeup.
-    pub(crate) wake_at: Option<Real>,
-    pub(crate) held: VecDeque<Input>,
+    pub(crate) wake_at: Option<SimTime>,
+    pub(crate) queued_inputs: VecDeque<Input>,
     pub(crate) peers: BTreeMap<MemberId, Peer>,
     pub(crate) fatal: bool,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Running {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Contact {
     pub(crate) reachable: bool,
-    pub(crate) since: Real,
+    pub(crate) since: SimTime,
     pub(crate) instance: Option<Instance>,
     /// The other host's process number when it was last reached.
     pub(crate) life: u32,
@@ -69,7 +69,7 @@ pub(crate) struct Host {
     pub(crate) clock: HostClock,
     /// The host's older leases are exempt from checks until this time, because its clock was frozen or drifted beyond
     /// the bound.
-    pub(crate) excused_until: Real,
+    pub(crate) excused_until: SimTime,
     pub(crate) disk: Disk,
     pub(crate) running: Option<Running>,
     pub(crate) paused: bool,
@@ -79,12 +79,12 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn now(&self, real: Real) -> Now {
+    pub(crate) fn now(&self, real: SimTime) -> Now {
         self.clock.now(real)
     }
 
     /// Returns the host's process, if any, even while paused.
-    pub(crate) fn who(&self, host: usize) -> Option<ProcessId> {
+    pub(crate) fn process_id(&self, host: usize) -> Option<ProcessId> {
         self.running.as_ref().map(|r| ProcessId { host, disk: self.disk.number, life: r.life })
     }
 

@@ -9,22 +9,28 @@ use quorate_core::cluster::member::MemberState;
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::{Generation, Instance, MemberId};
 
-use super::clock::Real;
+use super::clock::SimTime;
 use super::node::{Contact, Host};
 use super::rng::Rng;
-use super::scenario::{Advice, MS};
+use super::scenario::{MS, ViewAccuracy};
 
 /// The interval between membership view updates.
-pub(crate) const PERIOD: Real = 100 * MS;
+pub(crate) const PERIOD: SimTime = 100 * MS;
 /// How long until a member that is reachable again is seen as alive.
-const SEEN_AFTER: Real = 200 * MS;
+const SEEN_AFTER: SimTime = 200 * MS;
 /// How long until an unresponsive agent is suspected.
-const SUSPECT_AFTER: Real = 400 * MS;
+const SUSPECT_AFTER: SimTime = 400 * MS;
 /// How long until an unresponsive agent is declared down.
-pub(crate) const DOWN_AFTER: Real = 1_200 * MS;
+pub(crate) const DOWN_AFTER: SimTime = 1_200 * MS;
 
 /// Updates one host's observation of another.
-pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: Real, local: impl FnOnce() -> Duration) {
+pub(crate) fn update_contact(
+    contact: &mut Contact,
+    other: &Host,
+    reachable: bool,
+    real: SimTime,
+    local: impl FnOnce() -> Duration,
+) {
     let life = other.running.as_ref().map_or(0, |r| r.life);
     if reachable && (!contact.reachable || contact.life != life) {
         *contact = Contact {
@@ -41,7 +47,7 @@ pub(crate) fn look(contact: &mut Contact, other: &Host, reachable: bool, real: R
 }
 
 /// The verdict of a failure detector.
-fn verdict(contact: &Contact, real: Real) -> Option<MemberState> {
+fn verdict(contact: &Contact, real: SimTime) -> Option<MemberState> {
     contact.instance?;
     let since = real - contact.since;
     Some(match contact.reachable {
@@ -54,8 +60,8 @@ fn verdict(contact: &Contact, real: Real) -> Option<MemberState> {
 }
 
 /// The members as a correct failure detector of this host sees them.
-fn accurate(me: usize, hosts: &[Host], real: Real) -> impl Iterator<Item = (&MemberId, Peer)> {
-    let others = hosts[me].contacts.iter().zip(hosts).enumerate().filter(move |(i, _)| *i != me);
+fn accurate_view(observer: usize, hosts: &[Host], real: SimTime) -> impl Iterator<Item = (&MemberId, Peer)> {
+    let others = hosts[observer].contacts.iter().zip(hosts).enumerate().filter(move |(i, _)| *i != observer);
     others.filter_map(move |(_, (contact, other))| {
         let peer = Peer {
             instance: contact.instance?,
@@ -63,7 +69,7 @@ fn accurate(me: usize, hosts: &[Host], real: Real) -> impl Iterator<Item = (&Mem
             generation: Generation(u64::from(contact.life)),
             state: verdict(contact, real)?,
             alive_since: contact.alive_since,
-            versions: Versions::OURS,
+            versions: Versions::SUPPORTED,
             role: other.role,
         };
         Some((&other.id, peer))
@@ -71,50 +77,52 @@ fn accurate(me: usize, hosts: &[Host], real: Real) -> impl Iterator<Item = (&Mem
 }
 
 /// Returns one host's full membership view, or `None` if it equals `before`.
-pub(crate) fn advise(
-    me: usize,
+pub(crate) fn next_view(
+    observer: usize,
     hosts: &[Host],
-    advice: Advice,
+    accuracy: ViewAccuracy,
     before: &BTreeMap<MemberId, Peer>,
-    real: Real,
+    real: SimTime,
     rng: &mut Rng,
 ) -> Option<BTreeMap<MemberId, Peer>> {
-    if advice == Advice::Accurate && accurate(me, hosts, real).eq(before.iter().map(|(id, peer)| (id, *peer))) {
+    if accuracy == ViewAccuracy::Accurate
+        && accurate_view(observer, hosts, real).eq(before.iter().map(|(id, peer)| (id, *peer)))
+    {
         return None;
     }
-    let mut peers: BTreeMap<_, _> = accurate(me, hosts, real).map(|(id, peer)| (id.clone(), peer)).collect();
-    match advice {
-        Advice::Accurate => {}
-        Advice::Erratic => {
+    let mut peers: BTreeMap<_, _> = accurate_view(observer, hosts, real).map(|(id, peer)| (id.clone(), peer)).collect();
+    match accuracy {
+        ViewAccuracy::Accurate => {}
+        ViewAccuracy::Erratic => {
             // A wrong state stays wrong for a while.
             for (id, peer) in &mut peers {
                 let wrong = before.get(id).is_some_and(|b| b.state != peer.state && rng.percent(80));
-                if wrong && let Some(had) = before.get(id) {
-                    peer.state = had.state;
+                if wrong && let Some(previous) = before.get(id) {
+                    peer.state = previous.state;
                 } else if rng.percent(3) {
-                    peer.state = any_state(rng);
+                    peer.state = random_state(rng);
                 }
             }
         }
-        Advice::Alone => peers.values_mut().for_each(|peer| peer.state = MemberState::Down),
-        Advice::Lying => {
+        ViewAccuracy::Alone => peers.values_mut().for_each(|peer| peer.state = MemberState::Down),
+        ViewAccuracy::Lying => {
             if !rng.percent(20) {
                 return None;
             }
-            peers = random_view(me, hosts, real, rng);
+            peers = random_view(observer, hosts, real, rng);
         }
     }
     (peers != *before).then_some(peers)
 }
 
-fn any_state(rng: &mut Rng) -> MemberState {
+fn random_state(rng: &mut Rng) -> MemberState {
     [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left][rng.index(4)]
 }
 
-fn random_view(me: usize, hosts: &[Host], real: Real, rng: &mut Rng) -> BTreeMap<MemberId, Peer> {
+fn random_view(observer: usize, hosts: &[Host], real: SimTime, rng: &mut Rng) -> BTreeMap<MemberId, Peer> {
     let mut peers = BTreeMap::new();
     for (i, other) in hosts.iter().enumerate() {
-        if i == me || rng.percent(10) {
+        if i == observer || rng.percent(10) {
             continue;
         }
         let instance = match rng.index(10) {
@@ -123,7 +131,7 @@ fn random_view(me: usize, hosts: &[Host], real: Real, rng: &mut Rng) -> BTreeMap
             _ => other.disk.durable.instance,
         };
         let addr: SocketAddr = if rng.percent(8) { hosts[rng.index(hosts.len())].addr } else { other.addr };
-        let local = hosts[me].now(real).mono;
+        let local = hosts[observer].now(real).mono;
         let alive_since = local.mul_f64(rng.signed_unit().abs());
         let generation = Generation(rng.range(0, 9));
         // Only scenarios with witnesses have wrong roles, so the others keep their random numbers.
@@ -135,7 +143,15 @@ fn random_view(me: usize, hosts: &[Host], real: Real, rng: &mut Rng) -> BTreeMap
         };
         peers.insert(
             other.id.clone(),
-            Peer { instance, addr, generation, state: any_state(rng), alive_since, versions: Versions::OURS, role },
+            Peer {
+                instance,
+                addr,
+                generation,
+                state: random_state(rng),
+                alive_since,
+                versions: Versions::SUPPORTED,
+                role,
+            },
         );
     }
     peers

@@ -2,7 +2,7 @@
 
 use quorate_proto::Epoch;
 
-use super::clock::Real;
+use super::clock::SimTime;
 
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
@@ -10,7 +10,7 @@ pub(crate) struct Resources {
     pub(crate) accepted: u64,
     pub(crate) refused: u64,
     /// The highest epoch that changed the unfenced resource, and when it last did so.
-    unfenced: Option<(Epoch, Real)>,
+    unfenced: Option<(Epoch, SimTime)>,
     /// The number of effects that arrived after an effect from a newer epoch.
     pub(crate) overtaken: u64,
 }
@@ -29,7 +29,7 @@ impl Resources {
     }
 
     /// Applies an effect to the unfenced resource, which accepts everything. Returns whether a newer epoch preceded it.
-    pub(crate) fn unfenced(&mut self, epoch: Epoch, at: Real) -> bool {
+    pub(crate) fn unfenced(&mut self, epoch: Epoch, at: SimTime) -> bool {
         let overtaken = self.unfenced.is_some_and(|(newest, _)| newest > epoch);
         self.overtaken += u64::from(overtaken);
         if !overtaken {

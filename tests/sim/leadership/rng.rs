@@ -53,7 +53,7 @@ impl Rng {
     }
 
     /// Samples an exponential distribution with this mean.
-    pub(crate) fn around(&mut self, mean: u64) -> u64 {
+    pub(crate) fn exponential(&mut self, mean: u64) -> u64 {
         let unit = (f64::from(u32::try_from(self.next() >> 32).unwrap_or(0)) + 1.0) / (f64::from(u32::MAX) + 2.0);
         Duration::from_micros(mean).mul_f64(-unit.ln()).as_micros().try_into().unwrap_or(mean)
     }

@@ -11,8 +11,8 @@ use crate::seeds::Outcome;
 pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, trace: bool) -> Outcome {
     let mut world = World::new(scenario.clone(), rules, seed, trace);
     // A panic in the core is reported like any other failure, with its seed.
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| live(&mut world)));
-    let result = lived.unwrap_or_else(|cause| {
+    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| simulate(&mut world)));
+    let result = outcome.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().map_or("a panic", String::as_str).to_owned();
         Err(Violation { invariant: "panic", text, at: world.real })
     });
@@ -26,8 +26,8 @@ pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, trace: bool) -> 
     Outcome { stats, result, simulated: world.real, gap: 0 }
 }
 
-fn live(world: &mut World) -> Result<(), Violation> {
-    world.run_until(world.scenario.until)?;
+fn simulate(world: &mut World) -> Result<(), Violation> {
+    world.run_until(world.scenario.faults_end)?;
     if !world.scenario.must_heal {
         return Ok(());
     }
@@ -36,7 +36,7 @@ fn live(world: &mut World) -> Result<(), Violation> {
         world.stats.count("stuck by lost disks");
         return world.run_until(world.real + 5 * super::scenario::SECOND);
     }
-    let took = world.run_until_healed()?;
-    world.stats.add("healing, ms", took / 1_000);
+    let elapsed = world.run_until_healed()?;
+    world.stats.add("healing, ms", elapsed / 1_000);
     Ok(())
 }

@@ -9,15 +9,15 @@ use quorate_core::cluster::version::NEWEST;
 use quorate_proto::identity::AgentRole;
 
 pub(crate) use self::fault_kinds::Fault;
-use self::fault_kinds::{CHANGING, FOUNDING, FREEZING, LARGE, SUCCESSIONS, USUAL};
-use super::clock::Real;
+use self::fault_kinds::{BOOTSTRAP, CHANGING, FREEZING, LARGE, SUCCESSIONS, USUAL};
+use super::clock::SimTime;
 
-pub(crate) const MS: Real = 1_000;
-pub(crate) const SECOND: Real = 1_000_000;
+pub(crate) const MS: SimTime = 1_000;
+pub(crate) const SECOND: SimTime = 1_000_000;
 
 /// The accuracy of membership views.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Advice {
+pub(crate) enum ViewAccuracy {
     /// The real state, with the delay of a failure detector.
     Accurate,
     /// Member states are occasionally wrong.
@@ -36,25 +36,25 @@ pub(crate) struct Scenario {
     /// The number of agents that every agent lists as seeds.
     pub(crate) seeds: usize,
     /// The index of the first agent that starts late, and the delay for those agents.
-    pub(crate) late: Option<(usize, Real)>,
+    pub(crate) late_start: Option<(usize, SimTime)>,
     /// When faults start.
-    pub(crate) from: Real,
+    pub(crate) faults_start: SimTime,
     /// When faults stop.
-    pub(crate) until: Real,
+    pub(crate) faults_end: SimTime,
     /// Mean time between faults.
-    pub(crate) every: Real,
+    pub(crate) fault_interval: SimTime,
     pub(crate) faults: &'static [(Fault, u32)],
-    pub(crate) advice: Advice,
+    pub(crate) view_accuracy: ViewAccuracy,
     /// The maximum clock rate error.
     pub(crate) drift: f64,
     /// Whether clocks run exactly at the drift bound instead of anywhere within it.
     pub(crate) extreme_drift: bool,
     /// The maximum disk write latency.
-    pub(crate) fsync: Real,
+    pub(crate) fsync: SimTime,
     /// Overrides the fsync time for the first host.
-    pub(crate) first_fsync: Option<Real>,
+    pub(crate) first_fsync: Option<SimTime>,
     /// The approximate interval between a leader's actions.
-    pub(crate) work_every: Real,
+    pub(crate) work_interval: SimTime,
     /// Whether grant durations differ between processes.
     pub(crate) mixed_grants: bool,
     pub(crate) max_voters: usize,
@@ -65,24 +65,24 @@ pub(crate) struct Scenario {
     /// Whether TCP from and to the first host is blocked. Writes and data are then lost, but small messages arrive.
     pub(crate) blocked_tcp: [bool; 2],
     /// The percentage of values that are large.
-    pub(crate) large: u32,
+    pub(crate) blob_percent: u32,
     /// The number of keys that leaders write.
     pub(crate) keys: usize,
     /// The percentage of writes that are deletions.
     pub(crate) deletes: u32,
     /// Whether tombstones are pruned early, and a recovery takes many batches.
-    pub(crate) small: bool,
+    pub(crate) small_limits: bool,
     /// Whether only two learners replicate directly from the leader, and relay to the others.
-    pub(crate) crowded: bool,
+    pub(crate) uses_relays: bool,
     /// The percentage of the last agent's messages that contain a huge number.
     pub(crate) hostile: u32,
     /// The number of agents, starting from the first, that run the previous version while the others consider them
     /// upgraded.
-    pub(crate) older: usize,
+    pub(crate) old_version_agents: usize,
     /// A bitmask of the agents that are witnesses.
     pub(crate) witnesses: u8,
     /// Whether windows may overlap, in which case overlaps are only counted.
-    pub(crate) excuse_windows: bool,
+    pub(crate) allow_window_overlap: bool,
     /// Whether the cluster must work after the faults.
     pub(crate) must_heal: bool,
 }
@@ -95,32 +95,32 @@ impl Scenario {
             agents: 3,
             expect: 3,
             seeds: 3,
-            late: None,
-            from: 3 * SECOND,
-            until: 75 * SECOND,
-            every: 2_500 * MS,
+            late_start: None,
+            faults_start: 3 * SECOND,
+            faults_end: 75 * SECOND,
+            fault_interval: 2_500 * MS,
             faults: USUAL,
-            advice: Advice::Accurate,
+            view_accuracy: ViewAccuracy::Accurate,
             drift: 0.0099,
             extreme_drift: false,
             fsync: 4 * MS,
             first_fsync: None,
-            work_every: 250 * MS,
+            work_interval: 250 * MS,
             mixed_grants: false,
             max_voters: 5,
             replace_after: Duration::from_secs(8),
             write_loss: 0,
             values_loss: 0,
             blocked_tcp: [false; 2],
-            large: 0,
+            blob_percent: 0,
             keys: 5,
             deletes: 0,
-            small: false,
-            crowded: false,
+            small_limits: false,
+            uses_relays: false,
             hostile: 0,
-            older: 0,
+            old_version_agents: 0,
             witnesses: 0,
-            excuse_windows: false,
+            allow_window_overlap: false,
             must_heal: true,
         }
     }
@@ -131,7 +131,7 @@ impl Scenario {
 
     /// Membership views are arbitrary throughout.
     pub(crate) fn lying() -> Self {
-        Self { name: "lying", advice: Advice::Lying, until: 60 * SECOND, ..Self::three() }
+        Self { name: "lying", view_accuracy: ViewAccuracy::Lying, faults_end: 60 * SECOND, ..Self::three() }
     }
 
     /// Grant durations differ, and change with restarts.
@@ -151,7 +151,7 @@ impl Scenario {
 
     /// Agents claim simultaneously, leaders die while voters leave, and clocks run at their drift bound.
     pub(crate) fn successions() -> Self {
-        Self { name: "successions", faults: SUCCESSIONS, extreme_drift: true, until: 60 * SECOND, ..Self::five() }
+        Self { name: "successions", faults: SUCCESSIONS, extreme_drift: true, faults_end: 60 * SECOND, ..Self::five() }
     }
 
     /// Three initial voters and two agents that join later. Disks are lost, and the voter set changes.
@@ -159,9 +159,9 @@ impl Scenario {
         Self {
             name: "changing",
             agents: 5,
-            late: Some((3, 4 * SECOND)),
+            late_start: Some((3, 4 * SECOND)),
             faults: CHANGING,
-            until: 90 * SECOND,
+            faults_end: 90 * SECOND,
             ..Self::three()
         }
     }
@@ -175,10 +175,10 @@ impl Scenario {
                 _ => "founding-twice",
             },
             agents: 3 + extra,
-            from: 0,
-            until: 12 * SECOND,
-            every: 700 * MS,
-            faults: FOUNDING,
+            faults_start: 0,
+            faults_end: 12 * SECOND,
+            fault_interval: 700 * MS,
+            faults: BOOTSTRAP,
             ..Self::three()
         }
     }
@@ -192,17 +192,24 @@ impl Scenario {
     /// Virtual machines freeze, and clocks drift beyond the bound. Leases may overlap, but all other invariants must
     /// hold.
     pub(crate) fn frozen() -> Self {
-        Self { name: "frozen", faults: FREEZING, drift: 0.2, excuse_windows: true, must_heal: true, ..Self::three() }
+        Self {
+            name: "frozen",
+            faults: FREEZING,
+            drift: 0.2,
+            allow_window_overlap: true,
+            must_heal: true,
+            ..Self::three()
+        }
     }
 
     /// Most values are large and transferred separately, and disks are occasionally full.
     pub(crate) fn large() -> Self {
-        Self { name: "large", faults: LARGE, large: 60, ..Self::three() }
+        Self { name: "large", faults: LARGE, blob_percent: 60, ..Self::three() }
     }
 
     /// Large values while the voter set changes.
     pub(crate) fn large_changing() -> Self {
-        Self { name: "large-changing", large: 50, ..Self::changing() }
+        Self { name: "large-changing", blob_percent: 50, ..Self::changing() }
     }
 
     /// Eight agents with a changing set of three voters. Most learners receive their data, including large values, from
@@ -212,16 +219,16 @@ impl Scenario {
             name: "relays",
             agents: 8,
             max_voters: 3,
-            crowded: true,
-            large: 20,
-            until: 40 * SECOND,
+            uses_relays: true,
+            blob_percent: 20,
+            faults_end: 40 * SECOND,
             ..Self::changing()
         }
     }
 
     /// Keys are continually deleted and their tombstones pruned.
     pub(crate) fn forgetting() -> Self {
-        Self { name: "forgetting", deletes: 40, keys: 9, small: true, work_every: 100 * MS, ..Self::three() }
+        Self { name: "forgetting", deletes: 40, keys: 9, small_limits: true, work_interval: 100 * MS, ..Self::three() }
     }
 
     /// Prunes tombstones while the voter set changes.
@@ -230,15 +237,15 @@ impl Scenario {
             name: "forgetting-changing",
             deletes: 40,
             keys: 9,
-            small: true,
-            work_every: 100 * MS,
+            small_limits: true,
+            work_interval: 100 * MS,
             ..Self::changing()
         }
     }
 
     /// Large values that are deleted.
     pub(crate) fn forgetting_large() -> Self {
-        Self { name: "forgetting-large", large: 40, ..Self::forgetting() }
+        Self { name: "forgetting-large", blob_percent: 40, ..Self::forgetting() }
     }
 
     /// Two of five agents do not support tombstone watermarks, and the others are unaware of that.
@@ -248,7 +255,7 @@ impl Scenario {
             agents: 5,
             expect: 5,
             seeds: 5,
-            older: 2,
+            old_version_agents: 2,
             must_heal: false,
             ..Self::forgetting()
         }
@@ -264,9 +271,9 @@ impl Scenario {
         Self {
             name: "witness-large",
             witnesses: 0b100,
-            large: 40,
+            blob_percent: 40,
             deletes: 20,
-            small: true,
+            small_limits: true,
             faults: LARGE,
             ..Self::three()
         }
@@ -289,7 +296,7 @@ impl Scenario {
 
     /// One of three agents sometimes sends huge numbers.
     pub(crate) fn hostile() -> Self {
-        Self { name: "hostile", hostile: 30, deletes: 20, until: 45 * SECOND, ..Self::three() }
+        Self { name: "hostile", hostile: 30, deletes: 20, faults_end: 45 * SECOND, ..Self::three() }
     }
 
     /// Returns the scenarios for CI. These include the mutation scenarios, which must pass with all rules enabled.

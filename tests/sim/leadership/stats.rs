@@ -8,21 +8,21 @@ use std::fmt;
 pub(crate) struct Stats(BTreeMap<&'static str, u64>);
 
 impl Stats {
-    pub(crate) fn count(&mut self, what: &'static str) {
-        self.add(what, 1);
+    pub(crate) fn count(&mut self, name: &'static str) {
+        self.add(name, 1);
     }
 
-    pub(crate) fn add(&mut self, what: &'static str, n: u64) {
-        *self.0.entry(what).or_default() += n;
+    pub(crate) fn add(&mut self, name: &'static str, n: u64) {
+        *self.0.entry(name).or_default() += n;
     }
 
-    pub(crate) fn get(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or_default()
+    pub(crate) fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or_default()
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        for (what, n) in &other.0 {
-            self.add(what, *n);
+        for (name, n) in &other.0 {
+            self.add(name, *n);
         }
     }
 }

@@ -4,58 +4,58 @@
 
 use quorate_core::cluster::leadership::Rules;
 
-use super::clock::Real;
+use super::clock::SimTime;
 use super::network::LinkQuality;
 use super::scenario::{MS, SECOND, Scenario};
 use super::world::World;
 
 /// How leadership ends.
 #[derive(Debug, Clone, Copy)]
-enum End {
+enum TermEnd {
     Crash,
     CrashWithRelease,
-    HandOver,
+    Transfer,
 }
 
 /// Returns the sorted leaderless durations, in microseconds.
-fn leaderless(end: End, seeds: u64) -> Vec<Real> {
-    let mut times: Vec<Real> = (1..=seeds).map(|seed| once(end, seed)).collect();
+fn leaderless(end: TermEnd, seeds: u64) -> Vec<SimTime> {
+    let mut times: Vec<SimTime> = (1..=seeds).map(|seed| measure_failover(end, seed)).collect();
     times.sort_unstable();
     times
 }
 
-fn once(end: End, seed: u64) -> Real {
+fn measure_failover(end: TermEnd, seed: u64) -> SimTime {
     let quiet = Scenario { faults: &[], ..Scenario::three() };
     let mut world = World::new(quiet, Rules::default(), seed, false);
     world.network.link_quality = LinkQuality::FINE;
     // The moment within the renewal interval is random.
-    let when = 9 * SECOND + world.rng.range(0, SECOND);
-    world.run_until(when).unwrap();
+    let failed_at = 9 * SECOND + world.rng.range(0, SECOND);
+    world.run_until(failed_at).unwrap();
     let leader = world.leading_host().unwrap();
-    let words = world.hosts[leader].running.as_ref().and_then(|r| r.machine.death_notification());
+    let notification = world.hosts[leader].running.as_ref().and_then(|r| r.machine.death_notification());
     match end {
-        End::Crash => assert!(world.crash(leader)),
-        End::CrashWithRelease => {
+        TermEnd::Crash => assert!(world.crash(leader)),
+        TermEnd::CrashWithRelease => {
             assert!(world.crash(leader));
-            let words = words.unwrap();
-            for to in words.to {
-                world.post(leader, to, words.release.clone());
+            let notification = notification.unwrap();
+            for to in notification.recipients {
+                world.post(leader, to, notification.release.clone());
             }
         }
-        End::HandOver => world.with(leader, |machine, now| {
+        TermEnd::Transfer => world.with_machine(leader, |machine, now| {
             machine.step_down("asked", false, now);
             machine.runs_stopped(now);
         }),
     }
-    world.run_until(when + 10 * SECOND).unwrap();
-    let (at, _, _) = world.led.iter().find(|(at, _, _)| *at >= when).unwrap();
-    at - when
+    world.run_until(failed_at + 10 * SECOND).unwrap();
+    let (at, _, _) = world.led.iter().find(|(at, _, _)| *at >= failed_at).unwrap();
+    at - failed_at
 }
 
-fn check(end: End, median: Real, worst: Real) {
+fn check(end: TermEnd, median: SimTime, worst: SimTime) {
     let times = leaderless(end, 200);
     let at = |percent: usize| times[(times.len() - 1) * percent / 100];
-    let ms = |micros: Real| Real::to_string(&(micros / MS));
+    let ms = |micros: SimTime| SimTime::to_string(&(micros / MS));
     println!("{end:?}: leaderless for {} ms (median), {} ms (p95), {} ms (worst)", ms(at(50)), ms(at(95)), ms(at(100)));
     assert!(at(50) <= median && at(100) <= worst, "{end:?}: too long without a leader");
 }
@@ -63,15 +63,15 @@ fn check(end: End, median: Real, worst: Real) {
 #[test]
 fn a_crash_costs_the_lease_and_little_more() {
     // The lease lasts 1,050 ms.
-    check(End::Crash, 1_000 * MS, 1_150 * MS);
+    check(TermEnd::Crash, 1_000 * MS, 1_150 * MS);
 }
 
 #[test]
 fn a_released_lease_costs_a_few_round_trips() {
-    check(End::CrashWithRelease, 40 * MS, 250 * MS);
+    check(TermEnd::CrashWithRelease, 40 * MS, 250 * MS);
 }
 
 #[test]
 fn a_hand_over_costs_a_few_round_trips() {
-    check(End::HandOver, 40 * MS, 250 * MS);
+    check(TermEnd::Transfer, 40 * MS, 250 * MS);
 }

@@ -19,14 +19,14 @@ use quorate_proto::message::{Message, Voter};
 use quorate_proto::{BlobHash, Epoch, Instance, MemberId, WriteVersion};
 
 use super::checkers::Checkers;
-use super::clock::{HostClock, Real};
+use super::clock::{HostClock, SimTime};
 use super::disk::Disk;
 use super::facts::{Fact, ProcessId, Value, Violation};
 use super::network::Network;
 use super::node::{Contact, Host, Input};
 use super::resource::Resources;
 use super::rng::Rng;
-use super::scenario::{Advice, MS, Scenario};
+use super::scenario::{MS, Scenario, ViewAccuracy};
 use super::stats::Stats;
 use crate::event_queue::EventQueue;
 
@@ -37,7 +37,7 @@ const MARGIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 pub(crate) enum SimEvent {
-    Arrives {
+    MessageArrived {
         to: usize,
         from: SocketAddr,
         message: Box<Message>,
@@ -69,7 +69,7 @@ pub(crate) enum SimEvent {
     Effect {
         token: Epoch,
     },
-    Look,
+    UpdateViews,
     Start {
         host: usize,
     },
@@ -77,40 +77,40 @@ pub(crate) enum SimEvent {
     Stop {
         host: usize,
         life: u32,
-        back: Real,
+        restart_delay: SimTime,
     },
     Resume {
         host: usize,
         pause: u32,
     },
     Heal {
-        what: Healing,
+        what: TransientFault,
     },
     NextFault,
     /// A large value reached the proposer's disk, and can now be proposed.
-    Stored {
+    LocalBlobStored {
         host: usize,
         life: u32,
         key: String,
         value: Value,
     },
     /// A host receives a request for a blob.
-    Asked {
-        by: usize,
+    BlobRequest {
+        requester: usize,
         life: u32,
         host: usize,
         hash: BlobHash,
     },
     /// A blob response arrives. If it contains the blob, the blob is then stored.
-    Answered {
+    BlobResponse {
         host: usize,
         life: u32,
-        by: SocketAddr,
+        responder: SocketAddr,
         hash: BlobHash,
         found: bool,
     },
     /// The blob is on disk.
-    Kept {
+    FetchedBlobStored {
         host: usize,
         life: u32,
         hash: BlobHash,
@@ -126,25 +126,25 @@ pub(crate) enum SimEvent {
 
 /// A fault that clears on its own.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Healing {
+pub(crate) enum TransientFault {
     Links,
     LinkQuality,
-    Advice,
+    ViewAccuracy,
 }
 
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) rules: Rules,
-    pub(crate) real: Real,
+    pub(crate) real: SimTime,
     pub(crate) rng: Rng,
     pub(crate) hosts: Vec<Host>,
     pub(crate) network: Network,
-    pub(crate) advice: Advice,
+    pub(crate) view_accuracy: ViewAccuracy,
     pub(crate) stats: Stats,
     pub(crate) resources: Resources,
     checkers: Checkers,
     queue: EventQueue<SimEvent>,
-    lives: u32,
+    process_count: u32,
     disks: u32,
     values: u64,
     next_pause: u32,
@@ -152,10 +152,10 @@ pub(crate) struct World {
     /// The lost disks, each with the version of its voter set.
     pub(crate) lost: BTreeMap<Voter, WriteVersion>,
     /// When each process became an active leader, in chronological order.
-    pub(crate) led: Vec<(Real, Epoch, ProcessId)>,
+    pub(crate) led: Vec<(SimTime, Epoch, ProcessId)>,
     pub(crate) stopped_faults: bool,
     trace: bool,
-    broken: Option<Violation>,
+    violation: Option<Violation>,
 }
 
 pub(crate) fn member(host: usize) -> MemberId {
@@ -181,12 +181,12 @@ impl World {
             rng: Rng::new(seed),
             hosts: Vec::new(),
             network: Network::new(scenario.agents),
-            advice: scenario.advice,
+            view_accuracy: scenario.view_accuracy,
             stats: Stats::default(),
             resources: Resources::default(),
             checkers: Checkers::default(),
             queue: EventQueue::new(),
-            lives: 0,
+            process_count: 0,
             disks: 0,
             values: 0,
             next_pause: 0,
@@ -195,11 +195,11 @@ impl World {
             led: Vec::new(),
             stopped_faults: false,
             trace,
-            broken: None,
+            violation: None,
             scenario,
         };
         for host in 0..world.scenario.agents {
-            let rate = world.any_rate();
+            let rate = world.random_clock_rate();
             let origin = Duration::from_millis(world.rng.range(0, 5_000_000));
             let disk = world.new_disk(host);
             world.hosts.push(Host {
@@ -214,19 +214,19 @@ impl World {
                 pause: 0,
                 contacts: vec![Contact::default(); world.scenario.agents],
             });
-            let late = world.scenario.late.filter(|(first, _)| host >= *first).map_or(0, |(_, after)| after);
+            let late = world.scenario.late_start.filter(|(first, _)| host >= *first).map_or(0, |(_, after)| after);
             let at = late + world.rng.range(0, 1_500 * MS);
             world.at(at, SimEvent::Start { host });
         }
-        world.at(0, SimEvent::Look);
+        world.at(0, SimEvent::UpdateViews);
         if !world.scenario.faults.is_empty() {
-            let first = world.scenario.from + world.rng.around(world.scenario.every);
+            let first = world.scenario.faults_start + world.rng.exponential(world.scenario.fault_interval);
             world.at(first, SimEvent::NextFault);
         }
         world
     }
 
-    pub(crate) fn any_rate(&mut self) -> f64 {
+    pub(crate) fn random_clock_rate(&mut self) -> f64 {
         let unit = self.rng.signed_unit();
         1.0 + self.scenario.drift * if self.scenario.extreme_drift { unit.signum() } else { unit }
     }
@@ -246,23 +246,23 @@ impl World {
         }
     }
 
-    pub(crate) fn at(&mut self, at: Real, what: SimEvent) {
-        self.queue.push(at, what);
+    pub(crate) fn at(&mut self, at: SimTime, event: SimEvent) {
+        self.queue.push(at, event);
     }
 
-    pub(crate) fn after(&mut self, delay: Real, what: SimEvent) {
-        self.at(self.real + delay, what);
+    pub(crate) fn after(&mut self, delay: SimTime, event: SimEvent) {
+        self.at(self.real + delay, event);
     }
 
     /// Runs until `end`, or to the first violation.
-    pub(crate) fn run_until(&mut self, end: Real) -> Result<(), Violation> {
-        while let Some((at, what)) = self.queue.pop_until(end) {
+    pub(crate) fn run_until(&mut self, end: SimTime) -> Result<(), Violation> {
+        while let Some((at, event)) = self.queue.pop_until(end) {
             self.real = self.real.max(at);
-            self.happen(what);
-            if self.broken.is_none() {
-                self.look_at_windows();
+            self.handle_event(event);
+            if self.violation.is_none() {
+                self.check_windows();
             }
-            if let Some(violation) = self.broken.take() {
+            if let Some(violation) = self.violation.take() {
                 return Err(violation);
             }
         }
@@ -271,59 +271,63 @@ impl World {
     }
 
     #[inline]
-    pub(crate) fn fact(&mut self, fact: &Fact<'_>) {
-        if self.broken.is_none()
+    pub(crate) fn check_fact(&mut self, fact: &Fact<'_>) {
+        if self.violation.is_none()
             && let Err(violation) = self.checkers.check(fact, self.real)
         {
-            self.broken = Some(violation);
+            self.violation = Some(violation);
         }
     }
 
-    fn happen(&mut self, what: SimEvent) {
-        match what {
-            SimEvent::Arrives { to, from, message } => self.input(to, Input::Message(from, message)),
+    fn handle_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::MessageArrived { to, from, message } => self.input(to, Input::Message(from, message)),
             SimEvent::Wake { host, life } => self.wake(host, life),
             SimEvent::DiskDone { host, life, ticket } => self.disk_done(host, life, ticket),
             SimEvent::Work { host, life } => self.work(host, life),
             SimEvent::RunsStopped { host, life } => {
-                if self.lives_on(host, life) {
+                if self.is_process_alive(host, life) {
                     self.input(host, Input::RunsStopped);
                 }
             }
             SimEvent::RunsEnded { host, life, epoch } => {
-                if self.lives_on(host, life) {
+                if self.is_process_alive(host, life) {
                     self.input(host, Input::RunsEnded(epoch));
                 }
             }
             SimEvent::Effect { token } => {
                 if self.resources.fenced(token) {
-                    self.fact(&Fact::Accepted { token });
+                    self.check_fact(&Fact::Accepted { token });
                 }
             }
-            SimEvent::Look => self.look(),
+            SimEvent::UpdateViews => self.update_views(),
             SimEvent::Start { host } => self.start(host),
-            SimEvent::Stop { host, life, back } => {
-                if self.lives_on(host, life) && self.crash(host) {
-                    self.after(back, SimEvent::Start { host });
+            SimEvent::Stop { host, life, restart_delay } => {
+                if self.is_process_alive(host, life) && self.crash(host) {
+                    self.after(restart_delay, SimEvent::Start { host });
                 }
             }
             SimEvent::Resume { host, pause } => self.resume(host, pause),
             SimEvent::Heal { what } => self.heal(what),
             SimEvent::NextFault => self.next_fault(),
-            SimEvent::Stored { host, life, key, value } => self.stored(host, life, &key, value),
-            SimEvent::Asked { by, life, host, hash } => self.asked(by, life, host, hash),
-            SimEvent::Answered { host, life, by, hash, found } => self.answered(host, life, by, hash, found),
-            SimEvent::Kept { host, life, hash } => self.kept(host, life, hash),
-            SimEvent::SpaceFreed { host } => self.make_room(host),
+            SimEvent::LocalBlobStored { host, life, key, value } => self.propose_stored_blob(host, life, &key, value),
+            SimEvent::BlobRequest { requester, life, host, hash } => {
+                self.handle_blob_request(requester, life, host, hash)
+            }
+            SimEvent::BlobResponse { host, life, responder, hash, found } => {
+                self.handle_blob_response(host, life, responder, hash, found)
+            }
+            SimEvent::FetchedBlobStored { host, life, hash } => self.persist_fetched_blob(host, life, hash),
+            SimEvent::SpaceFreed { host } => self.free_disk_space(host),
             SimEvent::SpaceReported { host, life } => {
-                if self.lives_on(host, life) {
+                if self.is_process_alive(host, life) {
                     self.input(host, Input::DiskOk);
                 }
             }
         }
     }
 
-    fn lives_on(&self, host: usize, life: u32) -> bool {
+    fn is_process_alive(&self, host: usize, life: u32) -> bool {
         self.hosts[host].running.as_ref().is_some_and(|r| r.life == life)
     }
 }

@@ -10,20 +10,20 @@ use futures_util::future::join_all;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::BlockedTasks;
-use quorate_core::records::SEEN;
-use quorate_core::task::seen;
+use quorate_core::records::SEEN_NAMES;
+use quorate_core::task::seen_names;
 use quorate_peer::replica::Replica;
 use quorate_report::health::Dependency;
 use quorate_run::runner::Runner;
 use quorate_source::{ProbeFailure, Registry, vault};
 use tokio::time::{Instant, timeout};
 
-use super::needs::Requirements;
-use super::{PERIOD, Probe, ProbeResult};
+use super::requirements::Requirements;
+use super::{PROBE_INTERVAL, Probe, ProbeResult};
 use crate::driver::sources::by_source;
 
 /// Interval between attempts to download Terraform.
-const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
+const DOWNLOAD_RETRY_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Checks all sources of one kind concurrently.
 pub(super) struct SourceProbe {
@@ -37,32 +37,33 @@ impl Probe for SourceProbe {
         self.dependency
     }
 
-    async fn check(&mut self, needs: &Arc<Requirements>) -> ProbeResult {
-        let all = needs.tasks.iter().flat_map(|task| task.queries.union(&task.keys)).cloned().collect_set();
-        let Self { dependency: of, registry, replica } = &*self;
-        let sources = by_source(all).into_iter().filter(|(id, _)| Dependency::for_source(id) == *of);
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let all_queries =
+            requirements.tasks.iter().flat_map(|task| task.queries.union(&task.kv_queries)).cloned().collect_set();
+        let Self { dependency, registry, replica } = &*self;
+        let sources = by_source(all_queries).into_iter().filter(|(id, _)| Dependency::for_source(id) == *dependency);
         let probes = sources.map(|(id, queries)| async move {
-            let seen = Box::pin(async {
-                let stored = replica.values(&[SEEN.register]).await.unwrap_or_default();
-                seen::merge(SEEN.all(&stored).values())
+            let last_observed = Box::pin(async {
+                let stored = replica.values(&[SEEN_NAMES.register]).await.unwrap_or_default();
+                seen_names::merge(SEEN_NAMES.all(&stored).values())
             });
             match registry.get(&id) {
-                Ok(source) => source.probe_each(&queries, seen).await,
+                Ok(source) => source.probe_each(&queries, last_observed).await,
                 Err(fault) => Err(ProbeFailure { fault, queries }),
             }
         });
         let mut failure = None;
-        let mut failed = BTreeSet::new();
+        let mut failed_queries = BTreeSet::new();
         for result in join_all(probes).await {
             if let Err(ProbeFailure { fault, queries }) = result {
-                failure.get_or_insert(fault.text);
-                failed.extend(queries);
+                failure.get_or_insert(fault.message);
+                failed_queries.extend(queries);
             }
         }
-        let as_executor = needs.names(|task| !task.keys.is_disjoint(&failed));
+        let as_executor = requirements.task_names_where(|task| !task.kv_queries.is_disjoint(&failed_queries));
         let mut blocked = BlockedTasks { as_executor, ..BlockedTasks::default() };
-        for task in &needs.tasks {
-            blocked.add_failed_queries(&task.spec, &task.queries.intersection(&failed).collect::<Vec<_>>());
+        for task in &requirements.tasks {
+            blocked.add_failed_queries(&task.spec, &task.queries.intersection(&failed_queries).collect::<Vec<_>>());
         }
         ProbeResult { failure, blocked }
     }
@@ -80,16 +81,16 @@ impl VaultProbe {
     }
 
     /// Checks access to each secret. An `Err` affects every task that uses Vault.
-    async fn check_secrets(&mut self, needs: &Requirements) -> Result<ProbeResult, String> {
+    async fn check_secrets(&mut self, requirements: &Requirements) -> Result<ProbeResult, String> {
         let client = self.runner.environment.resolver.vault().map_err(|error| error.to_string())?;
-        let secrets = needs.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
-        let Ok(response) = timeout(PERIOD, self.probe.denied(&client, &secrets)).await else {
-            return Err(format!("Vault did not respond within {} seconds", PERIOD.as_secs()));
+        let secrets = requirements.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
+        let Ok(response) = timeout(PROBE_INTERVAL, self.probe.denied_secrets(&client, &secrets)).await else {
+            return Err(format!("Vault did not respond within {} seconds", PROBE_INTERVAL.as_secs()));
         };
         let denied = response.map_err(|error| error.to_string())?;
-        let Some(why) = denied.values().next() else { return Ok(ProbeResult::default()) };
-        let tasks = needs.names(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
-        Ok(ProbeResult::stops_runs(why.to_string(), tasks))
+        let Some(reason) = denied.values().next() else { return Ok(ProbeResult::default()) };
+        let tasks = requirements.task_names_where(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
+        Ok(ProbeResult::blocking_runs(reason.to_string(), tasks))
     }
 }
 
@@ -98,15 +99,17 @@ impl Probe for VaultProbe {
         Dependency::Vault
     }
 
-    async fn check(&mut self, needs: &Arc<Requirements>) -> ProbeResult {
-        self.check_secrets(needs).await.unwrap_or_else(|why| block_dependent_tasks(self.dependency(), why, needs))
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        self.check_secrets(requirements)
+            .await
+            .unwrap_or_else(|reason| block_dependent_tasks(self.dependency(), reason, requirements))
     }
 }
 
 /// Checks Terraform and downloads it if it is missing. The binary is executed again only if its file changes.
 pub(super) struct TerraformProbe {
     runner: Arc<Runner>,
-    verified_binary: Option<(PathBuf, FileStamp)>,
+    verified_binary: Option<(PathBuf, FileVersion)>,
     /// Start time of the last download that did not fix the check.
     last_download: Option<Instant>,
 }
@@ -122,38 +125,39 @@ impl Probe for TerraformProbe {
         Dependency::Terraform
     }
 
-    async fn check(&mut self, needs: &Arc<Requirements>) -> ProbeResult {
-        if let Some((path, known)) = &self.verified_binary
-            && stamp(path).await == Some(*known)
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        if let Some((path, verified_version)) = &self.verified_binary
+            && file_version(path).await == Some(*verified_version)
         {
             return ProbeResult::default();
         }
         // A download can be slow, so report the failure first.
         let has_just_changed = self.verified_binary.take().is_some();
-        let may_download = !has_just_changed && self.last_download.is_none_or(|at| at.elapsed() >= DOWNLOAD_PERIOD);
+        let may_download =
+            !has_just_changed && self.last_download.is_none_or(|at| at.elapsed() >= DOWNLOAD_RETRY_INTERVAL);
         if may_download {
             self.last_download = Some(Instant::now());
         }
         match self.runner.terraform.check(&self.runner.environment.agent_env, may_download).await {
             Ok(path) => {
-                self.verified_binary = stamp(&path).await.map(|stamp| (path, stamp));
+                self.verified_binary = file_version(&path).await.map(|version| (path, version));
                 self.last_download = None;
                 ProbeResult::default()
             }
-            Err(why) => block_dependent_tasks(self.dependency(), why.to_string(), needs),
+            Err(reason) => block_dependent_tasks(self.dependency(), reason.to_string(), requirements),
         }
     }
 }
 
-fn block_dependent_tasks(of: Dependency, why: String, needs: &Requirements) -> ProbeResult {
-    ProbeResult::stops_runs(why, needs.names(|task| task.dependencies.contains(&of)))
+fn block_dependent_tasks(dependency: Dependency, reason: String, requirements: &Requirements) -> ProbeResult {
+    ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.dependencies.contains(&dependency)))
 }
 
 /// The inode of a file, and the time of its last change.
-type FileStamp = (u64, i64, i64);
+type FileVersion = (u64, i64, i64);
 
-async fn stamp(path: &Path) -> Option<FileStamp> {
+async fn file_version(path: &Path) -> Option<FileVersion> {
     let path = path.to_owned();
-    let file = runtime::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
-    Some((file.ino(), file.ctime(), file.ctime_nsec()))
+    let metadata = runtime::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
+    Some((metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use quorate_base::runtime::{self, BlockingTask};
 use quorate_core::task::TaskName;
-use quorate_report::health::{Dependency, Findings};
+use quorate_report::health::{Dependency, DependencyChecks};
 use quorate_run::runner::Runner;
 use quorate_run::runner::machine::{self, MachineCheck};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::needs::Requirements;
-use super::{PERIOD, Probe, ProbeResult};
+use super::requirements::Requirements;
+use super::{PROBE_INTERVAL, Probe, ProbeResult};
 
 /// A description of the unmet local requirements, by task.
 type UnmetRequirements = BTreeMap<TaskName, String>;
@@ -22,33 +22,33 @@ type UnmetRequirements = BTreeMap<TaskName, String>;
 pub(super) struct MachineProbe {
     runner: Arc<Runner>,
     working_dir: PathBuf,
-    findings: watch::Sender<Findings>,
+    findings: watch::Sender<DependencyChecks>,
     /// A check that timed out. No other starts until it finishes, so a hung disk blocks only one thread.
-    unfinished: Option<BlockingTask<(ProbeResult, UnmetRequirements)>>,
+    pending_check: Option<BlockingTask<(ProbeResult, UnmetRequirements)>>,
 }
 
 impl MachineProbe {
-    pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, findings: watch::Sender<Findings>) -> Self {
-        Self { runner, working_dir, findings, unfinished: None }
+    pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, findings: watch::Sender<DependencyChecks>) -> Self {
+        Self { runner, working_dir, findings, pending_check: None }
     }
 
-    fn begin(&self, needs: Arc<Requirements>) -> BlockingTask<(ProbeResult, UnmetRequirements)> {
+    fn spawn_check(&self, requirements: Arc<Requirements>) -> BlockingTask<(ProbeResult, UnmetRequirements)> {
         let runner = self.runner.clone();
         let working_dir = self.working_dir.clone();
-        let delegates = self.findings.borrow().delegates;
-        runtime::spawn_blocking(move || check_tasks(&runner, &working_dir, &needs, delegates))
+        let delegation_enabled = self.findings.borrow().delegates_runs;
+        runtime::spawn_blocking(move || check_tasks(&runner, &working_dir, &requirements, delegation_enabled))
     }
 
     /// Logs what has changed, and keeps the reasons for `quorate status`.
     fn publish(&self, unmet: UnmetRequirements) {
-        let before = self.findings.borrow().unmet_requirements.clone();
-        for (task, why) in unmet.iter().filter(|(task, _)| !before.contains_key(*task)) {
-            warn!(task = task.as_str(), "this agent is not ready for the task: {why}");
+        let previous = self.findings.borrow().unmet_requirements.clone();
+        for (task, reason) in unmet.iter().filter(|(task, _)| !previous.contains_key(*task)) {
+            warn!(task = task.as_str(), "this agent is not ready for the task: {reason}");
         }
-        for task in before.keys().filter(|task| !unmet.contains_key(*task)) {
+        for task in previous.keys().filter(|task| !unmet.contains_key(*task)) {
             info!(task = task.as_str(), "this agent now meets the task's requirements");
         }
-        if *before != unmet {
+        if *previous != unmet {
             self.findings.send_modify(|findings| findings.unmet_requirements = unmet.into());
         }
     }
@@ -59,16 +59,16 @@ impl Probe for MachineProbe {
         Dependency::WorkingDir
     }
 
-    async fn check(&mut self, needs: &Arc<Requirements>) -> ProbeResult {
-        let mut check = self.unfinished.take().unwrap_or_else(|| self.begin(needs.clone()));
-        let Ok(ended) = tokio::time::timeout(PERIOD, &mut check).await else {
-            self.unfinished = Some(check);
-            let why = format!("checking the task files timed out after {} seconds", PERIOD.as_secs());
-            return ProbeResult::stops_runs(why, needs.names(|task| task.runs_here));
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let mut check = self.pending_check.take().unwrap_or_else(|| self.spawn_check(requirements.clone()));
+        let Ok(join_result) = tokio::time::timeout(PROBE_INTERVAL, &mut check).await else {
+            self.pending_check = Some(check);
+            let reason = format!("checking the task files timed out after {} seconds", PROBE_INTERVAL.as_secs());
+            return ProbeResult::blocking_runs(reason, requirements.task_names_where(|task| task.runs_here));
         };
-        let (checked, unmet) = ended.unwrap_or_default();
+        let (probe_result, unmet) = join_result.unwrap_or_default();
         self.publish(unmet);
-        checked
+        probe_result
     }
 }
 
@@ -76,34 +76,40 @@ impl Probe for MachineProbe {
 fn check_tasks(
     runner: &Runner,
     working_dir: &Path,
-    needs: &Requirements,
-    delegates: bool,
+    requirements: &Requirements,
+    delegation_enabled: bool,
 ) -> (ProbeResult, UnmetRequirements) {
-    let mut checked = ProbeResult::default();
-    if let Err(why) = machine::check_writable(working_dir) {
-        let below = needs.names(|task| task.runs_here && task.spec.working_dir.starts_with(working_dir));
+    let mut probe_result = ProbeResult::default();
+    if let Err(reason) = machine::check_writable(working_dir) {
+        let tasks_in_dir =
+            requirements.task_names_where(|task| task.runs_here && task.spec.working_dir.starts_with(working_dir));
         // A task directory may be a separate volume, or may have been created for the agent in advance.
-        let blocked = needs
-            .names(|task| below.contains(&task.spec.name) && machine::check_directory(&task.spec.working_dir).is_err());
+        let blocked = requirements.task_names_where(|task| {
+            tasks_in_dir.contains(&task.spec.name) && machine::check_directory(&task.spec.working_dir).is_err()
+        });
         if !blocked.is_empty() {
-            checked = ProbeResult::stops_runs(why.to_string(), blocked);
+            probe_result = ProbeResult::blocking_runs(reason.to_string(), blocked);
         }
     }
-    checked.blocked.as_leader = needs.names(|task| task.missing_config.is_some());
+    probe_result.blocked.as_leader = requirements.task_names_where(|task| task.missing_config.is_some());
     let mut machine = MachineCheck::new(runner);
     let mut unmet = UnmetRequirements::new();
-    for task in
-        needs.tasks.iter().filter(|task| task.runs_here && !checked.blocked.as_executor.contains(&task.spec.name))
+    for task in requirements
+        .tasks
+        .iter()
+        .filter(|task| task.runs_here && !probe_result.blocked.as_executor.contains(&task.spec.name))
     {
         let result = match &task.missing_config {
             // An executor gets the secrets of a task from the leader.
-            Some(what) if !delegates => Err(format!("its configuration files are missing {what}")),
+            Some(missing_config) if !delegation_enabled => {
+                Err(format!("its configuration files are missing {missing_config}"))
+            }
             _ => machine::check_directory(&task.spec.working_dir)
                 .and_then(|()| machine.check_task(&task.spec))
                 .map_err(|error| error.to_string()),
         };
-        unmet.extend(result.err().map(|why| (task.spec.name.clone(), why)));
+        unmet.extend(result.err().map(|reason| (task.spec.name.clone(), reason)));
     }
-    checked.blocked.as_executor.extend(unmet.keys().cloned());
-    (checked, unmet)
+    probe_result.blocked.as_executor.extend(unmet.keys().cloned());
+    (probe_result, unmet)
 }

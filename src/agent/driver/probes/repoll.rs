@@ -12,21 +12,21 @@ use quorate_core::definition::{Query, SourceId};
 use quorate_source::Registry;
 use tokio::sync::watch;
 
-use super::needs::Requirements;
+use super::requirements::Requirements;
 use crate::driver::sources::by_source;
 
 /// Polls all needed inventories after a leader change, and a single one after its queries change.
 pub(super) async fn run(
     registry: Arc<Registry>,
-    mut needs: watch::Receiver<Arc<Requirements>>,
+    mut requirements: watch::Receiver<Arc<Requirements>>,
     mut views: watch::Receiver<Arc<View>>,
 ) {
-    let mut polled = BTreeMap::<SourceId, BTreeSet<Query>>::new();
+    let mut polled_queries = BTreeMap::<SourceId, BTreeSet<Query>>::new();
     let mut view = views.borrow().clone();
     loop {
-        let needed = inventory_queries(&needs.borrow_and_update());
+        let required_queries = inventory_queries(&requirements.borrow_and_update());
         if view.leader.as_ref().is_some_and(|leader| *leader != view.observer) {
-            for (id, _) in needed.iter().filter(|(id, queries)| polled.get(*id) != Some(*queries)) {
+            for (id, _) in required_queries.iter().filter(|(id, queries)| polled_queries.get(*id) != Some(*queries)) {
                 if let SourceId::Inventory(name) = id
                     && let Some(inventory) = registry.inventory(name)
                 {
@@ -34,10 +34,10 @@ pub(super) async fn run(
                 }
             }
         }
-        polled = tokio::select! {
-            Ok(()) = needs.changed() => needed,
-            Ok(new) = views.wait_for(|new| new.leader != view.leader || new.epoch != view.epoch) => {
-                view = Arc::clone(&new);
+        polled_queries = tokio::select! {
+            Ok(()) = requirements.changed() => required_queries,
+            Ok(new_view) = views.wait_for(|new_view| new_view.leader != view.leader || new_view.epoch != view.epoch) => {
+                view = Arc::clone(&new_view);
                 BTreeMap::new()
             }
             else => return,
@@ -45,7 +45,7 @@ pub(super) async fn run(
     }
 }
 
-fn inventory_queries(needs: &Requirements) -> BTreeMap<SourceId, BTreeSet<Query>> {
-    let queries = needs.tasks.iter().flat_map(|task| &task.queries);
+fn inventory_queries(requirements: &Requirements) -> BTreeMap<SourceId, BTreeSet<Query>> {
+    let queries = requirements.tasks.iter().flat_map(|task| &task.queries);
     by_source(queries.filter(|query| matches!(query, Query::Inventory(_))).cloned())
 }

@@ -18,25 +18,28 @@ use quorate_terraform::{backend, last_backend};
 
 use crate::driver::states_read;
 
-pub(super) struct EarlierStates {
-    pub(super) new: Arc<Mutex<NewQueries>>,
+pub(super) struct ExistingStates {
+    pub(super) new_queries: Arc<Mutex<NewQueries>>,
     pub(super) runner: Arc<Runner>,
     pub(super) consul: Option<consul::Client>,
 }
 
-impl std::fmt::Debug for EarlierStates {
+impl std::fmt::Debug for ExistingStates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ExistingStates").field("new_queries", &self.new).finish_non_exhaustive()
+        f.debug_struct("ExistingStates").field("new_queries", &self.new_queries).finish_non_exhaustive()
     }
 }
 
-impl Resources for EarlierStates {
+impl Resources for ExistingStates {
     fn could_be_removed<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let modules = self.new.lock().unwrap_or_else(PoisonError::into_inner).get(query).cloned();
+            let modules = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner).get(query).cloned();
             let Some(modules) = &modules else { return true };
             for (task, dir) in modules {
-                if in_directory(dir).await || self.in_cluster(task).await || self.in_backend(task).await {
+                if has_local_state(dir).await
+                    || self.has_cluster_state(task).await
+                    || self.has_backend_state(task).await
+                {
                     return true;
                 }
             }
@@ -45,32 +48,32 @@ impl Resources for EarlierStates {
     }
 }
 
-impl EarlierStates {
-    async fn in_cluster(&self, task: &TaskName) -> bool {
+impl ExistingStates {
+    async fn has_cluster_state(&self, task: &TaskName) -> bool {
         let state = &self.runner.state;
-        let read =
+        let states =
             states_read::read(state.is_cluster_stored.then(|| state.service.clone()), [task.clone()].into()).await;
-        read.with_resources.is_some_and(|tasks| tasks.contains(task))
+        states.with_resources.is_some_and(|tasks| tasks.contains(task))
     }
 
-    async fn in_backend(&self, task: &TaskName) -> bool {
-        let configured = self.runner.terraform.settings.backend.as_ref();
-        let own_path = match configured {
+    async fn has_backend_state(&self, task: &TaskName) -> bool {
+        let configured_backend = self.runner.terraform.settings.backend.as_ref();
+        let configured_path = match configured_backend {
             None => None,
-            Some(own) if own.kind == "local" => return !own.body.is_empty(),
-            Some(own)
-                if own.kind == "consul"
-                    && own.body.keys().all(|key| ["path", "gzip", "lock"].contains(&key.as_str())) =>
+            Some(config) if config.kind == "local" => return !config.body.is_empty(),
+            Some(config)
+                if config.kind == "consul"
+                    && config.body.keys().all(|key| ["path", "gzip", "lock"].contains(&key.as_str())) =>
             {
-                own.body.get("path").and_then(|path| path.as_str())
+                config.body.get("path").and_then(|path| path.as_str())
             }
             Some(_) => return true,
         };
         // If only deployed tasks use Consul, it is not the state backend.
         let (Some(client), Some(access)) = (&self.consul, &self.runner.state.consul) else {
-            return configured.is_some();
+            return configured_backend.is_some();
         };
-        let path = own_path.map_or_else(|| backend::state_path(&access.kv_path), ToOwned::to_owned);
+        let path = configured_path.map_or_else(|| backend::state_path(&access.kv_path), ToOwned::to_owned);
         // Terraform has the same token, so it cannot use a state that is forbidden here.
         let state = consul::watcher::kv_get(client, &format!("{path}-env:{task}")).await;
         quorate_terraform::template::is_template(&path)
@@ -79,7 +82,7 @@ impl EarlierStates {
 }
 
 /// Whether Terraform has had a backend or a state in this directory.
-async fn in_directory(dir: &Path) -> bool {
+async fn has_local_state(dir: &Path) -> bool {
     let dir = dir.to_owned();
     !matches!(runtime::spawn_blocking(move || last_backend::recorded_backend(&dir)).await, Ok(Ok(None)))
 }

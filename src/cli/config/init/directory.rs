@@ -11,10 +11,10 @@ use quorate_cluster::collections::Sort as _;
 /// The operator's directory. Every other directory belongs to a machine.
 pub(super) const ADMIN: &str = "admin";
 pub(super) const ENV: &str = "env";
-pub(super) const OWN_CONFIG: &str = "quorate.hcl";
+pub(super) const MACHINE_CONFIG: &str = "quorate.hcl";
 pub(super) const CLUSTER_CONFIG: &str = "cluster.hcl";
-pub(super) const AUTHORITY_CERTIFICATE: &str = "ca.pem";
-pub(super) const AUTHORITY_KEY: &str = "secrets/ca.key";
+pub(super) const CA_CERTIFICATE: &str = "ca.pem";
+pub(super) const CA_KEY: &str = "secrets/ca.key";
 pub(super) const API_CERTIFICATE: &str = "secrets/api.pem";
 pub(super) const API_KEY: &str = "secrets/api.key";
 pub(super) const GOSSIP_KEY: &str = "secrets/gossip.key";
@@ -60,7 +60,7 @@ impl Directory {
         let mut ids = Vec::new();
         for entry in fs::read_dir(&self.root).map_err(|error| error.to_string())? {
             let entry = entry.map_err(|error| error.to_string())?;
-            if entry.path().join(OWN_CONFIG).exists() {
+            if entry.path().join(MACHINE_CONFIG).exists() {
                 ids.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
@@ -83,9 +83,9 @@ impl Directory {
 
     /// Returns the contents of a file that cannot be regenerated, or an error if it is missing.
     pub(super) fn require(&self, subdirectory: &str, file: &str) -> Result<String, String> {
-        let missing =
+        let missing_error =
             || format!("{subdirectory}/{file} is missing: restore it, because a new one would not match the cluster");
-        self.read(subdirectory, file)?.ok_or_else(missing)
+        self.read(subdirectory, file)?.ok_or_else(missing_error)
     }
 
     /// Adds a file unless it exists.
@@ -115,13 +115,13 @@ fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     if let Some(subdirectory) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(subdirectory)?;
     }
-    let is_key = path.extension().is_some_and(|ending| ending == "key" || ending == "keys");
+    let is_key = path.extension().is_some_and(|extension| extension == "key" || extension == "keys");
     // The operator may have added a token to a file and made it private.
-    let allowed = fs::metadata(path).map_or(0o777, |old| old.permissions().mode());
-    let mode = allowed & if is_key { 0o600 } else { 0o644 };
-    let unfinished = path.with_added_extension("unfinished");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
+    let mode_mask = fs::metadata(path).map_or(0o777, |old| old.permissions().mode());
+    let mode = mode_mask & if is_key { 0o600 } else { 0o644 };
+    let temp_path = path.with_added_extension("unfinished");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(unfinished, path)
+    fs::rename(temp_path, path)
 }

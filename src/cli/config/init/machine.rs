@@ -43,8 +43,8 @@ impl FromStr for Machine {
         if host.parse::<SocketAddr>().is_ok() {
             return Err("omit the port; to use ports other than 8558 and 8559, edit the generated files".to_owned());
         }
-        let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-        let host = match bare.parse::<IpAddr>() {
+        let unbracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let host = match unbracketed.parse::<IpAddr>() {
             Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => ip.to_string(),
             Err(_) if DnsName::try_from(host).is_ok() => host.trim_end_matches('.').to_ascii_lowercase(),
             _ => return Err(format!("{host:?} is not a valid IP address or hostname for a machine")),
@@ -56,17 +56,20 @@ impl FromStr for Machine {
 /// Rejects machines that cannot be in the same cluster, and witnesses that are not in the list.
 pub(super) fn check_list(machines: &[Machine], witnesses: &[String]) -> Result<(), String> {
     let network = |ip: IpAddr| (ip.is_ipv4(), ip.is_loopback());
-    for (position, one) in machines.iter().enumerate() {
+    for (position, machine) in machines.iter().enumerate() {
         for other in &machines[..position] {
-            if one.id == other.id {
-                return Err(format!("{} is listed twice: each machine needs a unique ID", one.id));
+            if machine.id == other.id {
+                return Err(format!("{} is listed twice: each machine needs a unique ID", machine.id));
             }
-            if one.host == other.host {
-                return Err(format!("{} and {} both have {}: give each its own address", other.id, one.id, one.host));
+            if machine.host == other.host {
+                return Err(format!(
+                    "{} and {} both have {}: give each its own address",
+                    other.id, machine.id, machine.host
+                ));
             }
-            if one.ip().zip(other.ip()).is_some_and(|(one, other)| network(one) != network(other)) {
+            if machine.ip().zip(other.ip()).is_some_and(|(machine, other)| network(machine) != network(other)) {
                 let advice = "use one IP version, and do not mix loopback and other addresses";
-                return Err(format!("{} cannot reach {}: {advice}", other.host, one.host));
+                return Err(format!("{} cannot reach {}: {advice}", other.host, machine.host));
             }
         }
     }

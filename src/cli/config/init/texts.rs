@@ -56,7 +56,7 @@ access {{
 pub(super) fn machine_config(machine: &Machine, is_witness: bool, contacts: &[String]) -> String {
     let Machine { id, host } = machine;
     let role = if is_witness { "witness" } else { "agent" };
-    let listen = if machine.ip().is_some() { machine.bracketed_host() } else { "0.0.0.0".to_owned() };
+    let bind_host = if machine.ip().is_some() { machine.bracketed_host() } else { "0.0.0.0".to_owned() };
     let instance = if machine.ip().is_some() {
         String::new()
     } else {
@@ -74,14 +74,14 @@ pub(super) fn machine_config(machine: &Machine, is_witness: bool, contacts: &[St
 
 id          = "{id}"
 role        = "{role}"
-http_addr   = "{listen}:{HTTP_PORT}"
+http_addr   = "{bind_host}:{HTTP_PORT}"
 data_dir    = "{DATA_DIR}"
 working_dir = "{DATA_DIR}/sync-tasks"
 
 high_availability {{
 {instance}  cluster {{
     gossip {{
-      bind = "{listen}:{GOSSIP_PORT}"
+      bind = "{bind_host}:{GOSSIP_PORT}"
 {contacts}    }}
   }}
 }}
@@ -90,7 +90,7 @@ high_availability {{
 }
 
 /// Summarizes what was written and lists the commands to run next. Only the commands are indented.
-pub(super) fn remaining_steps(out: &Path, changes: &Changes) -> String {
+pub(super) fn next_steps(out: &Path, changes: &Changes) -> String {
     let dir = shell_quote(out.to_string_lossy().trim_end_matches('/'));
     let target =
         |machine: &Machine, path| shell_quote(&format!("root@{}:{CONFIG_DIR}/{path}", machine.bracketed_host()));
@@ -133,8 +133,11 @@ pub(super) fn remaining_steps(out: &Path, changes: &Changes) -> String {
     if !changes.renewed.is_empty() {
         lines.push(format!("Renewed the certificates of {}. Copy them; no restart is needed:", ids(&changes.renewed)));
         for machine in &changes.renewed {
-            let from = format!("{dir}/{}", shell_quote(&machine.id));
-            lines.push(format!("     scp {from}/{API_CERTIFICATE} {from}/{API_KEY} {}", target(machine, "secrets/")));
+            let source_dir = format!("{dir}/{}", shell_quote(&machine.id));
+            lines.push(format!(
+                "     scp {source_dir}/{API_CERTIFICATE} {source_dir}/{API_KEY} {}",
+                target(machine, "secrets/")
+            ));
         }
     }
     if changes.has_new_environment && !changes.is_new_cluster {

@@ -18,65 +18,65 @@ use serde_json::json;
 
 use super::git;
 use super::missing::{self, MissingTask, Successor};
-use super::sent::PackedTask;
+use super::upload::PackedTask;
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::env::Environment;
 use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::task::create::print_warnings;
-use crate::cli::task::current;
 use crate::cli::task::dialogue::{Change, ChangeWorkflow, Flags, Report};
+use crate::cli::task::fetch_task;
 
 pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
     let client = Client::without_timeout(&flags.address)?;
     let identity = git::task_directory(&Environment::read().cwd.join(dir));
-    let mut directory = Directory { client, flags, identity, tasks: Vec::new(), cluster_tasks: Vec::new() };
+    let mut directory = DirectoryDeployment { client, flags, identity, tasks: Vec::new(), cluster_tasks: Vec::new() };
     directory.tasks = match read_tasks(dir, &directory.client) {
         Ok(tasks) if tasks.is_empty() => {
-            let why = format!("no .hcl or .json file in {} has a `task` block", dir.display());
-            return directory.refuse_empty(invalid(why));
+            let reason = format!("no .hcl or .json file in {} has a `task` block", dir.display());
+            return directory.fail_empty(directory_error(reason));
         }
         Ok(tasks) => tasks,
-        Err(failure) if matches!(dir.try_exists(), Ok(false)) => return directory.refuse_empty(failure),
+        Err(failure) if matches!(dir.try_exists(), Ok(false)) => return directory.fail_empty(failure),
         Err(failure) => return Err(flags.report_failure(failure)),
     };
     let mut reports = directory.plan_all()?;
-    directory.fetch_known();
+    directory.fetch_cluster_tasks();
     // An operator needs the list before the prompt. In a pipeline log, it comes last.
-    let listed = (!flags.approval.is_automatic()).then(|| directory.list_missing(&reports)).transpose()?;
+    let early_missing = (!flags.approval.is_automatic()).then(|| directory.list_missing(&reports)).transpose()?;
     let result = if reports.iter().any(Report::is_error) {
         Err(Failure::new("unable to deploy the directory: a task failed its check, so nothing was changed"))
-    } else if flags.only_plans() {
+    } else if flags.is_plan_only() {
         Ok(())
     } else {
         directory.deploy_all(&mut reports)
     };
-    let missing = listed.map_or_else(|| directory.list_missing(&reports), Ok)?;
+    let missing_tasks = early_missing.map_or_else(|| directory.list_missing(&reports), Ok)?;
     if flags.json {
         let tasks: Vec<_> = reports.iter().map(|report| &report.json).collect();
-        print_stdout(&pretty(&json!({"tasks": tasks, "missing_tasks": missing})))?;
+        print_stdout(&pretty(&json!({"tasks": tasks, "missing_tasks": missing_tasks})))?;
     }
     result
 }
 
-fn invalid(why: impl std::fmt::Display) -> Failure {
-    Failure::with_exit(Exit::Config, format!("unable to read the task directory\n{why}"))
+fn directory_error(reason: impl std::fmt::Display) -> Failure {
+    Failure::with_exit(Exit::Config, format!("unable to read the task directory\n{reason}"))
 }
 
 /// Reads and packs the tasks in a directory, in dependency order.
 fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<PackedTask>, Failure> {
-    let files = task_directory(dir, &Environment::read().cwd).map_err(invalid)?;
+    let files = task_directory(dir, &Environment::read().cwd).map_err(directory_error)?;
     files.iter().for_each(print_warnings);
-    let is_here = |name: &TaskName| files.iter().any(|file| file.spec.name == *name);
+    let is_in_directory = |name: &TaskName| files.iter().any(|file| file.spec.name == *name);
     let chains = Chains::new(files.iter().map(|file| &file.spec));
     for spec in files.iter().map(|file| &file.spec) {
-        for other in spec.depends_on().filter(|other| !is_here(other)) {
-            if current(client, other)?.is_none() {
-                return Err(invalid(ChainError::Unknown(spec.name.clone(), other.clone())));
+        for dependency in spec.depends_on().filter(|dependency| !is_in_directory(dependency)) {
+            if fetch_task(client, dependency)?.is_none() {
+                return Err(directory_error(ChainError::Unknown(spec.name.clone(), dependency.clone())));
             }
         }
-        chains.check_known(spec).map_err(invalid)?;
+        chains.check_allowing_missing(spec).map_err(directory_error)?;
     }
     let mut sorted: Vec<_> = files.iter().collect();
     sorted.order_by_key(|file| chains.rank(&file.spec));
@@ -88,7 +88,7 @@ fn is_pending(report: &Report) -> bool {
     matches!(report.outcome, ChangeOutcome::Planned | ChangeOutcome::Deferred)
 }
 
-struct Directory<'a> {
+struct DirectoryDeployment<'a> {
     client: Client,
     flags: &'a Flags,
     identity: TaskDirectoryBody,
@@ -97,21 +97,21 @@ struct Directory<'a> {
     cluster_tasks: Vec<ClusterTaskBody>,
 }
 
-impl Directory<'_> {
+impl DirectoryDeployment<'_> {
     /// Plans each task. Returns the reports in the order of the tasks.
     fn plan_all(&self) -> Result<Vec<Report>, Failure> {
-        let mut changed = BTreeSet::new();
+        let mut changed_tasks = BTreeSet::new();
         let mut reports = Vec::new();
         for task in &self.tasks {
             let workflow = self.workflow(task);
             self.flags.print(&format!("==> Checking '{}'...\n", task.spec.name))?;
-            let has_pending_dependency = task.spec.depends_on().any(|other| changed.contains(other));
+            let has_pending_dependency = task.spec.depends_on().any(|dependency| changed_tasks.contains(dependency));
             let report = workflow.plan(&self.request(task, has_pending_dependency));
             if is_pending(&report) {
                 task.list_files(self.flags)?;
             }
             if is_pending(&report) || report.is_error() {
-                changed.insert(&task.spec.name);
+                changed_tasks.insert(&task.spec.name);
             }
             // With -auto-approve the second pass prints the plans that it applies.
             if !self.flags.approval.is_automatic() {
@@ -133,15 +133,15 @@ impl Directory<'_> {
             return Ok(());
         }
         self.record_unchanged(reports)?;
-        let mut failed: Option<&TaskName> = None;
+        let mut failed_task: Option<&TaskName> = None;
         let mut unapplied = BTreeSet::new();
         let mut has_error = false;
         for (task, report) in self.tasks.iter().zip(reports).filter(|(_, report)| is_pending(report)) {
             let name = &task.spec.name;
-            *report = if let Some(failed) = failed {
-                Report::skipped(name, &format!("the deployment stopped at '{failed}'"))
-            } else if let Some(other) = task.spec.depends_on().find(|other| unapplied.contains(other)) {
-                Report::skipped(name, &format!("it depends on '{other}', which has not been applied yet"))
+            *report = if let Some(failed_task) = failed_task {
+                Report::skipped(name, &format!("the deployment stopped at '{failed_task}'"))
+            } else if let Some(dependency) = task.spec.depends_on().find(|dependency| unapplied.contains(dependency)) {
+                Report::skipped(name, &format!("it depends on '{dependency}', which has not been applied yet"))
             } else {
                 self.deploy_one(task, report)?
             };
@@ -153,7 +153,7 @@ impl Directory<'_> {
                 ChangeOutcome::Waiting | ChangeOutcome::Skipped => {
                     unapplied.insert(name);
                 }
-                _ => failed = Some(name),
+                _ => failed_task = Some(name),
             }
             if report.is_error() || report.outcome == ChangeOutcome::Skipped {
                 has_error = true;
@@ -170,10 +170,10 @@ impl Directory<'_> {
     }
 
     /// Applies the plan from the first pass if an operator reviewed it and it is still valid. Otherwise plans again.
-    fn deploy_one(&self, task: &PackedTask, planned: &Report) -> Result<Report, Failure> {
+    fn deploy_one(&self, task: &PackedTask, plan_report: &Report) -> Result<Report, Failure> {
         let workflow = self.workflow(task);
-        if planned.outcome == ChangeOutcome::Planned && !self.flags.approval.is_automatic() {
-            let report = workflow.confirm(planned);
+        if plan_report.outcome == ChangeOutcome::Planned && !self.flags.approval.is_automatic() {
+            let report = workflow.apply_plan(plan_report);
             if report.outcome != ChangeOutcome::Refused {
                 return Ok(report);
             }
@@ -187,19 +187,22 @@ impl Directory<'_> {
     /// The first pass cannot do that, because it also runs for pull requests.
     fn record_unchanged(&self, reports: &mut [Report]) -> Result<(), Failure> {
         for (task, report) in self.tasks.iter().zip(reports).filter(|(_, report)| !is_pending(report)) {
-            let is_recorded =
-                self.cluster_tasks.iter().find(|known| task.spec.name == known.name).is_some_and(|known| {
-                    let is_revert = known.repository_rolled_back && report.outcome == ChangeOutcome::Unchanged;
-                    known.directory.as_ref() == Some(&self.identity) && !is_revert
+            let is_recorded = self
+                .cluster_tasks
+                .iter()
+                .find(|cluster_task| task.spec.name == cluster_task.name)
+                .is_some_and(|cluster_task| {
+                    let is_revert = cluster_task.repository_rolled_back && report.outcome == ChangeOutcome::Unchanged;
+                    cluster_task.directory.as_ref() == Some(&self.identity) && !is_revert
                 });
             if is_recorded {
                 continue;
             }
             let mut request = self.request(task, false);
             request.batch.get_or_insert_default().record_only = true;
-            let Some(recorded) = self.workflow(task).record(&request) else { break };
-            if recorded.is_error() {
-                *report = recorded;
+            let Some(record_report) = self.workflow(task).record(&request) else { break };
+            if record_report.is_error() {
+                *report = record_report;
                 return self.workflow(task).print_outcome(report);
             }
         }
@@ -207,7 +210,7 @@ impl Directory<'_> {
     }
 
     /// Reads the cluster's tasks. A failure is only a warning, because the deployment works without them.
-    fn fetch_known(&mut self) {
+    fn fetch_cluster_tasks(&mut self) {
         match self.client.fetch::<ClusterTasksBody>(GET_CLUSTER_TASKS) {
             Ok(body) => self.cluster_tasks = body.tasks,
             Err(error) => print_stderr(&format!(
@@ -219,32 +222,33 @@ impl Directory<'_> {
 
     /// Prints and returns the tasks that are no longer in the directory.
     fn list_missing(&self, reports: &[Report]) -> Result<Vec<MissingTask>, Failure> {
-        let is_new = |task: &PackedTask| self.cluster_tasks.iter().all(|known| task.spec.name != known.name);
+        let is_new =
+            |task: &PackedTask| self.cluster_tasks.iter().all(|cluster_task| task.spec.name != cluster_task.name);
         let modules = self.tasks.iter().zip(reports).filter(|(task, _)| task.spec.module().is_some());
-        let added: Vec<_> = modules.filter(|(task, _)| is_new(task)).collect();
-        let successor = match added[..] {
+        let new_tasks: Vec<_> = modules.filter(|(task, _)| is_new(task)).collect();
+        let successor = match new_tasks[..] {
             [(task, report)] if matches!(report.outcome, ChangeOutcome::Applied | ChangeOutcome::Failed) => {
                 Successor::Applied(&task.spec.name)
             }
             [(task, _)] => Successor::Planned(&task.spec.name),
             _ => Successor::Unknown,
         };
-        let defined: Vec<&str> = self.tasks.iter().map(|task| task.spec.name.as_str()).collect();
+        let defined_names: Vec<&str> = self.tasks.iter().map(|task| task.spec.name.as_str()).collect();
         // If the request fails, fall back to the advice for other backends, which works with any state.
         let states = LazyCell::new(|| self.client.fetch::<States>(GET_STATES).map(|it| it.states).unwrap_or_default());
         let stores_state = |task: &str| states.iter().any(|it| it.task == task && it.current.is_some());
-        let missing = missing::find(&self.cluster_tasks, &self.identity, &defined, successor, stores_state);
-        self.flags.print(&missing::describe(&missing))?;
-        Ok(missing)
+        let missing_tasks = missing::find(&self.cluster_tasks, &self.identity, &defined_names, successor, stores_state);
+        self.flags.print(&missing::describe(&missing_tasks))?;
+        Ok(missing_tasks)
     }
 
     /// Fails for a directory without tasks, after listing the tasks that it used to have.
-    fn refuse_empty(&mut self, failure: Failure) -> Result<(), Failure> {
-        self.fetch_known();
-        let missing = self.list_missing(&[])?;
+    fn fail_empty(&mut self, failure: Failure) -> Result<(), Failure> {
+        self.fetch_cluster_tasks();
+        let missing_tasks = self.list_missing(&[])?;
         if self.flags.json {
             let error = json!({"message": failure.to_string()});
-            let report = json!({"outcome": ChangeOutcome::Refused, "error": error, "missing_tasks": missing});
+            let report = json!({"outcome": ChangeOutcome::Refused, "error": error, "missing_tasks": missing_tasks});
             print_stdout(&pretty(&report))?;
         }
         Err(failure)
@@ -255,10 +259,11 @@ impl Directory<'_> {
     }
 
     fn request(&self, task: &PackedTask, has_pending_dependency: bool) -> DeployRequest {
-        let gives_outputs =
+        let provides_outputs =
             self.tasks.iter().flat_map(|it| it.spec.output_dependencies()).any(|it| *it == task.spec.name);
         let directory = Some(self.identity.clone());
-        let batch = BatchBody { gives_outputs, has_pending_dependency, directory, record_only: false };
+        let batch =
+            BatchBody { gives_outputs: provides_outputs, has_pending_dependency, directory, record_only: false };
         DeployRequest { batch: Some(batch), ..task.request.clone() }
     }
 }

@@ -10,42 +10,44 @@ use quorate_cluster::collections::Collect as _;
 
 use crate::cli::output::print_stderr;
 
-const UNREADABLE: &str = "==> Warning: `git` cannot read this checkout, so renamed or deleted tasks may not be listed\n    \
+const UNREADABLE_WARNING: &str = "==> Warning: `git` cannot read this checkout, so renamed or deleted tasks may not be listed\n    \
                           Install Git. If another user owns the checkout, add it to Git's `safe.directory`";
 
 /// Returns the commit checked out at `dir`, with a `-dirty` suffix if anything under `paths` has uncommitted changes.
 pub(super) fn commit(dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
-    let found = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
-    let (top, commit) = found.trim_end().rsplit_once('\n')?;
+    let output = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
+    let (repo_root, commit) = output.trim_end().rsplit_once('\n')?;
     let paths: BTreeSet<PathBuf> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect_set();
     let status = git(dir, &["status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"], "")?;
     // Each entry is two status letters, a space and the path.
-    let mut changed = status.split('\0').filter_map(|entry| entry.get(3..)).map(|path| Path::new(top).join(path));
-    let is_dirty = changed.any(|file| file.ancestors().any(|path| paths.contains(path)));
+    let mut changed_files =
+        status.split('\0').filter_map(|entry| entry.get(3..)).map(|path| Path::new(repo_root).join(path));
+    let is_dirty = changed_files.any(|file| file.ancestors().any(|path| paths.contains(path)));
     Some(if is_dirty { format!("{commit}-dirty") } else { commit.to_owned() })
 }
 
 /// Returns the `files` under `dir` that Git ignores.
-pub(super) fn ignored(dir: &Path, files: &[String]) -> Vec<String> {
+pub(super) fn ignored_files(dir: &Path, files: &[String]) -> Vec<String> {
     // Git aborts at the first path that goes through a symlink.
-    let is_plain = |file: &&String| !Path::new(file).ancestors().skip(1).any(|above| dir.join(above).is_symlink());
-    let input: String = files.iter().filter(is_plain).flat_map(|file| [file.as_str(), "\0"]).collect();
-    let found = git(dir, &["check-ignore", "--stdin", "-z"], &input).unwrap_or_default();
-    found.split_terminator('\0').map(str::to_owned).collect()
+    let has_no_symlink =
+        |file: &&String| !Path::new(file).ancestors().skip(1).any(|ancestor| dir.join(ancestor).is_symlink());
+    let input: String = files.iter().filter(has_no_symlink).flat_map(|file| [file.as_str(), "\0"]).collect();
+    let output = git(dir, &["check-ignore", "--stdin", "-z"], &input).unwrap_or_default();
+    output.split_terminator('\0').map(str::to_owned).collect()
 }
 
 /// Identifies the task directory at this absolute path. It may not exist, because Git removes empty directories.
 pub(super) fn task_directory(dir: &Path) -> TaskDirectoryBody {
-    let existing = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
-    let (mut path, remote) = if let Some(prefix) = git(existing, &["rev-parse", "--show-prefix"], "") {
-        (PathBuf::from(prefix.trim_end_matches(['\n', '/'])), remote(existing))
+    let existing_dir = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
+    let (mut path, remote) = if let Some(prefix) = git(existing_dir, &["rev-parse", "--show-prefix"], "") {
+        (PathBuf::from(prefix.trim_end_matches(['\n', '/'])), remote(existing_dir))
     } else {
-        if is_in_checkout(existing) {
-            print_stderr(UNREADABLE);
+        if is_in_checkout(existing_dir) {
+            print_stderr(UNREADABLE_WARNING);
         }
-        (existing.canonicalize().unwrap_or_else(|_| existing.to_owned()), None)
+        (existing_dir.canonicalize().unwrap_or_else(|_| existing_dir.to_owned()), None)
     };
-    path.extend(dir.components().skip(existing.components().count()));
+    path.extend(dir.components().skip(existing_dir.components().count()));
     let path = if path.as_os_str().is_empty() { ".".to_owned() } else { path.display().to_string() };
     TaskDirectoryBody { path, remote }
 }
@@ -66,17 +68,18 @@ fn remote(dir: &Path) -> Option<String> {
 fn normalize_url(url: &str) -> String {
     let after_scheme = url.split_once("://").map(|(_, rest)| rest);
     let rest = after_scheme.unwrap_or(url);
-    let place = if rest.starts_with(['/', '.']) {
+    let location = if rest.starts_with(['/', '.']) {
         rest.to_owned()
     } else {
         // A password may contain unescaped delimiters, which a strict URL parser would take for the path.
-        let query = rest.match_indices(['?', '#']).map(|(at, _)| at).find(|at| rest[..*at].contains('/'));
+        let query =
+            rest.match_indices(['?', '#']).map(|(offset, _)| offset).find(|offset| rest[..*offset].contains('/'));
         let rest = rest[..query.unwrap_or(rest.len())].rsplit('@').next().unwrap_or_default();
         let (host, path) = rest.split_once(if after_scheme.is_some() { '/' } else { ':' }).unwrap_or((rest, ""));
         let host = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(host, _)| host);
         format!("{host}/{}", path.trim_start_matches('/')).to_ascii_lowercase()
     };
-    place.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/').to_owned()
+    location.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/').to_owned()
 }
 
 /// Runs Git with `input` on standard input, and returns its output on success.

@@ -34,14 +34,14 @@ pub(super) enum Successor<'a> {
 /// Finds the cluster's tasks that came from `directory` and are no longer defined there.
 /// `stores_state` tells whether a task's state is in the cluster, and not in another backend.
 pub(super) fn find(
-    known: &[ClusterTaskBody],
+    cluster_tasks: &[ClusterTaskBody],
     directory: &TaskDirectoryBody,
-    defined: &[&str],
+    defined_names: &[&str],
     successor: Successor<'_>,
     stores_state: impl Fn(&str) -> bool,
 ) -> Vec<MissingTask> {
-    let from_here = known.iter().filter(|task| task.directory.as_ref() == Some(directory));
-    let missing = from_here.filter(|task| !defined.contains(&task.name.as_str()));
+    let from_directory = cluster_tasks.iter().filter(|task| task.directory.as_ref() == Some(directory));
+    let missing = from_directory.filter(|task| !defined_names.contains(&task.name.as_str()));
     missing.map(|task| MissingTask::new(task, successor, stores_state(&task.name))).collect()
 }
 

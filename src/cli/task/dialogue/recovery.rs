@@ -17,7 +17,7 @@ use super::{Change, ChangeWorkflow, Report};
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::output::print_stderr;
-use crate::cli::task::follow::{OUTAGE_MAX, is_finished, is_regular, runs};
+use crate::cli::task::follow::{OUTAGE_MAX, fetch_runs, is_finished, is_regular};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of polls without progress before giving up. A new leader needs a moment to resume the work.
@@ -44,29 +44,30 @@ struct Verdict {
 }
 
 enum Progress {
-    Underway,
+    InProgress,
     /// A provisional verdict, which becomes final unless the task makes progress soon.
     Stalled(Verdict),
     Done(Verdict),
 }
 
 /// Polls until the outcome is known. Returns `None` if the revision was not found or no leader responds.
-pub(super) fn follow(workflow: &ChangeWorkflow<'_>) -> Option<Report> {
+pub(super) fn recover_outcome(workflow: &ChangeWorkflow<'_>) -> Option<Report> {
     print_stderr(&format!("==> The response was lost; checking the outcome for '{}'", clean(workflow.task)));
-    let started = clock::now().mono;
+    let started_at = clock::now().mono;
     let mut stalled_polls = 0;
     while stalled_polls <= STALLED_POLLS_MAX {
-        let seen = wait_for_leader(workflow)?;
-        let own = seen.revisions.iter().rfind(|it| it.change_id.as_ref() == Some(&workflow.flags.change_id));
-        if let Some((revision, task)) = own.zip(seen.task.as_ref()) {
-            match progress(revision, task, &seen.runs) {
-                Progress::Underway => stalled_polls = 0,
+        let observation = wait_for_leader(workflow)?;
+        let submitted_revision =
+            observation.revisions.iter().rfind(|it| it.change_id.as_ref() == Some(&workflow.flags.change_id));
+        if let Some((revision, task)) = submitted_revision.zip(observation.task.as_ref()) {
+            match assess_progress(revision, task, &observation.runs) {
+                Progress::InProgress => stalled_polls = 0,
                 Progress::Stalled(_) if stalled_polls < STALLED_POLLS_MAX => stalled_polls += 1,
                 Progress::Stalled(verdict) | Progress::Done(verdict) => {
-                    return Some(report(workflow.change, revision, task, verdict));
+                    return Some(rebuild_report(workflow.change, revision, task, verdict));
                 }
             }
-        } else if !seen.is_busy || clock::now().mono > started + PLAN_TIMEOUT {
+        } else if !observation.is_busy || clock::now().mono > started_at + PLAN_TIMEOUT {
             stalled_polls += 1;
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -78,7 +79,7 @@ fn wait_for_leader(workflow: &ChangeWorkflow<'_>) -> Option<Observation> {
     let deadline = clock::now().mono + OUTAGE_MAX;
     while clock::now().mono < deadline {
         match observe(workflow) {
-            Ok(Some(seen)) => return Some(seen),
+            Ok(Some(observation)) => return Some(observation),
             Err(error) if error.is_connection_refused() || !error.is_transient() => return None,
             Ok(None) | Err(_) => workflow.client.try_another_agent(),
         }
@@ -96,25 +97,25 @@ fn observe(
         Err(error) if error.has_code(ErrorCode::UnknownTask) => Vec::new(),
         history => history?.revisions,
     };
-    let runs = runs(client, name, None)?;
+    let runs = fetch_runs(client, name, None)?;
     let task = tasks.into_iter().find(|task| task.name == name);
     let is_busy = !trials.is_empty() || task.as_ref().is_some_and(|task| task.activity.state == "running");
     let is_current = stale_since.is_none() && runs.stale_since.is_none();
     Ok(is_current.then_some(Observation { task, is_busy, revisions, runs: runs.runs }))
 }
 
-fn progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[RunBody]) -> Progress {
+fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[RunBody]) -> Progress {
     let verdict = |outcome, reason: &str, error| Verdict { outcome, reason: Some(reason.to_owned()), error };
-    let failed = |why: &str| Progress::Done(verdict(ChangeOutcome::Failed, why, Some(ErrorCode::Failed)));
-    let blocked = |why: &str| Progress::Stalled(verdict(ChangeOutcome::Waiting, why, Some(ErrorCode::Conflict)));
-    let waiting = |why: &str| verdict(ChangeOutcome::Waiting, why, None);
+    let failed = |reason: &str| Progress::Done(verdict(ChangeOutcome::Failed, reason, Some(ErrorCode::Failed)));
+    let blocked = |reason: &str| Progress::Stalled(verdict(ChangeOutcome::Waiting, reason, Some(ErrorCode::Conflict)));
+    let waiting = |reason: &str| verdict(ChangeOutcome::Waiting, reason, None);
     let name = &task.name;
     let state = task.activity.state.as_str();
     let run = runs.iter().rfind(|run| {
         is_regular(run) && run.revision_number == Some(revision.number) && (is_finished(run) || run.outcome.is_none())
     });
-    if let Some(why) = &revision.error {
-        return failed(why);
+    if let Some(reason) = &revision.error {
+        return failed(reason);
     }
     if let Some(run) = run {
         return match run.outcome.as_deref() {
@@ -123,12 +124,12 @@ fn progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[RunBody])
                 Progress::Done(waiting(&format!("the plan is awaiting approval: quorate task approve {name}")))
             }
             Some(outcome) => failed(run.error.as_deref().unwrap_or(outcome)),
-            None => Progress::Underway,
+            None => Progress::InProgress,
         };
     }
     if revision.status == "replaced" {
-        let why = "a later revision replaced it before it was applied";
-        return Progress::Stalled(verdict(ChangeOutcome::Replaced, why, Some(ErrorCode::Conflict)));
+        let reason = "a later revision replaced it before it was applied";
+        return Progress::Stalled(verdict(ChangeOutcome::Replaced, reason, Some(ErrorCode::Conflict)));
     }
     if !task.enabled {
         return Progress::Stalled(waiting(&format!("the task is disabled: quorate task enable {name}")));
@@ -137,18 +138,18 @@ fn progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[RunBody])
     if task.schedule.is_some() && task.revision.is_none() && state == "idle" {
         return Progress::Stalled(waiting("the task will run at its next scheduled time"));
     }
-    match (state, task.obstacles.iter().find(|it| is_lasting(it))) {
+    match (state, task.obstacles.iter().find(|it| is_long_lived(it))) {
         ("idle" | "waiting", Some(ObstacleBody { text, command: Some(command), .. })) => {
             blocked(&format!("{text}. To continue, run: {command}"))
         }
         ("idle" | "waiting", Some(obstacle)) => blocked(&obstacle.text),
         ("idle", None) => blocked(&format!("no run has applied it: quorate task show {name}")),
-        _ => Progress::Underway,
+        _ => Progress::InProgress,
     }
 }
 
 /// Whether an obstacle may keep a requested run waiting for hours.
-fn is_lasting(obstacle: &ObstacleBody) -> bool {
+fn is_long_lived(obstacle: &ObstacleBody) -> bool {
     use ObstacleKind::{ClusterVersion, EarlierTask, FilesWait, NoExecutor, Order, SourceFailing};
     let is_one_of = |kinds: &[ObstacleKind]| kinds.iter().any(|kind| kind.name() == obstacle.name);
     let needs_operator = obstacle.chosen || obstacle.command.is_some();
@@ -157,7 +158,7 @@ fn is_lasting(obstacle: &ObstacleBody) -> bool {
 }
 
 /// Rebuilds the lost response, except for its plan and IDs.
-fn report(change: Change, revision: &ListedRevision, task: &ClusterTaskBody, verdict: Verdict) -> Report {
+fn rebuild_report(change: Change, revision: &ListedRevision, task: &ClusterTaskBody, verdict: Verdict) -> Report {
     let Verdict { outcome, reason, error } = verdict;
     let ran = outcome == ChangeOutcome::Applied || error.is_none() && task.plan.is_some();
     let mut json = json!({"request_id": "", "task": task.name, "id": "", "outcome": outcome, "ran": ran});

@@ -17,19 +17,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Streams the log to `write`. An error from `write` is returned as the inner error.
 pub(super) fn read(
     client: &Client,
-    log: Endpoint,
+    endpoint: Endpoint,
     mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> Result<io::Result<()>, ClientError> {
     if !client.can_fail_over() {
-        return client.stream(log, write);
+        return client.stream(endpoint, write);
     }
     let mut transcript = Transcript::default();
     let mut last_received = None;
     loop {
-        let outcome = client.stream_events(log.clone().with("offset", transcript.rewind()), |bytes| {
-            let written = write(transcript.push(bytes).as_bytes());
+        let outcome = client.stream_events(endpoint.clone().with("offset", transcript.rewind()), |bytes| {
+            let write_result = write(transcript.push(bytes).as_bytes());
             last_received = Some(clock::now().mono);
-            written
+            write_result
         });
         let may_resume = last_received.is_some_and(|at| clock::now().mono < at + OUTAGE_MAX);
         match outcome {

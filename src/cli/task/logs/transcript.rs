@@ -26,7 +26,7 @@ pub(super) struct Transcript {
     /// The printed text just before `offset`.
     tail: String,
     /// The printed text after `offset`, which the current stream is expected to repeat.
-    ahead: String,
+    expected_replay: String,
     /// The received part of an incomplete event.
     partial: Vec<u8>,
     /// Whether a stream has reached the end of the log.
@@ -37,7 +37,7 @@ impl Transcript {
     /// Prepares for a new stream, and returns the offset at which it must start.
     pub(super) fn rewind(&mut self) -> u64 {
         self.offset = self.offset.saturating_sub(self.tail.len() as u64);
-        self.ahead = std::mem::take(&mut self.tail) + &self.ahead;
+        self.expected_replay = std::mem::take(&mut self.tail) + &self.expected_replay;
         self.partial.clear();
         self.offset
     }
@@ -57,18 +57,18 @@ impl Transcript {
 
     fn read_event(&mut self, event: &str) -> Option<String> {
         let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name));
-        let Data { text, bytes, why } = serde_json::from_str(field("data: ")?).ok()?;
+        let Data { text, bytes, why: reason } = serde_json::from_str(field("data: ")?).ok()?;
         self.offset = field("id: ").and_then(|id| id.parse().ok()).unwrap_or(self.offset);
         match field("event: ")? {
             "log" => Some(self.append(&text)),
             "left-out" => self.skip(bytes),
             "lost" => {
                 self.tail.clear();
-                self.discard_ahead(bytes)
+                self.discard_replay(bytes)
             }
-            "end" if why.is_none() => {
+            "end" if reason.is_none() => {
                 self.is_complete = true;
-                self.discard_ahead(0)
+                self.discard_replay(0)
             }
             _ => None,
         }
@@ -76,33 +76,34 @@ impl Transcript {
 
     /// Returns the part of `text` that is not printed yet.
     fn append(&mut self, text: &str) -> String {
-        let same = text.chars().zip(self.ahead.chars()).take_while(|(new, printed)| new == printed);
-        let mut known: usize = same.map(|(character, _)| character.len_utf8()).sum();
-        let diverges = known < text.len().min(self.ahead.len());
+        let common_prefix = text.chars().zip(self.expected_replay.chars()).take_while(|(new, printed)| new == printed);
+        let mut overlap_len: usize = common_prefix.map(|(character, _)| character.len_utf8()).sum();
+        let diverges = overlap_len < text.len().min(self.expected_replay.len());
         if diverges {
             // Different lines may share a prefix.
-            known = text[..known].rfind('\n').map_or(0, |newline| newline + 1);
+            overlap_len = text[..overlap_len].rfind('\n').map_or(0, |newline| newline + 1);
         }
-        self.ahead.drain(..known);
+        self.expected_replay.drain(..overlap_len);
         self.tail.push_str(text);
         self.tail.drain(..self.tail.ceil_char_boundary(self.tail.len().saturating_sub(OVERLAP_MAX)));
-        let notice = if diverges { self.discard_ahead(0) } else { None };
-        notice.unwrap_or_default() + &text[known..]
+        let marker = if diverges { self.discard_replay(0) } else { None };
+        marker.unwrap_or_default() + &text[overlap_len..]
     }
 
     /// Skips bytes that the cluster dropped because of the size limit. Reports only those that were not printed.
     fn skip(&mut self, bytes: u64) -> Option<String> {
-        let missed = bytes.saturating_sub(self.ahead.len() as u64);
-        self.ahead.drain(..self.ahead.ceil_char_boundary(usize::try_from(bytes).unwrap_or(usize::MAX)));
+        let missed_bytes = bytes.saturating_sub(self.expected_replay.len() as u64);
+        self.expected_replay
+            .drain(..self.expected_replay.ceil_char_boundary(usize::try_from(bytes).unwrap_or(usize::MAX)));
         self.tail.clear();
         self.offset = self.offset.saturating_add(bytes);
-        (missed > 0).then(|| LogMarker::Omitted(missed).to_string())
+        (missed_bytes > 0).then(|| LogMarker::Omitted(missed_bytes).to_string())
     }
 
     /// Reports that the cluster did not store the printed text after `offset`, nor this many bytes before it.
-    fn discard_ahead(&mut self, before: u64) -> Option<String> {
-        let lost = before.saturating_add(std::mem::take(&mut self.ahead).len() as u64);
-        (lost > 0).then(|| LogMarker::Lost(lost).to_string())
+    fn discard_replay(&mut self, earlier_bytes: u64) -> Option<String> {
+        let lost_bytes = earlier_bytes.saturating_add(std::mem::take(&mut self.expected_replay).len() as u64);
+        (lost_bytes > 0).then(|| LogMarker::Lost(lost_bytes).to_string())
     }
 }
 
@@ -134,14 +135,14 @@ mod tests {
 
     #[test]
     fn text_that_was_not_stored_is_reported_and_hides_nothing() {
-        let lost = LogMarker::Lost(3);
-        assert_eq!(printed(&["a\nin\n", "a\ninterrupted\n"]), format!("a\nin\n{lost}interrupted\n"));
-        assert_eq!(printed(&["a\nin\n", "a\n"]), format!("a\nin\n{lost}"));
+        let lost_bytes = LogMarker::Lost(3);
+        assert_eq!(printed(&["a\nin\n", "a\ninterrupted\n"]), format!("a\nin\n{lost_bytes}interrupted\n"));
+        assert_eq!(printed(&["a\nin\n", "a\n"]), format!("a\nin\n{lost_bytes}"));
     }
 
     #[test]
     fn printed_text_is_not_reported_as_left_out() {
-        let mut transcript = Transcript { ahead: "abcd".to_owned(), ..Transcript::default() };
+        let mut transcript = Transcript { expected_replay: "abcd".to_owned(), ..Transcript::default() };
         assert_eq!(transcript.skip(3), None);
         assert_eq!(transcript.skip(3), Some(LogMarker::Omitted(2).to_string()));
         assert_eq!(transcript.rewind(), 6);

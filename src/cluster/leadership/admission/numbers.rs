@@ -12,13 +12,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Header, RefuseReason, Round};
+use quorate_proto::message::{Body, Header, RejectReason, Round};
 use quorate_proto::{Epoch, Seq, WriteVersion};
 
 use crate::Now;
 use crate::leadership::Rule;
 use crate::leadership::node::Node;
-use crate::leadership::node::acceptor::{Acceptor, Refusal};
+use crate::leadership::node::acceptor::{Acceptor, Rejection};
 use crate::output::Event;
 
 /// The maximum number of batches per epoch and transactions per disk. Reaching it takes nine years at a million per
@@ -34,20 +34,20 @@ fn implausible_number(
     acceptor: &Acceptor,
     header: &Header,
     body: &Body,
-    written: Option<(Epoch, Seq)>,
+    last_batch: Option<(Epoch, Seq)>,
 ) -> Option<&'static str> {
     let is_valid_epoch = |epoch: Epoch| acceptor.is_plausible(epoch);
-    let counts = |seq: Seq| seq.0 < COUNT_MAX;
+    let is_valid_seq = |seq: Seq| seq.0 < COUNT_MAX;
     let is_valid_version =
-        |write_version: WriteVersion| is_valid_epoch(write_version.epoch) && counts(write_version.seq);
+        |write_version: WriteVersion| is_valid_epoch(write_version.epoch) && is_valid_seq(write_version.seq);
     if !is_valid_version(header.voters) {
         return Some("voters");
     }
-    if header.commits.now < header.commits.started || header.commits.now >= COUNT_MAX {
+    if header.commits.current < header.commits.at_startup || header.commits.current >= COUNT_MAX {
         return Some("commits");
     }
-    let epochs = |epoch| (!is_valid_epoch(epoch)).then_some("epoch");
-    let batches = |epoch, seq| epochs(epoch).or_else(|| (!counts(seq)).then_some("batch"));
+    let check_epoch = |epoch| (!is_valid_epoch(epoch)).then_some("epoch");
+    let check_batch = |epoch, seq| check_epoch(epoch).or_else(|| (!is_valid_seq(seq)).then_some("batch"));
     match body {
         Body::PreClaim { epoch, .. }
         | Body::PreGrant { epoch, .. }
@@ -55,23 +55,27 @@ fn implausible_number(
         | Body::Release { epoch, .. }
         | Body::LeaseEnded { epoch, .. }
         | Body::Relay { epoch, .. }
-        | Body::Pull { epoch, .. } => epochs(*epoch),
-        Body::Grant { epoch, lease_ms, .. } => epochs(*epoch).or_else(|| check_lease_duration(*lease_ms)),
-        Body::Refuse { epoch, promised, .. } => epochs(*epoch).or_else(|| epochs(*promised)),
+        | Body::Pull { epoch, .. } => check_epoch(*epoch),
+        Body::Grant { epoch, lease_ms, .. } => check_epoch(*epoch).or_else(|| check_lease_duration(*lease_ms)),
+        Body::Refuse { epoch, promised, .. } => check_epoch(*epoch).or_else(|| check_epoch(*promised)),
         Body::Renew { epoch, committed, .. } | Body::RelayedRenew { epoch, committed, .. } => {
-            batches(*epoch, *committed)
+            check_batch(*epoch, *committed)
         }
         Body::Write { epoch, seq, .. } | Body::RelayedWrite { epoch, seq, .. } | Body::Ack { epoch, seq } => {
-            batches(*epoch, *seq)
+            check_batch(*epoch, *seq)
         }
         Body::Renewed { epoch, lease_ms, applied, .. } => {
-            let beyond = written.is_some_and(|(leads, last)| leads == *epoch && *applied > last);
-            batches(*epoch, *applied).or_else(|| beyond.then_some("batch")).or_else(|| check_lease_duration(*lease_ms))
+            let is_ahead_of_leader =
+                last_batch.is_some_and(|(leader_epoch, last_seq)| leader_epoch == *epoch && *applied > last_seq);
+            check_batch(*epoch, *applied)
+                .or_else(|| is_ahead_of_leader.then_some("batch"))
+                .or_else(|| check_lease_duration(*lease_ms))
         }
         // No voter stores a register with a higher epoch than the one that it has promised (R3).
-        Body::Values { epoch, registers, .. } => epochs(*epoch).or_else(|| {
-            let above = registers.iter().any(|r| r.stamp.epoch > *epoch || !counts(r.stamp.seq));
-            above.then_some("stamp")
+        Body::Values { epoch, registers, .. } => check_epoch(*epoch).or_else(|| {
+            let has_invalid_version =
+                registers.iter().any(|r| r.version.epoch > *epoch || !is_valid_seq(r.version.seq));
+            has_invalid_version.then_some("stamp")
         }),
         Body::Found { .. }
         | Body::Formed { .. }
@@ -91,14 +95,14 @@ fn check_lease_duration(lease_ms: u32) -> Option<&'static str> {
 /// Whether every number in a message is plausible. Counts and reports violations.
 pub(crate) fn are_plausible(
     node: &mut Node,
-    written: Option<(Epoch, Seq)>,
+    last_batch: Option<(Epoch, Seq)>,
     addr: SocketAddr,
     header: &Header,
     body: &Body,
     now: Now,
 ) -> bool {
-    let Some(number) = implausible_number(&node.acceptor, header, body, written) else { return true };
-    if !node.enforces(Rule::NumbersAreChecked) {
+    let Some(number_kind) = implausible_number(&node.acceptor, header, body, last_batch) else { return true };
+    if !node.enforces(Rule::RejectImplausibleNumbers) {
         return true;
     }
     // A correct claimant must learn why it gets no grants.
@@ -108,17 +112,17 @@ pub(crate) fn are_plausible(
     let from = header.from.id.clone();
     let text = node.processes.record_implausible_number(&from, now.mono).then(|| {
         format!(
-            "{from} ({addr}) sent an impossible number ({number}): the message is ignored and does no harm. If \
+            "{from} ({addr}) sent an impossible number ({number_kind}): the message is ignored and does no harm. If \
                  this continues, that agent's data directory is damaged or belongs to another cluster: stop the agent, \
                  move the directory away and start it with an empty one"
         )
     });
-    node.outputs.event(Event::ImplausibleNumber { from, number, text });
+    node.outputs.event(Event::ImplausibleNumber { from, number: number_kind, text });
     false
 }
 
 fn reject_epoch_jump(node: &mut Node, addr: SocketAddr, epoch: Epoch, round: Round) {
-    node.send_rejection(addr, epoch, round, Refusal { reason: RefuseReason::Jump, remaining: Duration::ZERO });
+    node.send_rejection(addr, epoch, round, Rejection { reason: RejectReason::Jump, remaining: Duration::ZERO });
 }
 
 #[cfg(test)]
@@ -138,7 +142,7 @@ mod tests {
         let mut durable = Durable::fresh(MemberId::new("me").unwrap(), Instance([9; 16]));
         durable.promised = Some(Promise { epoch: Epoch(9), holder: process("a"), lease: Duration::ZERO });
         let acceptor = Acceptor::new(durable, Duration::from_secs(1), Rules::default(), Duration::ZERO);
-        let commits = Commits { started: 3, now: 4 };
+        let commits = Commits { at_startup: 3, current: 4 };
         let mut header = Header { cluster: None, from: process("a"), voters: WriteVersion::default(), commits };
         change(&mut header);
         implausible_number(&acceptor, &header, body, Some((Epoch(9), Seq(5))))
@@ -152,7 +156,7 @@ mod tests {
         let renewed = |epoch, applied, lease_ms| Body::Renewed { epoch, round, lease_ms, clock_ms: FAR, applied };
         let register = |epoch, seq| {
             let write_version = WriteVersion { epoch, seq };
-            let registers = vec![Register { key: "k".to_owned(), stamp: write_version, value: None }];
+            let registers = vec![Register { key: "k".to_owned(), version: write_version, value: None }];
             Body::Values { epoch: nine, round, registers, complete: true }
         };
         let refuse = Body::Refuse {
@@ -161,25 +165,25 @@ mod tests {
             promised: far,
             holder: None,
             remaining_ms: u32::MAX,
-            reason: RefuseReason::Promised,
+            reason: RejectReason::Promised,
         };
         let cases = [
             (Body::PreClaim { epoch: far, round }, "epoch"),
             (Body::Claim { epoch: far, lease_ms: 1, round }, "epoch"),
-            (Body::Grant { epoch: far, round, lease_ms: 1, index: [0; 16] }, "epoch"),
-            (Body::Grant { epoch: nine, round, lease_ms: u32::MAX, index: [0; 16] }, "lease"),
+            (Body::Grant { epoch: far, round, lease_ms: 1, index_hash: [0; 16] }, "epoch"),
+            (Body::Grant { epoch: nine, round, lease_ms: u32::MAX, index_hash: [0; 16] }, "lease"),
             (refuse, "epoch"),
             (Body::Renew { epoch: nine, round, committed: Seq(FAR) }, "batch"),
             (renewed(nine, Seq(6), 1), "batch"),
             (renewed(nine, Seq(5), u32::MAX), "lease"),
             (Body::Write { epoch: nine, seq: Seq(FAR), entries: Vec::new() }, "batch"),
             (Body::Ack { epoch: far, seq: Seq(1) }, "epoch"),
-            (Body::Pull { epoch: far, round, have: Vec::new() }, "epoch"),
+            (Body::Pull { epoch: far, round, bucket_hashes: Vec::new() }, "epoch"),
             (register(Epoch(10), Seq(1)), "stamp"),
             (register(nine, Seq(FAR)), "stamp"),
         ];
-        for (body, number) in cases {
-            assert_eq!(refused_field(|_| {}, &body), Some(number), "{body:?}");
+        for (body, number_kind) in cases {
+            assert_eq!(refused_field(|_| {}, &body), Some(number_kind), "{body:?}");
         }
         for is_valid_epoch in
             [renewed(nine, Seq(5), 1_000), register(nine, Seq(3)), Body::PreClaim { epoch: Epoch(10), round }]
@@ -193,7 +197,7 @@ mod tests {
         let body = Body::PreClaim { epoch: Epoch(10), round: Round(1) };
         assert_eq!(refused_field(|header| header.voters.epoch = Epoch(FAR), &body), Some("voters"));
         assert_eq!(refused_field(|header| header.voters.seq = Seq(FAR), &body), Some("voters"));
-        assert_eq!(refused_field(|header| header.commits.now = FAR, &body), Some("commits"));
-        assert_eq!(refused_field(|header| header.commits.now = 2, &body), Some("commits"));
+        assert_eq!(refused_field(|header| header.commits.current = FAR, &body), Some("commits"));
+        assert_eq!(refused_field(|header| header.commits.current = 2, &body), Some("commits"));
     }
 }

@@ -21,19 +21,24 @@ const LATER_EPOCHS_MAX: u64 = 1 << 20;
 
 /// Returns the lost clusters that this one replaced by restoring their snapshots.
 pub(crate) fn lost_clusters(node: &Node) -> &[LostCluster] {
-    node.acceptor.last_restore().map_or(&[], |restore| &restore.lost)
+    node.acceptor.last_restore().map_or(&[], |restore| &restore.lost_clusters)
 }
 
 /// Handles traffic from an unknown agent, which is either new or belongs to a lost cluster.
 pub(crate) fn handle_unknown_agent(node: &mut Node, addr: SocketAddr, id: &MemberId, instance: Instance) {
-    let Some(restore) = node.acceptor.last_restore().filter(|restore| !restore.lost.is_empty()) else { return };
-    let epoch = restore.lost.iter().find(|lost| lost.voters.contains(&instance)).map(|lost| lost.epoch);
-    let body = Body::Replaced { lost: restore.lost.iter().map(|lost| lost.id).collect(), epoch: restore.epoch };
+    let Some(restore) = node.acceptor.last_restore().filter(|restore| !restore.lost_clusters.is_empty()) else {
+        return;
+    };
+    let epoch = restore.lost_clusters.iter().find(|lost| lost.voters.contains(&instance)).map(|lost| lost.epoch);
+    let body = Body::Replaced {
+        replaced_clusters: restore.lost_clusters.iter().map(|lost| lost.id).collect(),
+        epoch: restore.epoch,
+    };
     node.send(addr, body);
     // Releases at versions 1 and 5 drop that message, but stop when a newer voter set has another agent with their ID.
     if let Some(epoch) = epoch {
-        let voters = WriteVersion { epoch: Epoch(epoch.0.saturating_add(LATER_EPOCHS_MAX)), seq: Seq(1) };
-        let header = Header { cluster: None, voters, ..node.header() };
+        let voters_version = WriteVersion { epoch: Epoch(epoch.0.saturating_add(LATER_EPOCHS_MAX)), seq: Seq(1) };
+        let header = Header { cluster: None, voters: voters_version, ..node.header() };
         let body = Body::Conflict { id: id.clone(), instance: node.me.instance };
         node.outputs.push(Output::Send { to: addr, message: Message { header, body } });
     }
@@ -48,14 +53,14 @@ pub(crate) fn handle_other_cluster(
     body: &Body,
     now: Now,
 ) {
-    if let Body::Replaced { lost, epoch } = body {
+    if let Body::Replaced { replaced_clusters: lost_ids, epoch } = body {
         // If two clusters restored snapshots of the same cluster, the later restore takes precedence.
-        let own = node.acceptor.last_restore().map_or(Epoch(0), |restore| restore.epoch);
-        let is_named = |id: &ClusterId| {
+        let local_restore_epoch = node.acceptor.last_restore().map_or(Epoch(0), |restore| restore.epoch);
+        let is_local_or_ancestor = |id: &ClusterId| {
             Some(*id) == node.acceptor.durable.cluster || lost_clusters(node).iter().any(|lost| lost.id == *id)
         };
-        if *epoch >= own {
-            if *epoch > own && lost.iter().any(is_named) {
+        if *epoch >= local_restore_epoch {
+            if *epoch > local_restore_epoch && lost_ids.iter().any(is_local_or_ancestor) {
                 mark_replaced(node, election, now);
             }
             return;
@@ -70,9 +75,9 @@ fn mark_replaced(node: &mut Node, election: &mut Election, now: Now) {
         return;
     }
     election.retire(node, "another cluster has restored a snapshot of this one", now);
-    let write_version = WriteVersion { epoch: node.acceptor.promised(), seq: Seq(0) };
+    let write_version = WriteVersion { epoch: node.acceptor.promised_epoch(), seq: Seq(0) };
     let value = Some(Value::Inline(Vec::new()));
-    let changes = vec![Change::Register { key: REPLACED_KEY.to_owned(), stamp: write_version, value }];
+    let changes = vec![Change::Register { key: REPLACED_KEY.to_owned(), version: write_version, value }];
     node.acceptor.apply(&changes);
     node.persist(changes, vec![AfterPersist::Replaced], now);
 }

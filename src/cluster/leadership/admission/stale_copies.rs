@@ -25,13 +25,13 @@ use crate::leadership::node::Node;
 use crate::output::Event;
 
 /// The alarm key prefix, followed by the member ID.
-const ALARM: &str = "copy:";
+const ALARM_PREFIX: &str = "copy:";
 
 /// The maximum number of tracked data directories. Membership also bounds this number.
 const DIRECTORIES_MAX: usize = 1_024;
 
 /// How many previous processes are tracked per directory, to distinguish late messages from stale copies.
-const PAST_MAX: usize = 16;
+const PREVIOUS_BOOTS_MAX: usize = 16;
 
 /// The number of lease durations after which no message from an exited process is still in flight.
 const MESSAGE_LIFETIME_LEASES: u32 = 3;
@@ -46,34 +46,34 @@ pub(crate) struct Directories(BTreeMap<(MemberId, Instance), Directory>);
 #[derive(Debug, Clone)]
 struct Directory {
     boot: BootNonce,
-    since: Duration,
+    first_seen_at: Duration,
     /// The highest transaction count reported for this directory.
     commits: u64,
     previous_boots: VecDeque<BootNonce>,
-    competitor: Option<OtherProcess>,
+    competitor: Option<CompetingProcess>,
 }
 
 /// A previous process whose messages still arrive.
 #[derive(Debug, Clone)]
-struct OtherProcess {
+struct CompetingProcess {
     boot: BootNonce,
-    first: Duration,
-    last: Duration,
+    first_seen_at: Duration,
+    last_seen_at: Duration,
     alive: bool,
 }
 
 /// Whether the sender of a message is the current process on its data directory.
 #[derive(Debug, PartialEq, Eq)]
 enum SenderStatus {
-    Fine,
+    Current,
     /// A process that has exited.
-    Late,
+    Superseded,
     /// A stale copy, with the highest transaction count seen for the directory and whether to raise an alarm.
-    OldCopy {
-        known: u64,
-        told: bool,
+    StaleCopy {
+        known_commits: u64,
+        should_alarm: bool,
     },
-    Twin,
+    Duplicate,
     /// A guardian's message for a process that is not known as an earlier one of this directory. It is ignored.
     Unknown,
 }
@@ -90,63 +90,83 @@ impl Directories {
         directory.is_some_and(|directory| directory.previous_boots.contains(&process.boot))
     }
 
-    fn classify(&mut self, header: &Header, is_from_guardian: bool, grant: Duration, now: Duration) -> SenderStatus {
+    fn classify(
+        &mut self,
+        header: &Header,
+        is_from_guardian: bool,
+        lease_duration: Duration,
+        now: Duration,
+    ) -> SenderStatus {
         let Process { id, instance, boot } = &header.from;
-        let full = self.0.len() >= DIRECTORIES_MAX;
-        let Some(known) = self.0.get_mut(&(id.clone(), *instance)) else {
-            if !full {
-                let commits = header.commits.now;
-                let fresh =
-                    Directory { boot: *boot, since: now, commits, previous_boots: VecDeque::new(), competitor: None };
-                self.0.insert((id.clone(), *instance), fresh);
+        let is_full = self.0.len() >= DIRECTORIES_MAX;
+        let Some(directory) = self.0.get_mut(&(id.clone(), *instance)) else {
+            if !is_full {
+                let commits = header.commits.current;
+                let new_entry = Directory {
+                    boot: *boot,
+                    first_seen_at: now,
+                    commits,
+                    previous_boots: VecDeque::new(),
+                    competitor: None,
+                };
+                self.0.insert((id.clone(), *instance), new_entry);
             }
-            return SenderStatus::Fine;
+            return SenderStatus::Current;
         };
-        known.competitor.take_if(|competitor| now > competitor.last + grant * SILENCE_TIMEOUT_LEASES);
-        if known.boot == *boot {
-            known.commits = known.commits.max(header.commits.now);
-            return match known.competitor.as_ref().is_some_and(|r| r.alive) {
+        directory
+            .competitor
+            .take_if(|competitor| now > competitor.last_seen_at + lease_duration * SILENCE_TIMEOUT_LEASES);
+        if directory.boot == *boot {
+            directory.commits = directory.commits.max(header.commits.current);
+            return match directory.competitor.as_ref().is_some_and(|r| r.alive) {
                 true if is_from_guardian => SenderStatus::Unknown,
-                true => SenderStatus::Twin,
-                false => SenderStatus::Fine,
+                true => SenderStatus::Duplicate,
+                false => SenderStatus::Current,
             };
         }
-        if known.previous_boots.contains(boot) {
-            return if is_from_guardian { SenderStatus::Late } else { known.classify_past_process(*boot, grant, now) };
+        if directory.previous_boots.contains(boot) {
+            return if is_from_guardian {
+                SenderStatus::Superseded
+            } else {
+                directory.classify_past_process(*boot, lease_duration, now)
+            };
         }
-        if header.commits.started > known.commits {
-            if known.previous_boots.len() == PAST_MAX {
-                known.previous_boots.pop_front();
+        if header.commits.at_startup > directory.commits {
+            if directory.previous_boots.len() == PREVIOUS_BOOTS_MAX {
+                directory.previous_boots.pop_front();
             }
-            known.previous_boots.push_back(known.boot);
-            known.boot = *boot;
-            known.since = now;
-            known.commits = header.commits.now;
-            known.competitor = None;
-            return SenderStatus::Fine;
+            directory.previous_boots.push_back(directory.boot);
+            directory.boot = *boot;
+            directory.first_seen_at = now;
+            directory.commits = header.commits.current;
+            directory.competitor = None;
+            return SenderStatus::Current;
         }
         if is_from_guardian {
             return SenderStatus::Unknown;
         }
         // Shortly after a process is first seen, this may be a message from its predecessor.
-        SenderStatus::OldCopy { known: known.commits, told: now >= known.since + grant * MESSAGE_LIFETIME_LEASES }
+        SenderStatus::StaleCopy {
+            known_commits: directory.commits,
+            should_alarm: now >= directory.first_seen_at + lease_duration * MESSAGE_LIFETIME_LEASES,
+        }
     }
 }
 
 impl Directory {
-    fn classify_past_process(&mut self, boot: BootNonce, grant: Duration, now: Duration) -> SenderStatus {
-        if now < self.since + grant * MESSAGE_LIFETIME_LEASES {
-            return SenderStatus::Late;
+    fn classify_past_process(&mut self, boot: BootNonce, lease_duration: Duration, now: Duration) -> SenderStatus {
+        if now < self.first_seen_at + lease_duration * MESSAGE_LIFETIME_LEASES {
+            return SenderStatus::Superseded;
         }
         match &mut self.competitor {
             Some(competitor) if competitor.boot == boot => {
-                competitor.last = now;
-                competitor.alive |= now >= competitor.first + grant * MESSAGE_LIFETIME_LEASES;
-                if competitor.alive { SenderStatus::Twin } else { SenderStatus::Late }
+                competitor.last_seen_at = now;
+                competitor.alive |= now >= competitor.first_seen_at + lease_duration * MESSAGE_LIFETIME_LEASES;
+                if competitor.alive { SenderStatus::Duplicate } else { SenderStatus::Superseded }
             }
             Some(_) | None => {
-                self.competitor = Some(OtherProcess { boot, first: now, last: now, alive: false });
-                SenderStatus::Late
+                self.competitor = Some(CompetingProcess { boot, first_seen_at: now, last_seen_at: now, alive: false });
+                SenderStatus::Superseded
             }
         }
     }
@@ -154,29 +174,29 @@ impl Directory {
 
 /// Whether the sender is the only process on the latest copy of its data directory. If not, instructs it to stop.
 pub(crate) fn is_on_latest_copy(node: &mut Node, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
-    if !node.enforces(Rule::OldCopies) {
+    if !node.enforces(Rule::RejectStaleCopies) {
         return true;
     }
     let Process { ref id, instance, boot } = header.from;
-    let verdict = node.processes.directories.classify(header, is_death_notification(body), node.timing.grant, now.mono);
-    let (known, text) = match verdict {
-        SenderStatus::Fine => {
-            node.outputs.clear_alarm_about(ALARM, id);
+    let status = node.processes.directories.classify(header, is_death_notification(body), node.timing.grant, now.mono);
+    let (known_commits, text) = match status {
+        SenderStatus::Current => {
+            node.outputs.clear_alarm_about(ALARM_PREFIX, id);
             return true;
         }
         // A guardian's message that a process no longer acts or has no runs stays true, however late it arrives.
-        SenderStatus::Late => return is_death_notification(body),
+        SenderStatus::Superseded => return is_death_notification(body),
         SenderStatus::Unknown => return false,
-        SenderStatus::OldCopy { known, told } => {
+        SenderStatus::StaleCopy { known_commits, should_alarm } => {
             let text = format!(
                 "{id} ({addr}) runs on an old copy of its data directory: the copy had {} transactions at \
-                 startup, but this agent has seen {known}; that agent is told to stop, and its messages are \
+                 startup, but this agent has seen {known_commits}; that agent is told to stop, and its messages are \
                  ignored; move its data directory away so that it rejoins as a new agent",
-                header.commits.started
+                header.commits.at_startup
             );
-            (known, told.then_some(text))
+            (known_commits, should_alarm.then_some(text))
         }
-        SenderStatus::Twin => {
+        SenderStatus::Duplicate => {
             let text = format!(
                 "two processes run as {id} on copies of one data directory (instance {instance}), one at \
                  {addr}: both are told to stop, and their messages are ignored; restart one as is, and the \
@@ -186,9 +206,9 @@ pub(crate) fn is_on_latest_copy(node: &mut Node, addr: SocketAddr, header: &Head
         }
     };
     if let Some(text) = text {
-        node.outputs.expiring_alarm(&format!("{ALARM}{id}"), text, now);
+        node.outputs.expiring_alarm(&format!("{ALARM_PREFIX}{id}"), text, now);
     }
-    node.send(addr, Body::OldCopy { instance, boot, known });
+    node.send(addr, Body::OldCopy { instance, boot, known_commits });
     false
 }
 
@@ -198,16 +218,16 @@ pub(crate) fn handle_stale_copy_notification(
     election: &mut Election,
     from: &Process,
     (instance, boot): (Instance, BootNonce),
-    known: u64,
+    known_commits: u64,
     now: Now,
 ) {
     let is_for_this_process = instance == node.me.instance && boot == node.me.boot;
-    let started = node.disk.commits.started;
-    if !is_for_this_process || (known != 0 && known < started) {
+    let startup_commits = node.disk.commits.at_startup;
+    if !is_for_this_process || (known_commits != 0 && known_commits < startup_commits) {
         return;
     }
     election.lose_leadership(node, "its data directory is a stale copy", now);
-    let text = if known == 0 {
+    let text = if known_commits == 0 {
         format!(
             "{} receives messages from two processes that run as {} on copies of one data directory; start one of \
                  them again, and the other with an empty data directory",
@@ -215,7 +235,7 @@ pub(crate) fn handle_stale_copy_notification(
         )
     } else {
         format!(
-            "the data directory is an old copy: {} has seen {known} transactions on it, but it had {started} \
+            "the data directory is an old copy: {} has seen {known_commits} transactions on it, but it had {startup_commits} \
              when this process started; later promises and data are missing, so this agent must not vote with \
              it; move the whole data directory away and restart with an empty one: the agent then joins as a \
              new agent and catches up automatically",
@@ -233,24 +253,35 @@ mod tests {
 
     const D: Duration = Duration::from_secs(1);
 
-    fn header(boot: u8, started: u64, now: u64) -> Header {
+    fn header(boot: u8, startup_commits: u64, current: u64) -> Header {
         let id = MemberId::new("a").unwrap();
         let from = Process { id, instance: Instance([1; 16]), boot: BootNonce([boot; 16]) };
-        Header { cluster: None, from, voters: WriteVersion::default(), commits: Commits { started, now } }
+        Header {
+            cluster: None,
+            from,
+            voters: WriteVersion::default(),
+            commits: Commits { at_startup: startup_commits, current },
+        }
     }
 
     #[test]
     fn a_restart_exceeds_all_reported_commit_counts_and_an_old_copy_does_not() {
         let mut known = Directories::default();
-        assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Fine);
-        assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Current);
+        assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Current);
         let copy = header(2, 14, 20);
-        assert_eq!(known.classify(&copy, false, D, D * 2), SenderStatus::OldCopy { known: 14, told: false });
-        assert_eq!(known.classify(&copy, false, D, D * 9), SenderStatus::OldCopy { known: 14, told: true });
-        assert_eq!(known.classify(&header(3, 15, 15), false, D, D * 9), SenderStatus::Fine);
+        assert_eq!(
+            known.classify(&copy, false, D, D * 2),
+            SenderStatus::StaleCopy { known_commits: 14, should_alarm: false }
+        );
+        assert_eq!(
+            known.classify(&copy, false, D, D * 9),
+            SenderStatus::StaleCopy { known_commits: 14, should_alarm: true }
+        );
+        assert_eq!(known.classify(&header(3, 15, 15), false, D, D * 9), SenderStatus::Current);
         assert_eq!(
             known.classify(&copy, false, D, D * 20),
-            SenderStatus::OldCopy { known: 15, told: true },
+            SenderStatus::StaleCopy { known_commits: 15, should_alarm: true },
             "whatever it writes"
         );
     }
@@ -261,9 +292,9 @@ mod tests {
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);
         for at in [2, 4, 6] {
-            assert_eq!(known.classify(&header(1, 10, 12), false, D, D * at), SenderStatus::Late, "after {at} s");
+            assert_eq!(known.classify(&header(1, 10, 12), false, D, D * at), SenderStatus::Superseded, "after {at} s");
         }
-        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 7), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 7), SenderStatus::Current);
     }
 
     #[test]
@@ -272,14 +303,14 @@ mod tests {
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);
         for at in 9..30 {
-            assert_eq!(known.classify(&header(1, 10, 12), true, D, D * at), SenderStatus::Late, "after {at} s");
-            assert_eq!(known.classify(&header(2, 13, 14), false, D, D * at), SenderStatus::Fine, "after {at} s");
+            assert_eq!(known.classify(&header(1, 10, 12), true, D, D * at), SenderStatus::Superseded, "after {at} s");
+            assert_eq!(known.classify(&header(2, 13, 14), false, D, D * at), SenderStatus::Current, "after {at} s");
         }
         // An agent that never saw the dead process cannot recognize a copy either.
         let mut known = Directories::default();
         known.classify(&header(2, 13, 13), false, D, D);
         assert_eq!(known.classify(&header(1, 10, 12), true, D, D * 9), SenderStatus::Unknown);
-        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 9), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 9), SenderStatus::Current);
     }
 
     #[test]
@@ -296,8 +327,8 @@ mod tests {
             };
             (from..to).map(one).last()
         };
-        assert_eq!(verdicts(&mut known, 3, 12), Some((SenderStatus::Twin, SenderStatus::Twin)));
+        assert_eq!(verdicts(&mut known, 3, 12), Some((SenderStatus::Duplicate, SenderStatus::Duplicate)));
         assert_eq!(known.classify(&header(2, 13, 13), true, D, D * 12), SenderStatus::Unknown);
-        assert_eq!(known.classify(&header(2, 13, 13), false, D, D * 30), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(2, 13, 13), false, D, D * 30), SenderStatus::Current);
     }
 }

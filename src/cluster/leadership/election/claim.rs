@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_proto::message::{Body, Process, Register, Round, VOTERS_KEY};
 use quorate_proto::{BlobHash, BootNonce, Epoch, Instance, MemberId, WriteVersion};
 
-use super::window::{Rounds, Window, holder_lease_duration, millis};
+use super::window::{LeaseWindow, Rounds, holder_lease_duration, millis};
 use crate::Now;
 use crate::collections::Collect as _;
 use crate::leadership::node::Node;
@@ -33,13 +33,13 @@ const DATA_TIMEOUT_LEASES: u32 = 6;
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct ClaimResponse {
     /// When the corresponding round was sent.
-    pub(crate) sent: Now,
+    pub(crate) sent_at: Now,
     /// The granted length of the lease (D).
     pub(crate) lease: Duration,
     /// The last requested page of the voter's registers, or `None` once all are merged.
-    requested: Option<PullPage>,
+    pending_page: Option<PullPage>,
     /// The version of the voter set that this voter stores.
-    pub(crate) voters: WriteVersion,
+    pub(crate) voters_version: WriteVersion,
     pub(crate) instance: Instance,
     pub(crate) boot: BootNonce,
     pub(crate) addr: SocketAddr,
@@ -47,7 +47,7 @@ pub(crate) struct ClaimResponse {
 
 impl ClaimResponse {
     pub(crate) fn is_merged(&self) -> bool {
-        self.requested.is_none()
+        self.pending_page.is_none()
     }
 }
 
@@ -56,7 +56,7 @@ impl ClaimResponse {
 struct PullPage {
     pub(crate) round: Round,
     /// The hash bucket at which this page starts.
-    pub(crate) first: u8,
+    pub(crate) first_bucket: u8,
     /// The registers from earlier pages. Merging waits for the last page, because a page may contain half of a batch
     /// (R9).
     pub(crate) received: Registers,
@@ -71,7 +71,7 @@ pub(crate) struct Claiming {
     pub(crate) merged: Registers,
     pub(super) rejections: BTreeMap<MemberId, Duration>,
     /// When the claim started, or `None` until the local promise is durable.
-    pub(crate) started: Option<Now>,
+    pub(crate) started_at: Option<Now>,
     /// The extended deadline of a claim that a majority has granted but that is missing data.
     pub(crate) data_deadline: Option<Duration>,
     next_pull: Duration,
@@ -85,13 +85,13 @@ pub(crate) struct Grant {
     pub(crate) round: Round,
     pub(crate) lease: Duration,
     /// The hash of the voter's registers.
-    pub(crate) index: [u8; 16],
+    pub(crate) index_hash: [u8; 16],
     /// The version of the voter set that the sender stores.
-    pub(crate) voters: WriteVersion,
+    pub(crate) voters_version: WriteVersion,
 }
 
 /// The outcome of a claim that has all grants and all data.
-pub(super) enum Verdict {
+pub(super) enum ClaimOutcome {
     /// This quorum granted the claim.
     Won(Quorum),
     /// This agent is not in the latest voter set.
@@ -107,7 +107,7 @@ impl Claiming {
             responses: BTreeMap::new(),
             merged: local_registers(node),
             rejections: BTreeMap::new(),
-            started: None,
+            started_at: None,
             data_deadline: None,
             next_pull: Duration::ZERO,
             next_send: now.mono,
@@ -115,60 +115,64 @@ impl Claiming {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.started.map(|_| (self.next_send, "repeat claim"))
+        self.started_at.map(|_| (self.next_send, "repeat claim"))
     }
 
     /// Whether the claim was sent, which happens only once the local promise is durable (R4).
     pub(crate) fn is_sent(&self) -> bool {
-        self.started.is_some()
+        self.started_at.is_some()
     }
 
     /// Whether the claim continues beyond its first lease to wait for data. The extension stops after two leases
     /// without a grant from another voter, because a claimant that can only send would block elections.
     fn is_extended(&self, now: Now) -> bool {
-        let recent = self.responses.values().filter(|response| now.since(response.sent) < response.lease * 2);
-        self.data_deadline.is_some_and(|deadline| now.mono < deadline) && recent.count() > 1
+        let recent_grants = self.responses.values().filter(|response| now.since(response.sent_at) < response.lease * 2);
+        self.data_deadline.is_some_and(|deadline| now.mono < deadline) && recent_grants.count() > 1
     }
 
     /// Whether the claim has timed out.
     pub(super) fn has_timed_out(&self, node: &Node, now: Now) -> bool {
-        let length = holder_lease_duration(node.timing.grant, node.rules);
-        self.started.is_some_and(|started| now.since(started) >= length) && !self.is_extended(now)
+        let lease_duration = holder_lease_duration(node.timing.grant, node.rules);
+        self.started_at.is_some_and(|started_at| now.since(started_at) >= lease_duration) && !self.is_extended(now)
     }
 
     /// Whether no other voter has responded within `retry`, or none has sent its registers within half a lease
     /// duration. Registers are larger than the response and may use another transport.
     pub(crate) fn is_unanswered(&self, retry: Duration, grant: Duration, now: Now) -> bool {
         let max_wait = if self.responses.len() == 1 { retry } else { grant / 2 };
-        let long = self.started.is_some_and(|started| now.since(started) >= max_wait);
-        long && self.rejections.is_empty()
+        let has_waited = self.started_at.is_some_and(|started_at| now.since(started_at) >= max_wait);
+        has_waited
+            && self.rejections.is_empty()
             && self.responses.values().filter(|response| response.is_merged()).count() == 1
     }
 
     /// The lease that this quorum has granted so far (R13).
     pub(crate) fn lease(&self, quorum: &Quorum, rules: Rules, now: Now) -> Option<Lease> {
-        let window = quorum.reached_by(|voter| {
-            let response = self.responses.get(&voter.id).filter(|a| a.instance == voter.instance)?;
-            Some(Window::new(Lease::new(self.epoch, response.sent, holder_lease_duration(response.lease, rules)), now))
+        let window = quorum.agreed_value(|voter| {
+            let response = self.responses.get(&voter.id).filter(|entry| entry.instance == voter.instance)?;
+            Some(LeaseWindow::new(
+                Lease::new(self.epoch, response.sent_at, holder_lease_duration(response.lease, rules)),
+                now,
+            ))
         });
         window.map(|window| window.lease)
     }
 
     /// Counts this agent's vote and sends the claim, once the local promise is durable.
     pub(super) fn start(&mut self, node: &mut Node, now: Now) {
-        self.started = Some(now);
+        self.started_at = Some(now);
         // This agent's vote is measured from now, so the lease that it grants itself must be too.
         node.acceptor.extend_lease(node.timing.grant, now.mono);
-        let own = ClaimResponse {
-            sent: now,
+        let local_vote = ClaimResponse {
+            sent_at: now,
             lease: node.timing.grant,
-            requested: None,
-            voters: node.acceptor.voters_version(),
+            pending_page: None,
+            voters_version: node.acceptor.voters_version(),
             instance: node.me.instance,
             boot: node.me.boot,
             addr: SocketAddr::from(([0, 0, 0, 0], 0)),
         };
-        self.responses.insert(node.me.id.clone(), own);
+        self.responses.insert(node.me.id.clone(), local_vote);
         self.send(node, now);
     }
 
@@ -178,25 +182,27 @@ impl Claiming {
         let round = node.outputs.next_round();
         let LeaseTiming { grant, renew, retry, .. } = node.timing;
         let targets = node.voter_addrs(&self.electorate(node));
-        let renews = self.is_extended(now);
-        let is_old = |response: &ClaimResponse| renews && now.since(response.sent) >= renew.min(response.lease / 4);
-        let comparison = registers::comparison_time(&self.merged);
-        self.next_send = now.mono + retry.max(comparison.min(renew));
-        let repeats_pulls = now.mono >= self.next_pull;
-        if repeats_pulls {
-            self.next_pull = now.mono + retry + comparison;
+        let refreshes_grants = self.is_extended(now);
+        let needs_refresh =
+            |response: &ClaimResponse| refreshes_grants && now.since(response.sent_at) >= renew.min(response.lease / 4);
+        let comparison_time = registers::comparison_time(&self.merged);
+        self.next_send = now.mono + retry.max(comparison_time.min(renew));
+        let is_pull_due = now.mono >= self.next_pull;
+        if is_pull_due {
+            self.next_pull = now.mono + retry + comparison_time;
         }
         self.rounds.record_sent(round, now);
-        if let Some(own) = self.responses.get_mut(&node.me.id).filter(|own| is_old(own)) {
-            own.sent = now;
+        if let Some(local_vote) = self.responses.get_mut(&node.me.id).filter(|local_vote| needs_refresh(local_vote)) {
+            local_vote.sent_at = now;
             node.acceptor.extend_lease(grant, now.mono);
         }
         let claim = Body::Claim { epoch: self.epoch, lease_ms: millis(grant), round };
-        let asked: Vec<_> = targets.iter().filter(|(id, _)| self.responses.get(id).is_none_or(is_old)).collect();
-        for (_, addr) in asked {
+        let recipients: Vec<_> =
+            targets.iter().filter(|(id, _)| self.responses.get(id).is_none_or(needs_refresh)).collect();
+        for (_, addr) in recipients {
             node.send(*addr, claim.clone());
         }
-        if repeats_pulls {
+        if is_pull_due {
             self.pull_from_voters(node, |voter| targets.iter().any(|(id, _)| id == voter));
         }
     }
@@ -205,7 +211,9 @@ impl Claiming {
     /// Otherwise, a set that only the grantors know could never elect a leader.
     fn electorate(&self, node: &Node) -> Quorum {
         match (node.voting.mode, node.acceptor.voters(), registers::voters(&self.merged, node.rules)) {
-            (LeadershipMode::Quorum, Some((_, known)), Some((_, newer, _))) => Quorum::joint(known, &newer),
+            (LeadershipMode::Quorum, Some((_, local_voters)), Some((_, merged_voters, _))) => {
+                Quorum::joint(local_voters, &merged_voters)
+            }
             _ => node.quorum(),
         }
     }
@@ -219,41 +227,53 @@ impl Claiming {
         grant: Grant,
         now: Now,
     ) -> bool {
-        let Grant { epoch, round, lease, index, voters } = grant;
-        let Some(sent) = self.rounds.sent_at(round).filter(|_| self.epoch == epoch) else { return false };
-        let sent = if node.enforces(Rule::CountFromSending) { sent } else { now };
-        let response =
-            ClaimResponse { sent, lease, requested: None, voters, instance: from.instance, boot: from.boot, addr };
-        if let Some(before) = self.responses.get_mut(&from.id).filter(|a| a.instance == from.instance) {
-            if before.sent.mono <= sent.mono {
-                *before = ClaimResponse { requested: before.requested.take(), ..response };
+        let Grant { epoch, round, lease, index_hash, voters_version } = grant;
+        let Some(sent_at) = self.rounds.sent_at(round).filter(|_| self.epoch == epoch) else { return false };
+        let sent_at = if node.enforces(Rule::LeaseFromSendTime) { sent_at } else { now };
+        let response = ClaimResponse {
+            sent_at,
+            lease,
+            pending_page: None,
+            voters_version,
+            instance: from.instance,
+            boot: from.boot,
+            addr,
+        };
+        if let Some(existing) = self.responses.get_mut(&from.id).filter(|entry| entry.instance == from.instance) {
+            if existing.sent_at.mono <= sent_at.mono {
+                *existing = ClaimResponse { pending_page: existing.pending_page.take(), ..response };
             }
         } else {
-            let differs = node.enforces(Rule::MergeOverQuorum) && registers::index_hash(&self.merged) != index;
-            let requested =
-                differs.then(|| PullPage { round: node.outputs.next_round(), first: 0, received: Registers::new() });
-            self.responses.insert(from.id.clone(), ClaimResponse { requested, ..response });
-            node.outputs.event(Event::Granted { epoch, by: from.id.clone() });
+            let needs_pull = node.enforces(Rule::MergeOverQuorum) && registers::index_hash(&self.merged) != index_hash;
+            let pending_page = needs_pull.then(|| PullPage {
+                round: node.outputs.next_round(),
+                first_bucket: 0,
+                received: Registers::new(),
+            });
+            self.responses.insert(from.id.clone(), ClaimResponse { pending_page, ..response });
+            node.outputs.event(Event::Granted { epoch, voter: from.id.clone() });
             self.pull_from_voters(node, |id| *id == from.id);
         }
         true
     }
 
     /// Requests the next page of registers from each selected voter.
-    fn pull_from_voters(&self, node: &mut Node, is_chosen: impl Fn(&MemberId) -> bool) {
-        let chosen = self.responses.iter().filter(|(id, _)| is_chosen(id));
-        let parts: Vec<_> =
-            chosen.filter_map(|(_, response)| Some((response.addr, response.requested.as_ref()?))).collect();
-        if parts.is_empty() {
+    fn pull_from_voters(&self, node: &mut Node, is_selected: impl Fn(&MemberId) -> bool) {
+        let selected = self.responses.iter().filter(|(id, _)| is_selected(id));
+        let pages: Vec<_> =
+            selected.filter_map(|(_, response)| Some((response.addr, response.pending_page.as_ref()?))).collect();
+        if pages.is_empty() {
             return;
         }
-        let index = registers::bucket_hashes(&self.merged);
-        let pull = |(addr, part): (SocketAddr, &PullPage)| {
-            let have =
-                registers::with_cursor(registers::with_received_buckets(index.clone(), &part.received), part.first);
-            (addr, Body::Pull { epoch: self.epoch, round: part.round, have })
+        let bucket_hashes = registers::bucket_hashes(&self.merged);
+        let pull = |(addr, page): (SocketAddr, &PullPage)| {
+            let local_index = registers::with_cursor(
+                registers::with_received_buckets(bucket_hashes.clone(), &page.received),
+                page.first_bucket,
+            );
+            (addr, Body::Pull { epoch: self.epoch, round: page.round, bucket_hashes: local_index })
         };
-        for (addr, body) in parts.into_iter().map(pull).collect::<Vec<_>>() {
+        for (addr, body) in pages.into_iter().map(pull).collect::<Vec<_>>() {
             node.send(addr, body);
         }
     }
@@ -267,23 +287,25 @@ impl Claiming {
         from: &Process,
         round: Round,
         values: Vec<Register>,
-        next: Option<u8>,
+        next_bucket: Option<u8>,
         now: Now,
     ) -> bool {
-        let Some(response) = self.responses.get_mut(&from.id).filter(|a| a.instance == from.instance) else {
+        let Some(response) = self.responses.get_mut(&from.id).filter(|entry| entry.instance == from.instance) else {
             return false;
         };
-        let Some(mut part) = response.requested.take_if(|part| part.round == round) else { return false };
-        registers::merge(&mut part.received, values.into_iter().map(|it| (it.key, (it.stamp, it.value))));
-        match next {
+        let Some(mut page) = response.pending_page.take_if(|page| page.round == round) else { return false };
+        registers::merge(&mut page.received, values.into_iter().map(|it| (it.key, (it.version, it.value))));
+        match next_bucket {
             // An older agent may resend earlier buckets. That is not progress, so leave the retry to the timer.
-            Some(first) if first <= part.first => {
-                response.requested = Some(part);
+            Some(first_bucket) if first_bucket <= page.first_bucket => {
+                response.pending_page = Some(page);
                 return false;
             }
-            Some(first) => response.requested = Some(PullPage { round: node.outputs.next_round(), first, ..part }),
+            Some(first_bucket) => {
+                response.pending_page = Some(PullPage { round: node.outputs.next_round(), first_bucket, ..page })
+            }
             None => {
-                registers::merge(&mut self.merged, part.received);
+                registers::merge(&mut self.merged, page.received);
                 registers::delete_below_watermark(&mut self.merged, node.rules);
             }
         }
@@ -293,14 +315,14 @@ impl Claiming {
     }
 
     /// Discards the other voters' data and grants.
-    pub(super) fn continue_alone(&mut self, node: &Node) {
+    pub(super) fn switch_to_solo(&mut self, node: &Node) {
         self.merged = local_registers(node);
         self.responses.retain(|id, _| *id == node.me.id);
     }
 
     /// Returns the blobs that the merged registers reference but that are missing locally.
     fn missing_blobs(&self, node: &Node) -> Vec<(BlobHash, u32)> {
-        if node.enforces(Rule::ContentsFirst) { node.missing_blobs(&self.merged) } else { Vec::new() }
+        if node.enforces(Rule::BlobsFirst) { node.missing_blobs(&self.merged) } else { Vec::new() }
     }
 
     /// Describes the data that the claim is still missing, as a failure reason.
@@ -328,34 +350,36 @@ impl Claiming {
 
     /// Decides the claim. Winning requires a majority of distinct voters, each with the instance listed in the latest
     /// voter set seen (R7).
-    pub(super) fn verdict(&mut self, node: &mut Node, now: Now) -> Option<Verdict> {
+    pub(super) fn decide(&mut self, node: &mut Node, now: Now) -> Option<ClaimOutcome> {
         self.begin_data_wait(node, now);
         let missing = self.missing_blobs(node);
         if !missing.is_empty() {
-            let from: Vec<_> =
-                self.responses.iter().filter(|(id, _)| **id != node.me.id).map(|(_, a)| a.addr).collect();
-            node.request_blobs(missing, &from, now);
+            let sources: Vec<_> =
+                self.responses.iter().filter(|(id, _)| **id != node.me.id).map(|(_, entry)| entry.addr).collect();
+            node.request_blobs(missing, &sources, now);
             return None; // A leader must have all blobs before it wins (R8).
         }
         let quorum = self.deciding_quorum(node, now)?;
-        let newest = self.merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);
-        let counts = |(id, a): &(&MemberId, &ClaimResponse)| {
-            a.is_merged()
-                && (a.voters <= newest || !node.enforces(Rule::HighestVoterSet))
-                && quorum.contains(id, a.instance)
+        let latest_version =
+            self.merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);
+        let is_countable = |(id, entry): &(&MemberId, &ClaimResponse)| {
+            entry.is_merged()
+                && (entry.voters_version <= latest_version || !node.enforces(Rule::HighestVoterSet))
+                && quorum.contains(id, entry.instance)
         };
-        let merged: BTreeSet<MemberId> = self.responses.iter().filter(counts).map(|(id, _)| id.clone()).collect_set();
-        if !quorum.is_met_by(&merged) {
+        let merged_voters: BTreeSet<MemberId> =
+            self.responses.iter().filter(is_countable).map(|(id, _)| id.clone()).collect_set();
+        if !quorum.is_met_by(&merged_voters) {
             return None;
         }
         if !quorum.contains(&node.me.id, node.me.instance) {
-            return Some(Verdict::NotAVoter);
+            return Some(ClaimOutcome::NotAVoter);
         }
         // If the grants nearly expired during the data transfer, wait for fresh ones to leave time for the first
         // renewal.
-        let is_old =
+        let is_nearly_expired =
             self.lease(&quorum, node.rules, now).is_some_and(|lease| lease.remaining(now) * 4 < lease.length());
-        (!is_old || !self.is_extended(now)).then_some(Verdict::Won(quorum))
+        (!is_nearly_expired || !self.is_extended(now)).then_some(ClaimOutcome::Won(quorum))
     }
 
     /// Returns the voters that decide this claim, or `None` if they are still unknown.
@@ -370,15 +394,16 @@ impl Claiming {
         // Wait for a voter that reports a newer set and whose registers are in flight. A voter that has sent all its
         // registers has no newer set. After half a grant, treat the response as lost. That is as safe as a lost
         // message: if the newer set was committed, every majority includes a voter that has it.
-        let is_early = self.started.is_some_and(|started| now.since(started) < node.timing.grant / 2);
-        let waits =
-            is_early && !node.is_alone && self.responses.values().any(|a| a.voters > write_version && !a.is_merged());
-        (!waits).then(|| node.majority(&voters))
+        let is_early = self.started_at.is_some_and(|started_at| now.since(started_at) < node.timing.grant / 2);
+        let must_wait = is_early
+            && !node.is_solo
+            && self.responses.values().any(|entry| entry.voters_version > write_version && !entry.is_merged());
+        (!must_wait).then(|| node.majority(&voters))
     }
 }
 
 fn local_registers(node: &Node) -> Registers {
-    let mut own = node.acceptor.registers().clone();
-    registers::delete_below_watermark(&mut own, node.rules);
-    own
+    let mut local_copy = node.acceptor.registers().clone();
+    registers::delete_below_watermark(&mut local_copy, node.rules);
+    local_copy
 }

@@ -15,18 +15,18 @@ use crate::leadership::{version, witness};
 pub(crate) struct KnownLeader {
     pub(crate) id: Option<MemberId>,
     /// When the previous leader's lease ended locally.
-    pub(crate) last_end: Option<Duration>,
+    pub(crate) lease_ended_at: Option<Duration>,
 }
 
 impl KnownLeader {
     /// Records a leader change. For a new leader, returns how long there was none.
     pub(super) fn replace(&mut self, leader: Option<MemberId>, now: Now) -> Option<Duration> {
-        let gap = leader.as_ref().and(self.last_end).map(|end| now.mono.saturating_sub(end));
+        let leaderless_time = leader.as_ref().and(self.lease_ended_at).map(|end| now.mono.saturating_sub(end));
         if leader.is_none() {
-            self.last_end = Some(now.mono);
+            self.lease_ended_at = Some(now.mono);
         }
         self.id = leader;
-        gap
+        leaderless_time
     }
 }
 
@@ -35,20 +35,20 @@ pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> S
     let voters = node.voters();
     // A new data directory with a voter's ID has no vote.
     let is_live = |v: &&Voter| v.instance == node.me.instance && v.id == node.me.id || node.peers.is_voter_live(v);
-    let alive: Vec<&Voter> = voters.iter().filter(is_live).collect();
-    let needed = node.quorum().needed(voters.len());
-    if alive.len() < needed && !node.is_alone {
+    let live_voters: Vec<&Voter> = voters.iter().filter(is_live).collect();
+    let quorum_size = node.quorum().votes_needed(voters.len());
+    if live_voters.len() < quorum_size && !node.is_solo {
         let missing: Vec<&str> = voters.iter().filter(|v| !is_live(v)).map(|v| v.id.as_str()).collect();
         return format!(
-            "no quorum: {} of {} voters are alive, {needed} are needed; missing: {}{}",
-            alive.len(),
+            "no quorum: {} of {} voters are alive, {quorum_size} are needed; missing: {}{}",
+            live_voters.len(),
             voters.len(),
             missing.join(", "),
             super::tiebreaker::status::explain(node, &election.tiebreaker)
         );
     }
-    if let Some(why) = &node.disk.full {
-        return why.clone();
+    if let Some(reason) = &node.disk.full_reason {
+        return reason.clone();
     }
     if node.acceptor.quiet_until() > now.mono {
         return "waiting for leases granted before the restart to expire".to_owned();
@@ -56,7 +56,7 @@ pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> S
     match &election.role {
         Role::PreClaiming(_) | Role::Claiming(_) => "this agent is requesting an epoch from the voters".to_owned(),
         Role::Leading(_) => "this agent won an epoch and is recovering the replicated state".to_owned(),
-        Role::Follower => match election.succession.first_in_line(node) {
+        Role::Follower => match election.succession.first_candidate(node) {
             Some(id) if id == node.me.id => "this agent is next in line".to_owned(),
             Some(id) => format!("waiting for {id}, the lowest live ID, to claim leadership"),
             None => version::explain_too_old(node).unwrap_or_else(|| witness::explain_no_candidate(node)),

@@ -22,8 +22,8 @@ const REMAINING_STEP: Duration = Duration::from_millis(1);
 pub(crate) struct PreClaiming {
     pub(crate) epoch: Epoch,
     round: Round,
-    pub(super) why: String,
-    until: Duration,
+    pub(super) reason: String,
+    deadline: Duration,
     next_send: Duration,
     granted_by: BTreeSet<MemberId>,
     pub(crate) rejections: BTreeMap<MemberId, Duration>,
@@ -33,12 +33,12 @@ pub(crate) struct PreClaiming {
 
 impl PreClaiming {
     /// Sends the pre-claim to the voters. The reason for the claim is human-readable.
-    pub(super) fn begin(node: &mut Node, epoch: Epoch, why: String, now: Now) -> Self {
+    pub(super) fn begin(node: &mut Node, epoch: Epoch, reason: String, now: Now) -> Self {
         let pre_claim = Self {
             epoch,
             round: node.outputs.next_round(),
-            why,
-            until: now.mono + node.timing.retry * PRE_CLAIM_ATTEMPTS,
+            reason,
+            deadline: now.mono + node.timing.retry * PRE_CLAIM_ATTEMPTS,
             next_send: now.mono + node.timing.retry,
             granted_by: BTreeSet::from([node.me.id.clone()]),
             rejections: BTreeMap::new(),
@@ -49,11 +49,11 @@ impl PreClaiming {
     }
 
     pub(super) fn poll_timeout(&self) -> (Duration, &'static str) {
-        (self.next_send.min(self.until), "repeat pre-claim")
+        (self.next_send.min(self.deadline), "repeat pre-claim")
     }
 
     pub(super) fn is_expired(&self, now: Now) -> bool {
-        now.mono >= self.until
+        now.mono >= self.deadline
     }
 
     /// Resends the pre-claim if a retry is due.
@@ -74,11 +74,11 @@ impl PreClaiming {
 
     /// Counts a pre-grant. Returns whether it belongs to this pre-claim.
     pub(super) fn handle_pre_grant(&mut self, node: &Node, from: &Process, epoch: Epoch, round: Round) -> bool {
-        let counts = self.epoch == epoch && self.round == round && node.quorum().contains(&from.id, from.instance);
-        if counts {
+        let is_valid = self.epoch == epoch && self.round == round && node.quorum().contains(&from.id, from.instance);
+        if is_valid {
             self.granted_by.insert(from.id.clone());
         }
-        counts
+        is_valid
     }
 
     pub(super) fn is_granted(&self, node: &Node) -> bool {
@@ -116,6 +116,6 @@ impl PreClaiming {
     pub(crate) fn is_unanswered(&self, retry: Duration, now: Now) -> bool {
         self.rejections.is_empty()
             && self.granted_by.len() == 1
-            && now.mono + retry * (PRE_CLAIM_ATTEMPTS - 1) >= self.until
+            && now.mono + retry * (PRE_CLAIM_ATTEMPTS - 1) >= self.deadline
     }
 }

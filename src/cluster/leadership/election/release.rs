@@ -27,7 +27,7 @@ const PROCESS_ENDED: &str = "its process exited";
 
 /// Released epochs, each with the releasing agent, which has no runs left under that epoch. The entry includes the
 /// agent because a failed claim is also released, while the winner of the same epoch still has runs.
-pub type Released = BTreeSet<(Epoch, MemberId)>;
+pub type ReleasedEpochs = BTreeSet<(Epoch, MemberId)>;
 
 /// The messages that a guardian may send for its dead agent (docs/protocol.md, "Runs and fencing").
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -37,7 +37,7 @@ pub struct DeathNotification {
     /// Sent once all processes of the agent's runs have exited.
     pub release: Message,
     /// The addresses that get the messages.
-    pub to: Vec<SocketAddr>,
+    pub recipients: Vec<SocketAddr>,
 }
 
 impl DeathNotification {
@@ -47,7 +47,7 @@ impl DeathNotification {
         Self {
             lease_ended: message(Body::LeaseEnded { epoch, holder: node.me.clone(), dead: true }),
             release: message(Body::Release { epoch, holder: node.me.clone(), successor: None, leaving: true }),
-            to: node.peer_addrs(),
+            recipients: node.peer_addrs(),
         }
     }
 }
@@ -55,13 +55,13 @@ impl DeathNotification {
 /// The lease releases known to this agent, and the one that it is sending.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Releases {
-    pub(crate) known: Released,
+    pub(crate) released_epochs: ReleasedEpochs,
     /// The last release that ended a locally granted lease, to forward to voters that missed it.
     pub(crate) last_received: Option<Body>,
     /// The last member to release its lease, and why.
-    pub(crate) last: Option<(MemberId, &'static str)>,
+    pub(crate) last_release: Option<(MemberId, &'static str)>,
     /// The release that is being retransmitted.
-    pub(crate) sending: Option<PendingRelease>,
+    pub(crate) pending: Option<PendingRelease>,
     /// The epoch of this process's last leadership term that ended without a release.
     pub(crate) lost_epoch: Option<Epoch>,
 }
@@ -70,13 +70,13 @@ pub(crate) struct Releases {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct PendingRelease {
     body: Body,
-    next: Duration,
+    next_send: Duration,
     sends_remaining: u8,
 }
 
 impl Releases {
     pub(crate) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.sending.as_ref().map(|releasing| (releasing.next, "repeat release"))
+        self.pending.as_ref().map(|pending| (pending.next_send, "repeat release"))
     }
 
     /// Records that `holder` has no runs left under this epoch, and returns whether the release is new. Only the latest
@@ -85,23 +85,23 @@ impl Releases {
         if epoch == Epoch(0) {
             return false;
         }
-        let is_new = self.known.insert((epoch, holder.clone()));
-        if self.known.len() > RELEASED_MAX {
-            self.known.pop_first();
+        let is_new = self.released_epochs.insert((epoch, holder.clone()));
+        if self.released_epochs.len() > RELEASED_MAX {
+            self.released_epochs.pop_first();
         }
         is_new
     }
 
     /// Returns the release that ended the locally granted lease of this epoch.
-    pub(super) fn release_for(&self, ended: Epoch) -> Option<&Body> {
+    pub(super) fn release_for(&self, ended_epoch: Epoch) -> Option<&Body> {
         self.last_received.as_ref().filter(
-            |body| matches!(body, Body::Release { epoch, .. } | Body::LeaseEnded { epoch, .. } if *epoch == ended),
+            |body| matches!(body, Body::Release { epoch, .. } | Body::LeaseEnded { epoch, .. } if *epoch == ended_epoch),
         )
     }
 
     /// Clears the stale release reason of an agent that has become the leader again.
     pub(crate) fn clear_release_reason(&mut self, leader: &MemberId) {
-        self.last.take_if(|(holder, _)| holder == leader);
+        self.last_release.take_if(|(holder, _)| holder == leader);
     }
 
     /// Releases this agent's lease for `epoch`, and announces that to all peers.
@@ -143,32 +143,32 @@ impl Releases {
         node: &mut Node,
         succession: &mut Succession,
         epoch: Epoch,
-        sent: bool,
+        was_sent: bool,
         now: Now,
     ) {
-        if sent {
+        if was_sent {
             self.release_without_leaving(node, succession, epoch, now);
         } else {
-            let me = node.me.clone();
-            node.acceptor.release(epoch, &me, now.mono);
+            let local_process = node.me.clone();
+            node.acceptor.release(epoch, &local_process, now.mono);
         }
     }
 
     pub(crate) fn begin_sending(&mut self, node: &mut Node, body: Body, now: Now) {
-        self.sending = Some(PendingRelease { body, next: now.mono, sends_remaining: RELEASE_TRANSMISSIONS });
+        self.pending = Some(PendingRelease { body, next_send: now.mono, sends_remaining: RELEASE_TRANSMISSIONS });
         self.resend_if_due(node, now);
     }
 
     pub(crate) fn resend_if_due(&mut self, node: &mut Node, now: Now) {
-        let Some(releasing) = &mut self.sending else { return };
-        if now.mono < releasing.next {
+        let Some(pending) = &mut self.pending else { return };
+        if now.mono < pending.next_send {
             return;
         }
-        releasing.sends_remaining -= 1;
-        releasing.next = now.mono + node.timing.retry;
-        let body = releasing.body.clone();
-        if releasing.sends_remaining == 0 {
-            self.sending = None;
+        pending.sends_remaining -= 1;
+        pending.next_send = now.mono + node.timing.retry;
+        let body = pending.body.clone();
+        if pending.sends_remaining == 0 {
+            self.pending = None;
         }
         for addr in node.peer_addrs() {
             node.send(addr, body.clone());
@@ -182,7 +182,7 @@ impl Releases {
         node: &mut Node,
         succession: &mut Succession,
         body: Body,
-        leads: bool,
+        is_leader: bool,
         now: Now,
     ) {
         let Body::Release { epoch, ref holder, successor, leaving } = body else { return };
@@ -190,16 +190,16 @@ impl Releases {
             return;
         }
 
-        if self.record_release(epoch, &holder.id) && leads {
-            node.outputs.event(Event::Released { epoch, by: holder.id.clone(), is_final: leaving });
+        if self.record_release(epoch, &holder.id) && is_leader {
+            node.outputs.event(Event::Released { epoch, holder: holder.id.clone(), is_final: leaving });
         }
-        let how = match (leaving, &successor) {
+        let reason = match (leaving, &successor) {
             (true, None) => PROCESS_ENDED,
             (true, Some(_)) => "it was stopped and transferred leadership",
             (false, _) => "it transferred leadership",
         };
         let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
-        if !self.end_lease_of(node, epoch, holder, body, how, now) {
+        if !self.end_granted_lease(node, epoch, holder, body, reason, now) {
             return;
         }
         if let Some(successor) = successor {
@@ -217,28 +217,28 @@ impl Releases {
     pub(crate) fn handle_lease_ended(&mut self, node: &mut Node, epoch: Epoch, holder: &Process, dead: bool, now: Now) {
         if holder.id != node.me.id {
             let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
-            let how = if dead { PROCESS_ENDED } else { "it gave its lease up" };
-            self.end_lease_of(node, epoch, holder, body, how, now);
+            let reason = if dead { PROCESS_ENDED } else { "it gave its lease up" };
+            self.end_granted_lease(node, epoch, holder, body, reason, now);
         }
     }
 
     /// Ends the locally granted lease if it belongs to `holder`. Returns whether it did.
-    fn end_lease_of(
+    fn end_granted_lease(
         &mut self,
         node: &mut Node,
         epoch: Epoch,
         holder: &Process,
         message: Body,
-        how: &'static str,
+        reason: &'static str,
         now: Now,
     ) -> bool {
         if !node.acceptor.release(epoch, holder, now.mono) {
             return false;
         }
         self.last_received = Some(message);
-        self.last = Some((holder.id.clone(), how));
-        let known = !node.processes.is_superseded(holder);
-        if how == PROCESS_ENDED && known && node.processes.is_latest(holder) {
+        self.last_release = Some((holder.id.clone(), reason));
+        let is_current = !node.processes.is_superseded(holder);
+        if reason == PROCESS_ENDED && is_current && node.processes.is_latest(holder) {
             node.outputs.event(Event::ProcessEnded { id: holder.id.clone() });
         }
         true

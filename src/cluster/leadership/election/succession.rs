@@ -24,7 +24,7 @@ pub(crate) struct Withdrawal {
     /// The gossip generation of the process. A newer generation is a candidate again, even before it sends a message.
     pub(crate) generation: Generation,
     /// When the withdrawal expires. With `None`, it lasts until the member restarts.
-    pub(crate) until: Option<Duration>,
+    pub(crate) expires_at: Option<Duration>,
 }
 
 /// The order in which members may claim, and the time of this agent's turn.
@@ -66,34 +66,34 @@ impl Succession {
     }
 
     pub(crate) fn is_designated_successor(&self, id: &MemberId) -> bool {
-        self.designated_successor.as_ref().is_some_and(|(named, _)| named == id)
+        self.designated_successor.as_ref().is_some_and(|(designated, _)| designated == id)
     }
 
     /// Clears temporary withdrawals and the designated successor when there is a new leader, so that the previous
     /// leader is a candidate if the new one fails. `settle` determines when leadership is transferred back.
     pub(crate) fn record_new_leader(&mut self) {
-        self.withdrawn.retain(|_, w| w.until.is_none());
+        self.withdrawn.retain(|_, withdrawal| withdrawal.expires_at.is_none());
         self.designated_successor = None;
     }
 
     /// Records why a claim failed. Returns whether the reason differs from the previous one.
-    pub(crate) fn record_failure(&mut self, why: &str) -> bool {
-        let is_new = self.last_failure != why;
-        why.clone_into(&mut self.last_failure);
+    pub(crate) fn record_failure(&mut self, reason: &str) -> bool {
+        let is_new = self.last_failure != reason;
+        reason.clone_into(&mut self.last_failure);
         is_new
     }
 
     /// Clears expired waits. The flag is set if a locally granted lease is active. Returns the designated successor if
     /// it did not become the leader in time.
-    fn expire_waits(&mut self, runs: bool, now: Duration) -> Option<MemberId> {
-        self.withdrawn.retain(|_, w| w.until.is_none_or(|until| until > now));
-        let late = self.designated_successor.take_if(|(_, until)| *until <= now);
-        if runs {
+    fn expire_waits(&mut self, is_lease_active: bool, now: Duration) -> Option<MemberId> {
+        self.withdrawn.retain(|_, withdrawal| withdrawal.expires_at.is_none_or(|until| until > now));
+        let overdue_successor = self.designated_successor.take_if(|(_, until)| *until <= now);
+        if is_lease_active {
             self.leaderless_since = None;
         } else {
             self.leaderless_since.get_or_insert(now);
         }
-        late.map(|(id, _)| id)
+        overdue_successor.map(|(id, _)| id)
     }
 
     /// Allows the first claim after the cluster has formed.
@@ -119,9 +119,9 @@ impl Succession {
     /// that are too old. Voters that recently gave up leadership are included only if there is no other candidate.
     /// Voters that are ineligible or cannot replicate with a majority come last.
     pub(crate) fn candidates<'a>(&self, node: &'a Node) -> Vec<&'a MemberId> {
-        let willing = candidates_except(node, |id| self.withdrawn.contains_key(id));
-        if !willing.is_empty() {
-            return willing;
+        let preferred = candidates_except(node, |id| self.withdrawn.contains_key(id));
+        if !preferred.is_empty() {
+            return preferred;
         }
         candidates_except(node, |id| self.has_retired(id))
     }
@@ -133,30 +133,30 @@ impl Succession {
         if !node.is_formed() || !node.is_voter() || self.retired || node.disk.is_full() || !may_lead {
             return None;
         }
-        let silent = self.silent_leader(node).filter(|_| node.enforces(Rule::SkipSilentLeader));
-        let mut line = self.candidates(node).into_iter().filter(|id| Some(*id) != silent);
-        let Some(rank) = line.position(|id| *id == node.me.id) else {
-            return self.withdrawn.get(&node.me.id).and_then(|w| w.until);
+        let silent_leader = self.silent_leader(node).filter(|_| node.enforces(Rule::SkipSilentLeader));
+        let mut candidates = self.candidates(node).into_iter().filter(|id| Some(*id) != silent_leader);
+        let Some(rank) = candidates.position(|id| *id == node.me.id) else {
+            return self.withdrawn.get(&node.me.id).and_then(|withdrawal| withdrawal.expires_at);
         };
-        let base = node.acceptor.lease_until().max(node.acceptor.quiet_until()).max(self.backoff_until);
-        let base = base.max(version::first_claim_at(node, self.leaderless_since));
+        let earliest = node.acceptor.lease_until().max(node.acceptor.quiet_until()).max(self.backoff_until);
+        let earliest = earliest.max(version::first_claim_at(node, self.leaderless_since));
         // A live member may be unable to reach a majority. If the lowest ID does not succeed, the next one tries after
         // a delay.
-        let max_wait = if rank == 0 {
+        let rank_delay = if rank == 0 {
             Duration::ZERO
         } else if node.voting.mode == LeadershipMode::Alive {
             return None;
         } else {
-            let since = self.leaderless_since.unwrap_or(base);
-            let turn = u32::try_from(rank).unwrap_or(u32::MAX);
-            (since + node.timing.grant * 2 * turn).saturating_sub(base)
+            let since = self.leaderless_since.unwrap_or(earliest);
+            let rank_factor = u32::try_from(rank).unwrap_or(u32::MAX);
+            (since + node.timing.grant * 2 * rank_factor).saturating_sub(earliest)
         };
-        let hold = match &self.designated_successor {
-            Some((id, _)) if *id == node.me.id => return Some(base),
+        let deferred_until = match &self.designated_successor {
+            Some((id, _)) if *id == node.me.id => return Some(earliest),
             Some((_, until)) => *until,
             None => Duration::ZERO,
         };
-        Some((base + max_wait).max(hold))
+        Some((earliest + rank_delay).max(deferred_until))
     }
 
     /// Returns the human-readable reason why a new leader was needed.
@@ -164,16 +164,16 @@ impl Succession {
         if self.is_designated_successor(&node.me.id) {
             return "leadership was transferred to it".to_owned();
         }
-        let Some(last) = node.acceptor.holder().filter(|p| p.id != node.me.id) else {
+        let Some(previous_leader) = node.acceptor.holder().filter(|p| p.id != node.me.id) else {
             return "there is no leader and this agent has the lowest live ID".to_owned();
         };
-        match node.peers.get(&last.id).map(|p| p.state) {
-            Some(state) if is_live(state) && self.withdrawn.contains_key(&last.id) => {
-                format!("{} gave up leadership and this is the lowest live ID", last.id)
+        match node.peers.get(&previous_leader.id).map(|p| p.state) {
+            Some(state) if is_live(state) && self.withdrawn.contains_key(&previous_leader.id) => {
+                format!("{} gave up leadership and this is the lowest live ID", previous_leader.id)
             }
-            Some(MemberState::Alive) => format!("the leader {} did not renew its lease", last.id),
-            Some(state) => format!("the leader {} is {} and its lease expired", last.id, state.as_str()),
-            None => format!("the leader {} is gone and its lease expired", last.id),
+            Some(MemberState::Alive) => format!("the leader {} did not renew its lease", previous_leader.id),
+            Some(state) => format!("the leader {} is {} and its lease expired", previous_leader.id, state.as_str()),
+            None => format!("the leader {} is gone and its lease expired", previous_leader.id),
         }
     }
 
@@ -181,21 +181,21 @@ impl Succession {
     /// at random and may suspect it only after the lease expires. If it is still the leader, the other voters reject
     /// the pre-claim.
     fn silent_leader<'a>(&self, node: &'a Node) -> Option<&'a MemberId> {
-        let (id, ended) = (&node.acceptor.holder()?.id, node.acceptor.lease_until());
+        let (id, lease_ended_at) = (&node.acceptor.holder()?.id, node.acceptor.lease_until());
         // An agent that noticed the lease expiry late was itself paused, perhaps together with the leader.
-        let was_running = self.leaderless_since? < ended + node.timing.retry;
-        let has_returned = node.peers.get(id)?.alive_since + node.timing.grant > ended;
+        let was_running = self.leaderless_since? < lease_ended_at + node.timing.retry;
+        let has_returned = node.peers.get(id)?.alive_since + node.timing.grant > lease_ended_at;
         let has_expired = node.voting.mode == LeadershipMode::Quorum && !node.acceptor.is_lease_released();
         (has_expired && was_running && !has_returned && *id != node.me.id).then_some(id)
     }
 
-    pub(crate) fn first_in_line(&self, node: &Node) -> Option<MemberId> {
+    pub(crate) fn first_candidate(&self, node: &Node) -> Option<MemberId> {
         self.candidates(node).first().map(|id| (*id).clone())
     }
 
     /// Makes a withdrawn member a candidate again if it has restarted.
     pub(super) fn record_process(&mut self, from: &Process) {
-        if self.withdrawn.get(&from.id).is_some_and(|w| w.boot != from.boot) {
+        if self.withdrawn.get(&from.id).is_some_and(|withdrawal| withdrawal.boot != from.boot) {
             self.withdrawn.remove(&from.id);
         }
     }
@@ -206,13 +206,13 @@ impl Succession {
 
     /// Whether this member's current process has announced that it will never be the leader again.
     pub(crate) fn has_retired(&self, id: &MemberId) -> bool {
-        self.withdrawn.get(id).is_some_and(|withdrawal| withdrawal.until.is_none())
+        self.withdrawn.get(id).is_some_and(|withdrawal| withdrawal.expires_at.is_none())
     }
 
     /// Excludes a member from the candidates until `until`, or until it restarts.
-    pub(crate) fn withdraw(&mut self, node: &Node, holder: &Process, until: Option<Duration>) {
+    pub(crate) fn withdraw(&mut self, node: &Node, holder: &Process, expires_at: Option<Duration>) {
         let generation = node.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
-        self.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, until });
+        self.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, expires_at });
     }
 
     /// Removes a process from the candidates when it, or its guardian, announces that it will never be the leader
@@ -243,24 +243,25 @@ impl Succession {
     pub(crate) fn prune_stale_withdrawals(&mut self, node: &Node) {
         let peers = &node.peers;
         self.withdrawn.retain(|id, withdrawal| {
-            let newer = |peer: &Peer| peer.state == MemberState::Alive && peer.generation > withdrawal.generation;
-            !peers.get(id).is_some_and(newer)
+            let has_restarted =
+                |peer: &Peer| peer.state == MemberState::Alive && peer.generation > withdrawal.generation;
+            !peers.get(id).is_some_and(has_restarted)
         });
     }
 
     /// Defers to another agent that is about to claim, for longer than a claim takes.
-    pub(crate) fn defer_to(&mut self, node: &Node, who: MemberId, now: Now) {
-        self.designated_successor = Some((who, now.mono + node.timing.renew * 2));
+    pub(crate) fn defer_to(&mut self, node: &Node, successor: MemberId, now: Now) {
+        self.designated_successor = Some((successor, now.mono + node.timing.renew * 2));
     }
 
     /// Tracks lease expiry, and records live members that failed as leaders, possibly because of a slow disk. Like
     /// members that crash often, they wait longer for leadership.
     pub(crate) fn track_lease_expiry(&mut self, node: &mut Node, now: Now) {
-        let runs = node.acceptor.lease_until() > now.mono;
-        let ran_out = !runs && self.leaderless_since.is_none() && !node.acceptor.is_lease_released();
-        let holder = node.acceptor.holder().filter(|_| ran_out).map(|holder| holder.id.clone());
-        let late = self.expire_waits(runs, now.mono);
-        for id in [holder, late].into_iter().flatten() {
+        let is_lease_active = node.acceptor.lease_until() > now.mono;
+        let has_expired = !is_lease_active && self.leaderless_since.is_none() && !node.acceptor.is_lease_released();
+        let holder = node.acceptor.holder().filter(|_| has_expired).map(|holder| holder.id.clone());
+        let overdue_successor = self.expire_waits(is_lease_active, now.mono);
+        for id in [holder, overdue_successor].into_iter().flatten() {
             if node.peers.get(&id).is_some_and(|peer| peer.state == MemberState::Alive) {
                 node.peers.record_failure(&id, now.mono);
             }
@@ -271,16 +272,16 @@ impl Succession {
     /// leader.
     pub(crate) fn withdraw_temporarily(&mut self, node: &Node, now: Now) {
         if node.voting.mode == LeadershipMode::Quorum {
-            let me = node.me.clone();
+            let local_process = node.me.clone();
             let pause = node.timing.settle.max(node.timing.grant * 4);
-            self.withdraw(node, &me, Some(now.mono + pause));
+            self.withdraw(node, &local_process, Some(now.mono + pause));
         }
     }
 
     /// Returns the next leader if this agent has withdrawn.
     pub(crate) fn successor(&self, node: &Node) -> Option<MemberId> {
         self.withdrawn.get(&node.me.id)?;
-        self.first_in_line(node).filter(|id| *id != node.me.id)
+        self.first_candidate(node).filter(|id| *id != node.me.id)
     }
 
     /// Delays the next claim by `wait` plus up to one renewal interval of jitter, so that two claimants do not collide
@@ -292,10 +293,10 @@ impl Succession {
 }
 
 /// Returns the voters that may become the leader and are not excluded, in order of preference.
-fn candidates_except(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
+fn candidates_except(node: &Node, is_excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
     let last_holder = node.acceptor.holder().map(|p| &p.id);
-    let may = |id: &MemberId| {
-        if excluded(id) || !witness::may_ever_lead(node, id) || version::is_too_old(node, id) {
+    let is_candidate = |id: &MemberId| {
+        if is_excluded(id) || !witness::may_ever_lead(node, id) || version::is_too_old(node, id) {
             return false;
         }
         if *id == node.me.id {
@@ -310,7 +311,7 @@ fn candidates_except(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&
         }
     };
     let mut ids = node.voter_ids();
-    ids.retain(|id| may(id));
+    ids.retain(|id| is_candidate(id));
     ids.order_by_key(|id| (node.assessment.isolated.contains(*id), is_ineligible(node, id), *id));
     ids
 }
@@ -318,6 +319,6 @@ fn candidates_except(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&
 /// Whether a leader has marked this voter as ineligible. Always `false` in `alive` mode, where agents may have
 /// different registers and could wait for each other.
 pub(crate) fn is_ineligible(node: &Node, id: &MemberId) -> bool {
-    let mark = || node.acceptor.registers().get(&format!("{INELIGIBLE_PREFIX}{id}"));
-    node.voting.mode == LeadershipMode::Quorum && mark().is_some_and(|(_, value)| value.is_some())
+    let marker = || node.acceptor.registers().get(&format!("{INELIGIBLE_PREFIX}{id}"));
+    node.voting.mode == LeadershipMode::Quorum && marker().is_some_and(|(_, value)| value.is_some())
 }

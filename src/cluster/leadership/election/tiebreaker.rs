@@ -13,7 +13,7 @@
 //! - K2 A voter takes the register only if it would promise itself an epoch (R1, R12), or if it is the leader. It
 //!   relies only on its own clock. The register never overrides a lease that still forbids a promise.
 //! - K3 Only a voter that the register lists, with its data directory, may take it.
-//! - K4 [`Node::is_alone`] is set only by a successful check-and-set of the same process, and is never persisted. It is
+//! - K4 [`Node::is_solo`] is set only by a successful check-and-set of the same process, and is never persisted. It is
 //!   cleared before the register lists both voters again, and whenever this agent responds to another leader or
 //!   claimant. Any in-flight change is then void.
 //! - K5 The leader lists both voters once decisions require both again, and the other voter has every register and has
@@ -48,7 +48,7 @@ pub(crate) mod status;
 use quorate_proto::codec;
 use quorate_proto::message::{Put, Value, Voter, Voters};
 
-pub(crate) use self::state::Tiebreaker;
+pub(crate) use self::state::ConsulWitness;
 use self::state::{Failure, LastRead, PendingRequest, Purpose};
 use super::{Election, Role};
 use crate::leadership::node::Node;
@@ -62,10 +62,10 @@ use crate::tiebreaker::WitnessResponse;
 use crate::{Feature, Now};
 
 /// The request timeout, in lease durations.
-const REQUEST_TIMEOUT_GRANTS: u32 = 2;
+const REQUEST_TIMEOUT_LEASES: u32 = 2;
 
 /// The idle read interval, in lease durations. These reads reveal Consul problems before the witness is needed.
-const REFRESH_INTERVAL_GRANTS: u32 = 16;
+const REFRESH_INTERVAL_LEASES: u32 = 16;
 
 /// Handles the response to request `id`. Returns whether the request was still pending.
 pub(crate) fn handle_response(
@@ -75,50 +75,50 @@ pub(crate) fn handle_response(
     response: WitnessResponse,
     now: Now,
 ) -> bool {
-    let Some(PendingRequest { purpose, .. }) = election.tiebreaker.pending_request.take_if(|asked| asked.id == id)
+    let Some(PendingRequest { purpose, .. }) = election.tiebreaker.pending_request.take_if(|pending| pending.id == id)
     else {
         return false;
     };
     match response {
-        WitnessResponse::Read { index, found } => {
+        WitnessResponse::Read { index, contents } => {
             election.tiebreaker.last_failure = None;
-            check_still_alone(node, election, &found);
+            verify_solo_quorum(node, election, &contents);
             election.tiebreaker.last_read =
-                Some(LastRead { index, found, at: now.mono, round: node.outputs.last_round });
+                Some(LastRead { index, contents, read_at: now.mono, round: node.outputs.last_round });
         }
-        WitnessResponse::Swapped(done) => {
+        WitnessResponse::Swapped(succeeded) => {
             election.tiebreaker.last_failure = None;
             election.tiebreaker.invalidate_read();
             match purpose {
-                Purpose::Take if done => enter_solo_quorum(node, election, now),
-                Purpose::Take => {
+                Purpose::ListSelf if succeeded => enter_solo_quorum(node, election, now),
+                Purpose::ListSelf => {
                     // One conflict is normal. Repeated conflicts suggest that reads come from a stale cache.
-                    let before = election.tiebreaker.last_conflict_at.replace(now.mono);
-                    if before.is_some_and(|at| now.mono < at + node.timing.renew * 2) {
+                    let previous_conflict = election.tiebreaker.last_conflict_at.replace(now.mono);
+                    if previous_conflict.is_some_and(|at| now.mono < at + node.timing.renew * 2) {
                         handle_request_failure(node, election, purpose, "it returns stale reads".to_owned(), now);
                     }
                 }
                 // Only the leader lists voters, so there is no reason to retry immediately.
-                Purpose::Name if !done => {
+                Purpose::ListAllVoters if !succeeded => {
                     handle_request_failure(node, election, purpose, "it was modified concurrently".to_owned(), now);
                 }
-                Purpose::Read | Purpose::Name => {}
+                Purpose::Read | Purpose::ListAllVoters => {}
             }
         }
-        WitnessResponse::Failed(why) => handle_request_failure(node, election, purpose, why, now),
+        WitnessResponse::Failed(reason) => handle_request_failure(node, election, purpose, reason, now),
     }
-    status::report(node, &mut election.tiebreaker, now);
+    status::update_alarm(node, &mut election.tiebreaker, now);
     true
 }
 
-fn handle_request_failure(node: &mut Node, election: &mut Election, purpose: Purpose, why: String, now: Now) {
+fn handle_request_failure(node: &mut Node, election: &mut Election, purpose: Purpose, reason: String, now: Now) {
     if purpose != Purpose::Read {
         election.tiebreaker.invalidate_read(); // The change may have been made (K1).
     }
-    if purpose == Purpose::Take && !node.enforces(Rule::OutcomeIsKnown) {
+    if purpose == Purpose::ListSelf && !node.enforces(Rule::OutcomeIsKnown) {
         enter_solo_quorum(node, election, now);
     }
-    election.tiebreaker.last_failure = Some(Failure { at: now.mono, why });
+    election.tiebreaker.last_failure = Some(Failure { failed_at: now.mono, reason });
 }
 
 /// Performs all work that is due after an input or a timeout.
@@ -132,22 +132,27 @@ pub(crate) fn advance(node: &mut Node, election: &mut Election, now: Now) {
     }
     restore_pair_quorum(node, election, now);
     if let Some(PendingRequest { purpose, .. }) =
-        election.tiebreaker.pending_request.take_if(|asked| now.mono >= asked.until)
+        election.tiebreaker.pending_request.take_if(|pending| now.mono >= pending.deadline)
     {
         handle_request_failure(node, election, purpose, "the request timed out".to_owned(), now);
-        status::report(node, &mut election.tiebreaker, now);
+        status::update_alarm(node, &mut election.tiebreaker, now);
     }
-    let next = election.tiebreaker.next_request(node, election, now);
+    let next_request = election.tiebreaker.next_request(node, election, now);
     // An in-flight read must not delay a leader whose lease is about to expire.
-    let overtakes = matches!(next, Some((Purpose::Take, _)));
-    if election.tiebreaker.pending_request.as_ref().is_some_and(|asked| asked.purpose != Purpose::Read || !overtakes) {
+    let preempts_read = matches!(next_request, Some((Purpose::ListSelf, _)));
+    if election
+        .tiebreaker
+        .pending_request
+        .as_ref()
+        .is_some_and(|pending| pending.purpose != Purpose::Read || !preempts_read)
+    {
         return;
     }
-    let Some((purpose, request)) = next else { return };
+    let Some((purpose, request)) = next_request else { return };
     let id = election.tiebreaker.next_id;
     election.tiebreaker.next_id += 1;
     election.tiebreaker.pending_request =
-        Some(PendingRequest { id, purpose, until: now.mono + node.timing.grant * REQUEST_TIMEOUT_GRANTS });
+        Some(PendingRequest { id, purpose, deadline: now.mono + node.timing.grant * REQUEST_TIMEOUT_LEASES });
     node.outputs.push(Output::QueryWitness { id, request });
 }
 
@@ -155,21 +160,22 @@ pub(crate) fn advance(node: &mut Node, election: &mut Election, now: Now) {
 fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now) {
     let Role::Leading(leader_state) = &election.role else { return };
     // An older voter does not know the special rules for changing the voters.
-    let knows =
+    let supports_witness =
         |v: &Voter| v.id == node.me.id || node.peers.get(&v.id).is_some_and(|peer| peer.versions.has_tiebreaker());
     let is_allowed =
         || version::effective(node, leader_state.version_before_increase()) >= Feature::ConsulWitness.since();
-    let used = node.is_tiebreaker_in_use();
-    let fits = node.voters().len() <= 2 && (used || is_allowed() && node.voters().iter().all(knows));
-    let wanted = election.tiebreaker.configured && fits;
-    let is_unchanged = wanted == used && !(wanted && election.tiebreaker.needs_generation(node));
-    if !leader_state.writes().has_committed_all() || node.is_alone || is_unchanged {
+    let is_in_use = node.uses_consul_witness();
+    let is_supported =
+        node.voters().len() <= 2 && (is_in_use || is_allowed() && node.voters().iter().all(supports_witness));
+    let should_enable = election.tiebreaker.configured && is_supported;
+    let is_unchanged = should_enable == is_in_use && !(should_enable && election.tiebreaker.needs_generation(node));
+    if !leader_state.writes().has_committed_all() || node.is_solo || is_unchanged {
         return;
     }
     let write_version = leader_state.writes().next_version();
-    let Ok(since) = codec::encode(&write_version) else { return };
-    election.tiebreaker.unused_generation = wanted.then_some(write_version);
-    let value = wanted.then_some(Value::Inline(since));
+    let Ok(encoded_generation) = codec::encode(&write_version) else { return };
+    election.tiebreaker.unused_generation = should_enable.then_some(write_version);
+    let value = should_enable.then_some(Value::Inline(encoded_generation));
     let put = Put { key: TIEBREAKER_KEY.to_owned(), value };
     election.with_leader_state(node, now, |leader_state, node, _| leader_state.write(node, vec![put], None, now));
 }
@@ -177,27 +183,29 @@ fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now)
 /// Returns a lone leader to the two-voter quorum as soon as that causes no delay (K4, K5).
 fn restore_pair_quorum(node: &mut Node, election: &mut Election, now: Now) {
     let Role::Leading(leader_state) = &mut election.role else { return };
-    if !node.is_alone || !leader_state.writes().has_committed_all() {
+    if !node.is_solo || !leader_state.writes().has_committed_all() {
         return;
     }
     let voters = Voters(node.voters().to_vec());
-    let Some(other) = voters.0.iter().find(|voter| voter.id != node.me.id) else { return };
+    let Some(other_voter) = voters.0.iter().find(|voter| voter.id != node.me.id) else { return };
     // Under load the other voter is always a few writes behind. From now on these writes wait for it.
-    let ready = leader_state.is_nearly_caught_up(node, other, now)
-        && leader_state.selection(node, &election.succession).desired_pair(now).is_none();
-    let both = Quorum::majority(&voters);
-    if leader_state.prepare_quorum_change(node, ready.then_some(&both), now) && node.enforces(Rule::AloneEnds) {
-        leader_state.set_quorum(both);
-        node.is_alone = false;
-        node.outputs.event(Event::DecidesWith { other: other.id.clone() });
+    let is_ready = leader_state.is_nearly_caught_up(node, other_voter, now)
+        && leader_state.voter_selection(node, &election.succession).desired_pair(now).is_none();
+    let pair_quorum = Quorum::majority(&voters);
+    if leader_state.prepare_quorum_change(node, is_ready.then_some(&pair_quorum), now)
+        && node.enforces(Rule::ExitSoloMode)
+    {
+        leader_state.set_quorum(pair_quorum);
+        node.is_solo = false;
+        node.outputs.event(Event::SoloModeExited { peer: other_voter.id.clone() });
     }
 }
 
 /// Switches to a quorum of one, after this agent has changed the Consul witness key to list only itself.
 fn enter_solo_quorum(node: &mut Node, election: &mut Election, now: Now) {
-    node.is_alone = true;
-    node.outputs.event(Event::DecidesAlone);
-    if !node.enforces(Rule::TakeWaits) {
+    node.is_solo = true;
+    node.outputs.event(Event::SoloModeEntered);
+    if !node.enforces(Rule::SoloWaitsForLease) {
         node.acceptor.clear_lease();
     }
     election.with_leader_state(node, now, |leader_state, node, _| leader_state.enter_solo_quorum(node, now));
@@ -207,7 +215,7 @@ fn enter_solo_quorum(node: &mut Node, election: &mut Election, now: Now) {
         Role::Claiming(claiming) => {
             // According to the witness, this agent has every acknowledged write (K3). The data from the other agent may
             // be incomplete.
-            claiming.continue_alone(node);
+            claiming.switch_to_solo(node);
             election.check_won(node, now);
         }
         Role::Follower => election.succession.cancel_backoff(now),
@@ -216,13 +224,13 @@ fn enter_solo_quorum(node: &mut Node, election: &mut Election, now: Now) {
 
 /// Returns to the two-voter quorum if the Consul witness key lists another voter, which means that a stale copy of the
 /// key was restored. The key is reread immediately.
-fn check_still_alone(node: &mut Node, election: &mut Election, found: &WitnessContents) {
-    let WitnessContents::Record(record) = found else { return };
-    let only_me = record.members.iter().all(|voter| voter.id == node.me.id);
-    if !node.is_alone || only_me || !node.enforces(Rule::AloneEnds) {
+fn verify_solo_quorum(node: &mut Node, election: &mut Election, contents: &WitnessContents) {
+    let WitnessContents::Record(record) = contents else { return };
+    let lists_only_self = record.members.iter().all(|voter| voter.id == node.me.id);
+    if !node.is_solo || lists_only_self || !node.enforces(Rule::ExitSoloMode) {
         return;
     }
-    node.is_alone = false;
+    node.is_solo = false;
     let quorum = node.quorum();
     if let Role::Leading(leader_state) = &mut election.role {
         leader_state.set_quorum(quorum);

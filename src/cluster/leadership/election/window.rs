@@ -7,7 +7,7 @@ use quorate_proto::message::Round;
 
 use crate::Now;
 use crate::leadership::{Rule, Rules};
-use crate::lease::{Lease, RATE_BOUND};
+use crate::lease::{Lease, MAX_CLOCK_DRIFT};
 
 /// How many rounds are retained to match their responses.
 const ROUNDS_MAX: usize = 64;
@@ -25,34 +25,34 @@ impl Rounds {
     }
 
     pub(crate) fn sent_at(&self, round: Round) -> Option<Now> {
-        self.0.iter().rev().find(|(r, _)| *r == round).map(|(_, at)| *at)
+        self.0.iter().rev().find(|(r, _)| *r == round).map(|(_, sent_at)| *sent_at)
     }
 
     pub(crate) fn last_sent_at(&self) -> Option<Now> {
-        self.0.back().map(|(_, at)| *at)
+        self.0.back().map(|(_, sent_at)| *sent_at)
     }
 }
 
 /// The lease granted by one voter, ordered by remaining time on the clock that advanced further (R14).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Window {
+pub(crate) struct LeaseWindow {
     pub(crate) remaining: Duration,
     pub(crate) lease: Lease,
 }
 
-impl Window {
+impl LeaseWindow {
     pub(crate) fn new(lease: Lease, now: Now) -> Self {
         Self { remaining: lease.remaining(now), lease }
     }
 }
 
-impl PartialOrd for Window {
+impl PartialOrd for LeaseWindow {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Window {
+impl Ord for LeaseWindow {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.remaining.cmp(&other.remaining)
     }
@@ -60,12 +60,16 @@ impl Ord for Window {
 
 /// Shortens a granted lease duration D by the clock rate margin, for use by the holder: L = D (1 - ρ) / (1 + ρ) (R13).
 pub(crate) fn holder_lease_duration(grant: Duration, rules: Rules) -> Duration {
-    if rules.enforces(Rule::RateMargin) { grant.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND)) } else { grant }
+    if rules.enforces(Rule::RateMargin) {
+        grant.mul_f64((1.0 - MAX_CLOCK_DRIFT) / (1.0 + MAX_CLOCK_DRIFT))
+    } else {
+        grant
+    }
 }
 
 /// Returns the local duration after which `length` is guaranteed to have elapsed on another clock.
 pub(crate) fn with_clock_margin(length: Duration) -> Duration {
-    length.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND))
+    length.mul_f64((1.0 + MAX_CLOCK_DRIFT) / (1.0 - MAX_CLOCK_DRIFT))
 }
 
 /// Converts a duration to milliseconds for the wire format.

@@ -12,11 +12,11 @@ use crate::leadership::Peer;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::replication::relay;
-use crate::lease::RATE_BOUND;
+use crate::lease::MAX_CLOCK_DRIFT;
 use crate::member::MemberState;
 
 /// The sampling period for comparing two clocks.
-const CLOCK_SAMPLE: Duration = Duration::from_mins(1);
+const CLOCK_SAMPLE_PERIOD: Duration = Duration::from_mins(1);
 
 /// One other member, as the leader sees it.
 #[derive(Debug, Clone, Hash)]
@@ -29,7 +29,7 @@ pub(crate) struct Follower {
     pub(crate) round: Round,
     pub(crate) last_contact: Duration,
     pub(crate) applied: Seq,
-    pub(crate) clock: Option<(Duration, u64)>,
+    pub(crate) clock_sample: Option<(Duration, u64)>,
     /// Whether the member's clock rate differs from the local one by more than the bound.
     pub(crate) clock_differs: bool,
 }
@@ -44,35 +44,36 @@ impl Follower {
             round: Round(0),
             last_contact: now.mono,
             applied: Seq(0),
-            clock: None,
+            clock_sample: None,
             clock_differs: false,
         }
     }
 
     /// Compares how fast a follower's clock and ours run (docs/protocol.md, "Special cases"). Returns whether the
     /// sample was long enough for a result.
-    pub(crate) fn compare_clocks(&mut self, node: &mut Node, id: &MemberId, theirs: u64, now: Now) -> bool {
+    pub(crate) fn compare_clocks(&mut self, node: &mut Node, id: &MemberId, remote_ms: u64, now: Now) -> bool {
         let rtt = node.timing.retry;
 
-        let Some((ours_then, theirs_then)) = self.clock else {
-            self.clock = Some((now.mono, theirs));
+        let Some((local_start, remote_start_ms)) = self.clock_sample else {
+            self.clock_sample = Some((now.mono, remote_ms));
             return false;
         };
-        let ours = now.mono.saturating_sub(ours_then);
-        if ours < CLOCK_SAMPLE {
+        let local_elapsed = now.mono.saturating_sub(local_start);
+        if local_elapsed < CLOCK_SAMPLE_PERIOD {
             return false;
         }
-        self.clock = Some((now.mono, theirs));
-        let theirs = Duration::from_millis(theirs.saturating_sub(theirs_then));
-        let off = ours.abs_diff(theirs).saturating_sub(rtt * 2).as_secs_f64() / ours.as_secs_f64();
-        self.clock_differs = off > RATE_BOUND;
+        self.clock_sample = Some((now.mono, remote_ms));
+        let remote_elapsed = Duration::from_millis(remote_ms.saturating_sub(remote_start_ms));
+        let rate_skew =
+            local_elapsed.abs_diff(remote_elapsed).saturating_sub(rtt * 2).as_secs_f64() / local_elapsed.as_secs_f64();
+        self.clock_differs = rate_skew > MAX_CLOCK_DRIFT;
         let key = format!("clock:{id}");
-        if off > RATE_BOUND / 2.0 {
+        if rate_skew > MAX_CLOCK_DRIFT / 2.0 {
             let text = format!(
                 "the clocks of {} and {id} run at rates that differ by {:.1} %: leases are safe up to {:.0} %",
                 node.me.id,
-                off * 100.0,
-                RATE_BOUND * 100.0
+                rate_skew * 100.0,
+                MAX_CLOCK_DRIFT * 100.0
             );
             node.outputs.expiring_alarm(&key, text, now);
         } else {
@@ -122,20 +123,21 @@ impl Followers {
 
     /// Selects the learners that forward the next round's messages to other learners. Each must have responded to the
     /// last round and have batch `min_seq`.
-    pub(super) fn appoint_relays(&mut self, node: &mut Node, epoch: Epoch, upto: Seq, now: Now) {
-        let within = node.timing.renew * 3 / 2;
-        let decides =
+    pub(super) fn appoint_relays(&mut self, node: &mut Node, epoch: Epoch, min_seq: Seq, now: Now) {
+        let max_age = node.timing.renew * 3 / 2;
+        let is_voter =
             |id: &MemberId| self.next_quorum.iter().chain([&self.quorum]).flat_map(Quorum::ids).any(|it| it == id);
-        self.relayed_learners =
-            relay::appoint(node, epoch, decides, |id, peer| self.has_replicated(id, peer.instance, upto, within, now));
+        self.relayed_learners = relay::appoint(node, epoch, is_voter, |id, peer| {
+            self.has_replicated(id, peer.instance, min_seq, max_age, now)
+        });
     }
 
     /// The members that get renewals and batches from the leader itself.
     pub(crate) fn direct_recipients(&self, node: &Node) -> Vec<(MemberId, SocketAddr)> {
-        let is_served = |(id, peer): &(&MemberId, &Peer)| {
+        let is_direct = |(id, peer): &(&MemberId, &Peer)| {
             **id != node.me.id && peer.state != MemberState::Left && !self.relayed_learners.contains(*id)
         };
-        node.peers.iter().filter(is_served).map(|(id, peer)| (id.clone(), peer.addr)).collect()
+        node.peers.iter().filter(is_direct).map(|(id, peer)| (id.clone(), peer.addr)).collect()
     }
 
     pub(super) fn clear_responses(&mut self) {
@@ -150,8 +152,8 @@ impl Followers {
     }
 
     /// Whether this voter responded within `max_age`.
-    pub(crate) fn is_responsive(&self, voter: &Voter, within: Duration, now: Now) -> bool {
-        self.has_replicated(&voter.id, voter.instance, Seq(0), within, now)
+    pub(crate) fn is_responsive(&self, voter: &Voter, max_age: Duration, now: Now) -> bool {
+        self.has_replicated(&voter.id, voter.instance, Seq(0), max_age, now)
     }
 
     /// Whether this member responded within `max_age`, and has all batches through `min_seq`.
@@ -159,11 +161,13 @@ impl Followers {
         &self,
         id: &MemberId,
         instance: Instance,
-        upto: Seq,
-        within: Duration,
+        min_seq: Seq,
+        max_age: Duration,
         now: Now,
     ) -> bool {
-        self.get(id).is_some_and(|f| f.instance == instance && now.mono < f.last_contact + within && f.applied >= upto)
+        self.get(id).is_some_and(|follower| {
+            follower.instance == instance && now.mono < follower.last_contact + max_age && follower.applied >= min_seq
+        })
     }
 
     /// Whether the local clock rate differs from that of most voters, in which case this agent must not be the leader
@@ -171,7 +175,7 @@ impl Followers {
     /// faulty clock is no reason to step down.
     pub(super) fn is_local_clock_outlier(&self, node: &Node) -> bool {
         let voters = node.voters();
-        let differs = |voter: &&Voter| self.get(&voter.id).is_some_and(|follower| follower.clock_differs);
-        voters.iter().filter(differs).count() * 2 > voters.len()
+        let has_clock_skew = |voter: &&Voter| self.get(&voter.id).is_some_and(|follower| follower.clock_differs);
+        voters.iter().filter(has_clock_skew).count() * 2 > voters.len()
     }
 }

@@ -13,7 +13,7 @@ use crate::Now;
 use crate::clock::earliest;
 use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::Rule;
-use crate::leadership::election::window::{Rounds, Window, holder_lease_duration};
+use crate::leadership::election::window::{LeaseWindow, Rounds, holder_lease_duration};
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::replication::writes::Writes;
@@ -22,7 +22,7 @@ use crate::settings::LeadershipMode;
 
 /// The fields of a member's response to a renewal.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Renewed {
+pub(crate) struct RenewalAck {
     pub(crate) epoch: Epoch,
     pub(crate) round: Round,
     pub(crate) lease: Duration,
@@ -38,9 +38,9 @@ pub(super) struct Renewals {
     pub(super) suspended: bool,
     rounds: Rounds,
     round: Round,
-    next_round: Duration,
-    next_retry: Duration,
-    unanswered: BTreeSet<MemberId>,
+    next_round_at: Duration,
+    next_retry_at: Duration,
+    pending_voters: BTreeSet<MemberId>,
 }
 
 impl Renewals {
@@ -51,44 +51,44 @@ impl Renewals {
             suspended: false,
             rounds,
             round: Round(0),
-            next_round: now.mono,
-            next_retry: now.mono,
-            unanswered: BTreeSet::new(),
+            next_round_at: now.mono,
+            next_retry_at: now.mono,
+            pending_voters: BTreeSet::new(),
         }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        let retry = (!self.unanswered.is_empty()).then_some((self.next_retry, "repeat renewal"));
-        earliest([Some((self.lease.expiry_mono(), "lease ends")), Some((self.next_round, "renew the lease")), retry])
+        let retry = (!self.pending_voters.is_empty()).then_some((self.next_retry_at, "repeat renewal"));
+        earliest([Some((self.lease.expiry_mono(), "lease ends")), Some((self.next_round_at, "renew the lease")), retry])
     }
 
     /// Starts or retries a round if one is due. Returns whether it did.
     pub(super) fn send_due(&mut self, node: &mut Node, followers: &mut Followers, writes: &Writes, now: Now) -> bool {
-        let (first, again) = (now.mono >= self.next_round, now.mono >= self.next_retry);
-        if !first && (!again || self.unanswered.is_empty()) {
+        let (is_round_due, is_retry_due) = (now.mono >= self.next_round_at, now.mono >= self.next_retry_at);
+        if !is_round_due && (!is_retry_due || self.pending_voters.is_empty()) {
             return false;
         }
-        let length = self.shortest_lease(node, followers, now);
+        let lease_duration = self.shortest_lease(node, followers, now);
         if node.voting.mode == LeadershipMode::Alive {
             followers.quorum = node.quorum();
         }
-        if first {
-            followers.appoint_relays(node, self.lease.epoch(), writes.nearly_committed(), now);
+        if is_round_due {
+            followers.appoint_relays(node, self.lease.epoch(), writes.caught_up_threshold(), now);
         }
         let mut receivers = followers.direct_recipients(node);
-        if first {
+        if is_round_due {
             self.round = node.outputs.next_round();
             self.rounds.record_sent(self.round, now);
             // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
-            self.next_round = now.mono + node.timing.renew.min(length / 4);
+            self.next_round_at = now.mono + node.timing.renew.min(lease_duration / 4);
             // Retry only voters, because a learner's response does not extend the lease.
-            self.unanswered = followers.quorum.ids().filter(|id| **id != node.me.id).cloned().collect_set();
+            self.pending_voters = followers.quorum.ids().filter(|id| **id != node.me.id).cloned().collect_set();
         } else {
-            receivers.retain(|(id, _)| self.unanswered.contains(id));
+            receivers.retain(|(id, _)| self.pending_voters.contains(id));
         }
-        self.next_retry = now.mono + node.timing.retry;
+        self.next_retry_at = now.mono + node.timing.retry;
         // The lease depends only on the voters, so they do not wait behind the learners.
-        receivers.order_by_key(|(id, _)| !self.unanswered.contains(id));
+        receivers.order_by_key(|(id, _)| !self.pending_voters.contains(id));
         // This agent is a grantor as well, and extends its own grant with each round.
         node.acceptor.extend_lease(node.timing.grant, now.mono);
         for (_, addr) in receivers {
@@ -104,21 +104,21 @@ impl Renewals {
         node: &Node,
         id: &MemberId,
         follower: &mut Follower,
-        renewed: Renewed,
+        renewal_ack: RenewalAck,
         now: Now,
     ) -> Option<bool> {
-        let Renewed { epoch, round, lease, applied, .. } = renewed;
-        let sent = self.rounds.sent_at(round).filter(|_| epoch == self.lease.epoch())?;
-        let sent = if node.enforces(Rule::CountFromSending) { sent } else { now };
+        let RenewalAck { epoch, round, lease, applied, .. } = renewal_ack;
+        let sent_at = self.rounds.sent_at(round).filter(|_| epoch == self.lease.epoch())?;
+        let sent_at = if node.enforces(Rule::LeaseFromSendTime) { sent_at } else { now };
         if round == self.round {
-            self.unanswered.remove(id);
+            self.pending_voters.remove(id);
         }
-        if follower.last_grant.is_none_or(|(existing, _)| existing.mono < sent.mono) {
-            follower.last_grant = Some((sent, lease));
+        if follower.last_grant.is_none_or(|(existing, _)| existing.mono < sent_at.mono) {
+            follower.last_grant = Some((sent_at, lease));
         }
         follower.applied = follower.applied.max(applied);
         follower.round = follower.round.max(round);
-        Some(round == self.round && now.since(sent) <= node.timing.retry)
+        Some(round == self.round && now.since(sent_at) <= node.timing.retry)
     }
 
     /// Extends the lease only as far as a majority, including this agent, has granted (R13). Returns whether it grew.
@@ -126,10 +126,10 @@ impl Renewals {
         // An unresponsive new voter must not end the leadership term, so the change waits at most half a lease.
         let can_wait = self.lease.remaining(now) * 2 > self.shortest_lease(node, followers, now);
         let quorum = followers.next_quorum.as_ref().filter(|_| can_wait).unwrap_or(&followers.quorum);
-        let Some(Window { remaining: left, lease }) = self.lease_granted_by(node, followers, quorum, now) else {
+        let Some(LeaseWindow { remaining, lease }) = self.lease_granted_by(node, followers, quorum, now) else {
             return false;
         };
-        if left <= self.lease.remaining(now) || !self.lease.is_live(Duration::ZERO, now) {
+        if remaining <= self.lease.remaining(now) || !self.lease.is_live(Duration::ZERO, now) {
             return false;
         }
         (self.lease, self.suspended) = (lease, false);
@@ -139,19 +139,25 @@ impl Renewals {
     /// Returns the current lease duration, or the duration after the pending voter change if that is shorter. New
     /// voters with much shorter grants cover the remaining lease only once it has shrunk to their length.
     fn shortest_lease(&self, node: &Node, followers: &Followers, now: Now) -> Duration {
-        let next =
+        let next_window =
             followers.next_quorum.as_ref().and_then(|quorum| self.lease_granted_by(node, followers, quorum, now));
         // A lease shorter than two retry intervals cannot be maintained.
-        let next = next.map(|window| window.lease.length()).filter(|length| *length >= node.timing.retry * 2);
-        self.lease.length().min(next.unwrap_or(Duration::MAX))
+        let next_duration = next_window
+            .map(|window| window.lease.length())
+            .filter(|lease_duration| *lease_duration >= node.timing.retry * 2);
+        self.lease.length().min(next_duration.unwrap_or(Duration::MAX))
     }
 
     /// Returns the lease that this quorum has granted so far.
-    fn lease_granted_by(&self, node: &Node, followers: &Followers, quorum: &Quorum, now: Now) -> Option<Window> {
-        let own = self.rounds.last_sent_at().map(|sent| (sent, node.timing.grant));
-        quorum.reached_by(|voter| {
-            let (sent, granted) = if voter.id == node.me.id { own } else { followers.voter(voter)?.last_grant }?;
-            Some(Window::new(Lease::new(self.lease.epoch(), sent, holder_lease_duration(granted, node.rules)), now))
+    fn lease_granted_by(&self, node: &Node, followers: &Followers, quorum: &Quorum, now: Now) -> Option<LeaseWindow> {
+        let local_grant = self.rounds.last_sent_at().map(|sent_at| (sent_at, node.timing.grant));
+        quorum.agreed_value(|voter| {
+            let (sent_at, granted_duration) =
+                if voter.id == node.me.id { local_grant } else { followers.voter(voter)?.last_grant }?;
+            Some(LeaseWindow::new(
+                Lease::new(self.lease.epoch(), sent_at, holder_lease_duration(granted_duration, node.rules)),
+                now,
+            ))
         })
     }
 
@@ -166,6 +172,6 @@ impl Renewals {
     pub(super) fn suspend(&mut self, now: Now) {
         self.suspended = true;
         self.rounds = Rounds::default();
-        self.next_round = now.mono;
+        self.next_round_at = now.mono;
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_proto::identity::AgentRole;
-use quorate_proto::message::{Process, Put, RefuseReason, Register, TombstoneWatermark, VOTERS_KEY, Value, Voters};
+use quorate_proto::message::{Process, Put, Register, RejectReason, TombstoneWatermark, VOTERS_KEY, Value, Voters};
 use quorate_proto::{BlobHash, Epoch, Seq, WriteVersion};
 
 use crate::durable::{Change, Durable, Promise};
@@ -24,8 +24,8 @@ const EPOCH_MAX: u64 = 1 << 63;
 
 /// The rejection of a request, which changes no state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Refusal {
-    pub(crate) reason: RefuseReason,
+pub(crate) struct Rejection {
+    pub(crate) reason: RejectReason,
     /// The remaining time of the lease or quiet period that prevents the grant.
     pub(crate) remaining: Duration,
 }
@@ -37,11 +37,11 @@ pub(crate) struct Acceptor {
     lease: GrantedLease,
     rules: Rules,
     agent_role: AgentRole,
-    summary: Summary,
+    cache: RegisterCache,
     /// Promises recorded by this process, and how many of them are on disk.
-    promises: u64,
-    durable_promises: u64,
-    applied: Applied,
+    promise_count: u64,
+    durable_promise_count: u64,
+    applied: AppliedBatches,
     /// The highest epoch observed in any message.
     observed_epoch: Epoch,
     /// Blobs whose reference in a register was overwritten.
@@ -50,9 +50,9 @@ pub(crate) struct Acceptor {
 
 /// The batches of the promised epoch that are on this disk.
 #[derive(Debug, Clone, Default, Hash)]
-struct Applied {
+struct AppliedBatches {
     /// Batches of the promised epoch applied without a gap.
-    upto: Seq,
+    last_contiguous: Seq,
     /// Applied batches after a gap.
     after_gap: std::collections::BTreeSet<Seq>,
 }
@@ -63,9 +63,9 @@ struct GrantedLease {
     /// The locally configured lease duration (D).
     length: Duration,
     /// End, on the monotonic clock, of the lease granted to the holder of `durable.promised`.
-    until: Duration,
+    expires_at: Duration,
     /// The holder whose lease ended early. Messages that were still in flight do not extend that lease.
-    ended: Option<(Epoch, Process)>,
+    released_by: Option<(Epoch, Process)>,
     /// The end of the quiet period, which protects leases from before a restart: only the recorded holder process gets
     /// a grant (R12).
     quiet_until: Duration,
@@ -73,43 +73,48 @@ struct GrantedLease {
 
 /// Facts derived from the registers. They are cached, because they are needed after every input.
 #[derive(Debug, Clone, Default, Hash)]
-struct Summary {
+struct RegisterCache {
     /// The decoded voter set register.
     voters: Option<(WriteVersion, Voters)>,
     /// The tombstone watermark in the voter set register (R22).
     watermark: TombstoneWatermark,
     /// The decoded tiebreaker register.
-    tiebreaker: Option<WriteVersion>,
+    witness_generation: Option<WriteVersion>,
     /// The decoded cluster version register.
     version: Option<u8>,
     /// The registers of the pending and the last restore, decoded once.
     pending_restore: Option<(WriteVersion, Restore)>,
     last_restore: Option<Restore>,
     /// Registers up to this version have been removed.
-    removed: WriteVersion,
+    collected_through: WriteVersion,
     /// How many registers are tombstones.
-    deleted: usize,
+    tombstone_count: usize,
 }
 
 impl Acceptor {
     pub(crate) fn new(durable: Durable, grant: Duration, rules: Rules, now: Duration) -> Self {
         let epoch = durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
-        let recorded = durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
-        let quiet = if rules.enforces(Rule::QuietPeriod) { recorded } else { Duration::ZERO };
+        let recorded_lease = durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
+        let quiet_period = if rules.enforces(Rule::QuietPeriod) { recorded_lease } else { Duration::ZERO };
         let mut acceptor = Self {
             durable,
-            summary: Summary::default(),
+            cache: RegisterCache::default(),
             rules,
             agent_role: AgentRole::Agent,
-            lease: GrantedLease { length: grant, until: Duration::ZERO, ended: None, quiet_until: now + quiet },
-            promises: 0,
-            durable_promises: 0,
-            applied: Applied::default(),
+            lease: GrantedLease {
+                length: grant,
+                expires_at: Duration::ZERO,
+                released_by: None,
+                quiet_until: now + quiet_period,
+            },
+            promise_count: 0,
+            durable_promise_count: 0,
+            applied: AppliedBatches::default(),
             observed_epoch: epoch,
             replaced_blobs: Vec::new(),
         };
         acceptor.decode_registers();
-        acceptor.count_deleted();
+        acceptor.count_tombstones();
         acceptor
     }
 
@@ -119,7 +124,7 @@ impl Acceptor {
     }
 
     /// Returns the epoch of the latest promise.
-    pub(crate) fn promised(&self) -> Epoch {
+    pub(crate) fn promised_epoch(&self) -> Epoch {
         self.durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch)
     }
 
@@ -130,7 +135,7 @@ impl Acceptor {
 
     /// Returns the highest epoch promised or observed.
     pub(crate) fn highest_epoch(&self) -> Epoch {
-        self.observed_epoch.max(self.promised())
+        self.observed_epoch.max(self.promised_epoch())
     }
 
     /// Records an epoch from a message, unless it is implausibly high.
@@ -138,8 +143,8 @@ impl Acceptor {
         if RESTORED_EPOCHS.contains(&epoch.0) {
             self.observed_epoch = self.observed_epoch.max(epoch);
         } else if self.is_plausible(epoch) {
-            let most = Epoch(self.promised().0.saturating_add(OBSERVED_JUMP_MAX));
-            self.observed_epoch = self.observed_epoch.max(epoch.min(most));
+            let max_epoch = Epoch(self.promised_epoch().0.saturating_add(OBSERVED_JUMP_MAX));
+            self.observed_epoch = self.observed_epoch.max(epoch.min(max_epoch));
         }
     }
 
@@ -150,12 +155,12 @@ impl Acceptor {
 
     /// Returns the version of the locally stored voter set.
     pub(crate) fn voters_version(&self) -> WriteVersion {
-        self.summary.voters.as_ref().map_or(WriteVersion::default(), |(write_version, _)| *write_version)
+        self.cache.voters.as_ref().map_or(WriteVersion::default(), |(write_version, _)| *write_version)
     }
 
     /// Returns the locally stored voter set.
     pub(crate) fn voters(&self) -> Option<&(WriteVersion, Voters)> {
-        self.summary.voters.as_ref()
+        self.cache.voters.as_ref()
     }
 
     /// Applies changes to the in-memory durable state, and refreshes the cached values derived from the registers.
@@ -163,118 +168,118 @@ impl Acceptor {
         for change in changes {
             change.clone().apply(&mut self.durable);
         }
-        self.refresh_summary(changes);
-        self.count_deleted();
+        self.refresh_cache(changes);
+        self.count_tombstones();
     }
 
     /// Returns the blobs whose references were overwritten since the last call.
-    pub(crate) fn take_replaced(&mut self) -> Vec<BlobHash> {
+    pub(crate) fn take_replaced_blobs(&mut self) -> Vec<BlobHash> {
         std::mem::take(&mut self.replaced_blobs)
     }
 
     /// Refreshes the cached register values if any of these changes affects them.
-    fn refresh_summary(&mut self, changes: &[Change]) {
-        let is_decoded = |change: &Change| match change {
-            Change::Register { key, .. } | Change::Forget { key } => {
+    fn refresh_cache(&mut self, changes: &[Change]) {
+        let affects_cache = |change: &Change| match change {
+            Change::Register { key, .. } | Change::Remove { key } => {
                 [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY, restore::PENDING_KEY, restore::DONE_KEY]
                     .contains(&key.as_str())
             }
             _ => false,
         };
-        if changes.iter().any(is_decoded) {
+        if changes.iter().any(affects_cache) {
             self.decode_registers();
         }
     }
 
     fn decode_registers(&mut self) {
-        let read = registers::voters(&self.durable.registers, self.rules);
-        self.summary.watermark = read.as_ref().map_or(TombstoneWatermark::default(), |(_, _, watermark)| *watermark);
-        self.summary.voters = read.map(|(write_version, voters, _)| (write_version, voters));
-        self.summary.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
-        self.summary.version = registers::version(&self.durable.registers);
-        self.summary.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);
-        self.summary.last_restore = Restore::read(&self.durable.registers, restore::DONE_KEY).map(|(_, last)| last);
+        let decoded = registers::voters(&self.durable.registers, self.rules);
+        self.cache.watermark = decoded.as_ref().map_or(TombstoneWatermark::default(), |(_, _, watermark)| *watermark);
+        self.cache.voters = decoded.map(|(write_version, voters, _)| (write_version, voters));
+        self.cache.witness_generation = registers::tiebreaker_generation(&self.durable.registers);
+        self.cache.version = registers::version(&self.durable.registers);
+        self.cache.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);
+        self.cache.last_restore = Restore::read(&self.durable.registers, restore::DONE_KEY).map(|(_, last)| last);
     }
 
-    fn count_deleted(&mut self) {
-        self.summary.deleted = self.durable.registers.values().filter(|(_, value)| value.is_none()).count();
+    fn count_tombstones(&mut self) {
+        self.cache.tombstone_count = self.durable.registers.values().filter(|(_, value)| value.is_none()).count();
     }
 
     /// Returns the tombstone watermark from the voter set register (R22).
     pub(crate) fn tombstone_watermark(&self) -> TombstoneWatermark {
-        self.summary.watermark
+        self.cache.watermark
     }
 
     /// Returns the version since which the Consul witness has been in effect (K7).
-    pub(crate) fn tiebreaker_generation(&self) -> Option<WriteVersion> {
-        self.summary.tiebreaker
+    pub(crate) fn witness_generation(&self) -> Option<WriteVersion> {
+        self.cache.witness_generation
     }
 
     /// Returns the locally stored cluster version.
     pub(crate) fn version(&self) -> Option<u8> {
-        self.summary.version
+        self.cache.version
     }
 
     /// Returns the decided but incomplete restore, with the version of its register.
     pub(crate) fn pending_restore(&self) -> Option<&(WriteVersion, Restore)> {
-        self.summary.pending_restore.as_ref()
+        self.cache.pending_restore.as_ref()
     }
 
     /// The last complete restore.
     pub(crate) fn last_restore(&self) -> Option<&Restore> {
-        self.summary.last_restore.as_ref()
+        self.cache.last_restore.as_ref()
     }
 
     /// How many registers are tombstones.
     pub(crate) fn tombstone_count(&self) -> usize {
-        self.summary.deleted
+        self.cache.tombstone_count
     }
 
     /// Stores one register if it is newer than the stored one and above the tombstone watermark.
     fn store_if_newer(
         &mut self,
         key: &str,
-        stamp: WriteVersion,
+        version: WriteVersion,
         value: Option<&Value>,
-        always: bool,
+        force: bool,
     ) -> Option<Change> {
-        if self.agent_role == AgentRole::Witness && key != VOTERS_KEY && !self.rules.enforces(Rule::WitnessKeeps) {
+        if self.agent_role == AgentRole::Witness && key != VOTERS_KEY && !self.rules.enforces(Rule::WitnessPersists) {
             return None;
         }
         let existing = self.durable.registers.get(key);
-        let is_below_watermark = stamp <= self.summary.watermark.upto
+        let is_below_watermark = version <= self.cache.watermark.obsolete_up_to
             && key != VOTERS_KEY
             && self.rules.supports_watermark()
-            && self.rules.enforces(Rule::BelowIsDeleted);
-        if !always && (is_below_watermark || existing.is_some_and(|(existing, _)| *existing >= stamp)) {
+            && self.rules.enforces(Rule::DeleteBelowWatermark);
+        if !force && (is_below_watermark || existing.is_some_and(|(existing, _)| *existing >= version)) {
             return None;
         }
-        let old = self.durable.registers.insert(key.to_owned(), (stamp, value.cloned()));
+        let old = self.durable.registers.insert(key.to_owned(), (version, value.cloned()));
         let was_deleted = matches!(old, Some((_, None)));
-        self.summary.deleted =
-            (self.summary.deleted + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));
+        self.cache.tombstone_count =
+            (self.cache.tombstone_count + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));
         self.replaced_blobs.extend(old.and_then(|(_, old)| old?.blob()).map(|(hash, _)| hash));
-        Some(Change::Register { key: key.to_owned(), stamp, value: value.cloned() })
+        Some(Change::Register { key: key.to_owned(), version, value: value.cloned() })
     }
 
     /// Removes garbage-collected registers in the same transaction that stores the new watermark (R22).
     fn collect_tombstones(&mut self, changes: &mut Vec<Change>) {
-        let upto = self.summary.watermark.forgotten;
-        if upto <= self.summary.removed || !self.rules.supports_watermark() {
+        let gc_watermark = self.cache.watermark.collected_up_to;
+        if gc_watermark <= self.cache.collected_through || !self.rules.supports_watermark() {
             return;
         }
-        self.summary.removed = upto;
-        let replaced = &mut self.replaced_blobs;
+        self.cache.collected_through = gc_watermark;
+        let replaced_blobs = &mut self.replaced_blobs;
         self.durable.registers.retain(|key, (write_version, value)| {
-            let stays = *write_version > upto || key == VOTERS_KEY;
-            if !stays {
-                replaced.extend(value.as_ref().and_then(Value::blob).map(|(hash, _)| hash));
-                changes.push(Change::Forget { key: key.clone() });
+            let keep = *write_version > gc_watermark || key == VOTERS_KEY;
+            if !keep {
+                replaced_blobs.extend(value.as_ref().and_then(Value::blob).map(|(hash, _)| hash));
+                changes.push(Change::Remove { key: key.clone() });
             }
-            stays
+            keep
         });
-        self.refresh_summary(changes);
-        self.count_deleted();
+        self.refresh_cache(changes);
+        self.count_tombstones();
     }
 
     pub(crate) fn registers(&self) -> &Registers {
@@ -283,7 +288,7 @@ impl Acceptor {
 
     /// Returns when the locally granted lease expires.
     pub(crate) fn lease_until(&self) -> Duration {
-        self.lease.until
+        self.lease.expires_at
     }
 
     /// Returns when the leases that this voter granted before its restart are guaranteed to have expired.
@@ -293,35 +298,36 @@ impl Acceptor {
 
     /// Highest batch of the promised epoch applied without a gap.
     pub(crate) fn applied(&self) -> Seq {
-        self.applied.upto
+        self.applied.last_contiguous
     }
 
     /// Whether a correct member can have reached this epoch. A new data directory with no promise and no voter set has
     /// no baseline, so it trusts the leader of the cluster that it joins.
     pub(crate) fn is_plausible(&self, epoch: Epoch) -> bool {
-        let is_new = self.durable.promised.is_none() && self.summary.voters.is_none();
-        let is_near = epoch.0 <= self.promised().0.saturating_add(JUMP_MAX);
+        let is_new = self.durable.promised.is_none() && self.cache.voters.is_none();
+        let is_near = epoch.0 <= self.promised_epoch().0.saturating_add(JUMP_MAX);
         epoch.0 < EPOCH_MAX && (is_new || is_near || RESTORED_EPOCHS.contains(&epoch.0))
     }
 
     /// Checks, without changing state, whether promising `epoch` to `claimant` would conflict with an earlier promise
     /// or lease (R1, R12).
-    pub(crate) fn would_promise(&self, epoch: Epoch, claimant: &Process, now: Duration) -> Result<(), Refusal> {
-        let refuse = |reason, until: Duration| Err(Refusal { reason, remaining: until.saturating_sub(now) });
+    pub(crate) fn check_promise(&self, epoch: Epoch, claimant: &Process, now: Duration) -> Result<(), Rejection> {
+        let reject = |reason, until: Duration| Err(Rejection { reason, remaining: until.saturating_sub(now) });
         if !self.is_plausible(epoch) {
-            return refuse(RefuseReason::Jump, now);
+            return reject(RejectReason::Jump, now);
         }
-        let same = self.holder().is_some_and(|holder| self.is_same_process(holder, claimant));
-        let again = self.rules.enforces(Rule::OneClaimantPerEpoch);
-        let newer = epoch > self.promised() || (epoch == self.promised() && (same || !again));
-        if !newer {
-            return refuse(RefuseReason::Promised, now.max(self.lease.until));
+        let is_same_holder = self.holder().is_some_and(|holder| self.is_same_process(holder, claimant));
+        let is_epoch_exclusive = self.rules.enforces(Rule::OneClaimantPerEpoch);
+        let is_epoch_acceptable = epoch > self.promised_epoch()
+            || (epoch == self.promised_epoch() && (is_same_holder || !is_epoch_exclusive));
+        if !is_epoch_acceptable {
+            return reject(RejectReason::Promised, now.max(self.lease.expires_at));
         }
-        if !same && self.lease.until > now {
-            return refuse(RefuseReason::LeaseRuns, self.lease.until);
+        if !is_same_holder && self.lease.expires_at > now {
+            return reject(RejectReason::LeaseRuns, self.lease.expires_at);
         }
-        if !same && self.lease.quiet_until > now {
-            return refuse(RefuseReason::Quiet, self.lease.quiet_until);
+        if !is_same_holder && self.lease.quiet_until > now {
+            return reject(RejectReason::Quiet, self.lease.quiet_until);
         }
         Ok(())
     }
@@ -333,49 +339,50 @@ impl Acceptor {
         claimant: &Process,
         requested_lease: Duration,
         now: Duration,
-    ) -> Result<(Duration, Vec<Change>), Refusal> {
-        self.would_promise(epoch, claimant, now)?;
-        if self.is_lease_released() && self.promised() == epoch && self.holder() == Some(claimant) {
+    ) -> Result<(Duration, Vec<Change>), Rejection> {
+        self.check_promise(epoch, claimant, now)?;
+        if self.is_lease_released() && self.promised_epoch() == epoch && self.holder() == Some(claimant) {
             return Ok((Duration::ZERO, Vec::new()));
         }
         let lease = self.lease.length.min(requested_lease);
         // A late claim may ask for less time than a renewal has granted since. It does not shorten the lease.
-        self.lease.until = self.lease.until.max(now + lease);
-        if self.promised() == epoch && self.holder() == Some(claimant) {
+        self.lease.expires_at = self.lease.expires_at.max(now + lease);
+        if self.promised_epoch() == epoch && self.holder() == Some(claimant) {
             return Ok((lease, Vec::new()));
         }
         Ok((lease, vec![self.record_promise(epoch, claimant, lease)]))
     }
 
-    fn is_same_process(&self, one: &Process, other: &Process) -> bool {
-        let boot = one.boot == other.boot || !self.rules.enforces(Rule::BootNonce);
-        one.id == other.id && one.instance == other.instance && boot
+    fn is_same_process(&self, left: &Process, right: &Process) -> bool {
+        let is_same_boot = left.boot == right.boot || !self.rules.enforces(Rule::BootNonce);
+        left.id == right.id && left.instance == right.instance && is_same_boot
     }
 
     fn record_promise(&mut self, epoch: Epoch, holder: &Process, lease: Duration) -> Change {
         let promise = Promise { epoch, holder: holder.clone(), lease };
         self.durable.promised = Some(promise.clone());
-        self.promises += 1;
+        self.promise_count += 1;
         self.observed_epoch = self.observed_epoch.max(epoch);
-        self.applied.upto = Seq(0);
+        self.applied.last_contiguous = Seq(0);
         self.applied.after_gap.clear();
         Change::Promise(promise)
     }
 
     /// Returns the number of the latest promise, for `handle_durable`.
     pub(crate) fn promise_number(&self) -> u64 {
-        self.promises
+        self.promise_count
     }
 
     /// Records that the promises up to `number` are on disk.
     pub(crate) fn handle_durable(&mut self, number: u64) {
-        self.durable_promises = self.durable_promises.max(number);
+        self.durable_promise_count = self.durable_promise_count.max(number);
     }
 
     /// Whether the current promise is for this epoch and this process, and is on disk.
     pub(crate) fn has_durable_promise_to(&self, epoch: Epoch, holder: &Process) -> bool {
-        let durable = self.durable_promises == self.promises || !self.rules.enforces(Rule::PromiseIsDurable);
-        durable && self.promised() == epoch && self.holder() == Some(holder)
+        let is_durable =
+            self.durable_promise_count == self.promise_count || !self.rules.enforces(Rule::PromiseIsDurable);
+        is_durable && self.promised_epoch() == epoch && self.holder() == Some(holder)
     }
 
     /// Extends the lease from the time that the grant or renewal is sent (R12), and returns its duration. The duration
@@ -384,42 +391,42 @@ impl Acceptor {
         if self.is_lease_released() {
             return Duration::ZERO;
         }
-        let recorded = self.durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
-        let lease = self.lease.length.min(requested_lease).min(recorded);
-        self.lease.until = self.lease.until.max(now + lease);
+        let recorded_lease = self.durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
+        let lease = self.lease.length.min(requested_lease).min(recorded_lease);
+        self.lease.expires_at = self.lease.expires_at.max(now + lease);
         lease
     }
 
     /// Whether the holder of the latest promise has reported that it stopped acting.
     pub(crate) fn is_lease_released(&self) -> bool {
-        let newest = self.durable.promised.as_ref();
+        let latest_promise = self.durable.promised.as_ref();
         self.lease
-            .ended
+            .released_by
             .as_ref()
-            .is_some_and(|(epoch, holder)| newest.is_some_and(|p| p.epoch == *epoch && p.holder == *holder))
+            .is_some_and(|(epoch, holder)| latest_promise.is_some_and(|p| p.epoch == *epoch && p.holder == *holder))
     }
 
     /// Abandons this agent's claim of `epoch`, so that nothing waits for its lease, even after a restart. Other
     /// promises are unaffected.
-    pub(crate) fn abandon_claim(&mut self, epoch: Epoch, me: &Process) -> Vec<Change> {
-        let ours = self.promised() == epoch && self.holder() == Some(me);
-        if ours { vec![self.record_promise(epoch, me, Duration::ZERO)] } else { Vec::new() }
+    pub(crate) fn abandon_claim(&mut self, epoch: Epoch, local_process: &Process) -> Vec<Change> {
+        let is_holder = self.promised_epoch() == epoch && self.holder() == Some(local_process);
+        if is_holder { vec![self.record_promise(epoch, local_process, Duration::ZERO)] } else { Vec::new() }
     }
 
-    /// Discards the granted lease. Used only when the simulator disables `Rule::TakeWaits`.
+    /// Discards the granted lease. Used only when the simulator disables `Rule::SoloWaitsForLease`.
     pub(crate) fn clear_lease(&mut self) {
-        (self.lease.until, self.lease.quiet_until) = (Duration::ZERO, Duration::ZERO);
+        (self.lease.expires_at, self.lease.quiet_until) = (Duration::ZERO, Duration::ZERO);
     }
 
     /// Ends the lease of a holder that has stopped acting (R16). Returns whether this voter had granted that lease.
     pub(crate) fn release(&mut self, epoch: Epoch, holder: &Process, now: Duration) -> bool {
-        let ours = self.promised() == epoch && self.holder() == Some(holder);
-        if ours {
-            self.lease.ended = Some((epoch, holder.clone()));
-            self.lease.until = self.lease.until.min(now);
+        let is_holder = self.promised_epoch() == epoch && self.holder() == Some(holder);
+        if is_holder {
+            self.lease.released_by = Some((epoch, holder.clone()));
+            self.lease.expires_at = self.lease.expires_at.min(now);
             self.lease.quiet_until = self.lease.quiet_until.min(now);
         }
-        ours
+        is_holder
     }
 
     /// Accepts a batch only from the leader of the promised epoch, or of a newer epoch, which is then also promised
@@ -430,7 +437,7 @@ impl Acceptor {
         seq: Seq,
         entries: &[Put],
         leader: &Process,
-    ) -> Result<Vec<Change>, Refusal> {
+    ) -> Result<Vec<Change>, Rejection> {
         let mut changes = self.follow(epoch, leader)?;
         let write_version = WriteVersion { epoch, seq };
         for Put { key, value } in entries {
@@ -438,10 +445,10 @@ impl Acceptor {
                 key,
                 write_version,
                 value.as_ref(),
-                !self.rules.enforces(Rule::StaleEpochIsRefused),
+                !self.rules.enforces(Rule::RejectStaleEpoch),
             ));
         }
-        self.refresh_summary(&changes);
+        self.refresh_cache(&changes);
         self.collect_tombstones(&mut changes);
         Ok(changes)
     }
@@ -452,12 +459,12 @@ impl Acceptor {
         epoch: Epoch,
         incoming: Vec<Register>,
         leader: &Process,
-    ) -> Result<Vec<Change>, Refusal> {
+    ) -> Result<Vec<Change>, Rejection> {
         let mut changes = self.follow(epoch, leader)?;
-        for Register { key, stamp, value } in incoming {
-            changes.extend(self.store_if_newer(&key, stamp, value.as_ref(), false));
+        for Register { key, version, value } in incoming {
+            changes.extend(self.store_if_newer(&key, version, value.as_ref(), false));
         }
-        self.refresh_summary(&changes);
+        self.refresh_cache(&changes);
         self.collect_tombstones(&mut changes);
         Ok(changes)
     }
@@ -465,41 +472,41 @@ impl Acceptor {
     /// Rejects an older epoch and promises a newer one (R3). Also reassigns an equal epoch that was promised to another
     /// claimant: only the winner of an epoch writes, so that claimant lost, and this voter would otherwise be stuck
     /// with it.
-    fn follow(&mut self, epoch: Epoch, leader: &Process) -> Result<Vec<Change>, Refusal> {
-        let refuse = |reason| Err(Refusal { reason, remaining: Duration::ZERO });
+    fn follow(&mut self, epoch: Epoch, leader: &Process) -> Result<Vec<Change>, Rejection> {
+        let reject = |reason| Err(Rejection { reason, remaining: Duration::ZERO });
         if !self.is_plausible(epoch) {
-            return refuse(RefuseReason::Jump);
+            return reject(RejectReason::Jump);
         }
-        if epoch == self.promised() && self.holder() == Some(leader) {
+        if epoch == self.promised_epoch() && self.holder() == Some(leader) {
             return Ok(Vec::new());
         }
-        if epoch >= self.promised() {
+        if epoch >= self.promised_epoch() {
             return Ok(vec![self.record_promise(epoch, leader, self.lease.length)]);
         }
-        if self.rules.enforces(Rule::StaleEpochIsRefused) { refuse(RefuseReason::Promised) } else { Ok(Vec::new()) }
+        if self.rules.enforces(Rule::RejectStaleEpoch) { reject(RejectReason::Promised) } else { Ok(Vec::new()) }
     }
 
     /// Records that a batch of the promised epoch is on disk.
     pub(crate) fn handle_applied(&mut self, epoch: Epoch, seq: Seq) {
-        if epoch == self.promised() {
+        if epoch == self.promised_epoch() {
             self.applied.after_gap.insert(seq);
             self.close_gaps();
         }
     }
 
     /// Records that all batches of the promised epoch through `last_seq` are on disk.
-    pub(crate) fn handle_caught_up(&mut self, epoch: Epoch, upto: Seq) {
-        if epoch == self.promised() {
-            self.applied.upto = self.applied.upto.max(upto);
+    pub(crate) fn handle_caught_up(&mut self, epoch: Epoch, last_seq: Seq) {
+        if epoch == self.promised_epoch() {
+            self.applied.last_contiguous = self.applied.last_contiguous.max(last_seq);
             self.close_gaps();
         }
     }
 
     fn close_gaps(&mut self) {
-        while self.applied.after_gap.remove(&self.applied.upto.next()) {
-            self.applied.upto = self.applied.upto.next();
+        while self.applied.after_gap.remove(&self.applied.last_contiguous.next()) {
+            self.applied.last_contiguous = self.applied.last_contiguous.next();
         }
-        self.applied.after_gap = self.applied.after_gap.split_off(&self.applied.upto.next());
+        self.applied.after_gap = self.applied.after_gap.split_off(&self.applied.last_contiguous.next());
     }
 }
 

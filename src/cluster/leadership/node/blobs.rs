@@ -39,15 +39,15 @@ pub(crate) struct Blobs {
 struct BlobRequest {
     len: u32,
     /// The members that referenced the blob.
-    from: BTreeSet<SocketAddr>,
+    referrers: BTreeSet<SocketAddr>,
     attempts: usize,
-    next: Duration,
+    next_attempt_at: Duration,
 }
 
 impl BlobRequest {
     /// Returns the members that may have the blob, starting with those that referenced it.
-    fn sources(&self, others: &[SocketAddr]) -> Vec<SocketAddr> {
-        self.from.iter().chain(others.iter().filter(|addr| !self.from.contains(addr))).copied().collect()
+    fn sources(&self, peer_addrs: &[SocketAddr]) -> Vec<SocketAddr> {
+        self.referrers.iter().chain(peer_addrs.iter().filter(|addr| !self.referrers.contains(addr))).copied().collect()
     }
 }
 
@@ -57,29 +57,30 @@ impl Blobs {
         if self.requests.is_empty() && self.unreferenced.is_empty() {
             return None;
         }
-        let wanted = self.requests.values().map(|w| w.next).min().map(|at| (at, "ask for contents again"));
-        let loose =
+        let fetch_timeout =
+            self.requests.values().map(|w| w.next_attempt_at).min().map(|at| (at, "ask for contents again"));
+        let gc_timeout =
             self.unreferenced.values().min().map(|since| (*since + UNUSED_TTL, "drop contents that nothing names"));
-        earliest([wanted, loose])
+        earliest([fetch_timeout, gc_timeout])
     }
 
     /// Records missing blobs, and the members that referenced them.
-    pub(super) fn add_missing(&mut self, missing: Vec<(BlobHash, u32)>, from: &[SocketAddr], now: Now) {
+    pub(super) fn add_missing(&mut self, missing: Vec<(BlobHash, u32)>, referrers: &[SocketAddr], now: Now) {
         for (hash, len) in missing {
             if usize::try_from(len).map_or(true, |len| len > VALUE_MAX) {
                 continue; // No agent writes such a large value.
             }
-            let fresh = BlobRequest { len, from: BTreeSet::new(), attempts: 0, next: now.mono };
-            self.requests.entry(hash).or_insert(fresh).from.extend(from);
+            let new_request = BlobRequest { len, referrers: BTreeSet::new(), attempts: 0, next_attempt_at: now.mono };
+            self.requests.entry(hash).or_insert(new_request).referrers.extend(referrers);
         }
     }
 
-    pub(super) fn fetch_due(&mut self, others: &[SocketAddr], outputs: &mut Outputs, now: Now) {
-        for (hash, wanted) in self.requests.iter_mut().filter(|(_, wanted)| now.mono >= wanted.next) {
-            let sources = wanted.sources(others);
-            wanted.next = now.mono + FETCH_TIMEOUT;
-            if let Some(from) = sources.get(wanted.attempts % sources.len().max(1)).copied() {
-                outputs.push(Output::Fetch { hash: *hash, len: wanted.len, from });
+    pub(super) fn fetch_due(&mut self, peer_addrs: &[SocketAddr], outputs: &mut Outputs, now: Now) {
+        for (hash, request) in self.requests.iter_mut().filter(|(_, request)| now.mono >= request.next_attempt_at) {
+            let sources = request.sources(peer_addrs);
+            request.next_attempt_at = now.mono + FETCH_TIMEOUT;
+            if let Some(from) = sources.get(request.attempts % sources.len().max(1)).copied() {
+                outputs.push(Output::Fetch { hash: *hash, len: request.len, from });
             }
         }
     }
@@ -91,11 +92,12 @@ impl Blobs {
     }
 
     /// Records a failed request. The next member is tried after `retry`, or later if all have been tried.
-    pub(crate) fn record_failure(&mut self, hash: BlobHash, others: &[SocketAddr], retry: Duration, now: Now) {
-        let Some(wanted) = self.requests.get_mut(&hash) else { return };
-        let around = wanted.sources(others).len();
-        wanted.attempts += 1;
-        wanted.next = now.mono + if around == 0 || wanted.attempts % around == 0 { FETCH_TIMEOUT } else { retry };
+    pub(crate) fn record_failure(&mut self, hash: BlobHash, peer_addrs: &[SocketAddr], retry: Duration, now: Now) {
+        let Some(request) = self.requests.get_mut(&hash) else { return };
+        let source_count = request.sources(peer_addrs).len();
+        request.attempts += 1;
+        request.next_attempt_at =
+            now.mono + if source_count == 0 || request.attempts % source_count == 0 { FETCH_TIMEOUT } else { retry };
     }
 
     /// Marks a blob as possibly unreferenced.
@@ -107,22 +109,22 @@ impl Blobs {
     /// or in-flight data references it. `oldest_pending_at` is when the oldest unpersisted change was requested.
     pub(crate) fn sweep(
         &mut self,
-        kept: &BTreeSet<BlobHash>,
-        busy: &BTreeSet<BlobHash>,
-        oldest: Option<Duration>,
+        stored_refs: &BTreeSet<BlobHash>,
+        in_flight_refs: &BTreeSet<BlobHash>,
+        oldest_pending_at: Option<Duration>,
         now: Now,
     ) -> Vec<BlobHash> {
-        self.requests.retain(|hash, _| busy.contains(hash) || kept.contains(hash));
+        self.requests.retain(|hash, _| in_flight_refs.contains(hash) || stored_refs.contains(hash));
         let mut unused = Vec::new();
         self.unreferenced.retain(|hash, since| {
-            if kept.contains(hash) {
+            if stored_refs.contains(hash) {
                 return false;
             }
             if now.mono < *since + UNUSED_TTL {
                 return true;
             }
             // The change that replaced the blob must be on disk first. Until then, a restart would need the blob.
-            if busy.contains(hash) || oldest.is_some_and(|asked| asked <= *since) {
+            if in_flight_refs.contains(hash) || oldest_pending_at.is_some_and(|requested_at| requested_at <= *since) {
                 *since = now.mono; // Check again later.
                 return true;
             }

@@ -44,9 +44,9 @@ impl Node {
     }
 
     pub(crate) fn majority(&self, voters: &Voters) -> Quorum {
-        let me = |voter: &&Voter| voter.id == self.me.id && voter.instance == self.me.instance;
-        if self.is_alone
-            && let ([one, other], Some(me)) = (voters.0.as_slice(), voters.0.iter().find(me))
+        let is_local = |voter: &&Voter| voter.id == self.me.id && voter.instance == self.me.instance;
+        if self.is_solo
+            && let ([one, other], Some(me)) = (voters.0.as_slice(), voters.0.iter().find(is_local))
         {
             debug_assert_ne!(one, other, "a voter counts once");
             return Quorum::majority(&Voters(vec![me.clone()]));
@@ -72,14 +72,14 @@ impl Node {
     }
 
     fn alive_as_voters(&self) -> Voters {
-        let mut all: BTreeMap<&MemberId, Instance> = self
+        let mut live_members: BTreeMap<&MemberId, Instance> = self
             .peers
             .iter()
             .filter(|(_, peer)| is_live(peer.state))
             .map(|(id, peer)| (id, peer.instance))
             .collect_map();
-        all.insert(&self.me.id, self.me.instance);
-        Voters(all.into_iter().map(|(id, instance)| Voter { id: id.clone(), instance }).collect())
+        live_members.insert(&self.me.id, self.me.instance);
+        Voters(live_members.into_iter().map(|(id, instance)| Voter { id: id.clone(), instance }).collect())
     }
 
     pub(crate) fn is_voter(&self) -> bool {
@@ -87,8 +87,8 @@ impl Node {
     }
 
     /// Whether the cluster uses a Consul witness, which limits it to two voters (K7).
-    pub(crate) fn is_tiebreaker_in_use(&self) -> bool {
-        self.acceptor.tiebreaker_generation().is_some()
+    pub(crate) fn uses_consul_witness(&self) -> bool {
+        self.acceptor.witness_generation().is_some()
     }
 
     /// Records since when each missing voter has been absent, even if this process has never seen it.
@@ -111,8 +111,8 @@ impl Node {
 
     /// Returns the known addresses of the other voters, including those that gossip considers down.
     pub(crate) fn voter_addrs(&self, quorum: &Quorum) -> Vec<(MemberId, SocketAddr)> {
-        let known = |v: &&Voter| Some((v.id.clone(), self.peers.get(&v.id)?.addr));
+        let with_address = |v: &&Voter| Some((v.id.clone(), self.peers.get(&v.id)?.addr));
         let voters = quorum.voters();
-        voters.iter().filter(|v| v.id != self.me.id).filter_map(known).collect()
+        voters.iter().filter(|v| v.id != self.me.id).filter_map(with_address).collect()
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_proto::Epoch;
 
 /// The maximum number of stored terms. Beyond that, the oldest are dropped, and waits are measured from a later one.
-const LEADERSHIPS_MAX: usize = 256;
+const TERMS_MAX: usize = 256;
 
 /// The known leadership terms, each with the `Now::mono` time at which this agent first observed it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl PastLeaders {
         if self.0.contains_key(&epoch) {
             return;
         }
-        if self.0.len() >= LEADERSHIPS_MAX {
+        if self.0.len() >= TERMS_MAX {
             self.0.pop_first();
         }
         self.0.insert(epoch, now);
@@ -30,8 +30,8 @@ impl PastLeaders {
 
     /// Returns a lower bound on the time since this epoch's leader lost its lease.
     pub fn time_since_superseded(&self, epoch: Epoch, now: Duration) -> Duration {
-        let later = self.0.range(epoch.next()..).map(|(_, since)| *since).min();
-        later.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+        let superseded_at = self.0.range(epoch.next()..).map(|(_, since)| *since).min();
+        superseded_at.map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn remembered_leaderships_are_bounded_and_never_overcount() {
         let mut heard = PastLeaders::default();
         (1..=1_000).for_each(|epoch| heard.observe(Epoch(epoch), at(epoch)));
-        assert_eq!(heard.0.len(), LEADERSHIPS_MAX);
+        assert_eq!(heard.0.len(), TERMS_MAX);
         assert_eq!(heard.time_since_superseded(Epoch(1), at(1_000)), at(255));
     }
 }

@@ -95,9 +95,9 @@ impl Outputs {
     }
 
     pub(crate) fn event(&mut self, event: Event) {
-        let last = matches!(event, Event::Fatal { .. });
+        let is_fatal = matches!(event, Event::Fatal { .. });
         self.push(Output::Event(event));
-        self.has_fatal_error |= last;
+        self.has_fatal_error |= is_fatal;
     }
 
     pub(crate) fn alarm(&mut self, key: &str, text: String) {
@@ -133,12 +133,12 @@ impl Outputs {
     }
 
     pub(crate) fn expire_alarms(&mut self, now: Now) {
-        let Self { alarms, alarm_expiry: ends, .. } = self;
-        if ends.is_empty() {
+        let Self { alarms, alarm_expiry, .. } = self;
+        if alarm_expiry.is_empty() {
             return;
         }
-        ends.retain(|key, end| {
-            let is_active = *end > now.mono;
+        alarm_expiry.retain(|key, expires_at| {
+            let is_active = *expires_at > now.mono;
             if !is_active {
                 alarms.remove(key);
             }

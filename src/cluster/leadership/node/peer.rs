@@ -63,7 +63,7 @@ pub struct Assessment {
 /// The current peers, with their failure and absence history.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Peers {
-    known: BTreeMap<MemberId, Peer>,
+    by_id: BTreeMap<MemberId, Peer>,
     /// The recent failures of each member, which extend its stabilization period (`settle`).
     failures: BTreeMap<MemberId, VecDeque<Duration>>,
     /// Absent voters, and since when.
@@ -77,18 +77,18 @@ pub(crate) struct Peers {
 impl Hash for Peers {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // The omitted field is only a cache.
-        let Self { known, failures, absent, voter_addresses: places, tracked_voters: _ } = self;
-        (known, failures, absent, places).hash(state);
+        let Self { by_id, failures, absent, voter_addresses, tracked_voters: _ } = self;
+        (by_id, failures, absent, voter_addresses).hash(state);
     }
 }
 
 impl Peers {
     pub(crate) fn get(&self, id: &MemberId) -> Option<&Peer> {
-        self.known.get(id)
+        self.by_id.get(id)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&MemberId, &Peer)> {
-        self.known.iter()
+        self.by_id.iter()
     }
 
     /// Whether this member is alive or suspect.
@@ -99,17 +99,17 @@ impl Peers {
     /// Replaces the peers with the current member list, and records new failures.
     pub(crate) fn replace(&mut self, peers: BTreeMap<MemberId, Peer>, now: Duration) {
         for (id, peer) in &peers {
-            if self.is_member_live(id) && !is_live(peer.state) && !self.has_failed_since_its_return(id) {
+            if self.is_member_live(id) && !is_live(peer.state) && !self.is_failure_recorded(id) {
                 self.record_failure(id, now);
             }
         }
-        self.known = peers;
+        self.by_id = peers;
         self.tracked_voters.clear();
     }
 
     /// Whether a failure was already recorded since the member last became alive. A dead leader's lease can expire
     /// before gossip suspects it, which must not count as two failures.
-    fn has_failed_since_its_return(&self, id: &MemberId) -> bool {
+    fn is_failure_recorded(&self, id: &MemberId) -> bool {
         self.get(id).is_some_and(|peer| self.failures(id).any(|at| *at > peer.alive_since))
     }
 
@@ -148,7 +148,7 @@ impl Peers {
         self.absent.retain(|id, _| is_voter(id));
         self.voter_addresses.retain(|id, _| is_voter(id));
         for voter in voters.iter().filter(|voter| voter.id != *me) {
-            if let Some(peer) = self.known.get(&voter.id).filter(|peer| peer.instance == voter.instance) {
+            if let Some(peer) = self.by_id.get(&voter.id).filter(|peer| peer.instance == voter.instance) {
                 self.voter_addresses.insert(voter.id.clone(), (voter.instance, peer.addr));
             }
             if self.is_voter_live(voter) {
@@ -162,8 +162,8 @@ impl Peers {
     /// Whether another data directory has this voter's ID and address. Only one process can hold an address, so the
     /// voter's process must have exited.
     pub(crate) fn is_superseded(&self, voter: &Voter) -> bool {
-        let place = self.voter_addresses.get(&voter.id);
-        self.get(&voter.id).is_some_and(|peer| place == Some(&(voter.instance, peer.addr)))
+        let last_address = self.voter_addresses.get(&voter.id);
+        self.get(&voter.id).is_some_and(|peer| last_address == Some(&(voter.instance, peer.addr)))
     }
 
     /// Returns the time since which this voter has been absent.
@@ -185,16 +185,16 @@ mod tests {
     #[test]
     fn each_death_counts_once_even_if_the_lease_ends_first() {
         let (id, at) = (process(1).id, Duration::from_secs);
-        let mut known = Peers::default();
-        known.replace(peers(&[(1, MemberState::Alive)]), at(0));
-        known.record_failure(&id, at(1));
-        known.replace(peers(&[(1, MemberState::Down)]), at(2));
-        assert_eq!(known.failures(&id).count(), 1);
+        let mut by_id = Peers::default();
+        by_id.replace(peers(&[(1, MemberState::Alive)]), at(0));
+        by_id.record_failure(&id, at(1));
+        by_id.replace(peers(&[(1, MemberState::Down)]), at(2));
+        assert_eq!(by_id.failures(&id).count(), 1);
 
         let mut returned = peers(&[(1, MemberState::Alive)]);
         returned.get_mut(&id).unwrap().alive_since = at(3);
-        known.replace(returned, at(3));
-        known.replace(peers(&[(1, MemberState::Down)]), at(4));
-        assert_eq!(known.failures(&id).count(), 2);
+        by_id.replace(returned, at(3));
+        by_id.replace(peers(&[(1, MemberState::Down)]), at(4));
+        assert_eq!(by_id.failures(&id).count(), 2);
     }
 }

@@ -55,9 +55,9 @@ impl Processes {
 
     /// Records a message from the real voter. If another instance has used its ID for at least `overlap_window`, both
     /// are alive.
-    pub(crate) fn record_voter(&mut self, id: &MemberId, echo: Duration, now: Duration) {
+    pub(crate) fn record_voter(&mut self, id: &MemberId, overlap_window: Duration, now: Duration) {
         if let Some(other_instance) = self.other_instances.get_mut(id)
-            && now >= other_instance.since + echo
+            && now >= other_instance.since + overlap_window
         {
             other_instance.voter_last_seen = Some(now);
         }
@@ -65,10 +65,11 @@ impl Processes {
 
     /// Records a message from an agent that has a voter's ID but a different data directory. Returns whether the voter
     /// is also alive.
-    pub(crate) fn record_other_instance(&mut self, from: &Process, echo: Duration, now: Duration) -> bool {
-        if let Some(known) = self.other_instances.get(&from.id).filter(|known| known.instance == from.instance) {
+    pub(crate) fn record_other_instance(&mut self, from: &Process, overlap_window: Duration, now: Duration) -> bool {
+        if let Some(existing) = self.other_instances.get(&from.id).filter(|existing| existing.instance == from.instance)
+        {
             // The voter may have lost its disk since, and the other instance may be meant to take its place.
-            return known.voter_last_seen.is_some_and(|heard| now < heard + echo);
+            return existing.voter_last_seen.is_some_and(|last_seen| now < last_seen + overlap_window);
         }
         let other_instance = OtherInstance { instance: from.instance, since: now, voter_last_seen: None };
         self.other_instances.insert(from.id.clone(), other_instance);

@@ -38,10 +38,10 @@ pub(super) struct PendingPull {
     epoch: Epoch,
     round: Round,
     /// The hash bucket at which this page starts.
-    first: u8,
+    first_bucket: u8,
     /// The last batch that was committed when the first page was requested. The response is complete up to that batch.
     upto: Seq,
-    at: Duration,
+    sent_at: Duration,
 }
 
 impl Replication {
@@ -55,31 +55,32 @@ impl Replication {
         committed: Seq,
         now: Now,
     ) {
-        if self.values.as_ref().is_some_and(|held| held.epoch == epoch) || node.disk.is_full() {
+        if self.buffered_page.as_ref().is_some_and(|page| page.epoch == epoch) || node.disk.is_full() {
             return;
         }
-        let wait = node.timing.retry * PULL_RETRIES + registers::comparison_time(node.acceptor.registers());
+        let timeout = node.timing.retry * PULL_RETRIES + registers::comparison_time(node.acceptor.registers());
         let pending_pull = match self.pending_pull.as_ref().filter(|p| p.epoch == epoch) {
-            Some(open) if now.mono < open.at + wait => return,
-            Some(open) if open.from == *from => PendingPull { at: now.mono, ..open.clone() },
+            Some(pending) if now.mono < pending.sent_at + timeout => return,
+            Some(pending) if pending.from == *from => PendingPull { sent_at: now.mono, ..pending.clone() },
             Some(_) | None => {
                 let round = node.outputs.next_round();
-                PendingPull { from: from.clone(), epoch, round, first: 0, upto: committed, at: now.mono }
+                PendingPull { from: from.clone(), epoch, round, first_bucket: 0, upto: committed, sent_at: now.mono }
             }
         };
         self.send_pull(node, addr, pending_pull);
     }
 
     /// Requests the next page of catch-up data, if there is one.
-    pub(super) fn pull_next_page(&mut self, node: &mut Node, values: CatchUpPage, now: Now) {
-        let CatchUpPage { addr, from, epoch, upto, next: Some(first), .. } = values else { return };
+    pub(super) fn pull_next_page(&mut self, node: &mut Node, page: CatchUpPage, now: Now) {
+        let CatchUpPage { addr, from, epoch, upto, next_bucket: Some(first_bucket), .. } = page else { return };
         let round = node.outputs.next_round();
-        self.send_pull(node, addr, PendingPull { from, epoch, round, first, upto, at: now.mono });
+        self.send_pull(node, addr, PendingPull { from, epoch, round, first_bucket, upto, sent_at: now.mono });
     }
 
     fn send_pull(&mut self, node: &mut Node, addr: SocketAddr, pending_pull: PendingPull) {
-        let have = registers::with_cursor(registers::bucket_hashes(node.acceptor.registers()), pending_pull.first);
-        node.send(addr, Body::Pull { epoch: pending_pull.epoch, round: pending_pull.round, have });
+        let bucket_hashes =
+            registers::with_cursor(registers::bucket_hashes(node.acceptor.registers()), pending_pull.first_bucket);
+        node.send(addr, Body::Pull { epoch: pending_pull.epoch, round: pending_pull.round, bucket_hashes });
         self.pending_pull = Some(pending_pull);
     }
 
@@ -90,26 +91,26 @@ impl Replication {
         election: &Election,
         (addr, from): Sender<'_>,
         (epoch, round): (Epoch, Round),
-        have: &[[u8; 12]],
+        bucket_hashes: &[[u8; 12]],
         now: Now,
     ) {
-        let leads = election
+        let is_leader = election
             .leader_state()
             .is_some_and(|leader_state| leader_state.is_active() && leader_state.epoch() == epoch);
-        if !leads && !node.acceptor.has_durable_promise_to(epoch, from) {
+        if !is_leader && !node.acceptor.has_durable_promise_to(epoch, from) {
             return;
         }
         let large_responses = &mut self.large_responses;
         large_responses.retain(|_, (_, until)| now.mono < *until);
-        if large_responses.get(&from.boot).is_some_and(|(answered, _)| *answered >= round) {
+        if large_responses.get(&from.boot).is_some_and(|(last_round, _)| *last_round >= round) {
             return;
         }
         let bytes_max = node.rules.batch_bytes() * BATCHES_PER_RESPONSE;
-        let (registers, complete) = registers::differing_registers(node.acceptor.registers(), have, bytes_max);
+        let (registers, complete) = registers::differing_registers(node.acceptor.registers(), bucket_hashes, bytes_max);
         let bytes = registers.iter().map(|r| registers::estimated_size(&r.key, r.value.as_ref())).sum();
-        let transfer = registers::transfer_time(bytes);
-        if !transfer.is_zero() {
-            large_responses.insert(from.boot, (round, now.mono + transfer));
+        let transfer_time = registers::transfer_time(bytes);
+        if !transfer_time.is_zero() {
+            large_responses.insert(from.boot, (round, now.mono + transfer_time));
         }
         node.send(addr, Body::Values { epoch, round, registers, complete });
     }
@@ -124,20 +125,20 @@ impl Replication {
         (registers, complete): (Vec<Register>, bool),
         now: Now,
     ) {
-        let next = (!complete).then(|| registers::next_bucket(&registers));
+        let next_bucket = (!complete).then(|| registers::next_bucket(&registers));
         if matches!(election.role(), Role::Claiming(c) if c.epoch == epoch) {
-            election.handle_values(node, from, round, registers, next, now);
+            election.handle_values(node, from, round, registers, next_bucket, now);
             return;
         }
         // Any other values are late responses to a claim, and come from a voter rather than a leader.
-        let asked = |p: &mut PendingPull| p.epoch == epoch && p.round == round && p.from == *from;
-        let Some(PendingPull { upto, first, .. }) = self.pending_pull.take_if(asked) else { return };
+        let matches_request = |p: &mut PendingPull| p.epoch == epoch && p.round == round && p.from == *from;
+        let Some(PendingPull { upto, first_bucket, .. }) = self.pending_pull.take_if(matches_request) else { return };
         if !node.disk.is_full() {
-            let (from, is_whole) = (from.clone(), first == 0 && complete);
-            self.store_values(
+            let (from, is_only_page) = (from.clone(), first_bucket == 0 && complete);
+            self.store_page(
                 node,
                 election,
-                CatchUpPage { addr, from, epoch, upto, next, is_only_page: is_whole, committed: upto, registers },
+                CatchUpPage { addr, from, epoch, upto, next_bucket, is_only_page, committed: upto, registers },
                 now,
             );
         }

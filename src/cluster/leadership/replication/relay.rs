@@ -42,13 +42,13 @@ fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
 
 /// Returns the learners in order of preference for promotion: those with lower IDs than every voter, then new members.
 pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
-    let lowest: Vec<_> = selection::lower_id_learners(node).take(node.rules.near_learners() / 2).collect();
+    let lowest_ids: Vec<_> = selection::lower_id_learners(node).take(node.rules.near_learners() / 2).collect();
     let mut learners: Vec<_> = learners(node).collect();
     learners.order_by_key(|(id, peer)| {
         (
             peer.state != MemberState::Alive,
             version::is_too_old(node, id),
-            !lowest.contains(id),
+            !lowest_ids.contains(id),
             !node.assessment.new.contains(&peer.instance),
             peer.role == AgentRole::Witness,
             peer.alive_since,
@@ -63,23 +63,23 @@ pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
 pub(crate) fn appoint(
     node: &mut Node,
     epoch: Epoch,
-    decides: impl Fn(&MemberId) -> bool,
+    is_voter: impl Fn(&MemberId) -> bool,
     is_current: impl Fn(&MemberId, &Peer) -> bool,
 ) -> BTreeSet<MemberId> {
     let near_max = node.rules.near_learners();
-    let applies = node.voting.mode == LeadershipMode::Quorum && node.version >= Feature::Relays.since();
-    if !applies || node.peers.iter().nth(near_max).is_none() {
+    let relays_enabled = node.voting.mode == LeadershipMode::Quorum && node.version >= Feature::Relays.since();
+    if !relays_enabled || node.peers.iter().nth(near_max).is_none() {
         return BTreeSet::new();
     }
     let mut learners = ranked_learners(node);
-    learners.retain(|(id, _)| !decides(id));
+    learners.retain(|(id, _)| !is_voter(id));
     let Some((near, distant)) = learners.split_at_checked(near_max) else { return BTreeSet::new() };
     let relays = near.iter().filter(|(id, peer)| is_current(id, peer)).take(RELAYS_MAX.min(distant.len()));
     let relays: Vec<_> = relays.map(|(_, peer)| peer.addr).collect();
     let distant = distant.iter().filter(|_| !relays.is_empty()).map(|(id, _)| (*id).clone()).collect_set();
-    let of = u8::try_from(relays.len()).unwrap_or(u8::MAX);
+    let count = u8::try_from(relays.len()).unwrap_or(u8::MAX);
     for (index, addr) in (0..).zip(relays) {
-        node.send(addr, Body::Relay { epoch, share: LearnerShard { index, count: of } });
+        node.send(addr, Body::Relay { epoch, shard: LearnerShard { index, count } });
     }
     distant
 }
@@ -97,25 +97,25 @@ pub(crate) struct Relay {
 #[derive(Debug, Clone, Copy, Hash)]
 struct RelayAssignment {
     epoch: Epoch,
-    share: LearnerShard,
-    until: Duration,
+    shard: LearnerShard,
+    expires_at: Duration,
 }
 
 impl Relay {
     /// Accepts a relay assignment from the leader. The assignment survives one lost round.
-    pub(crate) fn accept_assignment(&mut self, node: &Node, epoch: Epoch, share: LearnerShard, now: Now) {
-        self.assignment = Some(RelayAssignment { epoch, share, until: now.mono + node.timing.grant * 5 / 8 });
+    pub(crate) fn accept_assignment(&mut self, node: &Node, epoch: Epoch, shard: LearnerShard, now: Now) {
+        self.assignment = Some(RelayAssignment { epoch, shard, expires_at: now.mono + node.timing.grant * 5 / 8 });
     }
 
     /// Forwards a message from this epoch's leader, if this member is its relay.
     pub(super) fn forward(&self, node: &mut Node, epoch: Epoch, message: impl FnOnce() -> Body, now: Now) {
         let Some(assignment) =
-            self.assignment.filter(|assignment| assignment.epoch == epoch && now.mono < assignment.until)
+            self.assignment.filter(|assignment| assignment.epoch == epoch && now.mono < assignment.expires_at)
         else {
             return;
         };
-        let share = learners(node).filter(|(_, peer)| assignment.share.contains(peer.instance));
-        let (receivers, message): (Vec<_>, _) = (share.map(|(_, peer)| peer.addr).collect(), message());
+        let shard = learners(node).filter(|(_, peer)| assignment.shard.contains(peer.instance));
+        let (receivers, message): (Vec<_>, _) = (shard.map(|(_, peer)| peer.addr).collect(), message());
         for addr in receivers {
             node.send(addr, message.clone());
         }
@@ -141,7 +141,7 @@ impl Relay {
     /// may still deliver the batch, and all learners would request it from the leader simultaneously.
     pub(super) fn is_lagging(&mut self, node: &Node, epoch: Epoch, committed: Seq, now: Now) -> bool {
         let applied = node.acceptor.applied();
-        self.missing_batch.take_if(|(of, seq, _)| *of != epoch || *seq <= applied);
+        self.missing_batch.take_if(|(batch_epoch, seq, _)| *batch_epoch != epoch || *seq <= applied);
         applied < committed
             && now.mono >= self.missing_batch.get_or_insert((epoch, committed, now.mono)).2 + node.timing.grant
     }

@@ -17,10 +17,10 @@ use crate::output::{Event, WriteId};
 use crate::settings::LeadershipMode;
 
 /// The minimum time that a new leader waits for an acknowledgment before it abandons its recovery.
-const RECOVERY_MIN: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// The minimum write timeout of an active leader. Stepping down interrupts runs, so this exceeds the recovery timeout.
-const WRITE_MIN: Duration = Duration::from_mins(2);
+const WRITE_TIMEOUT_MIN: Duration = Duration::from_mins(2);
 
 /// The maximum number of unacknowledged batches for a member that is keeping up.
 const IN_FLIGHT_MAX: u64 = 16;
@@ -29,11 +29,11 @@ const RECOVERY_IN_FLIGHT: usize = 4;
 
 /// A batch that a majority has not stored yet.
 #[derive(Debug, Clone, Hash)]
-struct Pending {
+struct PendingBatch {
     entries: Vec<Put>,
     acks: BTreeSet<MemberId>,
     id: Option<WriteId>,
-    since: Duration,
+    appended_at: Duration,
     next_send: Duration,
 }
 
@@ -41,7 +41,7 @@ struct Pending {
 #[derive(Debug, Clone, Hash)]
 struct Recovery {
     /// The last batch of the recovery. The leader becomes active once it is committed.
-    last: Seq,
+    last_seq: Seq,
     is_done: bool,
     /// When another voter last acknowledged a recovery batch.
     acknowledged_at: Duration,
@@ -55,40 +55,42 @@ struct Recovery {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Writes {
     pub(crate) epoch: Epoch,
-    pub(crate) last: Seq,
+    pub(crate) last_seq: Seq,
     /// The highest batch up to which all batches are committed.
     pub(crate) committed: Seq,
-    pending: BTreeMap<Seq, Pending>,
+    pending: BTreeMap<Seq, PendingBatch>,
     recovery: Recovery,
 }
 
 impl Writes {
     pub(crate) fn new(epoch: Epoch, now: Now) -> Self {
         let recovery = Recovery {
-            last: Seq(0),
+            last_seq: Seq(0),
             is_done: false,
             acknowledged_at: now.mono,
             last_part: Seq(0),
             receivers: BTreeMap::new(),
         };
-        Self { epoch, last: Seq(0), committed: Seq(0), pending: BTreeMap::new(), recovery }
+        Self { epoch, last_seq: Seq(0), committed: Seq(0), pending: BTreeMap::new(), recovery }
     }
 
     /// Returns the version of the next batch.
     pub(crate) fn next_version(&self) -> WriteVersion {
-        WriteVersion { epoch: self.epoch, seq: self.last.next() }
+        WriteVersion { epoch: self.epoch, seq: self.last_seq.next() }
     }
 
     /// Returns the batch that a member must have reached to be missing only in-flight batches.
-    pub(crate) fn nearly_committed(&self) -> Seq {
+    pub(crate) fn caught_up_threshold(&self) -> Seq {
         Seq(self.committed.0.saturating_sub(IN_FLIGHT_MAX))
     }
 
     /// Adds the next batch.
     pub(crate) fn append(&mut self, entries: Vec<Put>, id: Option<WriteId>, now: Now) {
-        self.last = self.last.next();
-        self.pending
-            .insert(self.last, Pending { entries, acks: BTreeSet::new(), id, since: now.mono, next_send: now.mono });
+        self.last_seq = self.last_seq.next();
+        self.pending.insert(
+            self.last_seq,
+            PendingBatch { entries, acks: BTreeSet::new(), id, appended_at: now.mono, next_send: now.mono },
+        );
     }
 
     /// Sends new and timed-out batches to the members that have not acknowledged them.
@@ -110,12 +112,12 @@ impl Writes {
             if now.mono < pending.next_send {
                 continue;
             }
-            let transfer = registers::transfer_time(bytes).min(node.timing.grant * 3);
-            pending.next_send = now.mono + node.timing.retry + transfer;
+            let transfer_time = registers::transfer_time(bytes).min(node.timing.grant * 3);
+            pending.next_send = now.mono + node.timing.retry + transfer_time;
             // A part stays pending until the last one is stored. Learners get no retries during that time.
-            let is_for_voters = *seq <= self.recovery.last_part && pending.acks.iter().any(|id| *id != node.me.id);
+            let voters_only = *seq <= self.recovery.last_part && pending.acks.iter().any(|id| *id != node.me.id);
             for (id, addr) in recipients.iter().filter(|(id, _)| !pending.acks.contains(id)) {
-                if is_for_voters && node.voters().iter().all(|voter| voter.id != *id) {
+                if voters_only && node.voters().iter().all(|voter| voter.id != *id) {
                     continue;
                 }
                 node.send(*addr, Body::Write { epoch: self.epoch, seq: *seq, entries: pending.entries.clone() });
@@ -125,12 +127,12 @@ impl Writes {
 
     /// Returns the pending batches that may be in flight, possibly with duplicates. During a recovery, these are the
     /// first few that each voter is missing.
-    fn in_flight(&self) -> impl Iterator<Item = (&Seq, &Pending)> {
+    fn in_flight(&self) -> impl Iterator<Item = (&Seq, &PendingBatch)> {
         let limit = if self.recovery.is_done { usize::MAX } else { RECOVERY_IN_FLIGHT };
-        let lacking = self.recovery.receivers.keys().flat_map(move |voter| {
+        let unacked_batches = self.recovery.receivers.keys().flat_map(move |voter| {
             self.pending.iter().filter(move |(_, pending)| !pending.acks.contains(voter)).take(limit)
         });
-        self.pending.iter().take(limit).chain(lacking)
+        self.pending.iter().take(limit).chain(unacked_batches)
     }
 
     /// When a batch must be sent next.
@@ -140,8 +142,8 @@ impl Writes {
 
     /// Records a voter's acknowledgment of a batch.
     pub(crate) fn record_ack(&mut self, node: &Node, voter: &Process, seq: Seq, now: Now) {
-        let is_own = voter.id == node.me.id;
-        if self.is_part(seq) && is_own {
+        let is_local = voter.id == node.me.id;
+        if self.is_part(seq) && is_local {
             for (_, part) in self.pending.range_mut(..=seq) {
                 part.acks.insert(voter.id.clone());
             }
@@ -150,7 +152,7 @@ impl Writes {
             self.recovery.receivers.insert(voter.id.clone(), voter.boot);
         }
         let Some(pending) = self.pending.get_mut(&seq) else { return };
-        if pending.acks.insert(voter.id.clone()) && !self.recovery.is_done && !is_own {
+        if pending.acks.insert(voter.id.clone()) && !self.recovery.is_done && !is_local {
             self.recovery.acknowledged_at = now.mono;
         }
     }
@@ -160,7 +162,7 @@ impl Writes {
         if self.is_part(seq) {
             return self.commit_parts(quorum);
         }
-        let Some(&Pending { id, .. }) = self.pending.get(&seq).filter(|it| quorum.is_met_by(&it.acks)) else {
+        let Some(&PendingBatch { id, .. }) = self.pending.get(&seq).filter(|it| quorum.is_met_by(&it.acks)) else {
             return false;
         };
         self.pending.remove(&seq);
@@ -172,14 +174,14 @@ impl Writes {
     }
 
     fn advance_committed(&mut self) {
-        self.committed = self.pending.keys().next().map_or(self.last, |first| Seq(first.0 - 1));
+        self.committed = self.pending.keys().next().map_or(self.last_seq, |first| Seq(first.0 - 1));
     }
 
     // The recovery.
 
     /// Adds the parts of a recovery as the first batches.
     pub(crate) fn append_parts(&mut self, parts: impl ExactSizeIterator<Item = Vec<Put>>, now: Now) {
-        assert_eq!(self.last, Seq(0), "the recovery is the first write of an epoch");
+        assert_eq!(self.last_seq, Seq(0), "the recovery is the first write of an epoch");
         self.recovery.last_part = Seq(parts.len() as u64);
         for mut part in parts {
             part.push(recovery_parts::header(self.epoch, self.recovery.last_part));
@@ -203,13 +205,15 @@ impl Writes {
 
     /// Commits a multi-batch recovery if a quorum has acknowledged every part. Returns whether it did.
     fn commit_parts(&mut self, quorum: &Quorum) -> bool {
-        let last = self.recovery.last_part;
-        let Some(mut complete) = self.pending.get(&last).map(|part| part.acks.clone()) else { return false };
-        complete.retain(|voter| self.pending.range(..last).all(|(_, part)| part.acks.contains(voter)));
-        if !quorum.is_met_by(&complete) {
+        let last_part = self.recovery.last_part;
+        let Some(mut complete_voters) = self.pending.get(&last_part).map(|part| part.acks.clone()) else {
+            return false;
+        };
+        complete_voters.retain(|voter| self.pending.range(..last_part).all(|(_, part)| part.acks.contains(voter)));
+        if !quorum.is_met_by(&complete_voters) {
             return false;
         }
-        self.pending = self.pending.split_off(&last.next());
+        self.pending = self.pending.split_off(&last_part.next());
         self.recovery.receivers.clear();
         self.advance_committed();
         true
@@ -217,18 +221,19 @@ impl Writes {
 
     /// Whether a voter has received all but the last part of a multi-batch recovery, and so is about to store them.
     fn is_storing_parts(&self) -> bool {
-        let has_all = |voter| self.pending.range(..self.recovery.last_part).all(|(_, part)| part.acks.contains(voter));
-        self.recovery.receivers.keys().any(has_all)
+        let has_all_parts =
+            |voter| self.pending.range(..self.recovery.last_part).all(|(_, part)| part.acks.contains(voter));
+        self.recovery.receivers.keys().any(has_all_parts)
     }
 
     /// Marks the next `batches` batches as part of the recovery.
     pub(crate) fn extend_recovery(&mut self, batches: usize) {
-        self.recovery.last = Seq(self.last.0 + batches as u64);
+        self.recovery.last_seq = Seq(self.last_seq.0 + batches as u64);
     }
 
     /// Whether the recovery can end, because all of its batches are committed.
     pub(crate) fn is_written_back(&self) -> bool {
-        !self.recovery.is_done && self.committed >= self.recovery.last
+        !self.recovery.is_done && self.committed >= self.recovery.last_seq
     }
 
     pub(crate) fn end_recovery(&mut self) {
@@ -266,29 +271,32 @@ impl Writes {
 
     /// Returns when the oldest uncommitted write was proposed.
     pub(crate) fn oldest_proposal(&self) -> Option<Duration> {
-        self.pending.values().find(|write| write.id.is_some()).map(|write| write.since)
+        self.pending.values().find(|write| write.id.is_some()).map(|write| write.appended_at)
     }
 
     /// Returns the time since which the oldest pending batch has made no progress.
     pub(crate) fn stalled_since(&self) -> Option<Duration> {
-        self.pending.values().map(|pending| pending.since.max(self.recovery.acknowledged_at)).min()
+        self.pending.values().map(|pending| pending.appended_at.max(self.recovery.acknowledged_at)).min()
     }
 
     /// Returns when the pending writes time out, or `None` if no write is waiting for other voters.
     pub(crate) fn write_deadline(&self, node: &Node, quorum: &Quorum) -> Option<Duration> {
         let (_, oldest) = self.pending.first_key_value()?;
-        let needs_others = node.voting.mode == LeadershipMode::Quorum && !node.is_tiebreaker_in_use();
-        let (since, limit) = if self.recovery.is_done {
-            (oldest.since, WRITE_MIN)
+        let needs_peer_acks = node.voting.mode == LeadershipMode::Quorum && !node.uses_consul_witness();
+        let (since, timeout) = if self.recovery.is_done {
+            (oldest.appended_at, WRITE_TIMEOUT_MIN)
         } else if self.is_storing_parts() {
             let bytes = self.pending.len() * node.rules.batch_bytes();
-            (self.recovery.acknowledged_at, WRITE_MIN.min(RECOVERY_MIN + registers::transfer_time(bytes)))
+            (
+                self.recovery.acknowledged_at,
+                WRITE_TIMEOUT_MIN.min(RECOVERY_TIMEOUT_MIN + registers::transfer_time(bytes)),
+            )
         } else {
             (
                 self.recovery.acknowledged_at,
-                RECOVERY_MIN + registers::transfer_time(registers::estimated_batch_size(&oldest.entries)),
+                RECOVERY_TIMEOUT_MIN + registers::transfer_time(registers::estimated_batch_size(&oldest.entries)),
             )
         };
-        (needs_others && !quorum.is_single()).then(|| since + limit.max(node.timing.grant * 8))
+        (needs_peer_acks && !quorum.is_single()).then(|| since + timeout.max(node.timing.grant * 8))
     }
 }

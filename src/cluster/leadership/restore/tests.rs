@@ -36,8 +36,9 @@ fn deciding() -> Machines {
         three[0].1.propose(batch, now).unwrap();
         deliver_messages(&mut three, now);
     }
-    let lost = vec![LostCluster { id: LOST, epoch: Epoch(9), voters: vec![Instance([55; 16])] }];
-    let restore = Restore { id: 7, staged: 3, epoch: EPOCH, kept: vec!["token/".to_owned()], lost };
+    let lost_clusters = vec![LostCluster { id: LOST, epoch: Epoch(9), voters: vec![Instance([55; 16])] }];
+    let restore =
+        Restore { id: 7, staged_count: 3, epoch: EPOCH, retained_keys: vec!["token/".to_owned()], lost_clusters };
     three[0].1.propose(&[put(PENDING_KEY, &codec::encode(&restore).unwrap())], now).unwrap();
     three
 }
@@ -84,13 +85,13 @@ fn a_voter_that_missed_the_restore_votes_for_its_epochs() {
     machines[0] = away;
     run(&mut machines, 10, usize::MAX);
     assert_eq!(values(leader(&machines)), AFTER.into());
-    assert!(machines.iter().all(|(_, machine)| machine.node.acceptor.promised() > EPOCH));
+    assert!(machines.iter().all(|(_, machine)| machine.node.acceptor.promised_epoch() > EPOCH));
 }
 
 /// Whether a machine stops on this `Replaced` message from another cluster.
 fn stops(machine: &mut Leadership, lost: ClusterId, epoch: Epoch) -> bool {
     let header = Header { cluster: Some(ClusterId([8; 16])), ..machine.node.header() };
-    let message = Message { header, body: Body::Replaced { lost: vec![lost], epoch } };
+    let message = Message { header, body: Body::Replaced { replaced_clusters: vec![lost], epoch } };
     machine.handle_message(address(9), message, at(Duration::from_secs(10)));
     is_stopped(machine)
 }

@@ -5,7 +5,7 @@ use quorate_proto::identity::Versions;
 use quorate_proto::message::{Body, Message, Round};
 
 use super::super::fixtures::*;
-use super::super::{Leadership, Output, Rules, leftovers};
+use super::super::{Leadership, Output, Rules, recovery_marker};
 use super::*;
 use crate::Now;
 use crate::settings::Settings;
@@ -85,7 +85,11 @@ fn raising_the_version_marks_the_recovery_once_the_version_supports_marks() {
     let (mut three, now) = (cluster(&[NEWEST, NEWEST, 1]), at(Duration::ZERO));
     for (version, expected) in [(1, false), (6, false), (7, true), (NEWEST, true)] {
         tell_all(&mut three, &[(1, ALIVE, NEWEST), (2, ALIVE, NEWEST), (3, ALIVE, version)], now);
-        assert_eq!(leftovers::has_marker(&three[1].1.durable().registers, Epoch(1)), expected, "version {version}");
+        assert_eq!(
+            recovery_marker::has_marker(&three[1].1.durable().registers, Epoch(1)),
+            expected,
+            "version {version}"
+        );
     }
 }
 
@@ -94,8 +98,8 @@ fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
     let now = at(settings().timing.lease.grant * 2);
     for (known, expected) in [
         (&[(2, ALIVE, NEWEST)][..], None),
-        (&[(2, ALIVE, 5)], Some(RefuseReason::NotAVoter)),
-        (&[], Some(RefuseReason::Quiet)),
+        (&[(2, ALIVE, 5)], Some(RejectReason::NotAVoter)),
+        (&[], Some(RejectReason::Quiet)),
     ] {
         let (epoch, round) = (Epoch(2), Round(1));
         for body in [Body::PreClaim { epoch, round }, Body::Claim { epoch, lease_ms: 500, round }] {
@@ -118,7 +122,7 @@ fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
 fn nobody_waits_for_an_older_agent_with_a_lower_id() {
     let mut three = cluster(&[NEWEST; 3]);
     tell(&mut three[2].1, &[(1, MemberState::Down, NEWEST), (2, ALIVE, 5)], at(Duration::ZERO));
-    assert_eq!(three[2].1.election.succession.first_in_line(&three[2].1.node), Some(id("a3")));
+    assert_eq!(three[2].1.election.succession.first_candidate(&three[2].1.node), Some(id("a3")));
 }
 
 #[test]
@@ -157,9 +161,9 @@ fn a_newer_or_unreadable_version_is_neither_led_nor_overwritten() {
         let mut three: Machines = (1..=3).map(|number| (number, machine(number, None))).collect();
         // Only the others have it, so the claimant finds it in the merge.
         for (_, voter) in &mut three[1..] {
-            let (key, stamp) = (VERSION_KEY.to_owned(), WriteVersion { epoch: Epoch(0), seq: Seq(2) });
+            let (key, version) = (VERSION_KEY.to_owned(), WriteVersion { epoch: Epoch(0), seq: Seq(2) });
             let value = Some(Value::Inline(value.clone()));
-            voter.node.acceptor.apply(&[crate::durable::Change::Register { key, stamp, value }]);
+            voter.node.acceptor.apply(&[crate::durable::Change::Register { key, version, value }]);
             tell(voter, &[(1, ALIVE, u8::MAX)], at(Duration::ZERO));
         }
         tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, NEWEST)], at(Duration::ZERO));
@@ -179,5 +183,5 @@ fn the_configuration_does_not_lower_a_stored_version() {
 fn nothing_is_forgotten_while_the_leader_holds_the_version_down() {
     let mut three = cluster(&[1, NEWEST, NEWEST]);
     write_all(&mut three, 0..5_000, None);
-    assert!(three.iter().all(|(_, machine)| machine.deleted_keys() == 5_000));
+    assert!(three.iter().all(|(_, machine)| machine.tombstone_count() == 5_000));
 }

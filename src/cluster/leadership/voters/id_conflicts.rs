@@ -25,20 +25,21 @@ pub(crate) fn handle_conflict(
     node: &mut Node,
     election: &mut Election,
     id: &MemberId,
-    both: [(Instance, SocketAddr); 2],
+    agents: [(Instance, SocketAddr); 2],
     now: Now,
 ) -> bool {
     if node.voting.mode == LeadershipMode::Alive {
         return false;
     }
-    let is_one = |voter: &&Voter| voter.id == *id && both.iter().any(|(instance, _)| *instance == voter.instance);
-    let Some(voter) = node.voters().iter().find(is_one).cloned() else { return false };
-    for (instance, addr) in both {
+    let is_conflicting =
+        |voter: &&Voter| voter.id == *id && agents.iter().any(|(instance, _)| *instance == voter.instance);
+    let Some(voter) = node.voters().iter().find(is_conflicting).cloned() else { return false };
+    for (instance, addr) in agents {
         if instance == voter.instance {
             continue;
         }
         if *id == node.me.id && instance == node.me.instance {
-            stop_for_voter(node, election, now);
+            stop_as_duplicate(node, election, now);
         } else {
             request_stop(node, &voter, instance, addr, now);
         }
@@ -56,19 +57,19 @@ pub(crate) fn handle_own_id(
     body: &Body,
     now: Now,
 ) {
-    let other = header.from.instance;
-    if other == node.me.instance {
+    let other_instance = header.from.instance;
+    if other_instance == node.me.instance {
         return;
     }
     if let Body::Conflict { instance, .. } = body {
         // Never respond: if both agents considered themselves the voter, they would respond to each other forever.
-        if *instance == other {
-            handle_notification(node, election, &header.from.id, other, header.voters, now);
+        if *instance == other_instance {
+            handle_notification(node, election, &header.from.id, other_instance, header.voters, now);
         }
     } else if node.is_voter() {
         // Otherwise this may be the agent itself, before it lost its disk.
         let me = Voter { id: node.me.id.clone(), instance: node.me.instance };
-        request_stop(node, &me, other, addr, now);
+        request_stop(node, &me, other_instance, addr, now);
     }
 }
 
@@ -79,26 +80,26 @@ pub(crate) fn handle_notification(
     election: &mut Election,
     id: &MemberId,
     voter: Instance,
-    known: WriteVersion,
+    voters_version: WriteVersion,
     now: Now,
 ) {
-    let is_outdated = node.is_voter() && known <= node.acceptor.voters_version();
+    let is_outdated = node.is_voter() && voters_version <= node.acceptor.voters_version();
     // An agent of a lost cluster stops once it has persisted the marker.
     if *id == node.me.id && voter != node.me.instance && !is_outdated && !replaced::is_marked_replaced(node) {
-        stop_for_voter(node, election, now);
+        stop_as_duplicate(node, election, now);
     }
 }
 
 /// Stops this agent, because another live agent with the same ID is the voter.
-fn stop_for_voter(node: &mut Node, election: &mut Election, now: Now) {
+fn stop_as_duplicate(node: &mut Node, election: &mut Election, now: Now) {
     election.lose_leadership(node, "another agent with the same ID is the voter", now);
     let text = format!("another agent called {} is the voter: give this one a unique ID", node.me.id);
     node.outputs.event(Event::Fatal { text });
 }
 
-fn request_stop(node: &mut Node, voter: &Voter, other: Instance, addr: SocketAddr, now: Now) {
+fn request_stop(node: &mut Node, voter: &Voter, other_instance: Instance, addr: SocketAddr, now: Now) {
     let text = format!(
-        "two agents use the ID {}: instance {} is the voter, instance {other} at {addr} is told to stop; \
+        "two agents use the ID {}: instance {} is the voter, instance {other_instance} at {addr} is told to stop; \
          give it a unique ID",
         voter.id, voter.instance
     );
@@ -115,10 +116,10 @@ pub(crate) fn detect_duplicate_id(node: &mut Node, addr: SocketAddr, from: &Proc
     }
     let Some(voter) = node.voters().iter().find(|v| v.id == from.id).cloned() else { return };
     // Wait, because packets that the voter sent before it lost its disk may still be in flight.
-    let echo = node.timing.grant * 3;
+    let overlap_window = node.timing.grant * 3;
     if voter.instance == from.instance {
-        node.processes.record_voter(&from.id, echo, now.mono);
-    } else if node.processes.record_other_instance(from, echo, now.mono) {
+        node.processes.record_voter(&from.id, overlap_window, now.mono);
+    } else if node.processes.record_other_instance(from, overlap_window, now.mono) {
         request_stop(node, &voter, from.instance, addr, now);
     }
 }
@@ -145,8 +146,8 @@ mod tests {
     #[test]
     fn the_alarm_ends_some_time_after_the_second_agent_has_stopped() {
         let mut voter = machine(1, None);
-        let both = [(process(2).instance, address(2)), (OTHER, address(9))];
-        assert!(voter.handle_id_conflict(&id("a2"), both, at(Duration::ZERO)));
+        let agents = [(process(2).instance, address(2)), (OTHER, address(9))];
+        assert!(voter.handle_id_conflict(&id("a2"), agents, at(Duration::ZERO)));
         let told = Body::Conflict { id: id("a2"), instance: process(2).instance };
         assert_eq!(sent(&mut voter), [(address(9), told)]);
         voter.handle_timeout(at(Duration::from_secs(100)));

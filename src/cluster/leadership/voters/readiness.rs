@@ -8,18 +8,20 @@ use super::swap;
 use crate::Now;
 use crate::leadership::election::{Election, tiebreaker};
 use crate::leadership::leading::LeadershipTerm;
-use crate::leadership::leading::hand_over::{self, Delay};
+use crate::leadership::leading::transfer::{self, TransferDelay};
 use crate::leadership::node::Node;
 use crate::leadership::{lower_ids, witness};
 
-const CHANGING: &str = "the leader is changing the voters";
+const VOTER_CHANGE_PENDING: &str = "the leader is changing the voters";
 
 /// Checks whether a new agent may become ready. The error tells the operator what the agent is waiting for.
 pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -> Result<(), String> {
-    let leader_state =
-        election.leader_state().filter(|leader_state| leader_state.has_stable_voters(node)).ok_or(CHANGING)?;
-    let (_, voters) = node.acceptor.voters().ok_or(CHANGING)?;
-    let selection = leader_state.selection(node, &election.succession);
+    let leader_state = election
+        .leader_state()
+        .filter(|leader_state| leader_state.has_stable_voters(node))
+        .ok_or(VOTER_CHANGE_PENDING)?;
+    let (_, voters) = node.acceptor.voters().ok_or(VOTER_CHANGE_PENDING)?;
+    let selection = leader_state.voter_selection(node, &election.succession);
     let is_learner = !voters.0.contains(agent);
     if is_learner && !selection.is_stable(&agent.id, now) {
         return Err(format!("this agent must first be alive for {}", lower_ids::settle_text(node, &agent.id, now)));
@@ -35,12 +37,17 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
         return Err("this agent has not shown yet that it can replicate with all voters".to_owned());
     }
     // A change is due even if its learner is a few writes behind at this moment.
-    let answers =
+    let is_responsive =
         |learner: &Voter| learner == agent || leader_state.followers().is_responsive(learner, node.timing.grant, now);
-    let learners: Vec<Voter> = selection.learners_settled(voters, now).filter(answers).collect();
-    let replaces_soon = |learner: &&Voter| is_learner || node.assessment.new.contains(&learner.instance);
-    check_voters(&selection, voters, &learners.iter().filter(replaces_soon).cloned().collect::<Vec<_>>(), now)?;
-    let is_changing = if node.is_tiebreaker_in_use() {
+    let learners: Vec<Voter> = selection.settled_learners(voters, now).filter(is_responsive).collect();
+    let is_replacement_candidate = |learner: &&Voter| is_learner || node.assessment.new.contains(&learner.instance);
+    check_voters(
+        &selection,
+        voters,
+        &learners.iter().filter(is_replacement_candidate).cloned().collect::<Vec<_>>(),
+        now,
+    )?;
+    let is_changing = if node.uses_consul_witness() {
         let lists_both = tiebreaker::status::view(node, election).is_none_or(|key| key.listed_voters.len() == 2);
         if !lists_both && all_are_healthy(&selection, voters, now) {
             return Err("the Consul witness does not list both voters yet".to_owned());
@@ -48,9 +55,9 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
         selection.desired_pair(now).is_some()
     } else {
         selection.desired_step(voters, &learners, now).is_some()
-            || swap_ends_soon(&selection, leader_state, voters, now)
+            || should_wait_for_swap(&selection, leader_state, voters, now)
     };
-    if is_changing { Err(CHANGING.to_owned()) } else { Ok(()) }
+    if is_changing { Err(VOTER_CHANGE_PENDING.to_owned()) } else { Ok(()) }
 }
 
 /// Fails if a voter is unhealthy and one of these learners could replace it.
@@ -72,12 +79,14 @@ fn check_voters(selection: &Selection<'_>, voters: &Voters, learners: &[Voter], 
 
 /// Whether a voter swap is in progress and worth waiting for. It is not if all voters are healthy and the leadership
 /// transfer may be delayed indefinitely.
-fn swap_ends_soon(selection: &Selection<'_>, leader_state: &LeadershipTerm, voters: &Voters, now: Now) -> bool {
+fn should_wait_for_swap(selection: &Selection<'_>, leader_state: &LeadershipTerm, voters: &Voters, now: Now) -> bool {
     let Selection { node, succession, .. } = selection;
     let Some(swap) = swap::pending(node) else { return false };
     let id = &swap.incoming.id;
-    let delay = node.peers.get(id).and_then(|peer| hand_over::delay(node, succession, leader_state, (id, peer), now));
-    matches!(delay, None | Some(Delay::Settling | Delay::CatchingUp)) || !all_are_healthy(selection, voters, now)
+    let delay =
+        node.peers.get(id).and_then(|peer| transfer::transfer_delay(node, succession, leader_state, (id, peer), now));
+    matches!(delay, None | Some(TransferDelay::Settling | TransferDelay::CatchingUp))
+        || !all_are_healthy(selection, voters, now)
 }
 
 fn all_are_healthy(selection: &Selection<'_>, voters: &Voters, now: Now) -> bool {

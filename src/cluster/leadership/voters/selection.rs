@@ -28,8 +28,8 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    pub(crate) fn applied_to(&self, old: &Voters) -> Voters {
-        let mut voters = old.0.clone();
+    pub(crate) fn applied_to(&self, current: &Voters) -> Voters {
+        let mut voters = current.0.clone();
         match self {
             Self::Add(incoming) | Self::BeginSwap(Swap { incoming, .. }) => voters.push(incoming.clone()),
             Self::Remove(id) => voters.retain(|voter| voter.id != *id),
@@ -68,90 +68,94 @@ pub(crate) struct Selection<'a> {
 
 impl Selection<'_> {
     /// Returns the next step toward the best voter set, if one is needed and safe.
-    pub(crate) fn next_step(&self, old: &Voters, now: Now) -> Option<Step> {
-        if self.needs_no_change(old) {
+    pub(crate) fn next_step(&self, current: &Voters, now: Now) -> Option<Step> {
+        if self.needs_no_change(current) {
             return None;
         }
-        let step = self.desired_step(old, &self.learners_ready(old, now), now)?;
-        let new = step.applied_to(old);
+        let step = self.desired_step(current, &self.ready_learners(current, now), now)?;
+        let proposed = step.applied_to(current);
         // To lose no write, a majority of the new set must have every register, and the new voter must have promised
         // this epoch: it responds to renewals and has applied all committed batches (R19).
-        let ready = new.0.iter().filter(|v| v.id == self.node.me.id || self.is_ready(v, now));
+        let ready = proposed.0.iter().filter(|v| v.id == self.node.me.id || self.is_ready(v, now));
         let ready: BTreeSet<MemberId> = ready.map(|v| v.id.clone()).collect_set();
-        (!self.node.enforces(Rule::StateFirst) || self.node.majority(&new).is_met_by(&ready)).then_some(step)
+        (!self.node.enforces(Rule::CatchUpBeforeVoterChange) || self.node.majority(&proposed).is_met_by(&ready))
+            .then_some(step)
     }
 
     /// Returns the learner that would fill this voter's vacancy.
-    pub(crate) fn replacement_of(&self, id: &MemberId, now: Now) -> Option<Voter> {
-        let (_, old) = self.node.acceptor.voters()?;
-        let outgoing = old.0.iter().find(|voter| voter.id == *id)?;
-        let rest = Voters(old.0.iter().filter(|voter| *voter != outgoing).cloned().collect());
+    pub(crate) fn replacement_for(&self, id: &MemberId, now: Now) -> Option<Voter> {
+        let (_, current) = self.node.acceptor.voters()?;
+        let outgoing = current.0.iter().find(|voter| voter.id == *id)?;
+        let remaining = Voters(current.0.iter().filter(|voter| *voter != outgoing).cloned().collect());
         let is_incomplete =
-            if self.node.is_tiebreaker_in_use() { rest.0.len() < 2 } else { rest.0.len().is_multiple_of(2) };
-        let mut learners: Vec<Voter> = self.learners(&rest).map(|(it, _)| it).filter(|it| it != outgoing).collect();
+            if self.node.uses_consul_witness() { remaining.0.len() < 2 } else { remaining.0.len().is_multiple_of(2) };
+        let mut learners: Vec<Voter> =
+            self.learners(&remaining).map(|(it, _)| it).filter(|it| it != outgoing).collect();
         learners.order_by_key(|learner| !self.is_ready(learner, now));
-        witness::next_voter(self.node, &rest, learners, None, rest.0.len() + 1).filter(|_| is_incomplete)
+        witness::next_voter(self.node, &remaining, learners, None, remaining.0.len() + 1).filter(|_| is_incomplete)
     }
 
     /// Returns the next voter set for a cluster with a Consul witness, if a change is needed. Each change removes the
     /// other voter or adds a second one, and keeps this leader.
     pub(crate) fn desired_pair(&self, now: Now) -> Option<Voters> {
-        let (_, old) = self.node.acceptor.voters()?;
-        let me = old.0.iter().find(|v| v.id == self.node.me.id && v.instance == self.node.me.instance)?;
-        let mut ready = self.learners_ready(old, now);
+        let (_, current) = self.node.acceptor.voters()?;
+        let me = current.0.iter().find(|v| v.id == self.node.me.id && v.instance == self.node.me.instance)?;
+        let mut ready = self.ready_learners(current, now);
         ready.retain(|learner| witness::may_ever_lead(self.node, &learner.id));
-        let Some(other) = old.0.iter().find(|v| v.id != self.node.me.id) else {
+        let Some(other) = current.0.iter().find(|v| v.id != self.node.me.id) else {
             let mut pair = vec![me.clone(), ready.first()?.clone()];
             pair.order();
             return Some(Voters(pair));
         };
-        let replaced = self.is_replaced(other, now);
-        let leaves = self.changes.leavers.contains_key(&other.id) || self.changes.lost.contains(other);
-        let should_remove = replaced || leaves || ready.iter().any(|learner| self.may_replace(learner, other, now));
+        let is_replaced = self.is_replaced(other, now);
+        let is_leaving =
+            self.changes.leaving_voters.contains_key(&other.id) || self.changes.lost_voters.contains(other);
+        let should_remove =
+            is_replaced || is_leaving || ready.iter().any(|learner| self.may_replace(learner, other, now));
         should_remove.then(|| Voters(vec![me.clone()]))
     }
 
     /// Whether the voter set clearly needs no change. This fast path avoids examining every learner.
-    fn needs_no_change(&self, old: &Voters) -> bool {
+    fn needs_no_change(&self, current: &Voters) -> bool {
         let Self { node, changes, .. } = self;
-        let has_no_learner = || node.peers.iter().all(|(id, _)| old.0.iter().any(|voter| voter.id == *id));
-        old.0.len() % 2 == 1
-            && changes.leavers.is_empty()
-            && changes.lost.is_empty()
-            && old.0.iter().all(|voter| voter.id == node.me.id || node.peers.is_voter_live(voter))
-            && (old.0.len() + 1 >= node.voting.max_voters || has_no_learner())
-            && witness::surplus_witness(node, old, old.0.len()).is_none()
+        let has_no_learner = || node.peers.iter().all(|(id, _)| current.0.iter().any(|voter| voter.id == *id));
+        current.0.len() % 2 == 1
+            && changes.leaving_voters.is_empty()
+            && changes.lost_voters.is_empty()
+            && current.0.iter().all(|voter| voter.id == node.me.id || node.peers.is_voter_live(voter))
+            && (current.0.len() + 1 >= node.voting.max_voters || has_no_learner())
+            && witness::surplus_witness(node, current, current.0.len()).is_none()
             && lower_id_learners(node).next().is_none()
             && swap::pending(node).is_none()
     }
 
     /// Returns the highest-priority voter change that is needed. `learners` are eligible for promotion, and sorted by
     /// ID.
-    pub(super) fn desired_step(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
-        if let Some(departed) = self.departed_voter(old, now) {
+    pub(super) fn desired_step(&self, current: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        if let Some(departed) = self.departed_voter(current, now) {
             return Some(Step::Remove(departed.id.clone()));
         }
         if let Some(swap) = swap::pending(self.node) {
-            return self.finish_swap(old, &swap, now).or_else(|| self.grow(old, learners, now));
+            return self.finish_swap(current, &swap, now).or_else(|| self.grow(current, learners, now));
         }
-        self.grow(old, learners, now)
-            .or_else(|| self.promote_lowest(old, learners, now))
-            .or_else(|| self.replace_down(old, learners, now))
-            .or_else(|| self.shrink(old, now))
-            .or_else(|| self.replace_surplus_witness(old, learners))
+        self.grow(current, learners, now)
+            .or_else(|| self.promote_lowest(current, learners, now))
+            .or_else(|| self.replace_down(current, learners, now))
+            .or_else(|| self.shrink(current, now))
+            .or_else(|| self.replace_surplus_witness(current, learners))
     }
 
     /// A voter that has lost its data directory, was removed with `force-leave`, or has asked to leave.
-    fn departed_voter<'a>(&'a self, old: &'a Voters, now: Now) -> Option<&'a Voter> {
-        let replaced = old.0.iter().find(|voter| self.is_replaced(voter, now));
-        let leaver = || old.0.iter().find(|voter| self.changes.leavers.contains_key(&voter.id));
-        replaced.or(self.changes.lost.first()).or_else(leaver).filter(|_| old.0.len() > 1)
+    fn departed_voter<'a>(&'a self, current: &'a Voters, now: Now) -> Option<&'a Voter> {
+        let replaced = current.0.iter().find(|voter| self.is_replaced(voter, now));
+        let leaving_voter = || current.0.iter().find(|voter| self.changes.leaving_voters.contains_key(&voter.id));
+        replaced.or(self.changes.lost_voters.first()).or_else(leaving_voter).filter(|_| current.0.len() > 1)
     }
 
     /// Removes the voter that a swap has made surplus, preferring an unhealthy voter.
-    fn finish_swap(&self, old: &Voters, swap: &Swap, now: Now) -> Option<Step> {
+    fn finish_swap(&self, current: &Voters, swap: &Swap, now: Now) -> Option<Step> {
         let me = &self.node.me.id;
-        let ranked = old.0.iter().map(|voter| (self.health(voter, now), voter.id != swap.outgoing, &voter.id));
+        let ranked = current.0.iter().map(|voter| (self.health(voter, now), voter.id != swap.outgoing, &voter.id));
         let outgoing = match ranked.min()? {
             (Health::Down | Health::Stopping | Health::Failing, _, worst) => worst,
             // Another voter may turn out to be down.
@@ -167,58 +171,59 @@ impl Selection<'_> {
 
     /// Adds a learner if the set can reach a larger odd size. Beyond its minimum, the set grows only while no voter has
     /// failed.
-    fn grow(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
-        let target = target_size(self.node, old, learners);
-        let fills_vacancy = old.0.len() < self.node.voting.min_voters
-            || old.0.len().is_multiple_of(2) && self.changes.replacement.is_some();
-        let all_work = || old.0.iter().all(|voter| self.health(voter, now) >= Health::Silent);
-        if old.0.len() >= target || !fills_vacancy && !all_work() {
+    fn grow(&self, current: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let target = target_size(self.node, current, learners);
+        let fills_vacancy = current.0.len() < self.node.voting.min_voters
+            || current.0.len().is_multiple_of(2) && self.changes.replacement.is_some();
+        let all_alive = || current.0.iter().all(|voter| self.health(voter, now) >= Health::Silent);
+        if current.0.len() >= target || !fills_vacancy && !all_alive() {
             return None;
         }
-        witness::next_voter(self.node, old, learners.to_vec(), None, target).map(Step::Add)
+        witness::next_voter(self.node, current, learners.to_vec(), None, target).map(Step::Add)
     }
 
     /// Promotes a learner whose ID is lower than every voter's, replacing a down voter or else the voter with the
     /// lowest ID.
-    fn promote_lowest(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
-        let mut lower = lower_id_learners(self.node).filter_map(|id| learners.iter().find(|learner| learner.id == *id));
-        let incoming = lower.find(|learner| self.is_stable(&learner.id, now))?.clone();
-        let down = old.0.iter().find(|voter| self.health(voter, now) == Health::Down);
-        let outgoing = down.or(lowest_voter(self.node))?.id.clone();
+    fn promote_lowest(&self, current: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let mut lower_ids =
+            lower_id_learners(self.node).filter_map(|id| learners.iter().find(|learner| learner.id == *id));
+        let incoming = lower_ids.find(|learner| self.is_stable(&learner.id, now))?.clone();
+        let down_voter = current.0.iter().find(|voter| self.health(voter, now) == Health::Down);
+        let outgoing = down_voter.or(lowest_voter(self.node))?.id.clone();
         Some(Step::BeginSwap(Swap { incoming, outgoing }))
     }
 
     /// Replaces a voter that has been down long enough with a learner, starting with the voter that has been down
     /// longest.
-    fn replace_down(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
-        let swaps = old.0.iter().filter_map(|voter| {
+    fn replace_down(&self, current: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let swaps = current.0.iter().filter_map(|voter| {
             let since = self.node.peers.absent_since(&voter.id)?;
-            let entitled = learners.iter().filter(|learner| self.may_replace(learner, voter, now)).cloned().collect();
-            let incoming = witness::next_voter(self.node, old, entitled, Some(voter), old.0.len())?;
+            let candidates = learners.iter().filter(|learner| self.may_replace(learner, voter, now)).cloned().collect();
+            let incoming = witness::next_voter(self.node, current, candidates, Some(voter), current.0.len())?;
             Some((since, Swap { incoming, outgoing: voter.id.clone() }))
         });
         // A set with one voter too many needs no replacement for its dead voter.
-        let is_oversized = old.0.len().is_multiple_of(2) && old.0.len() > self.node.voting.max_voters;
+        let is_oversized = current.0.len().is_multiple_of(2) && current.0.len() > self.node.voting.max_voters;
         let (_, swap) = swaps.min_by_key(|(since, _)| *since)?;
         Some(if is_oversized { Step::Remove(swap.outgoing) } else { Step::BeginSwap(swap) })
     }
 
     /// Removes a dead voter if that improves failure tolerance: the set has an even size, or two of its voters are dead.
-    fn shrink(&self, old: &Voters, now: Now) -> Option<Step> {
-        let mut dead = old.0.iter().filter(|voter| self.is_dead(voter, now));
-        let first = dead.next()?;
-        let may_lose_two = dead.next().is_some() && old.0.len() >= self.node.voting.min_voters + 2;
-        (old.0.len().is_multiple_of(2) || may_lose_two).then(|| Step::Remove(first.id.clone()))
+    fn shrink(&self, current: &Voters, now: Now) -> Option<Step> {
+        let mut dead_voters = current.0.iter().filter(|voter| self.is_dead(voter, now));
+        let first = dead_voters.next()?;
+        let can_remove_two = dead_voters.next().is_some() && current.0.len() >= self.node.voting.min_voters + 2;
+        (current.0.len().is_multiple_of(2) || can_remove_two).then(|| Step::Remove(first.id.clone()))
     }
 
     /// Replaces a witness with a regular agent while more than half of the voters are witnesses.
-    fn replace_surplus_witness(&self, old: &Voters, learners: &[Voter]) -> Option<Step> {
-        let target = target_size(self.node, old, learners);
-        let surplus = witness::surplus_witness(self.node, old, target)?;
-        if old.0.len() > target {
+    fn replace_surplus_witness(&self, current: &Voters, learners: &[Voter]) -> Option<Step> {
+        let target = target_size(self.node, current, learners);
+        let surplus = witness::surplus_witness(self.node, current, target)?;
+        if current.0.len() > target {
             return Some(Step::Remove(surplus.id.clone()));
         }
-        let incoming = witness::next_voter(self.node, old, learners.to_vec(), Some(surplus), target)?;
+        let incoming = witness::next_voter(self.node, current, learners.to_vec(), Some(surplus), target)?;
         Some(Step::BeginSwap(Swap { incoming, outgoing: surplus.id.clone() }))
     }
 
@@ -240,13 +245,14 @@ impl Selection<'_> {
 
     pub(super) fn health(&self, voter: &Voter, now: Now) -> Health {
         let Self { node, followers, .. } = self;
-        let silence = node.timing.grant * 2;
+        let response_timeout = node.timing.grant * 2;
         let is_alive = |peer: &Peer| peer.state == MemberState::Alive && peer.instance == voter.instance;
         if voter.id == node.me.id {
             Health::Healthy
         } else if !node.peers.is_member_live(&voter.id) {
             // A new leader may itself have been partitioned, so it first gives the voter time to respond.
-            let is_silent = now.mono >= self.leader_since + silence && !followers.is_responsive(voter, silence, now);
+            let is_silent = now.mono >= self.leader_since + response_timeout
+                && !followers.is_responsive(voter, response_timeout, now);
             if is_silent { Health::Down } else { Health::Suspect }
         } else if self.succession.has_retired(&voter.id) {
             Health::Stopping
@@ -262,35 +268,35 @@ impl Selection<'_> {
     }
 
     /// Returns the members that could eventually become voters.
-    pub(super) fn learners<'a>(&'a self, old: &'a Voters) -> impl Iterator<Item = (Voter, &'a Peer)> {
+    pub(super) fn learners<'a>(&'a self, current: &'a Voters) -> impl Iterator<Item = (Voter, &'a Peer)> {
         // Once there is a tombstone watermark, an agent without support for it could never become the leader (R22).
-        let any = self.node.acceptor.tombstone_watermark() == TombstoneWatermark::default();
+        let has_no_watermark = self.node.acceptor.tombstone_watermark() == TombstoneWatermark::default();
 
         self.node
             .peers
             .iter()
             .filter(move |(id, p)| {
                 p.state == MemberState::Alive
-                    && !old.0.iter().any(|voter| voter.id == **id)
+                    && !current.0.iter().any(|voter| voter.id == **id)
                     && !self.succession.has_withdrawn(id)
-                    && !self.changes.leavers.contains_key(*id)
+                    && !self.changes.leaving_voters.contains_key(*id)
                     && !self.node.assessment.failing.contains(&p.instance)
-                    && (any || p.versions.has_tombstone_watermark())
+                    && (has_no_watermark || p.versions.has_tombstone_watermark())
                     && !version::is_too_old(self.node, id)
             })
             .map(|(id, p)| (Voter { id: id.clone(), instance: p.instance }, p))
     }
 
     /// The learners that have been alive for `settle`, or need not wait for it.
-    pub(super) fn learners_settled<'a>(&'a self, old: &'a Voters, now: Now) -> impl Iterator<Item = Voter> {
+    pub(super) fn settled_learners<'a>(&'a self, current: &'a Voters, now: Now) -> impl Iterator<Item = Voter> {
         let has_settled = move |(learner, peer): &(Voter, &Peer)| {
             now.mono >= peer.alive_since + self.node.timing.settle || self.changes.replacement.as_ref() == Some(learner)
         };
-        self.learners(old).filter(has_settled).map(|(learner, _)| learner)
+        self.learners(current).filter(has_settled).map(|(learner, _)| learner)
     }
 
-    fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
-        self.learners_settled(old, now).filter(|learner| self.is_ready(learner, now)).collect()
+    fn ready_learners(&self, current: &Voters, now: Now) -> Vec<Voter> {
+        self.settled_learners(current, now).filter(|learner| self.is_ready(learner, now)).collect()
     }
 
     pub(crate) fn is_ready(&self, voter: &Voter, now: Now) -> bool {
@@ -302,8 +308,8 @@ impl Selection<'_> {
     /// this is certain. At another address, it may be an agent that was given this ID by mistake while the voter
     /// restarts, so the voter keeps its vote for as long as any unresponsive voter would.
     fn is_replaced(&self, voter: &Voter, now: Now) -> bool {
-        let replaced = |peer: &Peer| peer.state == MemberState::Alive && peer.instance != voter.instance;
-        self.node.peers.get(&voter.id).is_some_and(replaced)
+        let is_other_instance = |peer: &Peer| peer.state == MemberState::Alive && peer.instance != voter.instance;
+        self.node.peers.get(&voter.id).is_some_and(is_other_instance)
             && (self.node.peers.is_superseded(voter) || self.is_dead(voter, now))
             && !self.followers.is_responsive(voter, self.node.timing.grant * 2, now)
     }
@@ -327,16 +333,16 @@ pub(crate) fn lowest_voter(node: &Node) -> Option<&Voter> {
 /// which would not finish the voter swap.
 pub(crate) fn lower_id_learners(node: &Node) -> impl Iterator<Item = &MemberId> {
     let lowest = lowest_voter(node);
-    let lower = node.peers.iter().take_while(move |(id, _)| lowest.is_some_and(|voter| **id < voter.id));
-    let live = lower.filter(|(_, peer)| peer.state == MemberState::Alive && peer.has_autopilot());
+    let lower_ids = node.peers.iter().take_while(move |(id, _)| lowest.is_some_and(|voter| **id < voter.id));
+    let live = lower_ids.filter(|(_, peer)| peer.state == MemberState::Alive && peer.has_autopilot());
     live.map(|(id, _)| id).filter(|id| witness::may_ever_lead(node, id))
 }
 
 /// Returns the desired voter set size, which is odd. A set grows only when two learners are ready, or to make its size
 /// odd.
-pub(crate) fn target_size(node: &Node, old: &Voters, learners: &[Voter]) -> usize {
-    let size = old.0.len();
-    let reach = witness::max_set_size(node, old, learners);
-    let odd = if reach.is_multiple_of(2) { reach.saturating_sub(1) } else { reach };
-    odd.max(if size % 2 == 1 { size } else { size - 1 })
+pub(crate) fn target_size(node: &Node, current: &Voters, learners: &[Voter]) -> usize {
+    let size = current.0.len();
+    let max_size = witness::max_set_size(node, current, learners);
+    let odd_size = if max_size.is_multiple_of(2) { max_size.saturating_sub(1) } else { max_size };
+    odd_size.max(if size % 2 == 1 { size } else { size - 1 })
 }

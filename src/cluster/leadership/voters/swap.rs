@@ -20,16 +20,16 @@ pub(crate) struct Swap {
 /// Returns the voter swap in progress, if any. A record applies only to the voter set that it was written with, because
 /// earlier releases change the voters without deleting it, and a snapshot can bring it to another cluster.
 pub(crate) fn pending(node: &Node) -> Option<Swap> {
-    let (swap, voters): (Swap, Voters) = codec::decode_frame(stored(node)?).ok()?;
+    let (swap, voters): (Swap, Voters) = codec::decode_frame(stored_record(node)?).ok()?;
     node.acceptor.voters().is_some_and(|(_, current)| *current == voters).then_some(swap)
 }
 
 /// Returns the write, batched with `new_voters`, that starts a swap or finishes the stored one.
-pub(super) fn put(node: &Node, begun: Option<Swap>, new: Voters) -> Option<Put> {
-    let value = begun.and_then(|swap| codec::encode(&(swap, new)).ok()).map(Value::Inline);
-    (value.is_some() || stored(node).is_some()).then(|| Put { key: SWAP_KEY.to_owned(), value })
+pub(super) fn put(node: &Node, new_swap: Option<Swap>, new_voters: Voters) -> Option<Put> {
+    let value = new_swap.and_then(|swap| codec::encode(&(swap, new_voters)).ok()).map(Value::Inline);
+    (value.is_some() || stored_record(node).is_some()).then(|| Put { key: SWAP_KEY.to_owned(), value })
 }
 
-fn stored(node: &Node) -> Option<&[u8]> {
+fn stored_record(node: &Node) -> Option<&[u8]> {
     node.acceptor.registers().get(SWAP_KEY)?.1.as_ref()?.inline()
 }

@@ -44,7 +44,7 @@ fn two_and_a_witness(rules: Rules) -> Vec<(u8, Leadership)> {
 fn the_lowest_id_alive_that_is_no_witness_leads() {
     let mut three = two_and_a_witness(Rules::default());
     let line: Vec<_> =
-        three.iter().map(|(_, machine)| machine.election.succession.first_in_line(&machine.node)).collect();
+        three.iter().map(|(_, machine)| machine.election.succession.first_candidate(&machine.node)).collect();
     assert_eq!(line, [Some(id("a2")), Some(id("a2")), Some(id("a2"))], "all see the same");
     let events = deliver_messages(&mut three, at(Duration::ZERO));
     assert_eq!(leaders(&events).iter().map(|(who, _)| *who).collect::<Vec<_>>(), [2], "{events:?}");
@@ -99,11 +99,11 @@ fn a_leader_hands_over_to_the_other_agent_and_never_to_the_witness() {
 fn a_role_that_changes_with_a_restart_counts_at_once() {
     let mut other = machine(3, None);
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[1]), at(Duration::ZERO));
-    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a2")));
+    assert_eq!(other.election.succession.first_candidate(&other.node), Some(id("a2")));
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[]), at(Duration::ZERO));
-    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a1")));
+    assert_eq!(other.election.succession.first_candidate(&other.node), Some(id("a1")));
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[1, 2]), at(Duration::ZERO));
-    assert_eq!(other.election.succession.first_in_line(&other.node), Some(id("a3")));
+    assert_eq!(other.election.succession.first_candidate(&other.node), Some(id("a3")));
 }
 
 fn voters(names: &str) -> Voters {

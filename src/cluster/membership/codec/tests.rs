@@ -23,7 +23,7 @@ fn encoded(header: &Header<Peer>) -> Vec<u8> {
 fn decoded(own: &Peer, bytes: &[u8]) -> Result<Header<Peer>, BytesError> {
     let mut reader = Reader::new(bytes);
     let header = Codec::new(own.clone()).read_header(&mut reader)?;
-    if reader.remaining() == 0 { Ok(header) } else { Err(BytesError::Field("rest")) }
+    if reader.remaining() == 0 { Ok(header) } else { Err(BytesError::InvalidField("rest")) }
 }
 
 fn longest() -> Identity {
@@ -100,7 +100,7 @@ fn a_seed_that_is_known_by_address_only_reads_its_own_name() {
     let bytes = encoded(&header(&seed, Message::Announce));
     assert_eq!(decoded(&own, &bytes).unwrap().dst, own);
     let ping = Codec::put_header(&header(&seed, Message::Ping(1)), &mut Vec::new());
-    assert_eq!(ping, Err(BytesError::Field("destination")), "only an announce may go to a bare address");
+    assert_eq!(ping, Err(BytesError::InvalidField("destination")), "only an announce may go to a bare address");
     let mut forged = bytes;
     forged[0] = forged[0] & !KIND_MASK | GOSSIP;
     assert!(decoded(&own, &forged).is_err());
@@ -121,7 +121,7 @@ fn the_longest_identity_fits_its_bound_and_survives() {
     assert_eq!(out.len(), IDENTITY_MAX);
     assert_eq!(Reader::new(&out).identity(), Ok(longest()));
     let late = Identity { generation: Generation(1 << 48), ..cts(1) };
-    assert_eq!(put_identity(&mut Vec::new(), &late), Err(BytesError::Field("generation")));
+    assert_eq!(put_identity(&mut Vec::new(), &late), Err(BytesError::InvalidField("generation")));
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn an_address_that_leads_nowhere_is_refused() {
     for bad in ["0.0.0.0:8559", "10.0.0.1:0", "224.0.0.1:8559", "[::]:8559"] {
         let mut bytes = Vec::new();
         put_identity(&mut bytes, &Identity { gossip_addr: bad.parse().unwrap(), ..cts(1) }).unwrap();
-        assert_eq!(Reader::new(&bytes).identity(), Err(BytesError::Field("gossip address")), "{bad}");
+        assert_eq!(Reader::new(&bytes).identity(), Err(BytesError::InvalidField("gossip address")), "{bad}");
     }
 }
 

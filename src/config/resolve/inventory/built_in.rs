@@ -8,7 +8,7 @@ use quorate_source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIA
 use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
 use crate::read::Spanned;
-use crate::resolve::{ConfigContext, choice, non_empty};
+use crate::resolve::{ConfigContext, non_empty, parse_choice};
 
 /// Completes the `run_env` of a built-in inventory with the agent's environment and the configured token.
 pub(super) fn environment(raw: &RawInventory, mut env: RunEnv) -> RunEnv {
@@ -54,7 +54,7 @@ pub(super) fn kubernetes(
         label_selector: text(raw.label_selector.as_ref()),
         port: raw.port.as_ref().map(|name| name.value.clone()),
         node_address: lists_nodes
-            .then(|| choice(raw.node_address.as_ref(), "node_address", &kinds, "InternalIP", problems)),
+            .then(|| parse_choice(raw.node_address.as_ref(), "node_address", &kinds, "InternalIP", problems)),
         tls: tls(raw.tls.as_ref(), config_context, problems),
     }
 }
@@ -66,7 +66,7 @@ pub(super) fn http_sd(
 ) -> HttpSd {
     let raw = &block.value;
     let url = address(raw.url.as_ref(), problems);
-    if url.is_none() && !raw.broken.contains(&"url") {
+    if url.is_none() && !raw.invalid_keys.contains(&"url") {
         let diagnostic = Diagnostic::error("`http_sd` needs a `url`").at(&block.key, "no `url` here");
         problems.add(diagnostic.help("for example url = \"https://cmdb.example.com/targets\""));
     }
@@ -97,8 +97,8 @@ fn text(raw: Option<&Spanned<String>>) -> Option<String> {
 
 fn address(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<SecretString> {
     let raw = non_empty(raw)?;
-    if let Err(why) = parse_address(&raw.value) {
-        problems.add(Diagnostic::error(why.to_string()).at(&raw.span, "expected https://HOST:PORT"));
+    if let Err(error) = parse_address(&raw.value) {
+        problems.add(Diagnostic::error(error.to_string()).at(&raw.span, "expected https://HOST:PORT"));
     }
     Some(raw.value.as_str().into())
 }
@@ -118,7 +118,7 @@ fn tls(block: Option<&Spanned<RawTls>>, config_context: &ConfigContext<'_>, prob
     let Some(block) = block else { return Tls::default() };
     let raw = &block.value;
     let path = |raw: &Option<Spanned<String>>| text(raw.as_ref()).map(|file| config_context.path(&file));
-    if path(&raw.cert).is_some() != path(&raw.key).is_some() && raw.broken.is_empty() {
+    if path(&raw.cert).is_some() != path(&raw.key).is_some() && raw.invalid_keys.is_empty() {
         problems
             .add(Diagnostic::error("`cert` and `key` in `tls` must be set together").at(&block.key, "one is missing"));
     }

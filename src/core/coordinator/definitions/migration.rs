@@ -11,13 +11,13 @@
 //! report. Below version 7, a task that may differ only in those values therefore runs from the leader's configuration,
 //! as it does under an old leader.
 
-use super::leader;
+use super::leader_info;
 use super::obstacles::hold_for_decision;
 use crate::coordinator::state::State;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::DefinitionMatch;
-use crate::roster::{FilesReport, Hash, Reconciler, ReporterRole, TaskRegistry};
+use crate::registry::{FilesReport, Hash, Reconciler, ReporterRole, TaskRegistry};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 /// A task that the previous leader may have defined differently than the current leader.
@@ -32,8 +32,8 @@ pub(super) struct UnconfirmedDefinition {
 
 /// Marks a task as undecodable if its variables are neither in this agent's configuration nor in a readable register.
 pub(super) fn mark_missing_variables(state: &mut State) {
-    let partial = state.term.definitions.legacy_tasks.iter();
-    let missing = partial.filter(|(name, task)| task.is_missing_variables(name, state.registry.local_config()));
+    let legacy_tasks = state.term.definitions.legacy_tasks.iter();
+    let missing = legacy_tasks.filter(|(name, task)| task.is_missing_variables(name, state.registry.local_config()));
     let names: Vec<TaskName> = missing.map(|(name, _)| name.clone()).collect();
     for name in names {
         state.term.entry(&name).undecodable_key = Some(REVISION_CONTENT.register.key(&name));
@@ -41,43 +41,42 @@ pub(super) fn mark_missing_variables(state: &mut State) {
 }
 
 /// Whether this agent has a module or variables that a later revision has replaced.
-pub(super) fn has_outdated_files(name: &TaskName, stored: &TaskRegistry, state: &State) -> bool {
-    let files = stored.local_config().files(name, &stored.entry(name));
+pub(super) fn has_outdated_files(name: &TaskName, stored_registry: &TaskRegistry, state: &State) -> bool {
+    let files = stored_registry.local_config().files(name, &stored_registry.entry(name));
     state
         .term
         .definitions
         .legacy_tasks
         .get(name)
-        .is_some_and(|task| task.is_outdated(name, stored.local_config(), &files))
+        .is_some_and(|task| task.is_outdated(name, stored_registry.local_config(), &files))
 }
 
 /// Marks a task's definition as unconfirmed if it does not match the hash that the previous leader stored.
 pub(super) fn check_definition(name: &TaskName, state: &mut State) {
-    let leader = leader(state);
+    let leader = leader_info(state);
     let definitions = &mut state.term.definitions;
-    let Some(partial) = definitions.legacy_tasks.get(name) else { return };
-    let own_files = partial.match_definition(name, state.registry.local_config());
-    if own_files != DefinitionMatch::Same
-        && let Some(record) = partial.record()
+    let Some(legacy_task) = definitions.legacy_tasks.get(name) else { return };
+    let local_config_match = legacy_task.match_definition(name, state.registry.local_config());
+    if local_config_match != DefinitionMatch::Same
+        && let Some(record) = legacy_task.record()
         && let Some(hash) = record.files_hash()
     {
         state.registry.keep_previous_origin(name, record, &leader);
         let revision = state.registry.entry(name).record.current;
-        definitions.unconfirmed.insert(
-            name.clone(),
-            UnconfirmedDefinition { hash: hash.clone(), revision, local_config_match: own_files },
-        );
+        definitions
+            .unconfirmed
+            .insert(name.clone(), UnconfirmedDefinition { hash: hash.clone(), revision, local_config_match });
     }
 }
 
 /// Places a hold on a task if its stored module was generated for a different condition than the one in this leader's
 /// configuration. Releases the hold if the conditions match. `stored_registry` is the registry before the failover.
-pub(super) fn check_condition(name: &TaskName, stored: &TaskRegistry, state: &mut State) {
+pub(super) fn check_condition(name: &TaskName, stored_registry: &TaskRegistry, state: &mut State) {
     if !state.term.definitions.legacy_tasks.contains_key(name) || unconfirmed_definition(name, state).is_some() {
         return;
     }
-    if has_other_condition(name, state) {
-        if state.registry.revision(name) == stored.revision(name) {
+    if condition_differs(name, state) {
+        if state.registry.revision(name) == stored_registry.revision(name) {
             hold_for_decision(
                 name,
                 "specify a different `condition` or `module_input` than the task's last runs used",
@@ -89,18 +88,18 @@ pub(super) fn check_condition(name: &TaskName, stored: &TaskRegistry, state: &mu
     }
 }
 
-fn has_other_condition(name: &TaskName, state: &State) -> bool {
-    let partial = state.term.definitions.legacy_tasks.get(name);
-    partial.is_some_and(|task| {
-        task.has_other_condition(name, state.registry.local_config(), &leader(state).origin.instance)
+fn condition_differs(name: &TaskName, state: &State) -> bool {
+    let legacy_task = state.term.definitions.legacy_tasks.get(name);
+    legacy_task.is_some_and(|task| {
+        task.condition_differs(name, state.registry.local_config(), &leader_info(state).origin.instance)
     })
 }
 
 /// Whether a task must stay in the earlier release's format, because this leader does not know its complete definition.
 pub(super) fn is_incomplete(name: &TaskName, state: &State) -> bool {
     let lacks_definition = state.registry.is_known(name) && !state.registry.has(name);
-    let is_held = state.tasks.view().holds_of(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
-    lacks_definition || unconfirmed_definition(name, state).is_some() || is_held && has_other_condition(name, state)
+    let is_held = state.tasks.view().task_holds(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
+    lacks_definition || unconfirmed_definition(name, state).is_some() || is_held && condition_differs(name, state)
 }
 
 /// Returns a task's unconfirmed definition, unless an operator has changed or deleted the task since the failover.
@@ -131,7 +130,7 @@ pub(super) fn confirm_from_reports(state: &mut State) {
 /// Adopts the definition that matches the stored hash, or the one that all agents agree on. Returns whether the task
 /// was confirmed.
 fn try_confirm(name: &TaskName, unconfirmed_task: &UnconfirmedDefinition, state: &mut State) -> bool {
-    let leader = leader(state);
+    let leader = leader_info(state);
     let reports = &state.term.definitions.reports;
     let previous =
         reports.values().filter_map(|it| it.definitions.get(&unconfirmed_task.hash)).find(|spec| spec.name == *name);
@@ -146,15 +145,16 @@ fn try_confirm(name: &TaskName, unconfirmed_task: &UnconfirmedDefinition, state:
         }
         return true;
     }
-    let own = state.registry.local_config();
-    let agrees = |report: &FilesReport| report.tasks.get(name).and_then(|files| files.definition) == own.digest(name);
+    let local_config = state.registry.local_config();
+    let matches_local =
+        |report: &FilesReport| report.tasks.get(name).and_then(|files| files.definition) == local_config.digest(name);
     // Agents may have their own arguments for a command, so they may never agree.
-    let is_command = own.spec(name).is_some_and(|spec| spec.module().is_none());
-    let is_agreed = unreported_followers(state).next().is_none() && (is_command || reports.values().all(agrees));
-    if is_agreed {
-        state.registry.confirm_own_definition(name, &leader);
+    let is_command = local_config.spec(name).is_some_and(|spec| spec.module().is_none());
+    let all_agree = unreported_followers(state).next().is_none() && (is_command || reports.values().all(matches_local));
+    if all_agree {
+        state.registry.confirm_local_definition(name, &leader);
     }
-    is_agreed
+    all_agree
 }
 
 /// Returns the followers that have not reported to this leader.
@@ -173,7 +173,7 @@ pub(super) fn confirm_by_reload(state: &mut State) {
     let names: Vec<TaskName> = state.term.definitions.unconfirmed.keys().cloned().collect();
     for name in names {
         if unconfirmed_definition(&name, state).is_some() {
-            state.registry.confirm_own_definition(&name, &leader(state));
+            state.registry.confirm_local_definition(&name, &leader_info(state));
             state.registry.mark_changed(&name);
         }
     }
@@ -187,19 +187,19 @@ pub(super) fn obstacle(name: &TaskName, state: &State) -> Option<Obstacle> {
     }
     let definitions = &state.term.definitions;
     let kind = ObstacleKind::RevisionUnusable;
-    let text = format!(
+    let message = format!(
         "the leader, {}, does not have the definition that the task last ran with. The task resumes when the \
          agent that has it is upgraded to this release",
-        state.settings.me
+        state.settings.local_id
     );
     let expects_report = unreported_followers(state).any(|agent| !definitions.agents.down.contains(agent));
     if definitions.stores_full_revisions && expects_report {
-        return Some(kind.self_clearing(text));
+        return Some(kind.self_clearing(message));
     }
     let can_deploy = definitions.stores_full_revisions && !state.registry.needs_reload(name);
     let command = if can_deploy { format!("quorate task deploy {name}") } else { "quorate reload".to_owned() };
     Some(kind.cleared_by(
         command,
-        format!("{text}. Otherwise, check the leader's configuration files and apply them on the leader"),
+        format!("{message}. Otherwise, check the leader's configuration files and apply them on the leader"),
     ))
 }

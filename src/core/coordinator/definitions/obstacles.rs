@@ -6,129 +6,131 @@ use super::migration;
 use crate::coordinator::desired;
 use crate::coordinator::state::State;
 use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
-use crate::roster::{Adoption, Task, UntilReload};
+use crate::registry::{Adoption, PendingReloadBehavior, Task};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
-const RELOAD: &str = "quorate reload";
+const RELOAD_COMMAND: &str = "quorate reload";
 
 /// Updates the scheduler with a task's revision, its revision-related obstacles, and whether a rollback could help.
 pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
     desired::update(name, state);
     let task = state.registry.entry(name);
-    let can_go_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
-    let unproven = task.latest().filter(|latest| !task.has_succeeded(latest.number) && !task.has_lost_current_files());
-    let revised = unproven.filter(|latest| latest.rejection.is_none() && can_go_back_from(latest.number));
-    state.tasks.definitions().set_revertible_revision(name, revised.map(|latest| (latest.number, latest.at)));
+    let can_roll_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
+    let unapplied = task.latest().filter(|latest| !task.has_succeeded(latest.number) && !task.has_lost_current_files());
+    let revertible = unapplied.filter(|latest| latest.rejection.is_none() && can_roll_back_from(latest.number));
+    state
+        .tasks
+        .definitions()
+        .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
     for (kind, obstacle) in [
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),
         (ObstacleKind::FilesWait, pending_change_obstacle(name, &task, state)),
     ] {
         match obstacle {
-            Some(obstacle) => state.tasks.obstacles().place(name, obstacle),
-            None => state.tasks.obstacles().lift(name, kind),
+            Some(obstacle) => state.tasks.obstacles().set_obstacle(name, obstacle),
+            None => state.tasks.obstacles().clear_obstacle(name, kind),
         }
     }
 }
 
 /// Explains why the leader is not using the module on its disk.
-pub(in crate::coordinator) fn unloaded_files_text(state: &State) -> String {
+pub(in crate::coordinator) fn unloaded_files_message(state: &State) -> String {
     format!(
         "the module changed on disk on the leader, {}, along with the task block or variable files, which \
          that agent has not loaded yet",
-        state.settings.me
+        state.settings.local_id
     )
 }
 
 /// Returns the obstacle for a task that has no revision that this leader can run.
 fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
-    let text = if let Some(latest) = task.latest()
+    let message = if let Some(latest) = task.latest()
         && let Some(rejection) = &latest.rejection
         && latest.number == task.record.current
     {
-        format!("revision {} cannot run: {}", latest.number, rejection.why)
+        format!("revision {} cannot run: {}", latest.number, rejection.reason)
     } else if let Some(missing) = state.registry.missing_value(name) {
         format!(
             "the task's revision needs {missing}, which is missing from the configuration of the leader, {}",
-            state.settings.me
+            state.settings.local_id
         )
-    } else if state.registry.until_reload(name) == Some(UntilReload::Waits) {
-        format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_text(state))
+    } else if state.registry.pending_reload_behavior(name) == Some(PendingReloadBehavior::Wait) {
+        format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_message(state))
     } else {
         return migration::obstacle(name, state);
     };
-    Some(ObstacleKind::RevisionUnusable.cleared_by(RELOAD, text))
+    Some(ObstacleKind::RevisionUnusable.cleared_by(RELOAD_COMMAND, message))
 }
 
 /// Returns the obstacle for a task whose latest revision failed validation while an earlier one remains in use.
 fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
     let candidate = task.latest().filter(|latest| latest.number != task.record.current)?;
     let rejection = candidate.last_rejection()?;
-    let retry = match rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0)) {
+    let retry_hint = match rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0)) {
         _ if candidate.rejection.is_none() => "The next run retries it".to_owned(),
         Some(at) => format!("The leader retries it at {at}, on reload and on a requested run"),
         None => "A reload or a requested run retries it".to_owned(),
     };
-    let text = format!(
-        "revision {} failed validation, so runs use revision {}. {}. {retry}; fix it or roll back",
-        candidate.number, task.record.current, rejection.why,
+    let message = format!(
+        "revision {} failed validation, so runs use revision {}. {}. {retry_hint}; fix it or roll back",
+        candidate.number, task.record.current, rejection.reason,
     );
-    Some(ObstacleKind::RevisionRejected.cleared_by(format!("quorate task rollback {name}"), text))
+    Some(ObstacleKind::RevisionRejected.cleared_by(format!("quorate task rollback {name}"), message))
 }
 
 /// Returns the obstacle for a task whose pending change is waiting for a leader reload or for other agents.
 fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
     let kind = ObstacleKind::FilesWait;
     let number = task.desired()?.number;
-    match state.registry.until_reload(name) {
-        Some(UntilReload::KeepsRevision) => {
+    match state.registry.pending_reload_behavior(name) {
+        Some(PendingReloadBehavior::UseStoredRevision) => {
             return Some(kind.cleared_by(
-                RELOAD,
-                format!("{}. Runs use revision {number} until you reload that agent", unloaded_files_text(state)),
+                RELOAD_COMMAND,
+                format!("{}. Runs use revision {number} until you reload that agent", unloaded_files_message(state)),
             ));
         }
-        Some(UntilReload::Waits) => return None,
+        Some(PendingReloadBehavior::Wait) => return None,
         None => {}
     }
-    let (agent, missing) = Adoption::pending_change(&state.registry, name, &state.term.definitions.agents)?;
-    let text = format!("{agent} has a pending change that is not loaded on {}", missing.join(", "));
+    let (agent, missing_agents) = Adoption::pending_change(&state.registry, name, &state.term.definitions.agents)?;
+    let message = format!("{agent} has a pending change that is not loaded on {}", missing_agents.join(", "));
     if state.registry.needs_reload(name) {
-        return Some(kind.cleared_by(RELOAD, format!("{text}; and {}", unloaded_files_text(state))));
+        return Some(kind.cleared_by(RELOAD_COMMAND, format!("{message}; and {}", unloaded_files_message(state))));
     }
     // A CLI command can only apply the leader's configuration files.
-    let verb = match state.registry.local_config().spec(name) {
-        _ if agent != state.settings.me.as_str() => None,
+    let subcommand = match state.registry.local_config().spec(name) {
+        _ if agent != state.settings.local_id.as_str() => None,
         None if task.is_file_defined() => Some("delete"),
         None if task.latest().is_some_and(|latest| latest.has_uploaded_module()) => None,
         _ => Some("deploy"),
     };
-    Some(match verb {
-        Some(verb) => kind.cleared_by(format!("quorate task {verb} {name}"), text),
-        None => {
-            kind.self_clearing(format!("{text}. Copy the files to each of these agents and run `quorate reload` there"))
-        }
+    Some(match subcommand {
+        Some(subcommand) => kind.cleared_by(format!("quorate task {subcommand} {name}"), message),
+        None => kind
+            .self_clearing(format!("{message}. Copy the files to each of these agents and run `quorate reload` there")),
     })
 }
 
 /// Holds a task until an operator chooses between its revision and the leader's configuration. `reason` completes the
 /// sentence "the configuration files ...".
-pub(super) fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
+pub(super) fn hold_for_decision(task: &TaskName, reason: &str, state: &mut State) {
     let command = decision_command(task, state);
-    let text = format!(
-        "the configuration files on the leader, {}, {why}. `{}` runs the task as shown by `quorate task show \
+    let message = format!(
+        "the configuration files on the leader, {}, {reason}. `{}` runs the task as shown by `quorate task show \
          {task}`. Otherwise, make sure that these files are up to date",
-        state.settings.me,
+        state.settings.local_id,
         dismiss_command(task),
     );
-    let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, text) };
+    let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, message) };
     state.change_holds(task, &HoldChange::Place(hold));
 }
 
 /// Updates the suggested command in an `OutdatedFiles` hold, which can change after a failover or reload.
 pub(super) fn refresh_hold_command(task: &TaskName, state: &mut State) {
-    let has_other_command =
+    let has_stale_command =
         |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
-    if state.registry.has(task) && state.tasks.view().holds_of(task).iter().any(has_other_command) {
+    if state.registry.has(task) && state.tasks.view().task_holds(task).iter().any(has_stale_command) {
         hold_for_decision(task, "differ from the revision, and it is unknown which is newer", state);
     }
 }
@@ -136,7 +138,7 @@ pub(super) fn refresh_hold_command(task: &TaskName, state: &mut State) {
 /// Returns the command that resolves a task's hold in favor of this leader's configuration.
 fn decision_command(task: &TaskName, state: &State) -> String {
     match state.registry.local_config().spec(task) {
-        Some(_) if state.registry.needs_reload(task) => RELOAD.to_owned(),
+        Some(_) if state.registry.needs_reload(task) => RELOAD_COMMAND.to_owned(),
         Some(_) => format!("quorate task deploy {task}"),
         None if state.registry.entry(task).is_file_defined() => format!("quorate task delete {task}"),
         None => dismiss_command(task),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::coordinator::Plan;
+use crate::registry::{TaskDirectory, TaskRevision};
 use crate::revision::{Digest, RevisionId};
-use crate::roster::{TaskDirectory, TaskRevision};
 
 /// Options for planning a revision.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +31,7 @@ pub struct DeployOptions {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BatchMember {
     /// Whether a later task uses this task's outputs.
-    pub gives_outputs: bool,
+    pub provides_outputs: bool,
     /// Whether one of this task's dependencies has an unapplied change.
     pub has_pending_dependency: bool,
     /// The task was found unchanged or rolled back, so the request must not create a revision or start a run.
@@ -46,9 +46,9 @@ pub struct Deployment {
     /// The ID used to confirm the plan.
     pub id: RevisionId,
     /// The previous revision.
-    pub from: Option<Arc<TaskRevision>>,
+    pub old_revision: Option<Arc<TaskRevision>>,
     /// The new revision.
-    pub to: Arc<TaskRevision>,
+    pub new_revision: Arc<TaskRevision>,
     /// The new revision's plan, unless an earlier request already returned it.
     pub plan: Option<Plan>,
     /// The ticket of the run that the deployment requested.
@@ -60,7 +60,7 @@ pub struct Deployment {
 impl Deployment {
     /// Whether the two revisions differ.
     pub fn is_new(&self) -> bool {
-        self.from.as_ref().is_none_or(|from| from.digest() != self.to.digest())
+        self.old_revision.as_ref().is_none_or(|old| old.digest() != self.new_revision.digest())
     }
 }
 
@@ -78,11 +78,11 @@ pub enum DeployOutcome {
     /// The revision is stored, but a new revision does not trigger this task.
     NotRun(String),
     /// The revision is stored, and its run generated a plan that needs approval.
-    AwaitsApproval,
+    NeedsApproval,
     /// The revision is stored, but a long-lived obstacle blocks its run.
     Blocked(String),
     /// The revision is stored, but the revision with this number superseded it before it ran.
-    Replaced(u64),
+    Superseded(u64),
     /// The revision is stored, but its run failed.
     Failed(String),
     /// The revision is stored and applied.
@@ -97,6 +97,6 @@ impl DeployOutcome {
 
     /// Whether a run with the revision finished without an error.
     pub fn has_run(&self) -> bool {
-        matches!(self, Self::Applied | Self::AwaitsApproval)
+        matches!(self, Self::Applied | Self::NeedsApproval)
     }
 }

@@ -19,7 +19,7 @@ fn wall() -> DateTime<Local> {
 
 fn leading(found: &Snapshot) -> Events {
     let mut events = Events::default();
-    events.begin(Epoch(9), found);
+    events.begin_term(Epoch(9), found);
     events
 }
 
@@ -48,12 +48,12 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
     let words = |event: &TaskEvent| match &event.kind {
         TaskEventKind::Started(_) => "started".to_owned(),
         TaskEventKind::Cancelled(_) => "cancelled".to_owned(),
-        TaskEventKind::Ended { recovers: true, .. } => "recovers".to_owned(),
+        TaskEventKind::Ended { is_recovery: true, .. } => "recovers".to_owned(),
         TaskEventKind::Ended { event, .. } => format!("ended: {}", event.outcome()),
         TaskEventKind::Drift(_) => "drift".to_owned(),
         TaskEventKind::Held(hold) => format!("held: {}", hold.reason.as_str()),
         TaskEventKind::Released(hold) => format!("released: {}", hold.reason.as_str()),
-        TaskEventKind::Plan(_) | TaskEventKind::PlanGone(_) => "plan".to_owned(),
+        TaskEventKind::Plan(_) | TaskEventKind::PlanRemoved(_) => "plan".to_owned(),
         TaskEventKind::Behind(_) | TaskEventKind::InSync => "sync".to_owned(),
     };
     events.iter().map(words).collect()
@@ -64,7 +64,7 @@ fn only_a_run_that_made_something_well_is_a_recovery() {
     let (planned, interrupted) = (RunResult::Planned, RunResult::Interrupted);
     let recovers = |outcomes: &[RunResult]| {
         let events: Vec<_> = outcomes.iter().map(|outcome| event(1, 7, *outcome)).collect();
-        matches!(TaskEventKind::ended(&events[0], &events[1..]), TaskEventKind::Ended { recovers: true, .. })
+        matches!(TaskEventKind::ended(&events[0], &events[1..]), TaskEventKind::Ended { is_recovery: true, .. })
     };
     assert!(recovers(&[GOOD, BAD]) && recovers(&[GOOD, planned, interrupted, BAD]));
     assert!(!recovers(&[GOOD, GOOD, BAD]) && !recovers(&[planned, BAD]) && !recovers(&[BAD, BAD]));
@@ -117,14 +117,17 @@ fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
 fn a_new_leader_repeats_the_ends_of_the_epoch_before_and_the_plans() {
     let all = [event(1, 3, GOOD), event(4, 7, BAD), event(5, 7, GOOD)];
     let plans = [("web".into(), Arc::new(plans::sample(1).view(None)))].into();
-    let recap = Recap::new(Epoch(9), &Snapshot { plans, ..found(&all).1 }, &Members::new());
+    let recap = EventReplay::new(Epoch(9), &Snapshot { plans, ..found(&all).1 }, &Members::new());
     assert_eq!(words(&recap.end_events), ["ended: failure", "recovers"]);
     assert_eq!(
         (recap.previous_epoch, recap.is_truncated, words(&recap.holds_and_plans)),
         (Some(7), false, vec!["plan".to_owned()])
     );
     let many: Vec<_> = (1..=5).map(|run| event(run, 7, GOOD)).collect();
-    assert!(Recap::new(Epoch(9), &found(&many).1, &Members::new()).is_truncated, "a report has no more than these");
+    assert!(
+        EventReplay::new(Epoch(9), &found(&many).1, &Members::new()).is_truncated,
+        "a report has no more than these"
+    );
 }
 
 #[test]
@@ -134,9 +137,9 @@ fn a_new_leader_begins_with_the_changes_of_members_that_it_heard_as_a_follower()
     let (down, alive) = (Some(MemberState::Down), Some(MemberState::Alive));
     let mut events = leading(&found(&[]).1);
     assert!(events.record_member(&change("a1", down)));
-    events.end();
+    events.end_term();
     for (id, state) in [("a2", down), ("a2", alive), ("a3", down), ("a3", None)] {
         assert!(!events.record_member(&change(id, state)));
     }
-    assert_eq!(events.begin(Epoch(10), &found(&[]).1).absent_members, [change("a1", down)]);
+    assert_eq!(events.begin_term(Epoch(10), &found(&[]).1).absent_members, [change("a1", down)]);
 }

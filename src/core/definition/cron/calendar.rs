@@ -51,8 +51,8 @@ pub(super) struct WeekDays {
 
 impl Calendar {
     /// Whether the hour field matches every hour.
-    pub(super) fn every_hour(&self) -> bool {
-        (0..24).all(|hour| has(self.hours, hour))
+    pub(super) fn matches_every_hour(&self) -> bool {
+        (0..24).all(|hour| has_bit(self.hours, hour))
     }
 
     /// Returns the first matching second at or after `from`, or `None` if there is none up to [`YEAR_MAX`].
@@ -61,24 +61,24 @@ impl Calendar {
         let mut time = Some(from.time());
         loop {
             let year = u32::try_from(date.year()).ok()?.max(YEAR_MIN);
-            let named = self.years.as_ref().map_or(Some(year), |years| years.range(year..).next().copied())?;
-            if named > YEAR_MAX {
+            let matching_year = self.years.as_ref().map_or(Some(year), |years| years.range(year..).next().copied())?;
+            if matching_year > YEAR_MAX {
                 return None;
             }
-            let first_of_named = NaiveDate::from_ymd_opt(i32::try_from(named).ok()?, 1, 1)?;
-            if date < first_of_named {
-                date = first_of_named;
+            let year_start = NaiveDate::from_ymd_opt(i32::try_from(matching_year).ok()?, 1, 1)?;
+            if date < year_start {
+                date = year_start;
                 time = None;
             }
-            if !has(self.months, date.month()) {
+            if !has_bit(self.months, date.month()) {
                 date = date.with_day(1)?.checked_add_months(chrono::Months::new(1))?;
                 time = None;
                 continue;
             }
             if self.matches_day(date)
-                && let Some(found) = self.time_at_or_after(time.unwrap_or(NaiveTime::MIN))
+                && let Some(matching_time) = self.time_at_or_after(time.unwrap_or(NaiveTime::MIN))
             {
-                return Some(date.and_time(found));
+                return Some(date.and_time(matching_time));
             }
             date = date.succ_opt()?;
             time = None;
@@ -89,19 +89,19 @@ impl Calendar {
         let hour = from.hour();
         let minute = from.minute();
         let second = from.second();
-        let first_minute = first_in(self.minutes, 0)?;
-        let first_second = first_in(self.seconds, 0)?;
-        if has(self.hours, hour) {
-            if has(self.minutes, minute)
-                && let Some(second) = first_in(self.seconds, second)
+        let first_minute = next_set_bit(self.minutes, 0)?;
+        let first_second = next_set_bit(self.seconds, 0)?;
+        if has_bit(self.hours, hour) {
+            if has_bit(self.minutes, minute)
+                && let Some(second) = next_set_bit(self.seconds, second)
             {
                 return NaiveTime::from_hms_opt(hour, minute, second);
             }
-            if let Some(minute) = first_in(self.minutes, minute + 1) {
+            if let Some(minute) = next_set_bit(self.minutes, minute + 1) {
                 return NaiveTime::from_hms_opt(hour, minute, first_second);
             }
         }
-        NaiveTime::from_hms_opt(first_in(self.hours, hour + 1)?, first_minute, first_second)
+        NaiveTime::from_hms_opt(next_set_bit(self.hours, hour + 1)?, first_minute, first_second)
     }
 
     /// Whether `date` matches. As in Vixie cron, if both day fields are restricted, either may match.
@@ -117,11 +117,12 @@ impl Calendar {
 
 impl MonthDays {
     fn matches(&self, date: NaiveDate) -> bool {
-        let last = last_of_month(date);
-        has(self.days, date.day())
-            || (self.last && date.day() == last)
-            || (self.last_workday && nearest_workday(date, last) == Some(date.day()))
-            || (1..=last).any(|day| has(self.nearest_workdays, day) && nearest_workday(date, day) == Some(date.day()))
+        let last_day = last_day_of_month(date);
+        has_bit(self.days, date.day())
+            || (self.last && date.day() == last_day)
+            || (self.last_workday && nearest_workday(date, last_day) == Some(date.day()))
+            || (1..=last_day)
+                .any(|day| has_bit(self.nearest_workdays, day) && nearest_workday(date, day) == Some(date.day()))
     }
 }
 
@@ -129,9 +130,9 @@ impl WeekDays {
     fn matches(&self, date: NaiveDate) -> bool {
         let weekday = date.weekday().num_days_from_sunday();
         let week = usize::try_from((date.day() - 1) / 7).unwrap_or(usize::MAX);
-        has(self.days, weekday)
-            || (has(self.last, weekday) && date.day() + 7 > last_of_month(date))
-            || self.nth.get(week).is_some_and(|days| has(*days, weekday))
+        has_bit(self.days, weekday)
+            || (has_bit(self.last, weekday) && date.day() + 7 > last_day_of_month(date))
+            || self.nth.get(week).is_some_and(|days| has_bit(*days, weekday))
     }
 }
 
@@ -141,21 +142,21 @@ fn nearest_workday(date: NaiveDate, day: u32) -> Option<u32> {
     Some(match target.weekday() {
         Weekday::Sat if day == 1 => 3,
         Weekday::Sat => day - 1,
-        Weekday::Sun if day == last_of_month(date) => day - 2,
+        Weekday::Sun if day == last_day_of_month(date) => day - 2,
         Weekday::Sun => day + 1,
         _ => day,
     })
 }
 
-fn last_of_month(date: NaiveDate) -> u32 {
+fn last_day_of_month(date: NaiveDate) -> u32 {
     u32::from(date.num_days_in_month())
 }
 
-fn has(mask: Mask, value: u32) -> bool {
+fn has_bit(mask: Mask, value: u32) -> bool {
     mask.checked_shr(value).is_some_and(|shifted| shifted & 1 == 1)
 }
 
-fn first_in(mask: Mask, from: u32) -> Option<u32> {
-    let rest = mask.checked_shr(from).filter(|rest| *rest != 0)?;
-    Some(from + rest.trailing_zeros())
+fn next_set_bit(mask: Mask, from: u32) -> Option<u32> {
+    let shifted = mask.checked_shr(from).filter(|shifted| *shifted != 0)?;
+    Some(from + shifted.trailing_zeros())
 }

@@ -40,18 +40,18 @@ const WEEKDAY: FieldKind = FieldKind { name: "day-of-week", min: 0, max: 6, name
 const YEAR: FieldKind = FieldKind { name: "year", min: YEAR_MIN, max: YEAR_MAX, names: &[] };
 
 /// Maximum number of digits in a value: enough for a year.
-const DIGITS_MAX: usize = 4;
+const MAX_DIGITS: usize = 4;
 
 /// A substring of the expression, with its byte offset.
 #[derive(Clone)]
-struct Piece<'a> {
+struct CronToken<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
 }
 
-impl Piece<'_> {
+impl CronToken<'_> {
     fn range(&self) -> Range<usize> {
-        self.at..self.at + self.text.len()
+        self.offset..self.offset + self.text.len()
     }
 }
 
@@ -64,16 +64,18 @@ enum FieldEntry {
 }
 
 /// Parses a complete cron expression.
-pub(super) fn calendar(text: &str) -> Result<Calendar, CronError> {
-    let written = pieces(text, char::is_whitespace);
-    let fields = match written.first() {
-        Some(first) if first.text.starts_with('@') => pieces(shorthand(first)?, char::is_whitespace),
-        _ => written,
+pub(super) fn parse_calendar(text: &str) -> Result<Calendar, CronError> {
+    let tokens = tokenize(text, char::is_whitespace);
+    let fields = match tokens.first() {
+        Some(first) if first.text.starts_with('@') => tokenize(expand_shorthand(first)?, char::is_whitespace),
+        _ => tokens,
     };
     let [minute, hour, month_day, month, weekday] = match fields.as_slice() {
-        five @ ([_, _, _, _, _] | [_, _, _, _, _, _]) => [&five[0], &five[1], &five[2], &five[3], &five[4]],
+        short_form @ ([_, _, _, _, _] | [_, _, _, _, _, _]) => {
+            [&short_form[0], &short_form[1], &short_form[2], &short_form[3], &short_form[4]]
+        }
         [_, minute, hour, month_day, month, weekday, _, ..] => [minute, hour, month_day, month, weekday],
-        few => return Err(CronError::MissingFields { found: few.len() }),
+        too_few => return Err(CronError::MissingFields { found: too_few.len() }),
     };
     let (second, year) = match fields.as_slice() {
         [_, _, _, _, _, year] => (None, Some(year)),
@@ -81,74 +83,81 @@ pub(super) fn calendar(text: &str) -> Result<Calendar, CronError> {
         _ => (None, None),
     };
     Ok(Calendar {
-        seconds: second.map_or(Ok(1), |field| mask(field, &SECOND))?,
-        minutes: mask(minute, &MINUTE)?,
-        hours: mask(hour, &HOUR)?,
-        month_days: month_days(month_day)?,
-        months: mask(month, &MONTH)?,
-        week_days: week_days(weekday)?,
-        years: year.map_or(Ok(None), years)?,
+        seconds: second.map_or(Ok(1), |field| parse_mask(field, &SECOND))?,
+        minutes: parse_mask(minute, &MINUTE)?,
+        hours: parse_mask(hour, &HOUR)?,
+        month_days: parse_month_days(month_day)?,
+        months: parse_mask(month, &MONTH)?,
+        week_days: parse_week_days(weekday)?,
+        years: year.map_or(Ok(None), parse_years)?,
     })
 }
 
 /// Returns the day-of-week entries that CTS interprets differently. Its parser reads a number with a leading zero as
 /// Sunday, and a range that ends on Sunday as ending on Saturday.
 pub fn weekdays_that_cts_misreads(text: &str) -> Vec<&str> {
-    let fields = pieces(text, char::is_whitespace);
+    let fields = tokenize(text, char::is_whitespace);
     let Some(field) = fields.get(if fields.len() > 6 { 5 } else { 4 }) else { return Vec::new() };
-    let day = |text: &str| if text.starts_with('0') { Some(0) } else { WEEKDAY.value(text).map(|day| day % 7) };
+    let cts_weekday = |text: &str| {
+        if text.starts_with('0') { Some(0) } else { WEEKDAY.parse_value(text).map(|cts_weekday| cts_weekday % 7) }
+    };
     let as_cts = |entry: &str| {
-        let (days, rest) = entry.split_at(entry.find(['/', '#', 'l']).unwrap_or(entry.len()));
+        let (days, suffix) = entry.split_at(entry.find(['/', '#', 'l']).unwrap_or(entry.len()));
         Some(match days.split_once('-') {
             Some((first, last)) => {
-                format!("{}-{}{rest}", day(first)?, Some(day(last)?).filter(|it| *it > 0).unwrap_or(6))
+                format!(
+                    "{}-{}{suffix}",
+                    cts_weekday(first)?,
+                    Some(cts_weekday(last)?).filter(|it| *it > 0).unwrap_or(6)
+                )
             }
-            None => format!("{}{rest}", day(days)?),
+            None => format!("{}{suffix}", cts_weekday(days)?),
         })
     };
-    let read = |text: &str| week_days(&Piece { text, at: 0 }).ok();
-    let differs = |entry: &&str| as_cts(&entry.to_ascii_lowercase()).is_some_and(|other| read(&other) != read(entry));
+    let parse = |text: &str| parse_week_days(&CronToken { text, offset: 0 }).ok();
+    let differs =
+        |entry: &&str| as_cts(&entry.to_ascii_lowercase()).is_some_and(|cts_entry| parse(&cts_entry) != parse(entry));
     field.text.split(',').filter(differs).collect()
 }
 
-fn shorthand(piece: &Piece<'_>) -> Result<&'static str, CronError> {
-    match piece.text.to_ascii_lowercase().as_str() {
+fn expand_shorthand(token: &CronToken<'_>) -> Result<&'static str, CronError> {
+    match token.text.to_ascii_lowercase().as_str() {
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
         "@monthly" => Ok("0 0 1 * *"),
         "@weekly" => Ok("0 0 * * 0"),
         "@daily" => Ok("0 0 * * *"),
         "@hourly" => Ok("0 * * * *"),
-        _ => Err(CronError::Shorthand { text: piece.text.to_owned(), at: piece.range() }),
+        _ => Err(CronError::Shorthand { text: token.text.to_owned(), at: token.range() }),
     }
 }
 
 /// Splits a string into non-empty pieces with their offsets.
-fn pieces(text: &str, between: impl Fn(char) -> bool) -> Vec<Piece<'_>> {
-    let mut found = Vec::new();
-    let mut at = 0;
-    for part in text.split_inclusive(&between) {
-        let piece = part.trim_end_matches(&between);
-        if !piece.is_empty() {
-            found.push(Piece { text: piece, at });
+fn tokenize(text: &str, is_separator: impl Fn(char) -> bool) -> Vec<CronToken<'_>> {
+    let mut tokens = Vec::new();
+    let mut offset = 0;
+    for part in text.split_inclusive(&is_separator) {
+        let token = part.trim_end_matches(&is_separator);
+        if !token.is_empty() {
+            tokens.push(CronToken { text: token, offset });
         }
-        at += part.len();
+        offset += part.len();
     }
-    found
+    tokens
 }
 
 /// Splits a field into its list entries. Fails if there are none.
-fn entries<'a>(field: &Piece<'a>, kind: &FieldKind) -> Result<Vec<Piece<'a>>, CronError> {
-    let mut found = pieces(field.text, |c| c == ',');
-    for piece in &mut found {
-        piece.at += field.at;
+fn split_entries<'a>(field: &CronToken<'a>, kind: &FieldKind) -> Result<Vec<CronToken<'a>>, CronError> {
+    let mut tokens = tokenize(field.text, |c| c == ',');
+    for token in &mut tokens {
+        token.offset += field.offset;
     }
-    if found.is_empty() { Err(kind.syntax_error(field)) } else { Ok(found) }
+    if tokens.is_empty() { Err(kind.syntax_error(field)) } else { Ok(tokens) }
 }
 
-fn mask(field: &Piece<'_>, kind: &FieldKind) -> Result<Mask, CronError> {
+fn parse_mask(field: &CronToken<'_>, kind: &FieldKind) -> Result<Mask, CronError> {
     let mut mask = 0;
-    for piece in entries(field, kind)? {
-        mask |= match kind.entry(&piece)?.ok_or_else(|| kind.syntax_error(&piece))? {
+    for token in split_entries(field, kind)? {
+        mask |= match kind.parse_entry(&token)?.ok_or_else(|| kind.syntax_error(&token))? {
             FieldEntry::Any => bits(kind.min, kind.max, 1),
             FieldEntry::Span(first, last, step) => bits(first, last, step),
         };
@@ -156,18 +165,18 @@ fn mask(field: &Piece<'_>, kind: &FieldKind) -> Result<Mask, CronError> {
     Ok(mask)
 }
 
-fn month_days(field: &Piece<'_>) -> Result<MonthDays, CronError> {
+fn parse_month_days(field: &CronToken<'_>) -> Result<MonthDays, CronError> {
     let mut days = MonthDays::default();
-    for piece in entries(field, &MONTH_DAY)? {
-        match MONTH_DAY.entry(&piece)? {
+    for token in split_entries(field, &MONTH_DAY)? {
+        match MONTH_DAY.parse_entry(&token)? {
             Some(FieldEntry::Any) => days.any = true,
             Some(FieldEntry::Span(first, last, step)) => days.days |= bits(first, last, step),
-            None => match piece.text.to_ascii_lowercase().as_str() {
+            None => match token.text.to_ascii_lowercase().as_str() {
                 "l" => days.last = true,
                 "lw" => days.last_workday = true,
                 text => {
-                    let day = text.strip_suffix('w').and_then(|day| MONTH_DAY.value(day));
-                    days.nearest_workdays |= bit(day.ok_or_else(|| MONTH_DAY.syntax_error(&piece))?);
+                    let day = text.strip_suffix('w').and_then(|day| MONTH_DAY.parse_value(day));
+                    days.nearest_workdays |= bit(day.ok_or_else(|| MONTH_DAY.syntax_error(&token))?);
                 }
             },
         }
@@ -175,15 +184,15 @@ fn month_days(field: &Piece<'_>) -> Result<MonthDays, CronError> {
     Ok(days)
 }
 
-fn week_days(field: &Piece<'_>) -> Result<WeekDays, CronError> {
+fn parse_week_days(field: &CronToken<'_>) -> Result<WeekDays, CronError> {
     let mut days = WeekDays::default();
-    for piece in entries(field, &WEEKDAY)? {
-        match WEEKDAY.entry(&piece)? {
+    for token in split_entries(field, &WEEKDAY)? {
+        match WEEKDAY.parse_entry(&token)? {
             Some(FieldEntry::Any) => days.any = true,
-            Some(FieldEntry::Span(first, last, step)) => days.days |= sunday_folded(bits(first, last, step)),
+            Some(FieldEntry::Span(first, last, step)) => days.days |= fold_sunday(bits(first, last, step)),
             None => {
-                week_day_of_month(&piece.text.to_ascii_lowercase(), &mut days)
-                    .ok_or_else(|| WEEKDAY.syntax_error(&piece))?;
+                parse_nth_weekday(&token.text.to_ascii_lowercase(), &mut days)
+                    .ok_or_else(|| WEEKDAY.syntax_error(&token))?;
             }
         }
     }
@@ -191,20 +200,20 @@ fn week_days(field: &Piece<'_>) -> Result<WeekDays, CronError> {
 }
 
 /// Parses the forms `5L` and `5#2`.
-fn week_day_of_month(text: &str, days: &mut WeekDays) -> Option<()> {
+fn parse_nth_weekday(text: &str, days: &mut WeekDays) -> Option<()> {
     if let Some((day, nth)) = text.split_once('#') {
-        let nth = usize::from(u8::try_from(small_number(nth)?).ok()?).checked_sub(1)?;
-        *days.nth.get_mut(nth)? |= sunday_folded(bit(WEEKDAY.value(day)?));
+        let nth = usize::from(u8::try_from(parse_number(nth)?).ok()?).checked_sub(1)?;
+        *days.nth.get_mut(nth)? |= fold_sunday(bit(WEEKDAY.parse_value(day)?));
     } else {
-        days.last |= sunday_folded(bit(WEEKDAY.value(text.strip_suffix('l')?)?));
+        days.last |= fold_sunday(bit(WEEKDAY.parse_value(text.strip_suffix('l')?)?));
     }
     Some(())
 }
 
-fn years(field: &Piece<'_>) -> Result<Option<BTreeSet<u32>>, CronError> {
+fn parse_years(field: &CronToken<'_>) -> Result<Option<BTreeSet<u32>>, CronError> {
     let mut years = BTreeSet::new();
-    for piece in entries(field, &YEAR)? {
-        match YEAR.entry(&piece)?.ok_or_else(|| YEAR.syntax_error(&piece))? {
+    for token in split_entries(field, &YEAR)? {
+        match YEAR.parse_entry(&token)?.ok_or_else(|| YEAR.syntax_error(&token))? {
             FieldEntry::Any => return Ok(None),
             FieldEntry::Span(first, last, step) => years.extend(span(first, last, step)),
         }
@@ -214,35 +223,35 @@ fn years(field: &Piece<'_>) -> Result<Option<BTreeSet<u32>>, CronError> {
 
 impl FieldKind {
     /// Parses one entry. Returns `None` if it does not use the syntax common to all fields.
-    fn entry(&self, piece: &Piece<'_>) -> Result<Option<FieldEntry>, CronError> {
-        let text = piece.text.to_ascii_lowercase();
+    fn parse_entry(&self, token: &CronToken<'_>) -> Result<Option<FieldEntry>, CronError> {
+        let text = token.text.to_ascii_lowercase();
         let (body, step) = match text.split_once('/') {
-            Some((body, step)) => (body, Some(self.step(step, piece)?)),
+            Some((body, step)) => (body, Some(self.parse_step(step, token)?)),
             None => (text.as_str(), None),
         };
-        let every = step.unwrap_or(1);
+        let stride = step.unwrap_or(1);
         Ok(match (body, body.split_once('-')) {
             ("*" | "?", _) if step.is_none() => Some(FieldEntry::Any),
-            ("*", _) => Some(FieldEntry::Span(self.min, self.max, every)),
-            (_, Some((first, last))) => match (self.value(first), self.value(last)) {
-                (Some(first), Some(last)) => Some(self.range(first, last, every, piece)?),
+            ("*", _) => Some(FieldEntry::Span(self.min, self.max, stride)),
+            (_, Some((first, last))) => match (self.parse_value(first), self.parse_value(last)) {
+                (Some(first), Some(last)) => Some(self.range(first, last, stride, token)?),
                 _ => None,
             },
-            (value, None) => self.value(value).map(|value| {
+            (value, None) => self.parse_value(value).map(|value| {
                 // With a step, a single value starts a range up to the field's maximum. Weekday 7 then means 0.
                 let first = if step.is_some() && value > self.max { self.min } else { value };
-                FieldEntry::Span(first, if step.is_some() { self.max } else { first }, every)
+                FieldEntry::Span(first, if step.is_some() { self.max } else { first }, stride)
             }),
         })
     }
 
-    fn step(&self, text: &str, piece: &Piece<'_>) -> Result<u32, CronError> {
-        small_number(text).filter(|step| (1..=self.max).contains(step)).ok_or_else(|| {
-            self.syntax_error_with_hint(piece, format!("invalid interval, a step is a number from 1 to {}", self.max))
+    fn parse_step(&self, text: &str, token: &CronToken<'_>) -> Result<u32, CronError> {
+        parse_number(text).filter(|step| (1..=self.max).contains(step)).ok_or_else(|| {
+            self.syntax_error_with_hint(token, format!("invalid interval, a step is a number from 1 to {}", self.max))
         })
     }
 
-    fn range(&self, first: u32, last: u32, step: u32, piece: &Piece<'_>) -> Result<FieldEntry, CronError> {
+    fn range(&self, first: u32, last: u32, step: u32, token: &CronToken<'_>) -> Result<FieldEntry, CronError> {
         let (first, last) = match (self.max, first, last) {
             // A range may start (7-1) or end (fri-sun) on Sunday.
             (6, 7, last) if last < 7 => (0, last),
@@ -250,40 +259,40 @@ impl FieldKind {
             (_, first, last) => (first, last),
         };
         if first > last {
-            return Err(self.syntax_error_with_hint(piece, "the range runs backwards".to_owned()));
+            return Err(self.syntax_error_with_hint(token, "the range runs backwards".to_owned()));
         }
         Ok(FieldEntry::Span(first, last, step))
     }
 
     /// Parses a number or a name. Accepts 7 as a weekday.
-    fn value(&self, text: &str) -> Option<u32> {
-        if let Some(number) = small_number(text) {
+    fn parse_value(&self, text: &str) -> Option<u32> {
+        if let Some(number) = parse_number(text) {
             let max = if self.name == WEEKDAY.name { 7 } else { self.max };
             return (self.min..=max).contains(&number).then_some(number);
         }
         (self.min..).zip(self.names).find(|(_, name)| **name == text || name.get(..3) == Some(text)).map(|(n, _)| n)
     }
 
-    fn syntax_error(&self, piece: &Piece<'_>) -> CronError {
+    fn syntax_error(&self, token: &CronToken<'_>) -> CronError {
         let min = self.min;
         let max = self.max;
         let values = if self.names.is_empty() { format!("{min} to {max}") } else { format!("{min} to {max}, a name") };
-        let special = match self.name {
+        let special_forms = match self.name {
             "day-of-month" => ", L, LW or 15W",
             "day-of-week" => ", 5L or 5#2",
             _ => "",
         };
-        self.syntax_error_with_hint(piece, format!("expected *, {values}, a range a-b, a step */n{special}"))
+        self.syntax_error_with_hint(token, format!("expected *, {values}, a range a-b, a step */n{special_forms}"))
     }
 
-    fn syntax_error_with_hint(&self, piece: &Piece<'_>, hint: String) -> CronError {
-        CronError::Syntax { field: self.name, text: piece.text.to_owned(), at: piece.range(), hint }
+    fn syntax_error_with_hint(&self, token: &CronToken<'_>, hint: String) -> CronError {
+        CronError::Syntax { field: self.name, text: token.text.to_owned(), at: token.range(), hint }
     }
 }
 
-fn small_number(text: &str) -> Option<u32> {
-    let digits = !text.is_empty() && text.len() <= DIGITS_MAX && text.bytes().all(|b| b.is_ascii_digit());
-    digits.then(|| text.parse().ok()).flatten()
+fn parse_number(text: &str) -> Option<u32> {
+    let is_numeric = !text.is_empty() && text.len() <= MAX_DIGITS && text.bytes().all(|b| b.is_ascii_digit());
+    is_numeric.then(|| text.parse().ok()).flatten()
 }
 
 fn span(first: u32, last: u32, step: u32) -> impl Iterator<Item = u32> {
@@ -291,7 +300,7 @@ fn span(first: u32, last: u32, step: u32) -> impl Iterator<Item = u32> {
 }
 
 fn bits(first: u32, last: u32, step: u32) -> Mask {
-    span(first, last, step).map(bit).fold(0, |all, one| all | one)
+    span(first, last, step).map(bit).fold(0, |acc, flag| acc | flag)
 }
 
 fn bit(value: u32) -> Mask {
@@ -299,6 +308,6 @@ fn bit(value: u32) -> Mask {
 }
 
 /// Moves bit 7 to bit 0: both are Sunday.
-fn sunday_folded(days: Mask) -> Mask {
+fn fold_sunday(days: Mask) -> Mask {
     (days | (days >> 7)) & 0x7f
 }

@@ -157,22 +157,22 @@ fn every_kind_of_change_gives_the_times_of_a_watched_clock() {
         ("Antarctica/Troll", 2024),
         ("Pacific/Apia", 2011),
     ] {
-        let zone = Zone::named(name).unwrap();
+        let zone = Zone::from_name(name).unwrap();
         let local = |at: i64| at + i64::from(zone.offset(at));
         let first = Utc.with_ymd_and_hms(year, 1, 1, 0, 0, 0).unwrap().timestamp();
-        let days = (0..365).map(|day| first + day * DAY);
-        let changes: Vec<i64> = days.filter(|day| zone.offset(*day) != zone.offset(day + DAY)).collect();
+        let days = (0..365).map(|day| first + day * SECONDS_PER_DAY);
+        let changes: Vec<i64> = days.filter(|day| zone.offset(*day) != zone.offset(day + SECONDS_PER_DAY)).collect();
         assert!(changes.len() >= 2, "{name}");
         for text in ["* * * * *", "15 * * * *", "30 2 * * *", "0 0 * * *", "*/20 0-3,23 * * *", "45 1,2 * * 0"] {
             let (cron, plain) = (Cron::in_zone(text, Some(name)).unwrap(), Cron::parse(text).unwrap());
             let at = |seconds| DateTime::from_timestamp(seconds, 0).unwrap();
             let names = |from: i64, to: i64| plain.next_after(&at(from)).unwrap().timestamp() <= to;
             for day in &changes {
-                let (start, end) = (day - 4 * DAY, day + 2 * DAY);
+                let (start, end) = (day - 4 * SECONDS_PER_DAY, day + 2 * SECONDS_PER_DAY);
                 let mut latest = local(start);
                 let expected = (start + 60..end).step_by(60).filter(|minute| {
                     let now = local(*minute);
-                    let since = if cron.calendar.every_hour() { now - 1 } else { latest };
+                    let since = if cron.calendar.matches_every_hour() { now - 1 } else { latest };
                     latest = latest.max(now);
                     names(since, now)
                 });
@@ -186,8 +186,8 @@ fn every_kind_of_change_gives_the_times_of_a_watched_clock() {
 
 #[test]
 fn every_zone_can_be_read() {
-    assert_eq!(Zone::names().find(|name| Zone::named(name).is_none()), None);
-    assert_eq!(Zone::named("asia/tokyo").map(|zone| (zone.name(), zone.offset(0))), Some(("Asia/Tokyo", 9 * 3600)));
+    assert_eq!(Zone::names().find(|name| Zone::from_name(name).is_none()), None);
+    assert_eq!(Zone::from_name("asia/tokyo").map(|zone| (zone.name(), zone.offset(0))), Some(("Asia/Tokyo", 9 * 3600)));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::{Cron, schedule_warnings};
 use crate::definition::spec::{Condition, TaskSpec};
 
 /// How many times to list. Three are enough to show a schedule's interval.
-const TIMES: usize = 3;
+const UPCOMING_COUNT: usize = 3;
 
 /// A schedule and its upcoming times.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ impl Upcoming {
             local: timezone.is_none(),
             next: schedule
                 .times_after(now)
-                .take(TIMES)
+                .take(UPCOMING_COUNT)
                 .map(|at| at.to_rfc3339_opts(SecondsFormat::Secs, false))
                 .collect(),
             warnings: warnings.collect(),
@@ -45,12 +45,12 @@ impl Upcoming {
     }
 
     /// Describes the time zone for display.
-    pub fn zone(&self) -> String {
+    pub fn describe_zone(&self) -> String {
         format!("in {}{}", self.timezone, if self.local { " (local time)" } else { "" })
     }
 
     /// Formats the upcoming times on one line.
-    pub fn times(&self) -> String {
+    pub fn format_times(&self) -> String {
         if self.next.is_empty() { "never".to_owned() } else { self.next.join(", ").replace('T', " ") }
     }
 }

@@ -8,7 +8,7 @@ use quorate_proto::message::INLINE_MAX;
 
 use super::*;
 use crate::extensible::UnknownFields;
-use crate::task::drift::{DriftFound, DriftState};
+use crate::task::drift::{DetectedDrift, DriftState};
 use crate::task::report::RunResult;
 use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
 use crate::task::{ChangedKind, InputHashes, RunId};
@@ -31,7 +31,7 @@ impl Leader {
     fn write(&mut self, number: u8) {
         let version = ClusterVersion { number, ..ClusterVersion::default() };
         for Entry { key, value } in entries("t", &self.kept, &mut self.written, &version) {
-            assert!(REGISTERS.iter().any(|register| register.has(&key)), "readers would not find {key}");
+            assert!(REGISTERS.iter().any(|register| register.matches_key(&key)), "readers would not find {key}");
             match value {
                 Some(value) => self.values.insert(key, value),
                 None => self.values.remove(&key),
@@ -77,8 +77,8 @@ fn a_write_between_the_reads_of_the_two_registers_repeats_no_event() {
 fn the_first_write_of_version_7_keeps_everything_and_deletes_the_old_registers() {
     for (version, count) in [(1, 9), (1, 45), (5, 31), (6, 16), (6, 130)] {
         let mut leader = Leader::default();
-        let found = DriftFound { since: at(1), run: event(7).id, text: "x".to_owned(), resources: Some(created(3)) };
-        leader.kept.drift = Some(DriftState { checked: at(1), found: Some(found), error: None });
+        let found = DetectedDrift { since: at(1), run: event(7).id, text: "x".to_owned(), resources: Some(created(3)) };
+        leader.kept.drift = Some(DriftState { checked_at: at(1), detected: Some(found), error: None });
         for n in 1..=count {
             leader.add(RunEvent { resources: Some(created(2)), ..event(n) });
             leader.write(version);
@@ -150,16 +150,16 @@ pub(in crate::records) fn event(n: u64) -> RunEvent {
     RunEvent {
         id: RunId::from_u128(u128::from(n) << 64),
         is_skipped: false,
-        behind_since: None,
+        out_of_sync_since: None,
         tickets: Vec::new(),
         start_time: at(1_000_000 + i64::try_from(n).unwrap()),
         end_time: at(2_000_000),
         error: n.is_multiple_of(3).then(|| format!("error {n}")),
         epoch: n,
         trigger: "schedule".to_owned(),
-        asked_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
+        requested_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
         resources: None,
-        changed: None,
+        input_changes: None,
         result: match n % 4 {
             _ if !n.is_multiple_of(3) => RunResult::Success,
             _ if n.is_multiple_of(6) => RunResult::Failure,

@@ -5,7 +5,7 @@
 //! values are stored inline, so a run costs one write. Each kind of run detail has a separate register.
 //!
 //! Cluster version 1 supports neither blocks nor outcomes other than success and failure. In that format, the head
-//! register holds up to [`FIRST_RECENT`] events, `history-old/<task>` all older events, and `outcomes/<task>` the other
+//! register holds up to [`V1_HEAD_EVENTS`] events, `history-old/<task>` all older events, and `outcomes/<task>` the other
 //! outcomes.
 
 mod resources;
@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use self::resources::{StoredCounts, StoredResources};
 use self::run_details::{StoredChanges, StoredExecutors, StoredRevisions};
-use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
+use self::run_details::{add_changes, add_executors, add_revisions, input_changes_entry};
 use crate::cluster::{ClusterVersion, Feature};
 use crate::records::{Owner, Record, Register, TerraformRuns, Undecodable, Values};
-use crate::task::drift::{DriftFound, DriftState};
+use crate::task::drift::{DetectedDrift, DriftState};
 use crate::task::report::{EVENTS_MAX, RunEvent, RunResult};
 use crate::task::{LastSuccess, RunId, SavedHistory};
 
@@ -69,9 +69,9 @@ const REQUESTER_SEPARATOR: &str = " by ";
 /// The number of events per block, and the maximum in the head register.
 const EVENTS_PER_BLOCK: u64 = 30;
 /// Maximum number of events in the head register under cluster version 1.
-const FIRST_RECENT: u64 = 10;
+const V1_HEAD_EVENTS: u64 = 10;
 /// The number of stored blocks.
-const BLOCKS: u64 = HISTORY_BLOCKS.len() as u64;
+const BLOCK_COUNT: u64 = HISTORY_BLOCKS.len() as u64;
 
 /// The head register, which holds the latest events.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -132,9 +132,9 @@ impl From<&RunEvent> for LegacyEvent {
             start: event.start_time.timestamp_micros(),
             end: event.end_time.timestamp_micros(),
             epoch: event.epoch,
-            trigger: match &event.asked_by {
+            trigger: match &event.requested_by {
                 None => event.trigger.clone(),
-                Some(by) => format!("{}{REQUESTER_SEPARATOR}{by}", event.trigger),
+                Some(requester) => format!("{}{REQUESTER_SEPARATOR}{requester}", event.trigger),
             },
             error: event.error.clone(),
         }
@@ -143,9 +143,9 @@ impl From<&RunEvent> for LegacyEvent {
 
 impl From<LegacyEvent> for RunEvent {
     fn from(stored: LegacyEvent) -> Self {
-        let (trigger, asked_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
+        let (trigger, requested_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
             None => (stored.trigger, None),
-            Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
+            Some((trigger, requester)) => (trigger.to_owned(), Some(requester.to_owned())),
         };
         let result = match stored.outcome {
             StoredOutcome::Success => RunResult::Success,
@@ -158,7 +158,7 @@ impl From<LegacyEvent> for RunEvent {
         Self {
             end_time: from_unix_micros(stored.end),
             error: stored.error,
-            asked_by,
+            requested_by,
             ..Self::new(stored.id, result, &trigger, stored.epoch, from_unix_micros(stored.start))
         }
     }
@@ -168,8 +168,8 @@ fn from_unix_micros(micros: i64) -> DateTime<Local> {
     Local.timestamp_micros(micros).single().unwrap_or_default()
 }
 
-fn block(number: u64) -> &'static Record<Block> {
-    &HISTORY_BLOCKS[usize::try_from(number % BLOCKS).unwrap_or_default()]
+fn block_record(number: u64) -> &'static Record<Block> {
+    &HISTORY_BLOCKS[usize::try_from(number % BLOCK_COUNT).unwrap_or_default()]
 }
 
 /// Returns the writes for a changed, non-empty history. `stored_count` is the event count at the last write. The size
@@ -177,12 +177,12 @@ fn block(number: u64) -> &'static Record<Block> {
 pub(in crate::records) fn entries(
     task: &str,
     saved_history: &SavedHistory,
-    stored: u64,
+    stored_count: u64,
     version: &ClusterVersion,
 ) -> Vec<Entry> {
-    let form = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_of_version_1 };
-    let mut entries = form(task, saved_history, stored);
-    entries.extend(changed_entry(task, saved_history));
+    let encode_events = if version.allows(Feature::HistoryBlocks) { events_in_blocks } else { events_in_v1_format };
+    let mut entries = encode_events(task, saved_history, stored_count);
+    entries.extend(input_changes_entry(task, saved_history));
     entries.extend(resources::entries(task, saved_history));
     let executors = StoredExecutors::from_events(&saved_history.events);
     if !executors.runs.is_empty() {
@@ -195,41 +195,46 @@ pub(in crate::records) fn entries(
     entries
 }
 
-fn events_in_blocks(task: &str, saved_history: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let in_blocks = (saved_history.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
-    let recent = usize::try_from(saved_history.count - in_blocks).unwrap_or(1);
+fn events_in_blocks(task: &str, saved_history: &SavedHistory, stored_count: u64) -> Vec<Entry> {
+    let older_count = (saved_history.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
+    let recent_count = usize::try_from(saved_history.count - older_count).unwrap_or(1);
     let events =
         |skip, take| saved_history.events.iter().skip(skip).take(take).map(LegacyEvent::from).collect::<Vec<_>>();
-    let newest = LegacyHead {
+    let head = LegacyHead {
         count: saved_history.count,
         last_success: saved_history.last_success.fingerprint,
-        events: events(0, recent),
+        events: events(0, recent_count),
     };
-    let mut entries = vec![HISTORY.put(task, &newest)];
+    let mut entries = vec![HISTORY.put(task, &head)];
     let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
     let unwritten =
-        (0..in_blocks / EVENTS_PER_BLOCK).rev().take_while(|number| stored <= (number + 1) * EVENTS_PER_BLOCK);
-    for (number, skip) in unwritten.zip((recent..saved_history.events.len()).step_by(size)).take(HISTORY_BLOCKS.len()) {
-        entries.push(block(number).put(task, &Block { number, events: events(skip, size) }));
+        (0..older_count / EVENTS_PER_BLOCK).rev().take_while(|number| stored_count <= (number + 1) * EVENTS_PER_BLOCK);
+    for (number, skip) in
+        unwritten.zip((recent_count..saved_history.events.len()).step_by(size)).take(HISTORY_BLOCKS.len())
+    {
+        entries.push(block_record(number).put(task, &Block { number, events: events(skip, size) }));
     }
     entries
 }
 
-fn events_of_version_1(task: &str, saved_history: &SavedHistory, stored: u64) -> Vec<Entry> {
-    let older = (saved_history.count - 1) / FIRST_RECENT * FIRST_RECENT;
+fn events_in_v1_format(task: &str, saved_history: &SavedHistory, stored_count: u64) -> Vec<Entry> {
+    let older_count = (saved_history.count - 1) / V1_HEAD_EVENTS * V1_HEAD_EVENTS;
     let (mut events, mut outcomes) = (Vec::new(), Vec::new());
     for event in &saved_history.events {
-        let whole = LegacyEvent::from(event);
+        let full_event = LegacyEvent::from(event);
         let outcome = if event.is_success() { StoredOutcome::Success } else { StoredOutcome::Failure };
-        outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
-        events.push(LegacyEvent { outcome, ..whole });
+        outcomes.extend((outcome != full_event.outcome).then_some((full_event.id, full_event.outcome)));
+        events.push(LegacyEvent { outcome, ..full_event });
     }
-    let old = events.split_off(usize::try_from(saved_history.count - older).unwrap_or(1).min(events.len()));
+    let older_events =
+        events.split_off(usize::try_from(saved_history.count - older_count).unwrap_or(1).min(events.len()));
     let mut entries = vec![HISTORY.put(
         task,
         &LegacyHead { count: saved_history.count, last_success: saved_history.last_success.fingerprint, events },
     )];
-    entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
+    entries.extend(
+        (stored_count <= older_count && !older_events.is_empty()).then(|| HISTORY_OLD.put(task, &older_events)),
+    );
     entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
     entries
 }
@@ -244,13 +249,13 @@ struct Outcomes(Vec<(RunId, StoredOutcome)>);
 struct StoredDrift {
     checked: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    found: Option<StoredFound>,
+    found: Option<StoredFinding>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct StoredFound {
+struct StoredFinding {
     since: i64,
     run: RunId,
     text: String,
@@ -259,63 +264,64 @@ struct StoredFound {
 impl From<&DriftState> for StoredDrift {
     fn from(state: &DriftState) -> Self {
         let micros = |at: DateTime<Local>| at.timestamp_micros();
-        let found = state.found.as_ref().map(|found| StoredFound {
-            since: micros(found.since),
-            run: found.run,
-            text: found.text.clone(),
+        let finding = state.detected.as_ref().map(|finding| StoredFinding {
+            since: micros(finding.since),
+            run: finding.run,
+            text: finding.text.clone(),
         });
-        Self { checked: micros(state.checked), found, error: state.error.clone() }
+        Self { checked: micros(state.checked_at), found: finding, error: state.error.clone() }
     }
 }
 
 impl From<StoredDrift> for DriftState {
     fn from(stored: StoredDrift) -> Self {
-        let found = stored.found.map(|found| DriftFound {
-            since: from_unix_micros(found.since),
-            run: found.run,
-            text: found.text,
+        let finding = stored.found.map(|finding| DetectedDrift {
+            since: from_unix_micros(finding.since),
+            run: finding.run,
+            text: finding.text,
             resources: None,
         });
-        Self { checked: from_unix_micros(stored.checked), found, error: stored.error }
+        Self { checked_at: from_unix_micros(stored.checked), detected: finding, error: stored.error }
     }
 }
 
 /// Assembles a task's history from its registers, skipping unreadable parts.
-pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Option<SavedHistory> {
-    let newest = HISTORY.decode(newest)?;
-    let (mut events, old) = (newest.events, HISTORY_OLD.get(values, task).unwrap_or_default());
-    let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
+pub(in crate::records) fn read(task: &str, head: &[u8], values: &Values) -> Option<SavedHistory> {
+    let head = HISTORY.decode(head)?;
+    let (mut events, older_events) = (head.events, HISTORY_OLD.get(values, task).unwrap_or_default());
+    let end_block = head.count.saturating_sub(1) / EVENTS_PER_BLOCK;
     // In the version 1 format, there may be a gap between the latest events and the last block.
-    let has_gap = !old.is_empty() && (events.len() as u64) < newest.count - last * EVENTS_PER_BLOCK;
-    let first = if has_gap { last } else { last.saturating_sub(BLOCKS) };
-    for number in (first..last).rev() {
-        let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
+    let has_gap = !older_events.is_empty() && (events.len() as u64) < head.count - end_block * EVENTS_PER_BLOCK;
+    let first_block = if has_gap { end_block } else { end_block.saturating_sub(BLOCK_COUNT) };
+    for number in (first_block..end_block).rev() {
+        let Some(block) = block_record(number).get(values, task).filter(|block| block.number == number) else { break };
         events.extend(block.events);
     }
     let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect_set();
-    events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
+    events.extend(older_events.into_iter().filter(|event| !known_ids.contains(&event.id)));
     let outcomes = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect_map();
-    let whole = |event: LegacyEvent| LegacyEvent {
+    let restore_outcome = |event: LegacyEvent| LegacyEvent {
         outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome),
         ..event
     };
-    let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
+    let mut events: VecDeque<RunEvent> =
+        events.into_iter().take(EVENTS_MAX).map(restore_outcome).map(RunEvent::from).collect();
     add_changes(task, &mut events, values);
     resources::add_to_events(task, &mut events, values);
     add_executors(task, &mut events, values);
     add_revisions(task, &mut events, values);
     let drift = DRIFT.get(values, task).map(|stored| resources::add_to_drift(task, stored.into(), values));
     Some(SavedHistory {
-        count: newest.count,
+        count: head.count,
         events,
-        last_success: LastSuccess { fingerprint: newest.last_success, ..LastSuccess::default() },
+        last_success: LastSuccess { fingerprint: head.last_success, ..LastSuccess::default() },
         drift,
         ..SavedHistory::default()
     })
 }
 
 /// Finds the values of [`REGISTERS`] that cannot be decoded.
-pub(in crate::records) fn check(values: &Values, undecodable: &mut Undecodable) {
+pub(in crate::records) fn find_undecodable(values: &Values, undecodable: &mut Undecodable) {
     for block in &HISTORY_BLOCKS {
         block.decode_all(values, undecodable);
     }
@@ -359,8 +365,8 @@ mod tests {
         super::entries(task, saved_history, saved_history.count - 1, &ClusterVersion::default())
     }
 
-    fn read(task: &str, newest: &[u8], others: &Values) -> SavedHistory {
-        super::read(task, newest, others).unwrap()
+    fn read(task: &str, head: &[u8], others: &Values) -> SavedHistory {
+        super::read(task, head, others).unwrap()
     }
 
     #[test]
@@ -397,8 +403,8 @@ mod tests {
                 assert!(read.iter().take(91).eq(saved_history.events.iter().take(91)), "period {period}, after {n}");
                 if number == 1 {
                     // The first release reads these two registers, and an outcome as a boolean.
-                    let old = HISTORY_OLD.get(&values, "t").unwrap_or_default();
-                    let first = [HISTORY.get(&values, "t").unwrap().events, old].concat();
+                    let older_events = HISTORY_OLD.get(&values, "t").unwrap_or_default();
+                    let first = [HISTORY.get(&values, "t").unwrap().events, older_events].concat();
                     assert!(first.iter().all(|it| codec::encode(&it.outcome).unwrap()[0] < 2));
                     let ids = first.iter().take(91).map(|it| it.id);
                     assert!(ids.eq(saved_history.events.iter().take(91).map(|it| it.id)), "after {n}");
@@ -409,7 +415,7 @@ mod tests {
 
     #[test]
     fn every_count_of_events_is_read_back_as_it_was_kept() {
-        let (mut saved_history, mut newest, mut others) = (SavedHistory::default(), Vec::new(), BTreeMap::new());
+        let (mut saved_history, mut head, mut others) = (SavedHistory::default(), Vec::new(), BTreeMap::new());
         for n in 1..400 {
             saved_history.count = n;
             saved_history.events.push_front(event(n));
@@ -418,11 +424,11 @@ mod tests {
             for entry in entries("t", &saved_history) {
                 let value = entry.value.unwrap();
                 match entry.key.as_str() {
-                    "history/t" => newest = value,
+                    "history/t" => head = value,
                     key => drop(others.insert(key.to_owned(), value)),
                 }
             }
-            let back = read("t", &newest, &others);
+            let back = read("t", &head, &others);
             assert!(back.events.iter().eq(saved_history.events.iter().take(back.events.len())), "after {n}");
             assert_eq!(
                 (back.count, back.last_success.fingerprint),
@@ -438,16 +444,16 @@ mod tests {
 
     #[test]
     fn a_history_in_the_format_before_blocks_is_read() {
-        let old: Vec<LegacyEvent> = (1..=20).rev().map(|n| LegacyEvent::from(&event(n))).collect();
-        let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&old).unwrap())]);
-        let newest = LegacyHead {
+        let older_events: Vec<LegacyEvent> = (1..=20).rev().map(|n| LegacyEvent::from(&event(n))).collect();
+        let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&older_events).unwrap())]);
+        let head = LegacyHead {
             count: 22,
             last_success: None,
             events: (20..=22).rev().map(|n| LegacyEvent::from(&event(n))).collect(),
         };
-        let back = read("t", &codec::encode(&newest).unwrap(), &others);
-        let old = (1..=22).rev().map(|n| RunEvent { agent: None, exit_code: None, ..event(n) });
-        assert!(back.events.into_iter().eq(old), "each once");
+        let back = read("t", &codec::encode(&head).unwrap(), &others);
+        let older_events = (1..=22).rev().map(|n| RunEvent { agent: None, exit_code: None, ..event(n) });
+        assert!(back.events.into_iter().eq(older_events), "each once");
     }
 
     #[test]
@@ -468,14 +474,14 @@ mod tests {
                 from_unix_micros(1_800_000_000_000_000 + i64::try_from(n).unwrap()),
             );
             let (start_time, end_time, trigger) = (times.0, times.1, "catalog-services".to_owned());
-            let (error, asked_by, epoch) = (None, None, 1 << 40);
+            let (error, requested_by, epoch) = (None, None, 1 << 40);
             saved_history.events.push_front(RunEvent {
                 start_time,
                 end_time,
                 error,
                 epoch,
                 trigger,
-                asked_by,
+                requested_by,
                 ..event(n)
             });
             for Entry { key, value } in entries("t", &saved_history) {
@@ -490,25 +496,25 @@ mod tests {
         let change = |n: u64| {
             let name = format!("service-{n}");
             let names = vec![InputChange { kind: ChangedKind::Service, name, added: 1, removed: 0, changed: 2 }];
-            Some(Arc::new(InputChanges { names, more: 3, ..InputChanges::default() }))
+            Some(Arc::new(InputChanges { names, omitted_names: 3, ..InputChanges::default() }))
         };
-        let (mut saved_history, mut others, mut newest) = (SavedHistory::default(), BTreeMap::new(), Vec::new());
+        let (mut saved_history, mut others, mut head) = (SavedHistory::default(), BTreeMap::new(), Vec::new());
         for n in 1..=100 {
             saved_history.count = n;
             // A run that was not compared with an earlier one has no entry.
-            let changed = if n == 99 { None } else { change(n) };
-            saved_history.events.push_front(RunEvent { changed, ..event(n) });
+            let input_changes = if n == 99 { None } else { change(n) };
+            saved_history.events.push_front(RunEvent { input_changes, ..event(n) });
             for Entry { key, value } in entries("t", &saved_history) {
                 let value = value.unwrap();
                 assert!(value.len() + quorate_proto::at_rest::OVERHEAD <= INLINE_MAX, "{key} has {}", value.len());
-                if key == "history/t" { newest = value } else { drop(others.insert(key, value)) }
+                if key == "history/t" { head = value } else { drop(others.insert(key, value)) }
             }
         }
-        let back = read("t", &newest, &others);
-        assert_eq!((&back.events[0].changed, &back.events[1].changed), (&change(100), &None));
-        let known = back.events.iter().filter(|event| event.changed.is_some()).count();
+        let back = read("t", &head, &others);
+        assert_eq!((&back.events[0].input_changes, &back.events[1].input_changes), (&change(100), &None));
+        let known = back.events.iter().filter(|event| event.input_changes.is_some()).count();
         assert!((20..90).contains(&known), "{known}");
-        assert!(back.events.iter().skip(2).take(known - 1).all(|event| event.changed.is_some()), "the newest");
+        assert!(back.events.iter().skip(2).take(known - 1).all(|event| event.input_changes.is_some()), "the newest");
     }
 
     #[test]
@@ -519,9 +525,10 @@ mod tests {
             Some(Arc::new(ResourceChanges::from_changes(created.collect())))
         };
         let (mut saved_history, mut values) = (SavedHistory::default(), Values::new());
-        let found =
-            DriftFound { since: from_unix_micros(1), run: event(7).id, text: String::new(), resources: changes(3) };
-        saved_history.drift = Some(DriftState { checked: from_unix_micros(1), found: Some(found), error: None });
+        let finding =
+            DetectedDrift { since: from_unix_micros(1), run: event(7).id, text: String::new(), resources: changes(3) };
+        saved_history.drift =
+            Some(DriftState { checked_at: from_unix_micros(1), detected: Some(finding), error: None });
         for n in 1..=80 {
             saved_history.count = n;
             saved_history.events.push_front(RunEvent { resources: changes(n), ..event(n) });
@@ -530,8 +537,8 @@ mod tests {
         }
         let back = all(&values).remove("t").unwrap();
         for (event, count) in back.events.iter().zip((1..=80).rev()) {
-            let ResourceChanges { summary, named, more } = event.resources.as_deref().unwrap();
-            assert_eq!((summary.add, named.len() as u64 + more, named.is_empty()), (count, count, count < 80));
+            let ResourceChanges { summary, changes, omitted } = event.resources.as_deref().unwrap();
+            assert_eq!((summary.add, changes.len() as u64 + omitted, changes.is_empty()), (count, count, count < 80));
         }
         assert_eq!(back.drift, saved_history.drift);
     }

@@ -11,13 +11,13 @@ use crate::task::RunId;
 
 const RUN: Record<LegacyJournalEntry> = Record::binary("run/", 1);
 /// The run ID, the executor's process, and how many milliseconds the run can outlive its leader.
-const PLACE: Record<(RunId, BootNonce, u64)> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
+const PLACEMENT: Record<(RunId, BootNonce, u64)> = Record::binary("placed/", 5).unencrypted().owned_by(Owner::Run);
 /// The run ID, trigger, start time, and whether the run only checks or plans.
 const START: Record<(RunId, String, i64, bool)> = Record::binary("begun/", 5).unencrypted().owned_by(Owner::Run);
 /// The run ID, attempt number and input hash.
 const INPUTS: Record<(RunId, u32, [u8; 32])> = Record::binary("inputs/", 5);
 
-pub(in crate::records) const REGISTERS: &[Register] = &[PLACE.register, START.register];
+pub(in crate::records) const REGISTERS: &[Register] = &[PLACEMENT.register, START.register];
 
 #[derive(Debug, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
@@ -41,21 +41,21 @@ pub(in crate::records) fn decode_inputs(bytes: &[u8]) -> Option<RunInputs> {
 }
 
 /// Fills in missing entry fields from the other legacy registers.
-pub(in crate::records) fn complete(journal: &mut Journal, values: &Values, undecodable: &mut Undecodable) {
-    for (task, (run, boot, outlives_ms)) in PLACE.decode_all(values, undecodable) {
+pub(in crate::records) fn fill_missing_fields(journal: &mut Journal, values: &Values, undecodable: &mut Undecodable) {
+    for (task, (run, boot, max_overrun_ms)) in PLACEMENT.decode_all(values, undecodable) {
         if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == run) {
-            entry.placed.get_or_insert(RunPlacement { boot, outlives_ms });
+            entry.placement.get_or_insert(RunPlacement { boot, max_overrun_ms });
         }
     }
-    for (task, (run, trigger, at, only_looks)) in START.decode_all(values, undecodable) {
+    for (task, (run, trigger, at, is_non_applying)) in START.decode_all(values, undecodable) {
         if let Some(entry) = journal.0.get_mut(&task).filter(|entry| entry.run == run) {
-            entry.begun.get_or_insert(JournalStart { trigger, at, only_looks });
+            entry.start.get_or_insert(JournalStart { trigger, at, is_non_applying });
         }
     }
 }
 
 /// Returns the write for `run/<task>`.
-pub(in crate::records) fn fence(task: &str, entry: &JournalEntry) -> Entry {
+pub(in crate::records) fn run_entry(task: &str, entry: &JournalEntry) -> Entry {
     let JournalEntry { epoch, run, grace_ms, finished, interrupted, .. } = *entry;
     RUN.put(task, &LegacyJournalEntry { epoch, run, agent: entry.agent.clone(), grace_ms, finished, interrupted })
 }
@@ -63,9 +63,9 @@ pub(in crate::records) fn fence(task: &str, entry: &JournalEntry) -> Entry {
 pub(in crate::records) fn entries(task: &str, entry: &JournalEntry) -> Vec<Entry> {
     let run = entry.run;
     let entries = [
-        Some(fence(task, entry)),
-        entry.placed.as_ref().map(|it| PLACE.put(task, &(run, it.boot, it.outlives_ms))),
-        entry.begun.as_ref().map(|it| START.put(task, &(run, it.trigger.clone(), it.at, it.only_looks))),
+        Some(run_entry(task, entry)),
+        entry.placement.as_ref().map(|it| PLACEMENT.put(task, &(run, it.boot, it.max_overrun_ms))),
+        entry.start.as_ref().map(|it| START.put(task, &(run, it.trigger.clone(), it.at, it.is_non_applying))),
         entry.inputs.as_ref().map(|it| INPUTS.put(task, &(run, it.attempt, it.hash))),
     ];
     entries.into_iter().flatten().collect()

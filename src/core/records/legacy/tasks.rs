@@ -12,22 +12,22 @@ use crate::definition::TaskSpec;
 use crate::definition::review::Approval;
 use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
-use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
-use crate::roster::{
+use crate::registry::{
     self, DefinitionDiff, Files, LocalConfig, PendingChanges, Secrets, Task, TaskId, TaskOrigin, TaskRecord,
     TaskRevision, plain_variables,
 };
+use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
 use crate::task::TaskName;
 
 /// The module, providers and variables that a task's runs use. The content is keyed by task name.
 const MODULE: Record<ModuleSnapshot> = Record::json("revision/", 6).owned_by(Owner::Task);
 /// The current and previous conditions and module inputs of a file-defined task.
-const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner::Task);
+const WATCHED: Record<WatchHashes> = Record::json("watched/", 6).owned_by(Owner::Task);
 pub(in crate::records) const REGISTERS: &[Register] = &[MODULE.register, WATCHED.register];
 
 /// Hashes of a task's condition and module inputs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Watched {
+struct WatchHashes {
     current: RevisionId,
     /// Identifies the data directory of the leader that stored the current hash.
     instance: String,
@@ -56,7 +56,7 @@ pub enum DefinitionMatch {
 pub struct LegacyTask {
     pub(in crate::records) record: Option<TaskRecord>,
     module: Option<ModuleSnapshot>,
-    watched: Option<Watched>,
+    watched: Option<WatchHashes>,
     /// The variables from the module content, if it was loaded.
     variables: Option<BTreeMap<String, String>>,
 }
@@ -64,9 +64,16 @@ pub struct LegacyTask {
 impl LegacyTask {
     /// Creates a task with no stored module.
     pub(in crate::records) fn new(record: &TaskRecord) -> Self {
-        let (id, offers, secrets) = (TaskId::default(), PendingChanges::default(), Secrets::default());
+        let (id, pending_changes, secrets) = (TaskId::default(), PendingChanges::default(), Secrets::default());
         Self {
-            record: Some(TaskRecord { id, current: 0, outcomes: BTreeMap::new(), offers, secrets, ..record.clone() }),
+            record: Some(TaskRecord {
+                id,
+                current: 0,
+                outcomes: BTreeMap::new(),
+                pending_changes,
+                secrets,
+                ..record.clone()
+            }),
             ..Self::default()
         }
     }
@@ -99,9 +106,10 @@ impl LegacyTask {
 
     /// Whether the task's variables still have to be loaded from the module content.
     pub fn is_missing_variables(&self, name: &str, local_config: &LocalConfig) -> bool {
-        let both = self.module.as_ref().zip(self.spec(name, local_config).filter(|spec| spec.module().is_some()));
+        let module_and_spec =
+            self.module.as_ref().zip(self.spec(name, local_config).filter(|spec| spec.module().is_some()));
         self.variables.is_none()
-            && both.is_some_and(|(module, spec)| module.variables != Digest::of(&plain_variables(spec)))
+            && module_and_spec.is_some_and(|(module, spec)| module.variables != Digest::of(&plain_variables(spec)))
     }
 
     /// Loads the variables from the encoded module content.
@@ -112,62 +120,63 @@ impl LegacyTask {
     /// Reconstructs the task as it last ran, as far as the registers and this agent's configuration files allow.
     pub(in crate::records) fn reconstruct(&self, name: &TaskName, local_config: &LocalConfig) -> Task {
         let mut record = self.record.clone().unwrap_or_default();
-        let revision = |spec: &TaskSpec| {
-            let plain = TaskRevision {
-                by: "an earlier release".to_owned(),
+        let build_revision = |spec: &TaskSpec| {
+            let base_revision = TaskRevision {
+                author: "an earlier release".to_owned(),
                 ..TaskRevision::new(spec, &local_config.machine().providers)
             };
             if spec.module().is_none() {
-                return plain;
+                return base_revision;
             }
-            let Some(module) = &self.module else { return plain };
+            let Some(module) = &self.module else { return base_revision };
             TaskRevision {
                 number: module.number.max(1),
-                at: module.origin.at,
+                created_at: module.origin.at,
                 cause: module.origin.cause,
                 module: Some(module.clone().into()),
                 layers: vec![Layer { key: name.to_string(), ..Layer::default() }],
-                ..plain.with_source_of(module, self.variables.as_ref())
+                ..base_revision.with_source_of(module, self.variables.as_ref())
             }
         };
-        let hidden = Some(local_config.digest(name).unwrap_or_default());
-        let (effective, revision) = match self.spec(name, local_config) {
-            None if record.deleted => (Files { definition: hidden, ..Files::default() }, None),
+        let shadowed_digest = Some(local_config.digest(name).unwrap_or_default());
+        let (effective_files, revision) = match self.spec(name, local_config) {
+            None if record.deleted => (Files { definition: shadowed_digest, ..Files::default() }, None),
             // The task is defined only in another agent's configuration files. Retain its pinned module and provider
             // versions until this agent has those files.
             None => {
                 let (module, version, variables) = (String::new(), String::new(), BTreeMap::new());
                 let work = Work::Terraform(TerraformWork { module, version, providers: Vec::new(), variables });
-                (Files::default(), self.module.is_some().then(|| revision(&TaskSpec::new(name, work))))
+                (Files::default(), self.module.is_some().then(|| build_revision(&TaskSpec::new(name, work))))
             }
             Some(spec) => {
-                let revision = revision(spec);
-                let mut effective = revision.files();
+                let revision = build_revision(spec);
+                let mut effective_files = revision.files();
                 record.current = revision.number;
                 if let TaskOrigin::Api { shadow, .. } = &record.origin {
-                    (effective.definition, record.secrets) = (shadow.as_ref().and(hidden), Secrets::split(spec).1);
-                    effective.settings = None;
+                    (effective_files.definition, record.secrets) =
+                        (shadow.as_ref().and(shadowed_digest), Secrets::split(spec).1);
+                    effective_files.settings = None;
                 } else {
                     record.update_from_config(spec);
                 }
-                (effective, Some(revision))
+                (effective_files, Some(revision))
             }
         };
-        record.offers = PendingChanges::new(effective.clone(), effective);
+        record.pending_changes = PendingChanges::new(effective_files.clone(), effective_files);
         Task { record, revisions: revision.into_iter().map(Arc::new).collect() }
     }
 
     /// Whether [`Self::reconstruct`] might combine a condition and a module that were never configured together.
     /// `instance` identifies this agent's data directory.
-    pub fn has_other_condition(&self, name: &str, local_config: &LocalConfig, instance: &str) -> bool {
+    pub fn condition_differs(&self, name: &str, local_config: &LocalConfig, instance: &str) -> bool {
         let spec = self.spec(name, local_config).filter(|spec| spec.module().is_some());
         let Some((spec, watched)) = spec.zip(self.watched.as_ref()) else { return false };
-        let source = local_config.machine().providers.definition(spec).map(|definition| definition.digest());
-        let is_other = |it: &ModuleSnapshot| {
-            (Some(it.definition.digest()), it.variables) != (source, Digest::of(&plain_variables(spec)))
+        let source_digest = local_config.machine().providers.definition(spec).map(|definition| definition.digest());
+        let module_differs = |it: &ModuleSnapshot| {
+            (Some(it.definition.digest()), it.variables) != (source_digest, Digest::of(&plain_variables(spec)))
         };
         let is_replaced = watched.replaced.contains(&watched_hash(spec)) && watched.instance != instance;
-        watched.current != watched_hash(spec) && (is_replaced || self.module.as_ref().is_some_and(is_other))
+        watched.current != watched_hash(spec) && (is_replaced || self.module.as_ref().is_some_and(module_differs))
     }
 
     /// Returns the stored task record.
@@ -181,26 +190,26 @@ impl LegacyTask {
             return DefinitionMatch::Same;
         };
         let TaskOrigin::Files { hash, enabled } = &record.origin else { return DefinitionMatch::Same };
-        let has_hash = |spec: &TaskSpec| {
-            roster::is_hash_of(hash, spec) || roster::is_hash_of(hash, &self.with_stored_module(spec, record))
+        let matches_hash = |spec: &TaskSpec| {
+            registry::is_hash_of(hash, spec) || registry::is_hash_of(hash, &self.with_stored_module(spec, record))
         };
-        if has_hash(spec) {
+        if matches_hash(spec) {
             return DefinitionMatch::Same;
         }
         // `approval` has so few values that trying them shows whether it is the difference.
         for approval in Approval::ALL {
-            let mut other = spec.clone();
-            other.run.review.approval = approval;
-            if has_hash(&other) {
+            let mut candidate = spec.clone();
+            candidate.run.review.approval = approval;
+            if matches_hash(&candidate) {
                 return DefinitionMatch::Different;
             }
         }
-        let has_own_values = self.module.is_none()
+        let has_local_values = self.module.is_none()
             || Secrets::split(spec).1 != Secrets::default()
             || !spec.working_dir.ends_with(name)
             || !spec.run.review.policy.is_empty();
-        let watches_other = self.watched.as_ref().is_some_and(|watched| watched.current != watched_hash(spec));
-        if has_own_values && !watches_other && *enabled == spec.enabled {
+        let watches_differ = self.watched.as_ref().is_some_and(|watched| watched.current != watched_hash(spec));
+        if has_local_values && !watches_differ && *enabled == spec.enabled {
             DefinitionMatch::Unknown
         } else {
             DefinitionMatch::Different
@@ -211,9 +220,9 @@ impl LegacyTask {
     fn with_stored_module(&self, spec: &TaskSpec, record: &TaskRecord) -> TaskSpec {
         let mut spec = spec.clone();
         if let Some(module) = &self.module {
-            roster::set_source(&mut spec, &module.definition, self.variables.as_ref());
+            registry::set_source(&mut spec, &module.definition, self.variables.as_ref());
         }
-        if roster::module_directory(&spec).is_some()
+        if registry::module_directory(&spec).is_some()
             && let (Work::Terraform(work), Some(path)) = (&mut spec.work, &record.module)
         {
             work.module.clone_from(path);
@@ -226,7 +235,7 @@ impl LegacyTask {
         &self,
         name: &str,
         local_config: &LocalConfig,
-    ) -> Option<(roster::Hash, TaskSpec)> {
+    ) -> Option<(registry::Hash, TaskSpec)> {
         let hash = self.record.as_ref()?.files_hash()?;
         let spec = self.spec(name, local_config)?;
         (self.match_definition(name, local_config) == DefinitionMatch::Same)
@@ -236,8 +245,8 @@ impl LegacyTask {
     /// Whether this agent has a module or variables that a later revision has replaced.
     pub fn is_outdated(&self, name: &str, local_config: &LocalConfig, files: &Files) -> bool {
         let Some((module, spec)) = self.module.as_ref().zip(self.spec(name, local_config)) else { return false };
-        let source = local_config.machine().providers.definition(spec).map(|definition| definition.digest());
-        let mut parts = files.parts.values().copied().chain(source).chain([Digest::of(&plain_variables(spec))]);
+        let source_digest = local_config.machine().providers.definition(spec).map(|definition| definition.digest());
+        let mut parts = files.parts.values().copied().chain(source_digest).chain([Digest::of(&plain_variables(spec))]);
         parts.any(|part| module.replaced.contains(&part.short()))
     }
 
@@ -245,7 +254,7 @@ impl LegacyTask {
     pub(in crate::records) fn definition_diff(&self, local_config: Option<&TaskSpec>) -> Option<DefinitionDiff> {
         match (&self.record.as_ref()?.origin, local_config) {
             (TaskOrigin::Files { hash, .. } | TaskOrigin::Api { shadow: Some(hash), .. }, Some(local_config))
-                if roster::is_hash_of(hash, local_config) =>
+                if registry::is_hash_of(hash, local_config) =>
             {
                 None
             }
@@ -258,8 +267,8 @@ impl LegacyTask {
     /// Returns the writes that store a task in the legacy format, which has neither unvalidated nor past revisions.
     /// Pass the leader's `instance` to also record what the task watches.
     pub fn write(&mut self, name: &TaskName, task: &mut Task, instance: Option<&str>) -> Vec<Entry> {
-        let is_gone = task.record.deleted && task.record.offers.files_in_effect().definition.is_none();
-        let record = if is_gone { None } else { Self::new(&task.record).record };
+        let is_removed = task.record.deleted && task.record.pending_changes.files_in_effect().definition.is_none();
+        let record = if is_removed { None } else { Self::new(&task.record).record };
         let mut entries = Vec::new();
         if self.record != record {
             entries.push(record.as_ref().map_or_else(|| TASK.delete(name), |record| TASK.put(name, record)));
@@ -268,11 +277,11 @@ impl LegacyTask {
         if task.record.deleted {
             self.watched = None;
             entries.extend(self.module.take().map(|_| REVISION_CONTENT.delete(name)));
-            task.revisions.iter_mut().map(Arc::make_mut).for_each(|last| last.layers.clear());
+            task.revisions.iter_mut().map(Arc::make_mut).for_each(|revision| revision.layers.clear());
         }
         let Some(current) = task.current().cloned() else { return entries };
         task.revisions.retain(|revision| revision.number >= current.number);
-        if let (Some(module), [Layer { unstored: Some(content), is_local: false, .. }]) =
+        if let (Some(module), [Layer { pending_content: Some(content), is_local: false, .. }]) =
             (&current.module, &current.layers[..])
             && self.module.as_ref() != Some(module)
         {
@@ -280,15 +289,17 @@ impl LegacyTask {
             entries.extend([MODULE.put(name, module), REVISION_CONTENT.put(name, &content)]);
             self.module = Some(ModuleSnapshot::clone(module));
         }
-        let now = watched_hash(&current.spec);
+        let current_hash = watched_hash(&current.spec);
         if let Some(instance) = instance
             && task.is_file_defined()
             && current.spec.module().is_some()
-            && self.watched.as_ref().is_none_or(|known| known.current != now)
+            && self.watched.as_ref().is_none_or(|stored| stored.current != current_hash)
         {
-            let earlier = self.watched.iter().flat_map(|known| known.replaced.iter().chain([&known.current]));
-            let replaced = earlier.copied().filter(|hash| *hash != now).collect();
-            let watched = self.watched.insert(Watched { current: now, instance: instance.to_owned(), replaced });
+            let previous_hashes =
+                self.watched.iter().flat_map(|stored| stored.replaced.iter().chain([&stored.current]));
+            let replaced = previous_hashes.copied().filter(|hash| *hash != current_hash).collect();
+            let watched =
+                self.watched.insert(WatchHashes { current: current_hash, instance: instance.to_owned(), replaced });
             entries.push(WATCHED.put(name, watched));
         }
         entries
@@ -323,11 +334,11 @@ mod tests {
             spec.run.review.approval = approval;
             spec
         };
-        let mut record = roster::TaskRecord { deleted: false, ..roster::TaskRecord::default() };
+        let mut record = registry::TaskRecord { deleted: false, ..registry::TaskRecord::default() };
         record.update_from_config(&spec(Approval::Always, "/one"));
         let matched = |local_config| {
             LegacyTask::new(&record)
-                .match_definition("t", &LocalConfig::new(vec![local_config], roster::Machine::default()))
+                .match_definition("t", &LocalConfig::new(vec![local_config], registry::LocalSettings::default()))
         };
         assert_eq!(matched(spec(Approval::Always, "/one")), DefinitionMatch::Same);
         assert_eq!(matched(spec(Approval::Always, "/two")), DefinitionMatch::Unknown);

@@ -7,7 +7,7 @@ use quorate_cluster::collections::Sort as _;
 
 use super::{LegacyTask, StoredTasks, prefix};
 use crate::records::{REPORTERS, TASK, TASK_REVISION, Undecodable, Values};
-use crate::roster::{PendingChanges, Task, TasksByName};
+use crate::registry::{PendingChanges, Task, TasksByName};
 use crate::task::TaskName;
 
 /// A revision register: its name and its encoded value.
@@ -25,34 +25,36 @@ impl TaskDecoder {
     /// Decodes the values of [`super::REGISTERS`].
     pub fn read(&mut self, values: &Values, undecodable: &mut Undecodable) -> StoredTasks {
         let mut revisions = BTreeMap::<&str, Vec<EncodedRevision<'_>>>::new();
-        for (key, value) in TASK_REVISION.register.each(values) {
+        for (key, value) in TASK_REVISION.register.scan(values) {
             revisions.entry(key.rsplitn(3, '/').last().unwrap_or(key)).or_default().push((key, value));
         }
-        let mut before = std::mem::take(&mut self.hashes);
-        let mut partial = BTreeMap::new();
-        for (name, record) in TASK.register.each(values) {
+        let mut old_hashes = std::mem::take(&mut self.hashes);
+        let mut legacy_records = BTreeMap::new();
+        for (name, record) in TASK.register.scan(values) {
             let revisions = revisions.remove(name).unwrap_or_default();
             let hash = hash(record, &revisions);
-            if before.get(name) == Some(&Some(hash)) {
-                self.hashes.extend(before.remove_entry(name));
+            if old_hashes.get(name) == Some(&Some(hash)) {
+                self.hashes.extend(old_hashes.remove_entry(name));
                 continue;
             }
             let name = TaskName::from(name);
             let Some(task) = decode(&name, record, &revisions, undecodable) else { continue };
-            if !task.revisions.is_empty() || task.record.deleted && task.record.offers != PendingChanges::default() {
-                before.remove(&name);
+            if !task.revisions.is_empty()
+                || task.record.deleted && task.record.pending_changes != PendingChanges::default()
+            {
+                old_hashes.remove(&name);
                 self.hashes.insert(name.clone(), (!undecodable.contains_key(&name)).then_some(hash));
                 self.cached.insert_mut(name, task.into());
             } else {
-                partial.insert(name, task.record);
+                legacy_records.insert(name, task.record);
             }
         }
-        for gone in before.keys() {
-            self.cached.remove_mut(gone);
+        for removed_name in old_hashes.keys() {
+            self.cached.remove_mut(removed_name);
         }
         StoredTasks {
             tasks: self.cached.clone(),
-            legacy_tasks: LegacyTask::read(&partial, values, undecodable),
+            legacy_tasks: LegacyTask::read(&legacy_records, values, undecodable),
             reporters: REPORTERS.get(values, "").unwrap_or_default(),
         }
     }
@@ -79,7 +81,9 @@ fn decode(
     };
     let prefix = prefix(name, &record);
     let mut task = Task { record, revisions: Vec::new() };
-    for (key, value) in revisions.iter().filter(|(key, _)| key.rsplit_once('/').is_some_and(|(of, _)| of == prefix)) {
+    for (key, value) in
+        revisions.iter().filter(|(key, _)| key.rsplit_once('/').is_some_and(|(key_prefix, _)| key_prefix == prefix))
+    {
         match TASK_REVISION.decode(value) {
             Some(revision) => task.revisions.push(revision.into()),
             None => drop(undecodable.insert(name.clone(), TASK_REVISION.register.key(key))),
@@ -98,13 +102,13 @@ mod tests {
     use super::*;
     use crate::definition::TaskSpec;
     use crate::definition::spec::Work;
-    use crate::roster::{Providers, TaskRecord, TaskRevision};
+    use crate::registry::{Providers, TaskRecord, TaskRevision};
 
     /// Writes the record (0) or a revision of a task. Version 0 deletes the register, and version 1 is undecodable.
     fn write(values: &mut Values, task: &str, number: u64, version: i64) {
         let record = TaskRecord { enabled_at: Some(version), ..TaskRecord::default() };
         let spec = TaskSpec::new(task, Work::Command { argv: Vec::new() });
-        let revision = TaskRevision { number, at: version, ..TaskRevision::new(&spec, &Providers::default()) };
+        let revision = TaskRevision { number, created_at: version, ..TaskRevision::new(&spec, &Providers::default()) };
         let entry = match number {
             0 => TASK.put(task, &record),
             _ => TASK_REVISION.put(&format!("{}/{number}", prefix(task, &record)), &revision),

@@ -22,78 +22,80 @@ use crate::rules::{Rule, Rules};
 
 /// The maximum delay between two queries reporting the same new instance. An earlier task that has not seen an instance
 /// this long after a later task is assumed not to watch it.
-const RESPONSE_SKEW_MAX: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_SKEW: Duration = Duration::from_secs(10);
 
 /// The instances chosen for one task.
 #[derive(Debug, Default)]
 pub(super) struct ChosenInstances {
-    pub(super) listed: InstancesByQuery,
+    pub(super) by_query: InstancesByQuery,
     /// The chosen instances, in the form that runs and guards use.
     pub(super) results: ResultsByQuery,
-    pub(super) instances: IdSet,
+    pub(super) instance_ids: IdSet,
     pub(super) held_back: Vec<HeldBack>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
-    pub(super) undecided: Option<TaskName>,
-    /// When the next [`RESPONSE_SKEW_MAX`] or `remove_within` expires.
-    pub(super) expires: Option<Duration>,
+    pub(super) undecided_upstream: Option<TaskName>,
+    /// When the next [`MAX_RESPONSE_SKEW`] or `remove_within` expires.
+    pub(super) expires_at: Option<Duration>,
     /// When the first responses arrived.
-    since: Duration,
+    first_response_at: Duration,
     /// The new instances that are withheld from the task, and when each appeared.
     pending_additions: BTreeMap<InstanceId, Duration>,
     /// The removed instances that the task may still have, and when each left the source.
     pending_removals: BTreeMap<InstanceId, Duration>,
     /// The instances that an earlier task has not seen, and when each appeared.
-    unseen: BTreeMap<InstanceId, Duration>,
+    unseen_upstream: BTreeMap<InstanceId, Duration>,
 }
 
 /// Instance changes that are waiting for another task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldBack {
     /// The task that must apply the changes first.
-    pub by: TaskName,
+    pub blocking_task: TaskName,
     /// Whether the changes are removals, which wait for a later task. Additions wait for an earlier one.
-    pub removes: bool,
+    pub is_removal: bool,
     /// The number of instances.
     pub count: usize,
 }
 
 impl fmt::Display for HeldBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { by, removes, count } = self;
-        let verb = if *removes { "remove" } else { "add" };
+        let Self { blocking_task, is_removal, count } = self;
+        let verb = if *is_removal { "remove" } else { "add" };
         let plural = if *count == 1 { "" } else { "s" };
-        write!(f, "task '{by}' must {verb} {count} instance{plural} first")
+        write!(f, "task '{blocking_task}' must {verb} {count} instance{plural} first")
     }
 }
 
 impl ChosenInstances {
     /// Returns the queries whose result changed, and whether an instance was added or removed.
-    pub(super) fn differences(&self, before: &Self) -> (Vec<Query>, bool) {
-        let differing =
-            self.results.iter().filter(|(query, now)| before.results.get(*query).is_none_or(|it| it.data != now.data));
-        (differing.map(|(query, _)| query.clone()).collect(), self.instances != before.instances)
+    pub(super) fn differences(&self, previous: &Self) -> (Vec<Query>, bool) {
+        let differing = self
+            .results
+            .iter()
+            .filter(|(query, result)| previous.results.get(*query).is_none_or(|it| it.data != result.data));
+        (differing.map(|(query, _)| query.clone()).collect(), self.instance_ids != previous.instance_ids)
     }
 
     /// Returns the time of the oldest source change that is missing from this choice.
-    pub(super) fn lags_since(&self) -> Option<Duration> {
-        let retained = self.pending_removals.iter().filter(|(id, _)| self.instances.contains(id));
+    pub(super) fn held_back_since(&self) -> Option<Duration> {
+        let retained = self.pending_removals.iter().filter(|(id, _)| self.instance_ids.contains(id));
         retained.chain(&self.pending_additions).map(|(_, since)| *since).min()
     }
 
     /// Whether this choice drops an instance that the task may have applied.
-    pub(super) fn removes(&self) -> bool {
-        self.pending_removals.keys().any(|id| !self.instances.contains(id))
+    pub(super) fn has_removals(&self) -> bool {
+        self.pending_removals.keys().any(|id| !self.instance_ids.contains(id))
     }
 
-    fn hold_back(&mut self, by: &TaskName, removes: bool) {
-        match self.held_back.iter_mut().find(|held| held.by == *by) {
+    fn hold_back(&mut self, blocking_task: &TaskName, is_removal: bool) {
+        match self.held_back.iter_mut().find(|held| held.blocking_task == *blocking_task) {
             Some(held) => held.count += 1,
-            None => self.held_back.push(HeldBack { by: by.clone(), removes, count: 1 }),
+            None => self.held_back.push(HeldBack { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
         }
     }
 
     fn expire_at(&mut self, time: Duration) {
-        self.expires = Some(self.expires.map_or(time, |other| other.min(time)));
+        self.expires_at = Some(self.expires_at.map_or(time, |other| other.min(time)));
     }
 }
 
@@ -122,39 +124,41 @@ type RetainedInstances<'a> = BTreeMap<String, ListedInstance<'a>>;
 impl<'a> Chooser<'a> {
     /// Chooses the instances for one task. Returns `None` if a response is missing.
     pub(super) fn choose(&self, node: &'a ChainNode) -> Option<ChosenInstances> {
-        let present = node.listed_instances(self.source_instances)?;
-        let before = node.choice.as_ref();
-        let mut choice =
-            ChosenInstances { since: before.map_or(self.now, |it| it.since), ..ChosenInstances::default() };
-        let leaving = removed_instances(node, &present);
-        choice.pending_removals = self.first_seen_times(&leaving, before.map(|it| &it.pending_removals));
-        let mut retained = self.kept_for_later_tasks(node, &leaving, &mut choice);
+        let discovered = node.listed_instances(self.source_instances)?;
+        let previous = node.choice.as_ref();
+        let mut choice = ChosenInstances {
+            first_response_at: previous.map_or(self.now, |it| it.first_response_at),
+            ..ChosenInstances::default()
+        };
+        let departing = removed_instances(node, &discovered);
+        choice.pending_removals = self.first_seen_times(&departing, previous.map(|it| &it.pending_removals));
+        let mut retained = self.retained_for_downstream(node, &departing, &mut choice);
 
-        let waiting = self.withheld_instances(node, &present, &retained, &mut choice);
-        choice.pending_additions = self.first_seen_times(&waiting, before.map(|it| &it.pending_additions));
-        if waiting.is_empty() && retained.is_empty() {
+        let withheld = self.withheld_instances(node, &discovered, &retained, &mut choice);
+        choice.pending_additions = self.first_seen_times(&withheld, previous.map(|it| &it.pending_additions));
+        if withheld.is_empty() && retained.is_empty() {
             choice.results =
-                present.iter().map(|(query, _)| (query.clone(), self.result(node, query).clone())).collect_map();
-            choice.instances = ids(&present);
-            choice.listed = present;
+                discovered.iter().map(|(query, _)| (query.clone(), self.result(node, query).clone())).collect_map();
+            choice.instance_ids = ids(&discovered);
+            choice.by_query = discovered;
             return Some(choice);
         }
 
         let mut chosen: Vec<ListedInstance<'_>> =
-            entries(&present).filter(|it| !choice.pending_additions.contains_key(&it.id)).collect();
-        if !waiting.is_empty() && !leaving.is_empty() {
-            let moved = moved_instances(&leaving, &present);
-            let removed = leaving.iter().filter(|it| !moved.contains(&it.id));
+            entries(&discovered).filter(|it| !choice.pending_additions.contains_key(&it.id)).collect();
+        if !withheld.is_empty() && !departing.is_empty() {
+            let moved = moved_instances(&departing, &discovered);
+            let removed = departing.iter().filter(|it| !moved.contains(&it.id));
             retain_last_instances(
                 node,
                 removed.filter_map(|it| node.assign_to_query(*it)),
                 &chosen,
-                &waiting,
+                &withheld,
                 &mut retained,
             );
         }
         chosen.extend(retained.into_values());
-        self.build_results(node, &mut choice, &present, &chosen, before);
+        self.build_results(node, &mut choice, &discovered, &chosen, previous);
         Some(choice)
     }
 
@@ -167,73 +171,74 @@ impl<'a> Chooser<'a> {
     fn withheld_instances<'b>(
         &self,
         node: &'a ChainNode,
-        present: &'b InstancesByQuery,
+        discovered: &'b InstancesByQuery,
         retained: &RetainedInstances<'_>,
         choice: &mut ChosenInstances,
     ) -> Vec<ListedInstance<'b>> {
-        let earlier = self.related_tasks(node, &node.position.earlier, Rule::AdditionsForward);
-        let new = match node.progress.basis {
-            _ if earlier.is_empty() => IdSet::default(),
-            Provenance::Restored => ids(present),
+        let upstream_tasks = self.related_tasks(node, &node.position.upstream, Rule::AdditionsForward);
+        let new_ids = match node.progress.provenance {
+            _ if upstream_tasks.is_empty() => IdSet::default(),
+            Provenance::Restored => ids(discovered),
             Provenance::New | Provenance::Joined | Provenance::Success => {
-                Arc::new(difference(&ids(present), &node.possibly_applied))
+                Arc::new(difference(&ids(discovered), &node.possibly_applied))
             }
         };
-        let mut waiting = Vec::new();
-        if new.is_empty() && retained.is_empty() {
-            return waiting;
+        let mut withheld = Vec::new();
+        if new_ids.is_empty() && retained.is_empty() {
+            return withheld;
         }
-        let kept_ids: BTreeSet<&String> = retained.values().map(|it| &it.instance.id).collect_set();
-        for entry in entries(present) {
+        let retained_ids: BTreeSet<&String> = retained.values().map(|it| &it.instance.id).collect_set();
+        for entry in entries(discovered) {
             // A moved instance keeps its key, so its new address must wait until the old one is removed.
-            if kept_ids.contains(&entry.instance.id) && retained.contains_key(&entry.instance.key()) {
-                waiting.push(entry);
-            } else if new.contains(&entry.id)
-                && let Some(by) = self.blocking_earlier_task(node, &earlier, entry, choice)
+            if retained_ids.contains(&entry.instance.id) && retained.contains_key(&entry.instance.key()) {
+                withheld.push(entry);
+            } else if new_ids.contains(&entry.id)
+                && let Some(blocking_task) = self.blocking_upstream_task(node, &upstream_tasks, entry, choice)
             {
-                choice.hold_back(by, false);
-                waiting.push(entry);
+                choice.hold_back(blocking_task, false);
+                withheld.push(entry);
             }
         }
-        waiting
+        withheld
     }
 
     /// Returns when each entry was first seen: its time in `previous`, or now.
     fn first_seen_times(
         &self,
         entries: &[ListedInstance<'_>],
-        before: Option<&BTreeMap<InstanceId, Duration>>,
+        previous: Option<&BTreeMap<InstanceId, Duration>>,
     ) -> BTreeMap<InstanceId, Duration> {
-        let since = |id| before.and_then(|it| it.get(&id).copied()).unwrap_or(self.now);
-        entries.iter().map(|it| (it.id, since(it.id))).collect_map()
+        let first_seen = |id| previous.and_then(|it| it.get(&id).copied()).unwrap_or(self.now);
+        entries.iter().map(|it| (it.id, first_seen(it.id))).collect_map()
     }
 
     /// Returns the departing instances that a later task must remove first.
-    fn kept_for_later_tasks(
+    fn retained_for_downstream(
         &self,
         node: &'a ChainNode,
-        leaving: &[ListedInstance<'a>],
+        departing: &[ListedInstance<'a>],
         choice: &mut ChosenInstances,
     ) -> RetainedInstances<'a> {
         let mut retained = RetainedInstances::new();
-        if leaving.is_empty() {
+        if departing.is_empty() {
             return retained;
         }
-        for later in self.related_tasks(node, &node.position.later, Rule::RemovalsBackward) {
-            let irremovable = self.irremovable_instances(later.node);
-            for entry in leaving.iter().filter(|it| later.node.may_have(it.id) && !irremovable.contains(&it.id)) {
+        for downstream in self.related_tasks(node, &node.position.downstream, Rule::RemovalsBackward) {
+            let irremovable = self.irremovable_instances(downstream.node);
+            for entry in departing.iter().filter(|it| downstream.node.may_have(it.id) && !irremovable.contains(&it.id))
+            {
                 // The condition may have changed. An instance that it deliberately excludes is no longer watched.
                 let is_watched =
-                    |it: &ListedInstance<'_>| it.query == entry.query || !later.other_instances.contains(&it.id);
+                    |it: &ListedInstance<'_>| it.query == entry.query || !downstream.other_instances.contains(&it.id);
                 let Some(entry) = node.assign_to_query(*entry).filter(is_watched) else { continue };
-                let limit = self.removal_limit(node, later.name, entry.instance);
+                let limit = self.removal_limit(node, downstream.name, entry.instance);
                 match limit.map(|limit| choice.pending_removals[&entry.id].saturating_add(limit)) {
                     Some(deadline) if deadline <= self.now => continue,
                     Some(deadline) => choice.expire_at(deadline),
                     None => {}
                 }
                 retained.entry(entry.instance.key()).or_insert_with(|| {
-                    choice.hold_back(later.name, true);
+                    choice.hold_back(downstream.name, true);
                     entry
                 });
             }
@@ -242,25 +247,29 @@ impl<'a> Chooser<'a> {
     }
 
     /// Returns the shortest `remove_within` among this task and the tasks between it and `downstream`.
-    fn removal_limit(&self, node: &ChainNode, later: &TaskName, instance: &Instance) -> Option<Duration> {
-        let behind = node.position.later.iter().filter_map(|name| self.nodes.get(name));
-        let between = behind.chain([node]).map(|it| &it.position).filter(|position| position.later.contains(later));
-        let watching = between.filter(|position| position.queries.iter().any(|query| query.may_list(&instance.name)));
-        watching.filter_map(|position| position.remove_within).min()
+    fn removal_limit(&self, node: &ChainNode, downstream: &TaskName, instance: &Instance) -> Option<Duration> {
+        let downstream_nodes = node.position.downstream.iter().filter_map(|name| self.nodes.get(name));
+        let intermediate = downstream_nodes
+            .chain([node])
+            .map(|it| &it.position)
+            .filter(|position| position.downstream.contains(downstream));
+        let watchers =
+            intermediate.filter(|position| position.queries.iter().any(|query| query.may_list(&instance.name)));
+        watchers.filter_map(|position| position.remove_within).min()
     }
 
     /// Returns the old addresses of moved instances, if `min_instances` prevents this task from dropping them. The task
     /// can only replace them, so earlier tasks must not wait for it.
     fn irremovable_instances(&self, node: &ChainNode) -> BTreeSet<InstanceId> {
         let min = node.position.min_instances;
-        let present = match node.listed_instances(self.source_instances) {
-            Some(present) if min > 0 => present,
+        let discovered = match node.listed_instances(self.source_instances) {
+            Some(discovered) if min > 0 => discovered,
             _ => return BTreeSet::new(),
         };
-        let moved = moved_instances(&removed_instances(node, &present), &present);
-        let mut staying = BTreeSet::new();
+        let moved = moved_instances(&removed_instances(node, &discovered), &discovered);
+        let mut remaining = BTreeSet::new();
         for entry in node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)) {
-            if !moved.contains(&entry.id) && staying.insert(entry.instance.key()) && staying.len() >= min {
+            if !moved.contains(&entry.id) && remaining.insert(entry.instance.key()) && remaining.len() >= min {
                 return BTreeSet::new();
             }
         }
@@ -268,18 +277,22 @@ impl<'a> Chooser<'a> {
     }
 
     /// Returns an earlier task that must apply a new instance before this task receives it.
-    fn blocking_earlier_task(
+    fn blocking_upstream_task(
         &self,
         node: &ChainNode,
-        earlier: &[RelatedTask<'a>],
+        upstream_tasks: &[RelatedTask<'a>],
         entry: ListedInstance<'_>,
         choice: &mut ChosenInstances,
     ) -> Option<&'a TaskName> {
         let ListedInstance { query, id, instance } = entry;
         // A task that is waiting for its first apply is inspected with the instances that it will receive.
-        let is_awaited =
-            |other: &RelatedTask<'_>| node.is_unknown() && other.node.progress.basis != Provenance::Success;
-        for other in earlier.iter().filter(|other| !other.node.certainly_applied.contains(&id) && !is_awaited(other)) {
+        let blocks_first_apply = |other: &RelatedTask<'_>| {
+            node.has_unknown_instances() && other.node.progress.provenance != Provenance::Success
+        };
+        for other in upstream_tasks
+            .iter()
+            .filter(|other| !other.node.certainly_applied.contains(&id) && !blocks_first_apply(other))
+        {
             let queries = &other.node.position.queries;
             if queries.contains(query)
                 || other.other_instances.contains(&id)
@@ -288,18 +301,21 @@ impl<'a> Chooser<'a> {
                 return Some(other.name);
             }
             let is_similar = |it: &&Query| {
-                it.source() == query.source() && it.may_list(&instance.name) && it.may_read(&instance.node_datacenter)
+                it.source() == query.source()
+                    && it.may_list(&instance.name)
+                    && it.may_cover_datacenter(&instance.node_datacenter)
             };
-            for similar in queries.iter().filter(is_similar) {
-                let appeared = node.choice.as_ref().and_then(|it| it.unseen.get(&id).copied()).unwrap_or(self.now);
-                choice.unseen.insert(id, appeared);
-                if appeared + RESPONSE_SKEW_MAX > self.now {
-                    choice.expire_at(appeared + RESPONSE_SKEW_MAX);
-                } else if self.source_instances.contains_key(similar) && !(self.is_failing)(similar) {
+            for similar_query in queries.iter().filter(is_similar) {
+                let appeared_at =
+                    node.choice.as_ref().and_then(|it| it.unseen_upstream.get(&id).copied()).unwrap_or(self.now);
+                choice.unseen_upstream.insert(id, appeared_at);
+                if appeared_at + MAX_RESPONSE_SKEW > self.now {
+                    choice.expire_at(appeared_at + MAX_RESPONSE_SKEW);
+                } else if self.source_instances.contains_key(similar_query) && !(self.is_failing)(similar_query) {
                     continue;
                 }
-                if appeared == choice.since {
-                    choice.undecided = Some(other.name.clone());
+                if appeared_at == choice.first_response_at {
+                    choice.undecided_upstream = Some(other.name.clone());
                 }
                 return Some(other.name);
             }
@@ -313,58 +329,63 @@ impl<'a> Chooser<'a> {
         &self,
         node: &'a ChainNode,
         choice: &mut ChosenInstances,
-        present: &InstancesByQuery,
+        discovered: &InstancesByQuery,
         chosen: &[ListedInstance<'_>],
-        before: Option<&ChosenInstances>,
+        previous: Option<&ChosenInstances>,
     ) {
         let mut by_query = BTreeMap::<&Query, Vec<&Instance>>::new();
         for entries in chosen.chunk_by(|a, b| std::ptr::eq(a.query, b.query)) {
             by_query.entry(entries[0].query).or_default().extend(entries.iter().map(|it| it.instance));
         }
-        for (position, (query, source)) in present.iter().enumerate() {
-            let mut own = by_query.get(query).cloned().unwrap_or_default();
+        for (position, (query, source)) in discovered.iter().enumerate() {
+            let mut selected = by_query.get(query).cloned().unwrap_or_default();
             let result = self.result(node, query);
-            let (instances, result) = if source.equals(&own) {
+            let (instances, result) = if source.equals(&selected) {
                 (source.clone(), result.clone())
             } else {
-                sort(query, &mut own);
-                let last = before.and_then(|it| it.listed.get(position).zip(it.results.get(query)));
-                match last {
-                    Some(((of, last), result)) if of == query && last.equals(&own) => (last.clone(), result.clone()),
+                sort(query, &mut selected);
+                let previous_entry = previous.and_then(|it| it.by_query.get(position).zip(it.results.get(query)));
+                match previous_entry {
+                    Some(((old_query, old_instances), result))
+                        if old_query == query && old_instances.equals(&selected) =>
+                    {
+                        (old_instances.clone(), result.clone())
+                    }
                     _ => {
-                        let list = Arc::new(own.into_iter().cloned().collect::<Vec<_>>());
+                        let list = Arc::new(selected.into_iter().cloned().collect::<Vec<_>>());
                         let data = Arc::new(Data::Services(Arc::clone(&list)));
                         (Instances::new(list, Some(source)), QueryResult::new(data, Some(result)))
                     }
                 }
             };
-            choice.listed.push((query.clone(), instances));
+            choice.by_query.push((query.clone(), instances));
             choice.results.insert(query.clone(), result);
         }
-        choice.instances = ids(&choice.listed);
+        choice.instance_ids = ids(&choice.by_query);
     }
 
     /// Looks up these earlier or later tasks. Returns none if the ordering rule is disabled.
-    fn related_tasks(&self, of: &ChainNode, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
+    fn related_tasks(&self, node: &ChainNode, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
         if !self.rules.is_enabled(rule) {
             return Vec::new();
         }
-        let other = |name| {
-            let link = self.nodes.get(name)?;
-            let own = link.position.queries.iter().filter(|query| !of.position.queries.contains(query));
-            let sees = own
-                .filter_map(|query| link.instances(query, self.source_instances))
+        let related_task = |name| {
+            let related_node = self.nodes.get(name)?;
+            let unshared_queries =
+                related_node.position.queries.iter().filter(|query| !node.position.queries.contains(query));
+            let other_ids = unshared_queries
+                .filter_map(|query| related_node.instances(query, self.source_instances))
                 .flat_map(Instances::iter)
                 .map(|(id, _)| id);
-            Some(RelatedTask { name, node: link, other_instances: sees.collect_set() })
+            Some(RelatedTask { name, node: related_node, other_instances: other_ids.collect_set() })
         };
-        names.iter().filter_map(other).collect()
+        names.iter().filter_map(related_task).collect()
     }
 }
 
 /// Returns the instances that a task may have applied but its source does not list, latest version first.
-fn removed_instances<'a>(node: &'a ChainNode, present: &InstancesByQuery) -> Vec<ListedInstance<'a>> {
-    let removed = difference(&node.possibly_applied, &ids(present));
+fn removed_instances<'a>(node: &'a ChainNode, discovered: &InstancesByQuery) -> Vec<ListedInstance<'a>> {
+    let removed = difference(&node.possibly_applied, &ids(discovered));
     if removed.is_empty() {
         return Vec::new();
     }
@@ -372,11 +393,11 @@ fn removed_instances<'a>(node: &'a ChainNode, present: &InstancesByQuery) -> Vec
 }
 
 /// Returns the departing instances that the source now lists with a different address or port.
-fn moved_instances(leaving: &[ListedInstance<'_>], present: &InstancesByQuery) -> BTreeSet<InstanceId> {
-    let ids: BTreeSet<&String> = leaving.iter().map(|it| &it.instance.id).collect_set();
-    let similar = entries(present).filter(|it| ids.contains(&it.instance.id));
-    let keys: BTreeSet<String> = similar.map(|it| it.instance.key()).collect_set();
-    leaving.iter().filter(|it| keys.contains(&it.instance.key())).map(|it| it.id).collect_set()
+fn moved_instances(departing: &[ListedInstance<'_>], discovered: &InstancesByQuery) -> BTreeSet<InstanceId> {
+    let ids: BTreeSet<&String> = departing.iter().map(|it| &it.instance.id).collect_set();
+    let same_id_entries = entries(discovered).filter(|it| ids.contains(&it.instance.id));
+    let keys: BTreeSet<String> = same_id_entries.map(|it| it.instance.key()).collect_set();
+    departing.iter().filter(|it| keys.contains(&it.instance.key())).map(|it| it.id).collect_set()
 }
 
 /// Retains removed instances if their service would be empty while their replacements are pending, or if the task would
@@ -386,24 +407,25 @@ fn retain_last_instances<'a>(
     node: &ChainNode,
     removed: impl Iterator<Item = ListedInstance<'a>>,
     chosen: &[ListedInstance<'_>],
-    waiting: &[ListedInstance<'_>],
+    withheld: &[ListedInstance<'_>],
     retained: &mut RetainedInstances<'a>,
 ) {
-    let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect_set();
-    let mut emptied_in_site = waiting.iter().map(|it| (&it.instance.name, it.query.site())).collect_set();
-    let mut staying = BTreeSet::new();
+    let mut emptied_services: BTreeSet<&String> = withheld.iter().map(|it| &it.instance.name).collect_set();
+    let mut emptied_in_site = withheld.iter().map(|it| (&it.instance.name, it.query.site())).collect_set();
+    let mut remaining = BTreeSet::new();
     for entry in chosen.iter().chain(retained.values()) {
         // A filter can list instances that take no traffic.
         if !matches!(entry.instance.status.as_str(), "critical" | "maintenance") {
-            emptied.remove(&entry.instance.name);
+            emptied_services.remove(&entry.instance.name);
             emptied_in_site.remove(&(&entry.instance.name, entry.query.site()));
         }
-        staying.insert(entry.id);
+        remaining.insert(entry.id);
     }
-    let has_too_few = staying.len() < node.position.min_instances.max(1);
+    let has_too_few = remaining.len() < node.position.min_instances.max(1);
     for entry in removed {
         let service = &entry.instance.name;
-        if has_too_few || emptied.contains(service) || emptied_in_site.contains(&(service, entry.query.site())) {
+        if has_too_few || emptied_services.contains(service) || emptied_in_site.contains(&(service, entry.query.site()))
+        {
             retained.entry(entry.instance.key()).or_insert(entry);
         }
     }

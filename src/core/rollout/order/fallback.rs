@@ -43,22 +43,22 @@ impl Fallbacks {
     pub(super) fn update(
         &mut self,
         applied: Option<&InstancesByQuery>,
-        is_unanswered: &dyn Fn(&Query) -> bool,
+        has_no_response: &dyn Fn(&Query) -> bool,
         is_failing: &dyn Fn(&Query) -> bool,
         now: Duration,
     ) -> bool {
-        let before = std::mem::take(self);
-        for (query, instances) in applied.into_iter().flatten().filter(|(query, _)| is_unanswered(query)) {
-            let deadline = before.deadlines.get(query).copied().unwrap_or(now + RESPONSE_TIMEOUT);
-            let previous = before.get(query).map(|it| &it.result);
+        let old = std::mem::take(self);
+        for (query, instances) in applied.into_iter().flatten().filter(|(query, _)| has_no_response(query)) {
+            let deadline = old.deadlines.get(query).copied().unwrap_or(now + RESPONSE_TIMEOUT);
+            let previous = old.get(query).map(|it| &it.result);
             // A fault clears just before the first response arrives, so only a response stops a fallback.
             if previous.is_some() || is_failing(query) || deadline <= now {
-                let answer = QueryResult::new(Arc::new(Data::Services(Arc::clone(&instances.list))), previous);
-                self.active.insert(query.clone(), Fallback { instances: instances.clone(), result: answer });
+                let result = QueryResult::new(Arc::new(Data::Services(Arc::clone(&instances.list))), previous);
+                self.active.insert(query.clone(), Fallback { instances: instances.clone(), result });
             } else {
                 self.deadlines.insert(query.clone(), deadline);
             }
         }
-        !self.active.keys().eq(before.active.keys())
+        !self.active.keys().eq(old.active.keys())
     }
 }

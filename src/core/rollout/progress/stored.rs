@@ -16,7 +16,7 @@ use crate::ids::RunId;
 use crate::rollout::instances::{Chunk, InstanceId, Instances, difference};
 
 /// A record with more instances than this is packed.
-const PLAIN_MAX: usize = 1_000;
+const MAX_INLINE_INSTANCES: usize = 1_000;
 
 /// The positions in [`PackedProgress::chunks`] of the instances of each query.
 type Positions = Vec<(Query, Vec<usize>)>;
@@ -34,11 +34,13 @@ struct PackedProgress {
     /// Detects stale data: a leader on an older version leaves `packed` unchanged when it updates the record, so the
     /// epochs differ.
     epoch: u64,
-    basis: Provenance,
+    #[serde(rename = "basis")]
+    provenance: Provenance,
     chunks: Vec<Chunk>,
     possible: Positions,
     /// The instances that the task may have applied, but is not guaranteed to have.
-    doubtful: BTreeSet<InstanceId>,
+    #[serde(rename = "doubtful")]
+    uncertain: BTreeSet<InstanceId>,
     attempt: Option<(ChainAttempt, Positions)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     at_success: Option<(Option<RunId>, Positions)>,
@@ -46,7 +48,7 @@ struct PackedProgress {
 
 impl Serialize for ChainProgress {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.possibly_applied().nth(PLAIN_MAX).is_none() {
+        if self.possibly_applied().nth(MAX_INLINE_INSTANCES).is_none() {
             return Self::serialize(self, serializer);
         }
         StoredProgress { packed: Some(PackedProgress::from_progress(self)), plain: self.without_instances() }
@@ -69,15 +71,15 @@ impl<'de> Deserialize<'de> for ChainProgress {
 impl PackedProgress {
     fn from_progress(progress: &ChainProgress) -> Self {
         let mut chunks = Vec::new();
-        let mut known = BTreeMap::new();
+        let mut chunk_indexes = BTreeMap::new();
         let mut position = |chunk: Chunk| {
-            *known.entry(chunk.clone()).or_insert_with(|| {
+            *chunk_indexes.entry(chunk.clone()).or_insert_with(|| {
                 chunks.push(chunk);
                 chunks.len() - 1
             })
         };
-        let mut pack = |listed: &InstancesByQuery| -> Positions {
-            let lists = listed.iter().map(|(query, instances)| (query.clone(), instances.to_chunks()));
+        let mut pack = |by_query: &InstancesByQuery| -> Positions {
+            let lists = by_query.iter().map(|(query, instances)| (query.clone(), instances.to_chunks()));
             lists.map(|(query, chunks)| (query, chunks.into_iter().map(&mut position).collect())).collect()
         };
         let possible = pack(&progress.possible);
@@ -85,17 +87,26 @@ impl PackedProgress {
             let positions = pack(&std::mem::take(&mut attempt.instances));
             (attempt, positions)
         });
-        let at_success = progress.at_success.as_ref().map(|(run, listed)| (*run, pack(listed)));
-        let doubtful = difference(&ids(&progress.possible), &progress.certain);
-        Self { epoch: progress.epoch, basis: progress.basis, chunks, possible, doubtful, attempt, at_success }
+        let at_success = progress.at_success.as_ref().map(|(run, by_query)| (*run, pack(by_query)));
+        let uncertain = difference(&ids(&progress.possible), &progress.certain);
+        Self {
+            epoch: progress.epoch,
+            provenance: progress.provenance,
+            chunks,
+            possible,
+            uncertain,
+            attempt,
+            at_success,
+        }
     }
 
     fn unpack(self, plain: ChainProgress) -> Option<ChainProgress> {
-        let list = |(query, positions): (Query, Vec<usize>)| {
-            let chunks: Option<Vec<&Chunk>> = positions.into_iter().map(|at| self.chunks.get(at)).collect();
+        let unpack_query = |(query, positions): (Query, Vec<usize>)| {
+            let chunks: Option<Vec<&Chunk>> = positions.into_iter().map(|index| self.chunks.get(index)).collect();
             Some((query, Instances::from_chunks(&chunks?)?))
         };
-        let unpack = |positions: Positions| positions.into_iter().map(list).collect::<Option<InstancesByQuery>>();
+        let unpack =
+            |positions: Positions| positions.into_iter().map(unpack_query).collect::<Option<InstancesByQuery>>();
         let possible = unpack(self.possible)?;
         let attempt = match self.attempt {
             Some((attempt, positions)) => Some(ChainAttempt { instances: unpack(positions)?, ..attempt }),
@@ -105,8 +116,8 @@ impl PackedProgress {
             Some((run, positions)) => Some((run, unpack(positions)?)),
             None => None,
         };
-        let certain = Arc::new(&*ids(&possible) - &self.doubtful);
-        Some(ChainProgress { basis: self.basis, certain, possible, at_success, attempt, ..plain })
+        let certain = Arc::new(&*ids(&possible) - &self.uncertain);
+        Some(ChainProgress { provenance: self.provenance, certain, possible, at_success, attempt, ..plain })
     }
 }
 
@@ -139,15 +150,15 @@ mod tests {
         assert_eq!(stored["basis"], "restored");
         stored["epoch"] = 2.into();
         let read: ChainProgress = serde_json::from_value(stored).unwrap();
-        assert_eq!((read.basis, read.possibly_applied().count()), (Provenance::Restored, 0));
+        assert_eq!((read.provenance, read.possibly_applied().count()), (Provenance::Restored, 0));
     }
 
     fn after_a_failure(count: u16) -> ChainProgress {
         let mut progress = ChainProgress::default();
-        progress.begin(attempt(0..count));
-        progress.end(Effect::Applied);
-        progress.begin(attempt(1..count + 1));
-        progress.begin(attempt(2..count));
+        progress.begin_attempt(attempt(0..count));
+        progress.end_attempt(Effect::Applied);
+        progress.begin_attempt(attempt(1..count + 1));
+        progress.begin_attempt(attempt(2..count));
         progress
     }
 
@@ -155,6 +166,12 @@ mod tests {
         let list: Vec<_> = ports.map(|port| Instance { port, ..Instance::default() }).collect();
         let instances = vec![(ServiceQuery::default().into(), Instances::new(list.into(), None))];
         let unknown = UnknownFields::default();
-        ChainAttempt { run: RunId::from_u128(1), instances, serves: BTreeMap::new(), outputs: None, unknown }
+        ChainAttempt {
+            run: RunId::from_u128(1),
+            instances,
+            upstream_successes: BTreeMap::new(),
+            outputs: None,
+            unknown,
+        }
     }
 }

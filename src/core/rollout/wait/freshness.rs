@@ -7,19 +7,19 @@ use crate::definition::Query;
 use crate::rollout::order::RESPONSE_TIMEOUT;
 
 /// The minimum interval between reads of a query. Callers that arrive in between share the next read.
-const INTERVAL: Duration = Duration::from_millis(500);
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for a response before retrying a read.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tracks how fresh each query's response is.
 #[derive(Debug, Default)]
 pub(super) struct QueryFreshness {
-    queries: BTreeMap<Query, Times>,
+    queries: BTreeMap<Query, QueryTimes>,
     due: BTreeSet<Query>,
 }
 
 #[derive(Debug, Default)]
-struct Times {
+struct QueryTimes {
     changed_at: Option<Duration>,
     /// When the latest read was requested.
     requested_at: Option<Duration>,
@@ -48,7 +48,7 @@ impl QueryFreshness {
     }
 
     /// Returns whether all these queries were read after `since`, and requests any missing reads.
-    pub(super) fn require(&mut self, queries: &[&Query], since: Duration, now: Duration) -> bool {
+    pub(super) fn ensure_fresh(&mut self, queries: &[&Query], since: Duration, now: Duration) -> bool {
         let mut are_fresh = true;
         for &query in queries {
             let times = self.queries.entry(query.clone()).or_default();
@@ -56,8 +56,8 @@ impl QueryFreshness {
                 continue;
             }
             are_fresh = false;
-            let pause = if times.fresh_as_of == times.requested_at { INTERVAL } else { RETRY };
-            if times.requested_at.is_none_or(|requested_at| requested_at + pause <= now) {
+            let delay = if times.fresh_as_of == times.requested_at { MIN_READ_INTERVAL } else { RETRY_TIMEOUT };
+            if times.requested_at.is_none_or(|requested_at| requested_at + delay <= now) {
                 // No read was requested for a while, so the source may have recovered unnoticed.
                 times
                     .unanswered_since
@@ -72,7 +72,7 @@ impl QueryFreshness {
 
     /// Whether reads of a query have had no response for [`RESPONSE_TIMEOUT`]. The source may take much longer to
     /// report an error.
-    pub(super) fn is_silent(&self, query: &Query, now: Duration) -> bool {
+    pub(super) fn is_unresponsive(&self, query: &Query, now: Duration) -> bool {
         self.queries.get(query).and_then(|it| it.unanswered_since).is_some_and(|since| since + RESPONSE_TIMEOUT <= now)
     }
 

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 
 use quorate_cluster::collections::Collect as _;
 
-use super::{TaskFacts, WaitError};
+use super::{TaskWaitInfo, WaitError};
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Query};
 
 /// The maximum number of instances that are remembered after they leave their source.
-pub(super) const DEPARTURES_MAX: usize = 1_024;
+pub(super) const MAX_DEPARTURES: usize = 1_024;
 /// The maximum number of instances listed in the error for an ambiguous ID.
-const LISTED_MAX: usize = 5;
+const MAX_LISTED: usize = 5;
 /// The `meta` keys that identify a workload. They are set by the Nomad inventory, Consul's service mesh and its catalog
 /// sync.
 const WORKLOAD_KEYS: [&str; 3] = ["allocation", "pod-name", "external-k8s-ref-name"];
@@ -108,21 +108,21 @@ impl InstanceName {
     /// Looks the name up in these tasks and their sources.
     pub(super) fn identify(
         &self,
-        tasks: &[TaskFacts<'_>],
+        tasks: &[TaskWaitInfo<'_>],
         departures: &Departures,
         roles: &ScopedRoles,
     ) -> Result<InstanceMatches, WaitError> {
         let is_watched = |query: &Query| tasks.iter().any(|task| task.queries.contains(&query));
         let departed = departures.0.iter().filter(|(query, it)| self.matches(it) && is_watched(query));
         let current = tasks.iter().flat_map(|task| task.listed.iter().chain(&task.applied)).copied();
-        let found: Vec<&Instance> = current.chain(departed.map(|(_, instance)| instance)).collect();
-        let is_address = self.ip.is_some() || found.iter().any(|it| !self.is_id_of(it) && !self.is_workload_of(it));
-        let is_hidden =
-            |task: &&TaskFacts<'_>| !task.queries.is_empty() && !roles.allow_task(Role::Operate, &task.spec.name);
-        if is_address && let Some(task) = tasks.iter().find(is_hidden) {
+        let matching: Vec<&Instance> = current.chain(departed.map(|(_, instance)| instance)).collect();
+        let is_address = self.ip.is_some() || matching.iter().any(|it| !self.is_id_of(it) && !self.is_workload_of(it));
+        let is_forbidden =
+            |task: &&TaskWaitInfo<'_>| !task.queries.is_empty() && !roles.allows_task(Role::Operate, &task.spec.name);
+        if is_address && let Some(task) = tasks.iter().find(is_forbidden) {
             return Err(WaitError::AddressHidden(task.spec.name.clone()));
         }
-        let services = found.iter().map(|it| it.name.clone()).collect_set();
+        let services = matching.iter().map(|it| it.name.clone()).collect_set();
         Ok(InstanceMatches { services, is_host: (is_address || self.pod_instances.is_some()) && self.port.is_none() })
     }
 
@@ -130,30 +130,33 @@ impl InstanceName {
     /// applied but no longer listed.
     pub(super) fn check_unique(
         &self,
-        tasks: &[TaskFacts<'_>],
-        counts_applied: bool,
+        tasks: &[TaskWaitInfo<'_>],
+        include_applied: bool,
         roles: &ScopedRoles,
     ) -> Result<(), WaitError> {
-        let mut found: BTreeMap<(String, &String), (&String, u16)> = BTreeMap::new();
-        let mut is_twice_in_a_task = false;
+        let mut matching: BTreeMap<(String, &String), (&String, u16)> = BTreeMap::new();
+        let mut has_duplicate = false;
         for task in tasks {
-            let applied = if counts_applied { task.applied.as_slice() } else { &[] };
-            let named = applied.iter().chain(&task.listed).filter(|it| self.is_id_of(it) && !self.is_address_of(it));
-            let own = named.map(|it| ((it.key(), &it.name), (&it.address, it.port))).collect_map();
-            is_twice_in_a_task |= own.len() > 1;
-            found.extend(own);
+            let applied = if include_applied { task.applied.as_slice() } else { &[] };
+            let id_matches =
+                applied.iter().chain(&task.listed).filter(|it| self.is_id_of(it) && !self.is_address_of(it));
+            let task_matches = id_matches.map(|it| ((it.key(), &it.name), (&it.address, it.port))).collect_map();
+            has_duplicate |= task_matches.len() > 1;
+            matching.extend(task_matches);
         }
         // Two sources may list one process under different keys.
-        if !is_twice_in_a_task && found.values().min() == found.values().max() {
+        if !has_duplicate && matching.values().min() == matching.values().max() {
             return Ok(());
         }
-        let mut text = format!("{} instances have it", found.len());
-        if tasks.iter().all(|task| roles.allow_task(Role::Operate, &task.spec.name)) {
-            let named =
-                found.iter().take(LISTED_MAX).map(|((key, _), (address, port))| format!("{key} at {address}:{port}"));
-            text = format!("{text} ({})", named.collect::<Vec<_>>().join(", "));
+        let mut detail = format!("{} instances have it", matching.len());
+        if tasks.iter().all(|task| roles.allows_task(Role::Operate, &task.spec.name)) {
+            let descriptions = matching
+                .iter()
+                .take(MAX_LISTED)
+                .map(|((key, _), (address, port))| format!("{key} at {address}:{port}"));
+            detail = format!("{detail} ({})", descriptions.collect::<Vec<_>>().join(", "));
         }
-        Err(WaitError::Ambiguous(self.text.clone(), text))
+        Err(WaitError::Ambiguous(self.text.clone(), detail))
     }
 
     pub(super) fn is_id_of(&self, instance: &Instance) -> bool {
@@ -195,14 +198,14 @@ impl InstanceMatches {
     }
 
     /// Whether a task has one of the instances, or may watch their services.
-    pub(super) fn concerns(&self, task: &TaskFacts<'_>) -> bool {
+    pub(super) fn is_relevant_to(&self, task: &TaskWaitInfo<'_>) -> bool {
         let is_watched = |service: &String| task.queries.iter().any(|query| query.may_list(service));
         !task.listed.is_empty() || !task.applied.is_empty() || self.services.iter().any(is_watched)
     }
 
     /// Whether a task is unrelated to the name, so that its problems do not block the wait.
-    pub(super) fn excludes(&self, task: &TaskFacts<'_>) -> bool {
-        self.is_seen() && !self.is_host && !self.concerns(task)
+    pub(super) fn excludes(&self, task: &TaskWaitInfo<'_>) -> bool {
+        self.is_seen() && !self.is_host && !self.is_relevant_to(task)
     }
 }
 
@@ -218,11 +221,14 @@ impl Departures {
         }
         // Responses are sorted, and a typical change affects only a few instances.
         let is_same = |(old, new): &(&Instance, &Instance)| identity(old) == identity(new);
-        let head = before.iter().zip(after).take_while(is_same).count();
-        let tail = before[head..].iter().rev().zip(after[head..].iter().rev()).take_while(is_same).count();
-        let staying = after[head..after.len() - tail].iter().map(identity).collect_set();
-        for instance in before[head..before.len() - tail].iter().filter(|it| !staying.contains(&identity(it))) {
-            self.0.truncate(DEPARTURES_MAX - 1);
+        let prefix_len = before.iter().zip(after).take_while(is_same).count();
+        let suffix_len =
+            before[prefix_len..].iter().rev().zip(after[prefix_len..].iter().rev()).take_while(is_same).count();
+        let remaining = after[prefix_len..after.len() - suffix_len].iter().map(identity).collect_set();
+        for instance in
+            before[prefix_len..before.len() - suffix_len].iter().filter(|it| !remaining.contains(&identity(it)))
+        {
+            self.0.truncate(MAX_DEPARTURES - 1);
             self.0.push_front((query.clone(), instance.clone()));
         }
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate_cluster::collections::Collect as _;
 
+use super::argument_errors::close_match;
 use super::instance::workloads;
-use super::mistake::close_match;
-use super::{Goal, Hint, InstanceName, Mistake, WaitError, WaitPoll, Waits};
+use super::{Goal, Hint, InstanceArgError, InstanceName, WaitError, WaitPoll, Waits};
 use crate::definition::{Instance, Query, SourceId};
 
 /// What a caller's argument can refer to.
@@ -40,14 +40,17 @@ impl Waits {
 
     /// Whether one of a task's instances came from a pod that this leader never saw. Any unknown name could be that
     /// pod.
-    pub fn has_unnamed_pod(&self, task: &Candidates<'_>) -> bool {
-        let sources = task.sources();
+    pub fn has_unnamed_pod(&self, candidates: &Candidates<'_>) -> bool {
+        let sources = candidates.sources();
         let endpoints = sources.iter().filter_map(|source| self.pods.endpoints(source)).flatten();
-        let named: BTreeSet<&String> = endpoints.map(|it| &it.instance).collect_set();
+        let ids_with_pod: BTreeSet<&String> = endpoints.map(|it| &it.instance).collect_set();
         // A pool also has instances from sources without pods.
         let may_be_pod = |instance: &Instance| sources.len() == 1 || instance.may_be_pod();
-        task.queries.iter().filter(|query| self.pods.endpoints(&query.source()).is_some()).any(|query| {
-            task.instances.iter().any(|it| query.may_list(&it.name) && may_be_pod(it) && !named.contains(&it.id))
+        candidates.queries.iter().filter(|query| self.pods.endpoints(&query.source()).is_some()).any(|query| {
+            candidates
+                .instances
+                .iter()
+                .any(|it| query.may_list(&it.name) && may_be_pod(it) && !ids_with_pod.contains(&it.id))
         })
     }
 
@@ -62,18 +65,18 @@ impl Waits {
             return Ok(None);
         }
         let text = name.to_string();
-        if let Some(mistake) = Mistake::in_syntax(&text) {
-            return Err(WaitError::NotAnInstance(text, mistake));
+        if let Some(error) = InstanceArgError::from_syntax(&text) {
+            return Err(WaitError::NotAnInstance(text, error));
         }
         // A task is often named after its service, which is also Consul's default instance ID.
         let is_task = request.patterns.is_empty()
             && candidates.tasks.contains(&text.as_str())
             && !candidates.queries.iter().any(|query| query.may_list(&text));
-        let group = candidates.instances.iter().find_map(|it| Mistake::as_group_of(&text, it));
-        match group.or(is_task.then_some(Mistake::Task)) {
+        let group_error = candidates.instances.iter().find_map(|it| InstanceArgError::from_group_name(&text, it));
+        match group_error.or(is_task.then_some(InstanceArgError::Task)) {
             // An instance that is not passing yet is not listed, and its ID may be the name of its service or node.
-            Some(mistake) if matches!(request.goal, Goal::Added(_)) => Ok(Some(Hint::Mistake(mistake))),
-            Some(mistake) => Err(WaitError::NotAnInstance(text, mistake)),
+            Some(error) if matches!(request.goal, Goal::Added(_)) => Ok(Some(Hint::LikelyInvalid(error))),
+            Some(error) => Err(WaitError::NotAnInstance(text, error)),
             None if matches!(request.goal, Goal::Added(_)) => Ok(None),
             None => Ok(self.close_match(&text, candidates).map(Hint::CloseMatch)),
         }

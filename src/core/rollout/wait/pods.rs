@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::instance::DEPARTURES_MAX;
+use super::instance::MAX_DEPARTURES;
 use crate::definition::{PodEndpoint, PodEndpoints, Query, SourceId};
 
 /// The current and recently deleted endpoints of each inventory that reports pods.
@@ -18,11 +18,11 @@ struct Endpoints {
 
 impl PodIndex {
     pub(super) fn update(&mut self, source: SourceId, endpoints: PodEndpoints) {
-        let Endpoints { current, deleted: former } = self.0.entry(source).or_default();
+        let Endpoints { current, deleted } = self.0.entry(source).or_default();
         for old in current.difference(&endpoints) {
             if !endpoints.contains(&PodEndpoint { is_ready: !old.is_ready, ..old.clone() }) {
-                former.truncate(DEPARTURES_MAX - 1);
-                former.push_front(PodEndpoint { is_ready: false, ..old.clone() });
+                deleted.truncate(MAX_DEPARTURES - 1);
+                deleted.push_front(PodEndpoint { is_ready: false, ..old.clone() });
             }
         }
         *current = endpoints;
@@ -36,9 +36,12 @@ impl PodIndex {
     /// excluded.
     pub(super) fn instances_of(&self, pod: &str, source: &SourceId) -> Vec<String> {
         let Some(endpoints) = self.0.get(source) else { return Vec::new() };
-        let is_served = |id: &str| endpoints.current.iter().any(|it| it.is_ready && it.instance == id);
-        let own = endpoints.all().filter(|it| it.pod.as_deref() == Some(pod));
-        own.filter(|it| it.is_ready || !is_served(&it.instance)).map(|it| it.instance.clone()).collect()
+        let has_ready_endpoint = |id: &str| endpoints.current.iter().any(|it| it.is_ready && it.instance == id);
+        let pod_endpoints = endpoints.all().filter(|it| it.pod.as_deref() == Some(pod));
+        pod_endpoints
+            .filter(|it| it.is_ready || !has_ready_endpoint(&it.instance))
+            .map(|it| it.instance.clone())
+            .collect()
     }
 
     /// All known endpoints of a source, or `None` if the source reports no pods.

@@ -32,7 +32,7 @@ pub enum LastListing {
 
 /// Returns the stage of a pool whose sources block the wait, or `None` if they do not, and requests any missing reads.
 /// `is_seen` is whether the caller's argument matches any known instance.
-pub(super) fn stage_of_sources(
+pub(super) fn source_stage(
     queries: &[PoolQuery<'_>],
     goal: &Goal,
     is_seen: bool,
@@ -40,17 +40,21 @@ pub(super) fn stage_of_sources(
     since: Duration,
     now: Duration,
 ) -> Option<WaitStage> {
-    let (mut is_reading, mut needs_stale, mut has_healthy) = (false, false, false);
+    let (mut is_reading, mut needs_stale_source, mut has_healthy_source) = (false, false, false);
     for &PoolQuery { query, is_stale, listing } in queries {
-        let is_fresh = freshness.require(&[query], since, now);
-        if listing != LastListing::Missing && (is_stale || !is_fresh && freshness.is_silent(query, now)) {
-            needs_stale |= *goal == Goal::Applied
+        let is_fresh = freshness.ensure_fresh(&[query], since, now);
+        if listing != LastListing::Missing && (is_stale || !is_fresh && freshness.is_unresponsive(query, now)) {
+            needs_stale_source |= *goal == Goal::Applied
                 || listing == LastListing::Listed
                 || listing == LastListing::UnnamedPods && !is_seen;
         } else {
             is_reading |= !is_fresh;
-            has_healthy |= query.lists_instances();
+            has_healthy_source |= query.lists_instances();
         }
     }
-    if is_reading { Some(WaitStage::Reading) } else { (needs_stale || !has_healthy).then_some(WaitStage::Stale) }
+    if is_reading {
+        Some(WaitStage::Reading)
+    } else {
+        (needs_stale_source || !has_healthy_source).then_some(WaitStage::Stale)
+    }
 }

@@ -14,13 +14,14 @@ use crate::rollout::chain::{Chains, has_instances};
 ///
 /// A task that watches nothing, such as a commit, completes the work of the tasks before it, so selecting either also
 /// selects the other.
-pub fn select<'a>(request: &WaitPoll, all: &[&'a TaskSpec]) -> Result<Vec<&'a TaskSpec>, WaitError> {
+pub fn select<'a>(request: &WaitPoll, all_tasks: &[&'a TaskSpec]) -> Result<Vec<&'a TaskSpec>, WaitError> {
     let WaitPoll { patterns, roles, goal, .. } = request;
-    let chains = Chains::new(all.iter().copied());
-    let mut tasks: Vec<&TaskSpec> = all.iter().copied().filter(|it| roles.allow_task(Role::Read, &it.name)).collect();
+    let chains = Chains::new(all_tasks.iter().copied());
+    let mut tasks: Vec<&TaskSpec> =
+        all_tasks.iter().copied().filter(|it| roles.allows_task(Role::Read, &it.name)).collect();
     tasks.order_by_key(|task| chains.rank(task));
-    if let Some(unused) = patterns.iter().find(|pattern| !tasks.iter().any(|task| matches(pattern, &task.name))) {
-        return Err(WaitError::NoMatch(unused.clone()));
+    if let Some(unmatched) = patterns.iter().find(|pattern| !tasks.iter().any(|task| matches(pattern, &task.name))) {
+        return Err(WaitError::NoMatch(unmatched.clone()));
     }
 
     let mut selected = BTreeSet::new();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quorate_proto::{ClusterId, Epoch};
 
 use super::super::document::index_key;
-use super::super::{UNSAVED_STATES_MAX, VERSIONS};
+use super::super::{RETAINED_VERSIONS, UNSAVED_STATES_MAX};
 use super::*;
 use crate::task::RunId;
 
@@ -43,8 +43,8 @@ impl World {
             leader: agent("a9"),
             epoch: Epoch(9),
             cluster: ClusterId([7; 16]),
-            lists_orphans: self.lists_orphans,
-            restored: self.restored,
+            supports_orphans: self.lists_orphans,
+            restore_epoch: self.restored,
         };
         let StateDecision { response: answer, writes } = decide(call, index, content, self.fence, &leadership, 1000);
         for Entry { key, value } in writes {
@@ -121,7 +121,7 @@ fn a_stored_state_is_read_back() {
     let md5 = super::super::content::md5(&content);
     assert_eq!(world.get(token(1, 1)), StateResponse::Content { md5, content });
     let index = world.document();
-    assert_eq!((index.newest, index.versions[0].serial, index.versions[0].token), (1, 5, Some(token(1, 1))));
+    assert_eq!((index.latest_version, index.versions[0].serial, index.versions[0].token), (1, 5, Some(token(1, 1))));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_state_without_lineage_is_named_when_a_person_pushes_it() {
         "/e".to_owned(),
         0,
     );
-    world.ask(StateCaller::Agent(agent("a1")), StateRequest::SetAside(unsaved_record));
+    world.ask(StateCaller::Agent(agent("a1")), StateRequest::ReportUnsaved(unsaved_record));
     world.finish();
     for _ in 0..2 {
         assert_eq!(world.push(nameless.clone(), false), StateResponse::Done, "repeated it is the same");
@@ -242,7 +242,7 @@ fn a_state_without_lineage_is_named_when_a_person_pushes_it() {
     let index = world.document();
     let version = &index.versions[0];
     assert_eq!((index.versions.len(), version.serial, version.lineage.len()), (1, 1, 36));
-    assert!(index.set_aside.is_empty());
+    assert!(index.unsaved_states.is_empty());
 
     // It replaces another state only by force, and as its next version.
     let mut world = locked();
@@ -269,7 +269,7 @@ fn ten_versions_are_kept_and_the_oldest_gives_way() {
     }
     let numbers: Vec<u64> = world.document().versions.iter().map(|version| version.number).collect();
     assert_eq!(numbers, (7..=16).collect::<Vec<_>>());
-    assert_eq!(world.registers.len() as u64, 1 + VERSIONS);
+    assert_eq!(world.registers.len() as u64, 1 + RETAINED_VERSIONS);
     for number in numbers {
         let response = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });
         assert!(matches!(response, StateResponse::Content { content, .. } if content == state("a", number + 4, "")));
@@ -299,7 +299,7 @@ fn an_old_version_comes_back_as_a_new_one() {
     );
     // Restoring the current version writes nothing.
     assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 12 }), StateResponse::Done);
-    assert_eq!(world.document().newest, 12);
+    assert_eq!(world.document().latest_version, 12);
 }
 
 #[test]
@@ -358,12 +358,12 @@ fn a_draining_run_saves_through_the_new_leader_until_the_fence_moves_on() {
     let mut world = locked();
     assert_eq!(world.put(token(1, 1), "l", state("a", 6, "")), StateResponse::Done);
     world.start(token(9, 2));
-    let StateResponse::Fenced { leader, epoch, why } = world.put(token(1, 1), "l", state("a", 7, "")) else {
+    let StateResponse::Fenced { leader, epoch, reason } = world.put(token(1, 1), "l", state("a", 7, "")) else {
         panic!("not refused")
     };
     assert_eq!((leader, epoch), (agent("a9"), Epoch(9)));
     assert_eq!(
-        why,
+        reason,
         "this run from epoch 1 can no longer access the state of task \"fw\": the task's latest run started in \
          epoch 9; a9 is the leader in epoch 9"
     );
@@ -390,7 +390,7 @@ fn the_document_itself_remembers_the_fence() {
     // The journal was lost, or the task was recreated. An old run is still rejected.
     world.start(token(1, 1));
     assert!(
-        matches!(world.lock(token(1, 1), "l"), StateResponse::Fenced { why, .. } if why.contains("a run from epoch 5"))
+        matches!(world.lock(token(1, 1), "l"), StateResponse::Fenced { reason, .. } if reason.contains("a run from epoch 5"))
     );
 }
 
@@ -410,15 +410,15 @@ fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
     let mut world = locked();
     let unsaved_record = |serial: u64, path: &str| {
         let content = StateMetadata::parse(&state("a", serial, "")).unwrap();
-        StateRequest::SetAside(UnsavedStateRecord::new(&content, token(1, 1), agent("a1"), path.to_owned(), 7))
+        StateRequest::ReportUnsaved(UnsavedStateRecord::new(&content, token(1, 1), agent("a1"), path.to_owned(), 7))
     };
     let report = |world: &mut World, request| world.ask(StateCaller::Agent(agent("a1")), request);
     assert_eq!(report(&mut world, unsaved_record(5, "/e")), StateResponse::Done, "it was saved after all");
-    assert!(world.document().set_aside.is_empty());
+    assert!(world.document().unsaved_states.is_empty());
     for serial in [6, 7, 6] {
         assert_eq!(report(&mut world, unsaved_record(serial, "/w/errored.tfstate")), StateResponse::Done);
     }
-    assert_eq!(world.document().set_aside.len(), 2);
+    assert_eq!(world.document().unsaved_states.len(), 2);
     let StateResponse::Shown(summary) = world.ask(StateCaller::Operator, StateRequest::Show) else {
         panic!("not shown")
     };
@@ -429,13 +429,13 @@ fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
     );
     world.finish();
     assert_eq!(world.push(state("a", 6, ""), false), StateResponse::Done);
-    assert_eq!(world.document().set_aside.len(), 1);
+    assert_eq!(world.document().unsaved_states.len(), 1);
     for serial in 100..120 {
         report(&mut world, unsaved_record(serial, "/w/errored.tfstate"));
     }
-    assert_eq!(world.document().set_aside.len(), UNSAVED_STATES_MAX);
-    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Dismiss), StateResponse::Done);
-    assert!(world.document().set_aside.is_empty());
+    assert_eq!(world.document().unsaved_states.len(), UNSAVED_STATES_MAX);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::DismissUnsaved), StateResponse::Done);
+    assert!(world.document().unsaved_states.is_empty());
     assert_eq!(world.current(), Some(state("a", 6, "")), "nothing is pushed by itself");
 }
 
@@ -447,7 +447,7 @@ fn calls_outside_the_rights_of_the_caller_are_refused() {
     for (caller, request) in [
         (run.clone(), push.clone()),
         (run.clone(), StateRequest::Restore { version: 1 }),
-        (run.clone(), StateRequest::Dismiss),
+        (run.clone(), StateRequest::DismissUnsaved),
         (run, StateRequest::Get { version: Some(1) }),
         (StateCaller::Agent(agent("a1")), push),
         (StateCaller::Operator, StateRequest::Put { lock_id: Some("l".to_owned()), content: state("a", 9, "") }),
@@ -478,8 +478,8 @@ fn invalid_names_do_not_become_keys() {
         leader: agent("a9"),
         epoch: Epoch(9),
         cluster: ClusterId([7; 16]),
-        lists_orphans: true,
-        restored: Epoch(0),
+        supports_orphans: true,
+        restore_epoch: Epoch(0),
     };
     let push = StateRequest::Push { content: state("a", 1, ""), force: true };
     let call = StateCall { task: "fw/3".into(), caller: StateCaller::Operator, request: push };
@@ -492,8 +492,8 @@ fn a_damaged_content_is_not_handed_out() {
     for damage in [Some(b"x".to_vec()), None] {
         let mut world = locked();
         match damage {
-            Some(bytes) => world.registers.insert(slot_key("fw", 1), bytes),
-            None => world.registers.remove(&slot_key("fw", 1)),
+            Some(bytes) => world.registers.insert(content_key("fw", 1), bytes),
+            None => world.registers.remove(&content_key("fw", 1)),
         };
         assert!(matches!(world.get(token(1, 1)), StateResponse::Broken(_)));
     }

@@ -49,7 +49,7 @@ fn a_task_stays_where_it_ran_last_until_it_cannot() {
     assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(last_executor.clone()), "warm beats the hash");
     three.assign("u", run(2), last_executor.clone());
     assert!(
-        matches!(three.find("t", &RunOn::default(), NOW), Err(NoExecutor::Full(why)) if why.contains("ran it last"))
+        matches!(three.find("t", &RunOn::default(), NOW), Err(NoExecutor::AtCapacity(why)) if why.contains("ran it last"))
     );
     assert_eq!(three.poll_timeout(NOW), Some(NOW + AFFINITY_WAIT));
     assert_ne!(three.find("t", &RunOn::default(), NOW + AFFINITY_WAIT), Ok(last_executor.clone()), "full for too long");
@@ -64,10 +64,10 @@ fn a_task_stays_where_it_ran_last_until_it_cannot() {
 fn a_new_leader_waits_a_moment_for_members_that_are_alive() {
     let mut three = shared(8, &["a2", "a3"]);
     let last_executors = BTreeMap::from([("here".into(), id("a1")), ("there".into(), id("a3"))]);
-    three.begin(last_executors, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
+    three.start_term(last_executors, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
     assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
-    assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
-    assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
+    assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::NotReported(_))));
+    assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoExecutor::NotReported(_))));
     assert_eq!(three.poll_timeout(NOW), Some(NOW + EXECUTORS_WAIT));
     assert!(three.handle_members(BTreeMap::from([(id("a3"), executor(8, &[]))])));
     assert_eq!(three.find("there", &RunOn::default(), NOW), Ok(id("a3")));
@@ -120,7 +120,7 @@ fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
     assert_ne!(second, first);
     assert_eq!(two.find("u", &RunOn::default(), NOW), shared(4, &["a2"]).find("u", &RunOn::default(), NOW));
     let only = RunOn { ids: [first.to_string()].into(), ..RunOn::default() };
-    assert_eq!(two.find("t", &only, NOW), Err(NoExecutor::Refused(why.to_owned())));
+    assert_eq!(two.find("t", &only, NOW), Err(NoExecutor::Rejected(why.to_owned())));
     assert_eq!(two.poll_timeout(NOW), Some(NOW + REJECTION_BACKOFF));
     assert_eq!(two.find("t", &only, NOW + REJECTION_BACKOFF), Ok(first.clone()));
     two.record_rejection("t", &first, why.to_owned(), NOW + REJECTION_BACKOFF);
@@ -137,7 +137,7 @@ fn a_full_cluster_takes_nothing_more() {
         let index = two.find(task, &RunOn::default(), NOW).unwrap();
         two.assign(task, run(n as u128), index);
     }
-    assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoExecutor::Full(_))));
+    assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoExecutor::AtCapacity(_))));
     two.release_run(run(0));
     assert!(two.find("v", &RunOn::default(), NOW).is_ok());
 }
@@ -177,7 +177,7 @@ fn a_task_leaves_a_member_that_lacks_something_only_for_one_that_may_run_it() {
 #[test]
 fn the_last_member_has_no_substitute_and_so_must_try() {
     let mut two = shared(4, &["a2"]);
-    let has_substitute = |two: &Assigner, now| two.has_substitute("t", &RunOn::default(), &id("a1"), now);
+    let has_substitute = |two: &Assigner, now| two.has_other_executor("t", &RunOn::default(), &id("a1"), now);
     assert!(has_substitute(&two, NOW));
     two.record_rejection("t", &id("a2"), "no program".to_owned(), NOW);
     assert!(!has_substitute(&two, NOW + REPORT_DELAY) && has_substitute(&two, NOW + REPORT_DELAY * 2));

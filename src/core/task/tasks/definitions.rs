@@ -10,9 +10,9 @@ use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, Replaced, TaskLifecycle, TaskState};
-use crate::task::slots::{TaskStateId, TaskStates};
 use crate::task::sources::Sources;
+use crate::task::task_state::{Moment, ReplacedByReload, TaskLifecycle, TaskState};
+use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
 use crate::task::{Level, Outcome, RevisionKey, TaskError, TaskName, TaskOutput, Trigger};
 
@@ -32,21 +32,21 @@ impl DefinitionHandler<'_> {
     /// next start, except for `enabled`, which takes effect immediately. A new task waits for its first trigger. A
     /// removed task starts no more runs, and disappears when its process exits.
     pub(crate) fn replace(&mut self, specs: Vec<TaskSpec>, at: Moment) {
-        self.catch_up(at);
+        self.process_due_timers(at);
         self.define_all(specs);
     }
 
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
     pub(crate) fn add(&mut self, spec: TaskSpec, at: Moment) {
-        self.catch_up(at);
+        self.process_due_timers(at);
         self.define(spec);
-        self.forget_executors_of_removed();
+        self.prune_executor_assignments();
     }
 
     /// Like [`Self::replace`] without this task, which may be a placeholder that was never created.
     pub(crate) fn remove(&mut self, task: &str, at: Moment) {
-        self.catch_up(at);
-        self.undefine(task);
+        self.process_due_timers(at);
+        self.remove_task(task);
     }
 
     /// Enables or disables a task. Disabling drops a pending trigger, but lets a running process finish. Enabling
@@ -87,11 +87,11 @@ impl DefinitionHandler<'_> {
     }
 
     /// Sets the number and time of a task's revision, if there is an earlier one to roll back to.
-    pub(crate) fn set_revertible_revision(&mut self, task: &str, revised: Option<(u64, i64)>) {
+    pub(crate) fn set_revertible_revision(&mut self, task: &str, revision: Option<(u64, i64)>) {
         if let Some(id) =
-            self.task_states.id_by_name_if(task, |task_state| task_state.definition.revertible_revision != revised)
+            self.task_states.id_by_name_if(task, |task_state| task_state.definition.revertible_revision != revision)
         {
-            self.task_states[id].definition.revertible_revision = revised;
+            self.task_states[id].definition.revertible_revision = revision;
         }
     }
 
@@ -102,10 +102,11 @@ impl DefinitionHandler<'_> {
             return;
         }
         for task in tasks {
-            let follows = |task_state: &TaskState| {
+            let is_triggered_by_reload = |task_state: &TaskState| {
                 task_state.definition.exists() && !task_state.definition.spec.runs_only_on_schedule()
             };
-            let Some(task_state) = self.task_states.id_by_name_if(task, follows).map(|id| &mut self.task_states[id])
+            let Some(task_state) =
+                self.task_states.id_by_name_if(task, is_triggered_by_reload).map(|id| &mut self.task_states[id])
             else {
                 continue;
             };
@@ -114,7 +115,7 @@ impl DefinitionHandler<'_> {
             task_state.last_run.inherited_run_inputs = None;
             if task_state.definition.enabled {
                 task_state.parked_until = None;
-                task_state.end_back_off(at);
+                task_state.skip_backoff(at);
                 task_state.add_trigger(Trigger::Reload, None, at);
             }
         }
@@ -151,15 +152,15 @@ impl DefinitionHandler<'_> {
     pub(super) fn remove_provisional(&mut self) {
         let provisional = self.task_states.iter().filter(|task_state| task_state.definition.is_hidden());
         for task in provisional.map(|task_state| task_state.name().clone()).collect::<Vec<_>>() {
-            self.undefine(&task);
+            self.remove_task(&task);
         }
     }
 
     /// Handles due scheduled runs before a definition changes, because they belong to the old schedule.
-    fn catch_up(&mut self, at: Moment) {
+    fn process_due_timers(&mut self, at: Moment) {
         if self.rules.is_enabled(Rule::ScheduleFromNow) {
-            let comparison = SyncCheck { sources: self.sources, rules: self.rules };
-            self.timers.advance(self.task_states, comparison, self.scheduler, self.outbox, at);
+            let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
+            self.timers.advance(self.task_states, sync_check, self.scheduler, self.outbox, at);
         }
         self.task_states.request_pass();
     }
@@ -190,34 +191,36 @@ impl DefinitionHandler<'_> {
                 self.retire(task_state);
             }
         }
-        self.forget_removed();
+        self.prune_removed_tasks();
     }
 
     /// Defines a task at the end of the list, keeping the state of any existing task with the same name.
     fn define(&mut self, spec: TaskSpec) -> TaskStateId {
         self.sources.order.record_definition(&spec);
-        let cron = self.cron_of(&spec);
-        let Some(before) = self.task_states.id_by_name(&spec.name) else { return self.task_states.create(spec, cron) };
-        let mut task_state = self.task_states.remove(before);
+        let cron = self.parse_schedule(&spec);
+        let Some(existing_id) = self.task_states.id_by_name(&spec.name) else {
+            return self.task_states.create(spec, cron);
+        };
+        let mut task_state = self.task_states.remove(existing_id);
         if task_state.definition.is_removed() {
             // This is a different task with the same name. It must wait for the old task's process to exit.
             task_state.history = task_state.history.into_retained();
             task_state.definition.revision = None;
-            task_state.run.iter_mut().for_each(|run| run.replaced = Some(Replaced::Task));
+            task_state.run.iter_mut().for_each(|run| run.replaced = Some(ReplacedByReload::Task));
         }
         let old = &task_state.definition.spec;
         let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
         if spec.runs_only_on_schedule()
             && !is_same_schedule
-            && let Some(last) = self.timers.last()
+            && let Some(last_pass) = self.timers.last_checked_at()
         {
-            drop_previous_triggers(&mut task_state, last);
+            drop_previous_triggers(&mut task_state, last_pass);
         }
         task_state.definition.enabled = spec.enabled;
         if !spec.enabled
-            && let Some(last) = self.timers.last()
+            && let Some(last_pass) = self.timers.last_checked_at()
         {
-            drop_pending(&mut task_state, last);
+            drop_pending(&mut task_state, last_pass);
         }
         task_state.set_spec(spec);
         task_state.schedule.set(cron);
@@ -226,19 +229,19 @@ impl DefinitionHandler<'_> {
     }
 
     /// Removes one task.
-    fn undefine(&mut self, task: &str) {
+    fn remove_task(&mut self, task: &str) {
         let Some(id) = self.task_states.id_by_name_if(task, |task_state| !task_state.definition.is_removed()) else {
             return;
         };
         let task_state = self.task_states.remove(id);
         self.retire(task_state);
-        self.forget_removed();
+        self.prune_removed_tasks();
     }
 
     /// Fails the pending requests for a removed task. The task stays at the end of the list until its process exits.
     fn retire(&mut self, mut task_state: TaskState) {
         self.holds.clear_task_obstacles(task_state.name());
-        self.sources.forget_task(task_state.name());
+        self.sources.remove_task(task_state.name());
         self.scheduler.targets.leave_queue(task_state.name());
         task_state.requests.fail_all("the task was removed");
         if let Some(one_off) = task_state.one_off.take() {
@@ -257,19 +260,19 @@ impl DefinitionHandler<'_> {
     }
 
     /// Drops the inputs and executor assignments of removed tasks.
-    pub(crate) fn forget_removed(&mut self) {
+    pub(crate) fn prune_removed_tasks(&mut self) {
         self.sources.retain(&self.task_states.queries());
-        self.forget_executors_of_removed();
+        self.prune_executor_assignments();
     }
 
-    fn forget_executors_of_removed(&mut self) {
+    fn prune_executor_assignments(&mut self) {
         if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.retain_tasks(|task| self.task_states.id_by_name(task).is_some());
         }
     }
 
     /// Parses the schedule of a task, if it has one. An invalid one is logged.
-    fn cron_of(&mut self, spec: &TaskSpec) -> Option<Cron> {
+    fn parse_schedule(&mut self, spec: &TaskSpec) -> Option<Cron> {
         let Condition::Schedule { cron, timezone } = &spec.condition else { return None };
         match Cron::in_zone(cron, timezone.as_deref()) {
             Ok(cron) => Some(cron),
@@ -290,7 +293,7 @@ fn drop_previous_triggers(task_state: &mut TaskState, at: Moment) {
         task_state.add_trigger(Trigger::Request, None, at);
     }
     if let Some(run) = task_state.run.as_mut().filter(|run| !run.kind.is_one_off() && run.request.tickets.is_empty()) {
-        run.replaced.get_or_insert(Replaced::Condition);
+        run.replaced.get_or_insert(ReplacedByReload::Condition);
         if !task_state.is_started() {
             task_state.end_run(RunResult::Failure, at);
         }

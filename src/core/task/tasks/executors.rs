@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::MemberId;
 
 use crate::definition::spec::Executor;
-use crate::task::slots::TaskStates;
+use crate::task::task_states::TaskStates;
 use crate::task::{Assigner, Moment, TaskName};
 
 /// Updates the executors. Without delegation, its operations do nothing.
@@ -30,9 +30,9 @@ impl ExecutorHandler<'_> {
     }
 
     /// Records that a member rejected a run of this task. Other members are tried first, and this one is retried later.
-    pub(crate) fn handle_rejection(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
+    pub(crate) fn handle_rejection(&mut self, task: &str, member: &MemberId, reason: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
-        assigner.record_rejection(task, member, why, at.mono);
+        assigner.record_rejection(task, member, reason, at.mono);
         self.task_states.request_pass();
     }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use chrono::{DateTime, Local};
 
 use crate::task::history::History;
-use crate::task::slots::TaskStates;
 use crate::task::stale_runs::AssumedExitedRun;
-use crate::task::{Moment, RunId, SeenByQuery, TaskName};
+use crate::task::task_states::TaskStates;
+use crate::task::{Moment, RunId, SeenNamesByQuery, TaskName};
 
 /// Updates histories in memory. The caller persists the changes.
 pub(crate) struct HistoryHandler<'a> {
@@ -18,7 +18,7 @@ impl HistoryHandler<'_> {
     /// Prevents the next run from being skipped, even if its inputs match the last success. Returns whether the history
     /// changed.
     pub(crate) fn forbid_skip(&mut self, task: &str) -> bool {
-        self.task_states.history_mut(task).is_some_and(History::forget_fingerprint)
+        self.task_states.history_mut(task).is_some_and(History::clear_fingerprint)
     }
 
     /// Marks the last success as outdated, because an operator is about to change the state.
@@ -31,9 +31,9 @@ impl HistoryHandler<'_> {
 
     /// Lets a task that a reload triggered run after a failover, even though its latest run was canceled. Returns
     /// whether there was a cancellation to clear.
-    pub(crate) fn end_cancellation(&mut self, task: &str) -> bool {
+    pub(crate) fn clear_cancellation(&mut self, task: &str) -> bool {
         let Some(task_state) = self.task_states.get_mut(task) else { return false };
-        task_state.definition.runs_at_reload() && task_state.run.is_none() && task_state.history.end_cancellation()
+        task_state.definition.runs_on_reload() && task_state.run.is_none() && task_state.history.clear_cancellation()
     }
 
     /// Adds a hint to the obstacle of a failed run, if that is the latest run in the history.
@@ -48,7 +48,7 @@ impl HistoryHandler<'_> {
     /// Tracks a run whose exit was never observed, until its agent reports it. Returns whether the task exists.
     pub(crate) fn assume_exited(&mut self, task: &str, run: AssumedExitedRun) -> bool {
         let Some(history) = self.task_states.history_mut(task) else { return false };
-        history.attempts_mut().stale.assume_exited(run);
+        history.attempts_mut().stale_runs.assume_exited(run);
         true
     }
 
@@ -58,11 +58,11 @@ impl HistoryHandler<'_> {
         &mut self,
         task: &str,
         run: RunId,
-        exited: Option<DateTime<Local>>,
+        exited_at: Option<DateTime<Local>>,
         at: Moment,
     ) -> bool {
         let was_stale =
-            self.task_states.get_mut(task).is_some_and(|task_state| task_state.handle_late_exit(run, exited, at));
+            self.task_states.get_mut(task).is_some_and(|task_state| task_state.handle_late_exit(run, exited_at, at));
         if was_stale {
             self.task_states.request_pass();
         }
@@ -71,7 +71,7 @@ impl HistoryHandler<'_> {
 
     /// Clears the instances of the last success, because the Terraform state was deleted or moved. The task need not
     /// exist.
-    pub(crate) fn forget_instances(&mut self, task: &TaskName) {
+    pub(crate) fn clear_applied_instances(&mut self, task: &TaskName) {
         self.task_states.edit_history(task, |history| history.last_success_mut().instances = None);
     }
 
@@ -81,7 +81,7 @@ impl HistoryHandler<'_> {
     }
 
     /// Sets the service, node and key names that the latest attempt saw in its inputs. The task need not exist.
-    pub(crate) fn set_seen_input_names(&mut self, task: &TaskName, names: SeenByQuery) {
+    pub(crate) fn set_seen_input_names(&mut self, task: &TaskName, names: SeenNamesByQuery) {
         self.task_states.edit_history(task, |history| history.attempts_mut().latest.seen_names = names);
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crate::cluster::Feature;
 use crate::definition::spec::{Buffer, Condition};
-use crate::definition::{Data, Fault, Query, TaskSpec};
+use crate::definition::{Data, Query, QueryFault, TaskSpec};
 use crate::rollout::ChangedInputs;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, TaskState};
-use crate::task::slots::{TaskStateId, TaskStates};
 use crate::task::sources::{Sources, Update};
+use crate::task::task_state::{Moment, TaskState};
+use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::{MemberInput, Trigger};
 
 /// How long a catalog trigger waits for related responses.
@@ -42,7 +42,7 @@ impl InputHandler<'_> {
     /// condition. Other tasks that use the members receive the latest list on their next run.
     pub(crate) fn handle_members(&mut self, members: &[MemberInput], at: Moment) {
         let has_changed = match self.sources.set_members(members) {
-            Update::Same => return,
+            Update::Unchanged => return,
             Update::First => false,
             Update::Changed(_) => true,
         };
@@ -52,8 +52,8 @@ impl InputHandler<'_> {
             }
             self.task_states.mark_dirty(id);
             if has_changed {
-                let watches = self.task_states[id].definition.spec.condition.watches_members();
-                self.record_change(id, watches.then_some(Trigger::Members), at);
+                let watches_members = self.task_states[id].definition.spec.condition.watches_members();
+                self.record_change(id, watches_members.then_some(Trigger::Members), at);
             }
         }
         self.task_states.request_pass();
@@ -63,7 +63,7 @@ impl InputHandler<'_> {
     /// tasks that use it receive it on their next run. The first response only unblocks tasks that were waiting for it.
     pub(crate) fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
         let before = match self.sources.set_result(query, data, at.mono) {
-            Update::Same => return,
+            Update::Unchanged => return,
             Update::First => None,
             Update::Changed(before) => Some(before),
         };
@@ -71,17 +71,17 @@ impl InputHandler<'_> {
         for id in self.mark_query_users_dirty(query) {
             let spec = &self.task_states[id].definition.spec;
             // A chained task is triggered by changes to its chosen instances instead.
-            let is_chosen = self.sources.order.result(&spec.name, query).is_some();
-            if !is_chosen && let Some(before) = &before {
+            let is_chained = self.sources.order.result(&spec.name, query).is_some();
+            if !is_chained && let Some(before) = &before {
                 self.record_change(id, trigger_for_change(&spec.condition, query, before, data), at);
             }
         }
-        self.choose_for_chains(ChangeOrigin::Source, at);
+        self.update_chain_inputs(ChangeOrigin::Source, at);
         self.task_states.request_pass();
     }
 
     /// Sets the queries that are currently failing, with human-readable reasons. Their last responses remain valid.
-    pub(crate) fn handle_faults(&mut self, faults: BTreeMap<Query, Fault>) {
+    pub(crate) fn handle_faults(&mut self, faults: BTreeMap<Query, QueryFault>) {
         for query in self.sources.set_faults(faults) {
             self.mark_query_users_dirty(&query);
         }
@@ -89,53 +89,53 @@ impl InputHandler<'_> {
     }
 
     /// Drops all responses. Their watches stopped, so the responses would silently become stale.
-    pub(crate) fn forget_data(&mut self) {
+    pub(crate) fn clear_results(&mut self) {
         self.sources.clear_results();
         self.task_states.mark_all_dirty();
     }
 
     /// Chooses the inputs of the tasks in chains, and triggers them. Returns the tasks that it marked as dirty.
-    pub(super) fn choose_for_chains(&mut self, origin: ChangeOrigin, at: Moment) -> Vec<TaskStateId> {
+    pub(super) fn update_chain_inputs(&mut self, origin: ChangeOrigin, at: Moment) -> Vec<TaskStateId> {
         if !self.scheduler.is_leader() || !self.scheduler.version.allows(Feature::Rollout) {
             return Vec::new();
         }
-        if !self.sources.order.is_defined() {
+        if !self.sources.order.has_current_positions() {
             self.define_chains(at);
         }
-        let mut touched = Vec::new();
-        for changed in self.sources.choose(self.task_states, at.mono) {
-            let Some(id) = self.task_states.id_by_name(&changed.task) else { continue };
+        let mut dirty_ids = Vec::new();
+        for change in self.sources.update_chain_inputs(self.task_states, at.mono) {
+            let Some(id) = self.task_states.id_by_name(&change.task) else { continue };
             let task_state = &mut self.task_states[id];
-            trigger_in_chain(task_state, &changed, origin, at);
+            trigger_in_chain(task_state, &change, origin, at);
             if task_state.definition.spec.is_pool()
                 && !self.scheduler.settings.run_all_on_failover
-                && is_watched(task_state, &changed)
+                && is_watched(task_state, &change)
             {
                 replace_skippable_trigger(task_state, Trigger::Services);
             }
-            touched.push(id);
-            if changed.fallbacks_changed {
+            dirty_ids.push(id);
+            if change.fallbacks_changed {
                 self.mark_one_offs_dirty();
             }
         }
-        touched
+        dirty_ids
     }
 
     /// Marks all tasks with a one-off run as dirty, because such a run may have different queries than its task.
     fn mark_one_offs_dirty(&mut self) {
-        for id in self.task_states.with_one_off().collect::<Vec<_>>() {
+        for id in self.task_states.one_off_ids().collect::<Vec<_>>() {
             self.task_states.mark_dirty(id);
         }
     }
 
     /// Marks the tasks that use this query as dirty, and invalidates the inputs of their chains. Returns those tasks.
     fn mark_query_users_dirty(&mut self, query: &Query) -> Vec<TaskStateId> {
-        let users = self.task_states.ids_using(query);
-        for &id in &users {
+        let task_ids = self.task_states.ids_using(query);
+        for &id in &task_ids {
             self.task_states.mark_dirty(id);
             self.sources.order.record_result(self.task_states[id].name());
         }
-        users
+        task_ids
     }
 
     /// Records a change to a task's inputs. With a trigger, the task runs after its buffer period.
@@ -163,19 +163,19 @@ impl InputHandler<'_> {
                 task_state.one_off.as_ref().map(|one_off| one_off.kind).or(task_state.run.as_ref().map(|run| run.kind));
             task_state.is_speculative() || task_state.definition.is_hidden() && kind.is_some_and(|kind| !kind.applies())
         };
-        let linked = self
+        let chainable_tasks = self
             .task_states
             .iter()
             .filter(|task_state| !task_state.definition.is_removed() && !is_read_only(task_state));
         let order = &mut self.sources.order;
-        let specs = linked.map(|task_state| &*task_state.definition.spec).collect::<Vec<_>>();
-        let before = order.tasks_needed_by_dependents();
-        order.define(&specs);
+        let specs = chainable_tasks.map(|task_state| &*task_state.definition.spec).collect::<Vec<_>>();
+        let previously_needed = order.tasks_needed_by_dependents();
+        order.compute_positions(&specs);
         if self.scheduler.only_one_offs {
             return order.disable_fallbacks();
         }
-        for task in order.tasks_needed_by_dependents().difference(&before) {
-            if let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.definition.runs_at_reload())
+        for task in order.tasks_needed_by_dependents().difference(&previously_needed) {
+            if let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.definition.runs_on_reload())
             {
                 self.task_states[id].add_trigger(Trigger::Reload, None, at);
             }
@@ -184,13 +184,13 @@ impl InputHandler<'_> {
 }
 
 /// Triggers a chained task whose chosen inputs changed, or whose predecessor succeeded.
-fn trigger_in_chain(task_state: &mut TaskState, changed: &ChangedInputs, origin: ChangeOrigin, at: Moment) {
+fn trigger_in_chain(task_state: &mut TaskState, change: &ChangedInputs, origin: ChangeOrigin, at: Moment) {
     if !task_state.definition.enabled || task_state.definition.is_removed() {
         return;
     }
     let is_scheduled = matches!(task_state.definition.spec.condition, Condition::Schedule { .. });
     // A change that was held back keeps its original timestamp.
-    if changed.instances_changed
+    if change.instances_changed
         && origin == ChangeOrigin::Chain
         && !is_scheduled
         && let Some(since) = task_state.history.saved().sync.blocked_since
@@ -199,26 +199,26 @@ fn trigger_in_chain(task_state: &mut TaskState, changed: &ChangedInputs, origin:
     }
     let spec = &task_state.definition.spec;
     let buffer = if origin == ChangeOrigin::Source { spec.buffer } else { None };
-    if changed.is_due {
+    if change.is_due {
         task_state.add_trigger(Trigger::After, None, at);
-    } else if is_watched(task_state, changed) {
+    } else if is_watched(task_state, change) {
         task_state.add_trigger(Trigger::Services, buffer, at);
-    } else if changed.instances_changed && !is_scheduled {
+    } else if change.instances_changed && !is_scheduled {
         // The task's instances are only a `module_input`, but other tasks wait until it has applied them.
         task_state.add_trigger(Trigger::After, buffer, at);
     }
 }
 
 /// Whether a condition of the task watches one of the changed queries.
-fn is_watched(task_state: &TaskState, changed: &ChangedInputs) -> bool {
-    !changed.queries.is_empty()
-        && task_state.definition.spec.condition.queries().iter().any(|query| changed.queries.contains(query))
+fn is_watched(task_state: &TaskState, change: &ChangedInputs) -> bool {
+    !change.queries.is_empty()
+        && task_state.definition.spec.condition.queries().iter().any(|query| change.queries.contains(query))
 }
 
 /// Returns how long a task without a buffer period waits for related data.
 fn buffer_for_related_results(spec: &TaskSpec, trigger: Trigger) -> Option<Buffer> {
-    let waits = trigger == Trigger::CatalogServices && spec.queries().len() > 1;
-    waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
+    let should_wait = trigger == Trigger::CatalogServices && spec.queries().len() > 1;
+    should_wait.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
 }
 
 /// Returns the trigger that this change fires for this condition, if any, as in CTS.
@@ -244,7 +244,7 @@ fn replace_skippable_trigger(task_state: &mut TaskState, trigger: Trigger) {
     if would_be_skipped
         && !task_state.forceable_obstacles().is_empty()
         && let Some(pending) = &mut task_state.pending
-        && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload)
+        && matches!(pending.trigger, Trigger::Failover | Trigger::Reload)
     {
         pending.trigger = trigger;
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::hold::Hold;
 use crate::task::holds::Holds;
-use crate::task::slots::TaskStates;
+use crate::task::task_states::TaskStates;
 use crate::task::{Moment, Obstacle, ObstacleKind, TaskName};
 
 /// Sets holds, the pause, the wait for a leadership transfer, and the obstacles of individual tasks.
@@ -30,13 +30,13 @@ impl ObstacleHandler<'_> {
     }
 
     /// Sets an obstacle on a task, replacing an earlier one of the same kind.
-    pub(crate) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
-        self.holds.place(task, obstacle);
+    pub(crate) fn set_obstacle(&mut self, task: &TaskName, obstacle: Obstacle) {
+        self.holds.set_obstacle(task, obstacle);
     }
 
-    /// Removes an obstacle that [`Self::place`] set on a task.
-    pub(crate) fn lift(&mut self, task: &str, kind: ObstacleKind) {
-        self.holds.lift(task, kind);
+    /// Removes an obstacle that [`Self::set_obstacle`] set on a task.
+    pub(crate) fn clear_obstacle(&mut self, task: &str, kind: ObstacleKind) {
+        self.holds.clear_obstacle(task, kind);
     }
 
     /// Sets, updates or clears the cluster-wide pause.

@@ -2,7 +2,7 @@
 
 use quorate_cluster::collections::Collect as _;
 
-use super::{TaskError, ending};
+use super::{TaskError, completion};
 use crate::definition::fingerprint::digest;
 use crate::definition::{Fingerprint, TaskSpec};
 use crate::task::holds::Holds;
@@ -10,28 +10,28 @@ use crate::task::manual::ManualRun;
 use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, PendingOneOff, Replaced, RunPhase, TaskState};
-use crate::task::slots::{TaskStateId, TaskStates};
 use crate::task::sources::Sources;
-use crate::task::{Accepted, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
+use crate::task::task_state::{Moment, PendingOneOff, ReplacedByReload, RunPhase, TaskState};
+use crate::task::task_states::{TaskStateId, TaskStates};
+use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
 
 /// A run that is being canceled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cancelling {
+pub struct PendingCancellation {
     /// The event to record if the run stops now.
     pub event: RunEvent,
     /// Whether a process is running and must be stopped. If not, the run is already finished.
-    pub started: bool,
+    pub has_process: bool,
     /// The trigger that runs the task again after this run.
-    pub queued: Option<Trigger>,
+    pub queued_trigger: Option<Trigger>,
     /// Whether the queued run was requested by a caller.
     pub has_pending_request: bool,
     /// The previous run.
     pub previous_run: Option<RunId>,
     /// A hash of the data that the task's condition currently watches.
-    pub watched: Fingerprint,
+    pub watched_data_hash: Fingerprint,
     /// Whether the task is deleted, in which case the run is not stored.
-    pub deleted: bool,
+    pub is_task_deleted: bool,
 }
 
 /// Handles run requests and issues their tickets.
@@ -48,25 +48,40 @@ impl RequestHandler<'_> {
     /// Runs a task immediately. If a process is running, the task runs once more afterward. Between attempts, the next
     /// attempt starts now. `requested_by` identifies the caller, for display and for the event.
     ///
-    /// Returns a ticket, for which [`TaskOutput::Served`](crate::task::TaskOutput::Served) reports the result. The
+    /// Returns a ticket, for which [`TaskOutput::RequestCompleted`](crate::task::TaskOutput::RequestCompleted) reports the result. The
     /// ticket is dropped if the lease is lost. The run does not start during a leadership transfer, so the caller must
     /// persist the request for the next leader.
-    pub(crate) fn trigger(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
-        self.request(task, by, |_| true, at)
+    pub(crate) fn trigger(&mut self, task: &str, requested_by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+        self.request(task, requested_by, |_| true, at)
     }
 
     /// Requests a run for a plan that an operator confirmed. A loss of instances is accepted only if the plan showed
     /// it.
-    pub(crate) fn trigger_confirmed(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
-        let inspected = self.task_states.history(task).and_then(|history| history.sync.inspected_instances_hash);
-        let ticket = self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), at)?;
+    pub(crate) fn trigger_confirmed(
+        &mut self,
+        task: &str,
+        requested_by: Option<String>,
+        at: Moment,
+    ) -> Result<u64, TaskError> {
+        let inspected_hash = self.task_states.history(task).and_then(|history| history.sync.inspected_instances_hash);
+        let ticket = self.request(
+            task,
+            requested_by,
+            |current_hash| inspected_hash.is_none_or(|hash| hash == current_hash),
+            at,
+        )?;
         self.record_confirmed(task, ticket);
         Ok(ticket)
     }
 
     /// Requests the run of a confirmed plan without accepting a loss of instances, so the guards can stop it.
-    pub(crate) fn trigger_guarded(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
-        let ticket = self.request(task, by, |_| false, at)?;
+    pub(crate) fn trigger_guarded(
+        &mut self,
+        task: &str,
+        requested_by: Option<String>,
+        at: Moment,
+    ) -> Result<u64, TaskError> {
+        let ticket = self.request(task, requested_by, |_| false, at)?;
         self.record_confirmed(task, ticket);
         Ok(ticket)
     }
@@ -84,8 +99,8 @@ impl RequestHandler<'_> {
     fn request(
         &mut self,
         task: &str,
-        by: Option<String>,
-        accepts: impl FnOnce(u64) -> bool,
+        requested_by: Option<String>,
+        accepts_loss: impl FnOnce(u64) -> bool,
         at: Moment,
     ) -> Result<u64, TaskError> {
         self.scheduler.lease.ok_or(TaskError::NotLeader)?;
@@ -95,14 +110,14 @@ impl RequestHandler<'_> {
             return Err(TaskError::Disabled(task.into()));
         }
         *self.last_ticket += 1;
-        task_state.requests.add([*self.last_ticket], by);
+        task_state.requests.add([*self.last_ticket], requested_by);
         // A request made while no guard is tripped does not accept a loss that occurs before a later attempt.
         if guards::violation(task_state, self.sources).is_some() {
-            let left = self.sources.instances(&task_state.definition.spec);
-            task_state.requests.guard_override =
-                accepts(digest(&left)).then_some((*self.last_ticket, Accepted::Instances(left)));
+            let remaining_instances = self.sources.instances(&task_state.definition.spec);
+            task_state.requests.guard_override = accepts_loss(digest(&remaining_instances))
+                .then_some((*self.last_ticket, AcceptedLoss::Instances(remaining_instances)));
         }
-        task_state.end_back_off(at);
+        task_state.skip_backoff(at);
         if task_state.run.is_none() || task_state.is_started() {
             task_state.add_trigger(Trigger::Request, None, at);
         }
@@ -118,16 +133,16 @@ impl RequestHandler<'_> {
     }
 
     /// Lets all attempts of the run with this ticket bypass these obstacles.
-    pub(crate) fn force(&mut self, task: &str, ticket: u64, passes: &[ObstacleKind]) {
+    pub(crate) fn force(&mut self, task: &str, ticket: u64, obstacles: &[ObstacleKind]) {
         let Some(task_state) = self.task_states.get_mut(task) else { return };
-        let names = passes.iter().map(|kind| kind.name().to_owned());
+        let names = obstacles.iter().map(|kind| kind.name().to_owned());
         match &mut task_state.history.sync_mut().forced_request {
-            Some((forced, known)) if *forced == ticket => known.extend(names),
-            forced => *forced = Some((ticket, names.collect_set())),
+            Some((forced_ticket, bypassed)) if *forced_ticket == ticket => bypassed.extend(names),
+            forced_request => *forced_request = Some((ticket, names.collect_set())),
         }
         // A failover trigger may be days old by now, and is not the reason for this run.
         if let Some(pending) = &mut task_state.pending
-            && pending.trigger == Trigger::TakeOver
+            && pending.trigger == Trigger::Failover
             && !task_state.history.attempts().needs_repeat
             && task_state.requests.tickets.contains(&ticket)
         {
@@ -151,10 +166,10 @@ impl RequestHandler<'_> {
             return;
         };
         let task_state = &mut self.task_states[id];
-        let served = std::mem::take(&mut task_state.requests.completed);
-        if !served.is_empty() {
-            let by = task_state.history.latest().and_then(|event| event.asked_by.clone());
-            task_state.requests.add(served.into_iter().map(|(ticket, _)| ticket), by);
+        let completed = std::mem::take(&mut task_state.requests.completed);
+        if !completed.is_empty() {
+            let requested_by = task_state.history.latest().and_then(|event| event.requested_by.clone());
+            task_state.requests.add(completed.into_iter().map(|(ticket, _)| ticket), requested_by);
             task_state.add_trigger(Trigger::Request, None, at);
         }
     }
@@ -167,16 +182,16 @@ impl RequestHandler<'_> {
         else {
             return;
         };
-        ending::end_retries(&mut self.task_states[id], self.outbox, at);
+        completion::end_retries(&mut self.task_states[id], self.outbox, at);
         self.task_states.request_pass();
     }
 
     /// Checks that a one-off run of this task can be queued: this agent is the leader, and the task has no other run.
-    pub(super) fn check_free_for_one_off(&self, task: &TaskName) -> Result<(), TaskError> {
+    pub(super) fn check_can_queue_one_off(&self, task: &TaskName) -> Result<(), TaskError> {
         if !self.scheduler.is_leader() || self.holds.is_transferring() {
             return Err(TaskError::NotLeader);
         }
-        let is_in_the_way = |task_state: &TaskState| {
+        let conflicts = |task_state: &TaskState| {
             if task_state.name() == task {
                 task_state.run.is_some()
                     || task_state.one_off.is_some()
@@ -186,7 +201,7 @@ impl RequestHandler<'_> {
                 task_state.definition.is_hidden() && task_state.name().eq_ignore_ascii_case(task)
             }
         };
-        if self.task_states.iter().any(is_in_the_way) { Err(TaskError::Active(task.clone())) } else { Ok(()) }
+        if self.task_states.iter().any(conflicts) { Err(TaskError::Active(task.clone())) } else { Ok(()) }
     }
 
     /// Queues a one-off run with this definition as the task's next run, and returns its ID.
@@ -196,37 +211,45 @@ impl RequestHandler<'_> {
         spec: TaskSpec,
         kind: RunKind,
         manual: Option<ManualRun>,
-        by: Option<String>,
+        requested_by: Option<String>,
         at: Moment,
     ) -> RunId {
         let run = self.scheduler.new_run_id();
         let trigger = match &manual {
             Some(manual) => manual.trigger(),
-            None if self.scheduler.only_one_offs => Trigger::TakeOver,
+            None if self.scheduler.only_one_offs => Trigger::Failover,
             None => Trigger::Request,
         };
         // The request was accepted, so it bypasses any current pause or closed window.
-        let forced = self.forceable_obstacles(&spec.name, at);
+        let forced_obstacles = self.forceable_obstacles(&spec.name, at);
         let task_state = &mut self.task_states[id];
         // The one-off run goes first. It may have an executor, so it needs its targets.
         task_state.no_executor_reason = None;
-        task_state.one_off =
-            Some(PendingOneOff { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
+        task_state.one_off = Some(PendingOneOff {
+            id: run,
+            kind,
+            trigger,
+            manual,
+            spec: spec.into(),
+            requested_by,
+            requested_at: at.mono,
+            forced_obstacles,
+        });
         self.task_states.reindex(id);
         self.task_states.request_pass();
         run
     }
 
     /// Cancels the one-off run of a task. Returns it, and whether the caller must stop its process.
-    pub(crate) fn cancel_one_off(&mut self, task: &str, by: &str) -> Option<(RunId, bool)> {
+    pub(crate) fn cancel_one_off(&mut self, task: &str, cancelled_by: &str) -> Option<(RunId, bool)> {
         let id = self.task_states.id_by_name(task)?;
         let task_state = &mut self.task_states[id];
         if let Some(run) = task_state.run.as_mut().filter(|run| run.kind.is_one_off()) {
-            run.cancelled_by.get_or_insert_with(|| by.to_owned());
+            run.cancelled_by.get_or_insert_with(|| cancelled_by.to_owned());
             return Some((run.id, true));
         }
         let run = task_state.one_off.as_ref()?.id;
-        self.outbox.drop_one_off(task_state, Outcome::Cancelled(by.to_owned()));
+        self.outbox.drop_one_off(task_state, Outcome::Cancelled(cancelled_by.to_owned()));
         // The one-off run may have been at the head of a target's queue.
         self.task_states.request_pass();
         Some((run, false))
@@ -234,40 +257,45 @@ impl RequestHandler<'_> {
 
     /// Cancels a task's run. `cancelled_by` describes who canceled it, for display. The caller stops the process, if
     /// there is one, and reports its result as usual. This call is idempotent.
-    pub(crate) fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
+    pub(crate) fn cancel(
+        &mut self,
+        task: &str,
+        cancelled_by: &str,
+        at: Moment,
+    ) -> Result<PendingCancellation, TaskError> {
         self.scheduler.lease.ok_or(TaskError::NotLeader)?;
         let id = self.task_states.id_by_name(task).ok_or_else(|| TaskError::Unknown(task.into()))?;
-        let watched = self.sources.watched_data_fingerprint(&self.task_states[id].definition.spec);
+        let watched_data_hash = self.sources.watched_data_fingerprint(&self.task_states[id].definition.spec);
         let task_state = &mut self.task_states[id];
-        let before = task_state.history.latest().map(|event| event.id);
+        let previous_run = task_state.history.latest().map(|event| event.id);
         let pending = match &task_state.pending {
             Some(pending) if task_state.definition.may_run() => Some(pending.trigger),
             _ => None,
         };
         let Some(run) = &mut task_state.run else {
-            return Err(TaskError::Idle(task.into(), self.why_idle(id)));
+            return Err(TaskError::Idle(task.into(), self.idle_reason(id)));
         };
-        let by = run.cancelled_by.get_or_insert_with(|| by.to_owned()).clone();
-        let cancelling = Cancelling {
-            event: run.event(RunResult::Cancelled, Some(by.clone()), at.wall),
-            started: matches!(run.phase, RunPhase::Started),
-            queued: pending,
+        let cancel_message = run.cancelled_by.get_or_insert_with(|| cancelled_by.to_owned()).clone();
+        let cancellation = PendingCancellation {
+            event: run.event(RunResult::Cancelled, Some(cancel_message.clone()), at.wall),
+            has_process: matches!(run.phase, RunPhase::Started),
+            queued_trigger: pending,
             has_pending_request: !task_state.requests.tickets.is_empty(),
-            previous_run: before,
-            watched,
-            deleted: task_state.definition.is_removed() || run.replaced == Some(Replaced::Task),
+            previous_run,
+            watched_data_hash,
+            is_task_deleted: task_state.definition.is_removed() || run.replaced == Some(ReplacedByReload::Task),
         };
-        if !cancelling.started {
-            ending::abort_run(task_state, RunResult::Cancelled, &by, self.outbox, at);
+        if !cancellation.has_process {
+            completion::abort_run(task_state, RunResult::Cancelled, &cancel_message, self.outbox, at);
         }
         self.task_states.request_pass();
-        Ok(cancelling)
+        Ok(cancellation)
     }
 
     /// Describes what a task without a run is waiting for, as a suffix for an error message.
-    fn why_idle(&self, id: TaskStateId) -> String {
+    fn idle_reason(&self, id: TaskStateId) -> String {
         match self.task_states[id].activity() {
-            Activity::Waiting { why, .. } => format!(" ({why})"),
+            Activity::Waiting { reason, .. } => format!(" ({reason})"),
             Activity::Buffering(_) => " (its trigger is in the buffer period)".to_owned(),
             Activity::Idle | Activity::Running(_) | Activity::Retrying(_) => String::new(),
         }

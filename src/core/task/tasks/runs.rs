@@ -5,17 +5,17 @@ use quorate_proto::MemberId;
 
 use crate::definition::Fingerprint;
 use crate::revision::RevisionId;
-use crate::rollout::{Order, Outputs, Targets};
+use crate::rollout::{Outputs, RolloutOrder, Targets};
 use crate::task::resource_changes::ResourceChanges;
-use crate::task::slot::ApprovalUse;
-use crate::task::slots::TaskStates;
+use crate::task::task_state::ApprovalUse;
+use crate::task::task_states::TaskStates;
 use crate::task::{Moment, RunId, TaskName};
 
 /// Updates the current attempt of one run. If the run has finished, all operations do nothing.
 pub(crate) struct RunHandler<'a> {
     pub(super) id: RunId,
     pub(super) task_states: &'a mut TaskStates,
-    pub(super) order: &'a mut Order,
+    pub(super) order: &'a mut RolloutOrder,
     pub(super) targets: &'a mut Targets,
 }
 
@@ -36,14 +36,14 @@ impl RunHandler<'_> {
     /// Records the module that the attempt uses, for the event of the run. `None` means that the module is not
     /// validated yet.
     pub(crate) fn record_module(&mut self, module: Option<RevisionId>) {
-        if let Some(task_state) = self.task_states.with_run_mut(self.id) {
+        if let Some(task_state) = self.task_states.get_by_run_mut(self.id) {
             task_state.record_revision(module);
         }
     }
 
     /// Records that the attempt uses the task's current revision, even if that was created after the attempt started.
     pub(crate) fn record_uses_current_revision(&mut self) {
-        if let Some(task_state) = self.task_states.with_run_mut(self.id) {
+        if let Some(task_state) = self.task_states.get_by_run_mut(self.id) {
             task_state.record_uses_current_revision();
         }
     }
@@ -68,15 +68,15 @@ impl RunHandler<'_> {
     }
 
     /// Records how the process exited. Without this call, an interrupted run counts as never started.
-    pub(crate) fn record_process_end(
+    pub(crate) fn record_process_exit(
         &mut self,
         executor: MemberId,
         exit_code: Option<i32>,
         fingerprint: Option<Fingerprint>,
         wall: DateTime<Local>,
     ) {
-        if let Some(task_state) = self.task_states.with_run_mut(self.id) {
-            task_state.record_process_end(executor, exit_code, fingerprint, wall);
+        if let Some(task_state) = self.task_states.get_by_run_mut(self.id) {
+            task_state.record_process_exit(executor, exit_code, fingerprint, wall);
         }
     }
 }

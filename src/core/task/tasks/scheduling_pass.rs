@@ -3,7 +3,7 @@
 
 use quorate_proto::MemberId;
 
-use super::ending;
+use super::completion;
 use super::inputs::{ChangeOrigin, InputHandler};
 use crate::cluster::Feature;
 use crate::rules::Rules;
@@ -12,9 +12,9 @@ use crate::task::gate::{self, Gate};
 use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, behind};
-use crate::task::slots::{TaskStateId, TaskStates};
 use crate::task::sources::Sources;
+use crate::task::task_state::{Moment, behind};
+use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
 use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, skip};
 
@@ -33,13 +33,13 @@ impl SchedulingPass<'_> {
     /// Updates the obstacles and sync status of each dirty task, and starts those that are ready.
     pub(super) fn run(mut self, at: Moment) {
         let mut changed = self.task_states.take_pass_request();
-        changed |= !self.choose_for_chains(at).is_empty();
-        let comparison = SyncCheck { sources: self.sources, rules: self.rules };
-        changed |= self.timers.advance(self.task_states, comparison, self.scheduler, self.outbox, at);
+        changed |= !self.update_chain_inputs(at).is_empty();
+        let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
+        changed |= self.timers.advance(self.task_states, sync_check, self.scheduler, self.outbox, at);
         let mut affected = self.task_states.take_dirty();
         for &id in &affected {
             changed |= self.update_obstacles(id, at);
-            changed |= self.end_guarded_run(id, at);
+            changed |= self.fail_run_blocked_by_guard(id, at);
             self.update_sync_status(id, at);
         }
         if self.scheduler.is_leader() {
@@ -75,7 +75,7 @@ impl SchedulingPass<'_> {
             has_selected = true;
         }
         // The scheduler may just have found that an upstream task has no free executor.
-        if self.gate().with_outdated_yield(at).next().is_some() {
+        if self.gate().tasks_with_stale_upstream_wait(at).next().is_some() {
             self.task_states.request_pass();
         }
         has_selected
@@ -89,19 +89,19 @@ impl SchedulingPass<'_> {
             task_state.next_spec(),
             at,
         );
-        if let Some(cancelled) = skip::cancellation_in_force(task_state, self.sources) {
-            let by = cancelled.error.as_deref().unwrap_or_default();
+        if let Some(cancelled) = skip::active_cancellation(task_state, self.sources) {
+            let cancel_message = cancelled.error.as_deref().unwrap_or_default();
             self.outbox.log(
                 Level::Info,
                 task_state.name(),
                 None,
-                format!("task not run after failover: its latest run was {by}"),
+                format!("task not run after failover: its latest run was {cancel_message}"),
             );
             task_state.pending = None;
         } else if let Some(start) = self.scheduler.start(task_state, basis, executor, self.sources, at) {
-            let destroys = start.kind == RunKind::Destroy;
-            if start.kind.applies() || destroys {
-                self.sources.order.begin(&start.task, start.run, destroys);
+            let is_destroy = start.kind == RunKind::Destroy;
+            if start.kind.applies() || is_destroy {
+                self.sources.order.begin_attempt(&start.task, start.run, is_destroy);
             }
             if start.kind.applies() {
                 self.outbox.log_conflicts(task_state, conflicts::find(&start.spec, &start.inputs));
@@ -113,14 +113,14 @@ impl SchedulingPass<'_> {
     /// Updates the inputs and obstacles of the affected tasks after a run starts, or after the list of tasks waiting
     /// for a target device changes.
     fn propagate_rollout_changes(&mut self, at: Moment) {
-        let mut affected = self.choose_for_chains(at);
+        let mut affected = self.update_chain_inputs(at);
         if !affected.is_empty() {
             self.task_states.request_pass();
         }
         loop {
             let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
             affected.extend(waiting.iter().filter_map(|task| self.task_states.id_by_name(task)));
-            affected.extend(self.gate().with_outdated_yield(at));
+            affected.extend(self.gate().tasks_with_stale_upstream_wait(at));
             if affected.is_empty() {
                 return;
             }
@@ -138,13 +138,13 @@ impl SchedulingPass<'_> {
     }
 
     /// Fails a run whose next attempt is blocked by a guard. Returns whether there was one.
-    fn end_guarded_run(&mut self, id: TaskStateId, at: Moment) -> bool {
+    fn fail_run_blocked_by_guard(&mut self, id: TaskStateId, at: Moment) -> bool {
         let task_state = &self.task_states[id];
         let is_guarded = task_state.long_lived_obstacle().is_some_and(|it| it.kind == ObstacleKind::Guard);
         if !is_guarded || task_state.regular_run().is_none() {
             return false;
         }
-        ending::end_retries(&mut self.task_states[id], self.outbox, at);
+        completion::end_retries(&mut self.task_states[id], self.outbox, at);
         self.update_obstacles(id, at);
         true
     }
@@ -152,14 +152,14 @@ impl SchedulingPass<'_> {
     /// Updates a task's sync status, which only the leader can determine.
     fn update_sync_status(&mut self, id: TaskStateId, at: Moment) {
         if self.scheduler.is_leader() && !self.task_states[id].definition.is_removed() {
-            let comparison = SyncCheck { sources: self.sources, rules: self.rules };
-            self.task_states.update(id, |task_state| comparison.update(task_state, at));
+            let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
+            self.task_states.update(id, |task_state| sync_check.update(task_state, at));
         }
     }
 
     /// Fails the one-off runs that could wait forever, because their callers are blocked on them.
     fn fail_stuck_one_offs(&mut self) {
-        for id in self.task_states.with_one_off().collect::<Vec<_>>() {
+        for id in self.task_states.one_off_ids().collect::<Vec<_>>() {
             if let Some(outcome) = self.gate().reject_one_off(&self.task_states[id]) {
                 self.outbox.drop_one_off(&mut self.task_states[id], outcome);
                 self.task_states.request_pass();
@@ -178,18 +178,18 @@ impl SchedulingPass<'_> {
             }
             let mut changed = self.outbox.log_obstacle(task_state);
             if is_leader && !self.scheduler.only_one_offs {
-                let before = task_state.schedule.next;
+                let previous_tick = task_state.schedule.next;
                 changed |= task_state.update_retry(may_retry, at);
                 task_state.update_schedule(at);
-                changed |= task_state.schedule.next != before;
+                changed |= task_state.schedule.next != previous_tick;
             }
-            let before = task_state.behind.clone();
-            let is_watched = is_leader && !self.scheduler.only_one_offs && task_state.definition.exists();
+            let previous_status = task_state.out_of_sync.clone();
+            let tracks_sync = is_leader && !self.scheduler.only_one_offs && task_state.definition.exists();
             task_state.next_pass_at = None;
-            let notification = if is_watched { behind::update(task_state, at.wall) } else { None };
-            if is_watched
+            let notification = if tracks_sync { behind::update(task_state, at.wall) } else { None };
+            if tracks_sync
                 && self.scheduler.version.allows(Feature::ExtensibleRecords)
-                && task_state.history.take_sync_change()
+                && task_state.history.take_sync_dirty()
             {
                 self.outbox.push(TaskOutput::SyncChanged(task_state.name().clone()));
             }
@@ -197,15 +197,15 @@ impl SchedulingPass<'_> {
             if let Some(notification) = notification {
                 self.outbox.push(notification);
             }
-            changed || task_state.behind != before
+            changed || task_state.out_of_sync != previous_status
         })
     }
 
     /// Propagates inputs along chains. Returns the tasks that were marked as dirty.
-    fn choose_for_chains(&mut self, at: Moment) -> Vec<TaskStateId> {
+    fn update_chain_inputs(&mut self, at: Moment) -> Vec<TaskStateId> {
         let mut inputs =
             InputHandler { task_states: self.task_states, sources: self.sources, scheduler: self.scheduler };
-        inputs.choose_for_chains(ChangeOrigin::Chain, at)
+        inputs.update_chain_inputs(ChangeOrigin::Chain, at)
     }
 
     fn gate(&self) -> Gate<'_> {

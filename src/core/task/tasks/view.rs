@@ -7,7 +7,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
-use crate::cluster::version::TooOld;
+use crate::cluster::version::VersionTooOld;
 use crate::definition::spec::Guards;
 use crate::definition::{Query, TaskSpec};
 use crate::hold::Hold;
@@ -16,11 +16,11 @@ use crate::task::gate::Gate;
 use crate::task::holds::Holds;
 use crate::task::report::ActiveRun;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, Replaced, Run, TaskDefinition, TaskLifecycle, TaskState};
-use crate::task::slots::TaskStates;
 use crate::task::sources::Sources;
+use crate::task::task_state::{Moment, ReplacedByReload, Run, TaskDefinition, TaskLifecycle, TaskState};
+use crate::task::task_states::TaskStates;
 use crate::task::{
-    Accepted, ExecutorView, Inputs, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger, guards,
+    AcceptedLoss, ExecutorView, Inputs, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger, guards,
 };
 
 /// Read-only access to all tasks.
@@ -35,12 +35,12 @@ pub(crate) struct TasksView<'a> {
 impl<'a> TasksView<'a> {
     // Definitions.
 
-    /// Returns the task definitions in order, with their effective `enabled` flags. See [`Self::being_removed`] for
+    /// Returns the task definitions in order, with their effective `enabled` flags. See [`Self::removed_specs`] for
     /// removed tasks.
     pub(crate) fn specs(self) -> impl Iterator<Item = Arc<TaskSpec>> {
-        let present =
+        let definitions =
             self.task_states.iter().map(|task_state| &task_state.definition).filter(|definition| definition.exists());
-        present.map(TaskDefinition::effective_spec)
+        definitions.map(TaskDefinition::effective_spec)
     }
 
     /// Returns the definitions of all tasks that may run, including those that are being created and removed ones whose
@@ -51,13 +51,17 @@ impl<'a> TasksView<'a> {
 
     /// Returns the definitions in [`Self::all_specs`] that use any of these queries.
     pub(crate) fn specs_using(self, queries: &BTreeSet<Query>) -> impl Iterator<Item = &'a TaskSpec> {
-        let mut users = BTreeSet::new();
-        users.extend(queries.iter().flat_map(|query| self.task_states.ids_using(query)));
+        let mut task_ids = BTreeSet::new();
+        task_ids.extend(queries.iter().flat_map(|query| self.task_states.ids_using(query)));
         let removed = self
             .task_states
             .removed()
             .filter(|task_state| task_state.definition.queries.iter().any(|it| queries.contains(it)));
-        users.into_iter().map(|id| &self.task_states[id]).chain(removed).map(|task_state| &*task_state.definition.spec)
+        task_ids
+            .into_iter()
+            .map(|id| &self.task_states[id])
+            .chain(removed)
+            .map(|task_state| &*task_state.definition.spec)
     }
 
     /// Looks up a definition in [`Self::all_specs`] by name.
@@ -73,7 +77,7 @@ impl<'a> TasksView<'a> {
     }
 
     /// The removed tasks whose process has not exited yet.
-    pub(crate) fn being_removed(self) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
+    pub(crate) fn removed_specs(self) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
         self.task_states
             .removed()
             .filter(|task_state| !task_state.definition.is_hidden())
@@ -81,7 +85,7 @@ impl<'a> TasksView<'a> {
     }
 
     /// Checks that the cluster version supports everything that this definition uses.
-    pub(crate) fn check_version(self, spec: &TaskSpec) -> Result<(), TooOld> {
+    pub(crate) fn check_version(self, spec: &TaskSpec) -> Result<(), VersionTooOld> {
         self.scheduler.check_version(spec)
     }
 
@@ -98,11 +102,11 @@ impl<'a> TasksView<'a> {
     }
 
     /// The history under a name, including what a removed task left behind.
-    pub(crate) fn history_of_name(self, task: &str) -> Option<&'a SavedHistory> {
-        self.task_states.history_of_name(task)
+    pub(crate) fn history_by_name(self, task: &str) -> Option<&'a SavedHistory> {
+        self.task_states.history_by_name(task)
     }
 
-    /// All names for which [`Self::history_of_name`] returns a history.
+    /// All names for which [`Self::history_by_name`] returns a history.
     pub(crate) fn names_with_history(self) -> Vec<TaskName> {
         self.task_states.names_with_history()
     }
@@ -145,38 +149,38 @@ impl<'a> TasksView<'a> {
 
     /// Returns the pending and started one-off runs.
     pub(crate) fn one_off_runs(self) -> impl Iterator<Item = RunId> {
-        self.task_states.with_one_off().filter_map(|id| self.task_states[id].one_off_run())
+        self.task_states.one_off_ids().filter_map(|id| self.task_states[id].one_off_run())
     }
 
     /// Whether this run belongs to a deleted task whose name a new task now has.
-    pub(crate) fn is_of_deleted_task(self, run: RunId) -> bool {
-        self.run(run).is_some_and(|run| run.replaced == Some(Replaced::Task))
+    pub(crate) fn belongs_to_deleted_task(self, run: RunId) -> bool {
+        self.run(run).is_some_and(|run| run.replaced == Some(ReplacedByReload::Task))
     }
 
     /// The hashed names of the instances that the current attempt of this run received.
-    pub(crate) fn instances_of(self, run: RunId) -> Option<&'a BTreeSet<u64>> {
+    pub(crate) fn run_instances(self, run: RunId) -> Option<&'a BTreeSet<u64>> {
         self.run(run)?.attempt.basis.instances.as_ref()
     }
 
     /// The scheduled time that this run serves.
     pub(crate) fn scheduled_time(self, run: RunId) -> Option<DateTime<Utc>> {
-        self.task_states.with_run(run)?.scheduled_time()
+        self.task_states.get_by_run(run)?.scheduled_time()
     }
 
     fn run(self, run: RunId) -> Option<&'a Run> {
-        self.task_states.with_run(run)?.run.as_ref()
+        self.task_states.get_by_run(run)?.run.as_ref()
     }
 
     // Obstacles.
 
     /// The stored holds and warnings of a task, oldest first.
-    pub(crate) fn holds_of(self, task: &str) -> &'a [Hold] {
+    pub(crate) fn task_holds(self, task: &str) -> &'a [Hold] {
         self.holds.for_task(task)
     }
 
     /// A message that says why a task is held and which command releases it.
-    pub(crate) fn why_held(self, task: &str) -> Option<String> {
-        Some(format!("task '{task}' is held: {}", self.holds.blocking_hold(task)?.line()))
+    pub(crate) fn hold_message(self, task: &str) -> Option<String> {
+        Some(format!("task '{task}' is held: {}", self.holds.blocking_hold(task)?.summary()))
     }
 
     /// Returns the obstacles that cause a run request for this task to be rejected. The task does not have to exist.
@@ -192,14 +196,14 @@ impl<'a> TasksView<'a> {
 
     /// Why a task may wait indefinitely without a long-lived obstacle: no member accepts it, or an earlier task is
     /// idle.
-    pub(crate) fn why_stalled(self, task: &str) -> Option<String> {
+    pub(crate) fn stall_reason(self, task: &str) -> Option<String> {
         let task_state = self.task_states.get(task)?;
-        if let Some(why) = task_state.missing_executor() {
-            return Some(why.to_string());
+        if let Some(reason) = task_state.missing_executor() {
+            return Some(reason.to_string());
         }
         let obstacle = task_state.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
-        let earlier = self.sources.order.waits_for(task_state.name())?;
-        (!self.is_busy(earlier)).then(|| obstacle.to_string())
+        let upstream = self.sources.order.blocking_upstream_task(task_state.name())?;
+        (!self.is_busy(upstream)).then(|| obstacle.to_string())
     }
 
     /// Whether an obstacle of this task tells the operator to run `quorate task VERB`.
@@ -218,7 +222,7 @@ impl<'a> TasksView<'a> {
     }
 
     /// The loss of instances that an operator accepted for the next attempt. `None` if the task has no guards.
-    pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a Accepted> {
+    pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a AcceptedLoss> {
         self.task_states
             .get(task)
             .filter(|task_state| task_state.definition.spec.guards != Guards::default())
@@ -244,18 +248,18 @@ impl<'a> TasksView<'a> {
 
     /// Whether the runs of this task store the outputs of its module.
     pub(crate) fn exports_outputs(self, task: &str) -> bool {
-        self.sources.order.exports(task)
+        self.sources.order.exports_outputs(task)
     }
 
     /// The module outputs from the last success of a task.
-    pub(crate) fn outputs_of(self, task: &str) -> Option<&'a Arc<Outputs>> {
+    pub(crate) fn task_outputs(self, task: &str) -> Option<&'a Arc<Outputs>> {
         self.sources.order.outputs(task)
     }
 
     // Executors.
 
     /// Whether members other than the leader may execute runs.
-    pub(crate) fn delegates(self) -> bool {
+    pub(crate) fn is_delegation_enabled(self) -> bool {
         self.scheduler.assigner.is_some()
     }
 
@@ -265,7 +269,7 @@ impl<'a> TasksView<'a> {
     }
 
     /// Whether a member other than this one is eligible to run the task.
-    pub(crate) fn has_substitute(self, spec: &TaskSpec, member: &MemberId, now: Duration) -> bool {
-        self.scheduler.assigner().is_some_and(|it| it.has_substitute(&spec.name, &spec.run.run_on, member, now))
+    pub(crate) fn has_other_executor(self, spec: &TaskSpec, member: &MemberId, now: Duration) -> bool {
+        self.scheduler.assigner().is_some_and(|it| it.has_other_executor(&spec.name, &spec.run.run_on, member, now))
     }
 }

@@ -9,13 +9,13 @@ use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
 use crate::rollout::wait::{
-    self, Candidates, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskFacts, WaitError, WaitPoll,
+    self, Candidates, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
     WaitStatus,
 };
 use crate::task::holds::Holds;
-use crate::task::slot::{Moment, TaskState};
-use crate::task::slots::TaskStates;
 use crate::task::sources::Sources;
+use crate::task::task_state::{Moment, TaskState};
+use crate::task::task_states::TaskStates;
 
 /// Handles `task wait` requests and instance lookups.
 pub(crate) struct WaitHandler<'a> {
@@ -69,7 +69,7 @@ impl WaitHandler<'_> {
     /// Returns which of a caller's tasks have an instance.
     pub(crate) fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<InstanceLocation>, WaitError> {
         let visible =
-            self.task_states.iter().filter(|it| it.definition.exists() && roles.allow_task(Role::Read, it.name()));
+            self.task_states.iter().filter(|it| it.definition.exists() && roles.allows_task(Role::Read, it.name()));
         let task_states: Vec<_> = visible.collect();
         let name = self.sources.waits.resolve(name, &self.candidates(&task_states));
         let facts: Vec<_> = task_states.iter().map(|task_state| self.facts(task_state, Some(&name))).collect();
@@ -81,8 +81,9 @@ impl WaitHandler<'_> {
         let mut queries = BTreeSet::new();
         let mut instances = Vec::new();
         for task_state in task_states {
-            let new = task_state.definition.queries.iter().filter(|query| queries.insert(*query));
-            let results = new.filter_map(|query| self.sources.latest_result(&task_state.definition.spec, query));
+            let new_queries = task_state.definition.queries.iter().filter(|query| queries.insert(*query));
+            let results =
+                new_queries.filter_map(|query| self.sources.latest_result(&task_state.definition.spec, query));
             instances.extend(results.flat_map(|result| result.data.instances()));
             instances
                 .extend(task_state.applied().instances().chain(self.sources.order.possibly_applied(task_state.name())));
@@ -95,22 +96,26 @@ impl WaitHandler<'_> {
     }
 
     /// What a task has applied and what its sources list. With a name, also whether the task has that instance.
-    fn facts<'a>(&'a self, task_state: &'a TaskState, name: Option<&InstanceName>) -> TaskFacts<'a> {
+    fn facts<'a>(&'a self, task_state: &'a TaskState, name: Option<&InstanceName>) -> TaskWaitInfo<'a> {
         let order = &self.sources.order;
         let applied = task_state.applied();
         let spec = &*task_state.definition.spec;
-        let watched = spec.condition.queries().into_iter().collect_set();
-        let queries: Vec<&Query> =
-            task_state.definition.queries.iter().filter(|it| it.lists_instances() || watched.contains(it)).collect();
+        let watched_queries = spec.condition.queries().into_iter().collect_set();
+        let queries: Vec<&Query> = task_state
+            .definition
+            .queries
+            .iter()
+            .filter(|it| it.lists_instances() || watched_queries.contains(it))
+            .collect();
         let results = queries.iter().filter_map(|query| self.sources.latest_result(spec, query));
-        let present = results.flat_map(|result| result.data.instances());
+        let current_instances = results.flat_map(|result| result.data.instances());
 
         // Instances from a `module_input` do not put a task out of sync, so they are compared here.
-        let has_inputs = queries.iter().all(|query| watched.contains(query))
+        let has_inputs = queries.iter().all(|query| watched_queries.contains(query))
             || applied.inputs_taken_at().is_some()
-                && routing_field_set(applied.instances()) == routing_field_set(present.clone());
+                && routing_field_set(applied.instances()) == routing_field_set(current_instances.clone());
         let is_in_sync = applied.difference().is_none() && order.held_back(task_state.name()).is_empty();
-        let mut facts = TaskFacts {
+        let mut facts = TaskWaitInfo {
             spec,
             pool: if spec.is_pool() {
                 queries.iter().map(|query| self.pool_query(spec, query, name)).collect()
@@ -119,10 +124,10 @@ impl WaitHandler<'_> {
             },
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
-            is_in_doubt: task_state.history.attempts().include_a_stale_run()
-                || self.holds.is_state_in_doubt(task_state.name()),
+            may_have_diverged: task_state.history.attempts().has_stale_run()
+                || self.holds.may_have_stale_state(task_state.name()),
             is_untriggered: is_in_sync && !has_inputs,
-            inputs_taken_at: applied.inputs_taken_at(),
+            inputs_captured_at: applied.inputs_taken_at(),
             held_back_since: order.held_back_since(task_state.name()),
             listed: Vec::new(),
             applied: Vec::new(),
@@ -131,24 +136,26 @@ impl WaitHandler<'_> {
         let Some(name) = name else { return facts };
 
         // The cluster stores the instances of a chain, so a new leader knows them too.
-        let stored = order.applied(task_state.name(), |it| name.matches(it));
-        let presence = |is_wanted: &dyn Fn(&Instance) -> bool| match &stored {
-            None => applied.presence(is_wanted),
-            Some(stored) if stored.iter().any(|(it, is_certain)| *is_certain && is_wanted(it)) => Presence::Present,
-            Some(stored) if stored.iter().any(|(it, _)| is_wanted(it)) => Presence::Unknown,
+        let chain_instances = order.applied(task_state.name(), |it| name.matches(it));
+        let presence = |predicate: &dyn Fn(&Instance) -> bool| match &chain_instances {
+            None => applied.presence(predicate),
+            Some(chain_instances) if chain_instances.iter().any(|(it, is_certain)| *is_certain && predicate(it)) => {
+                Presence::Present
+            }
+            Some(chain_instances) if chain_instances.iter().any(|(it, _)| predicate(it)) => Presence::Unknown,
             Some(_) => Presence::Absent,
         };
-        facts.listed = present.filter(|it| name.matches(it)).collect();
-        let lacks =
-            |listed: &&Instance| presence(&|it| routing_fields(it) == routing_fields(listed)) != Presence::Present;
+        facts.listed = current_instances.filter(|it| name.matches(it)).collect();
+        let is_unapplied =
+            |instance: &&Instance| presence(&|it| routing_fields(it) == routing_fields(instance)) != Presence::Present;
         facts.presence = match presence(&|it| name.matches(it)) {
-            _ if facts.is_in_doubt => Presence::Unknown,
-            Presence::Present if facts.listed.iter().any(lacks) => Presence::Unknown,
+            _ if facts.may_have_diverged => Presence::Unknown,
+            Presence::Present if facts.listed.iter().any(is_unapplied) => Presence::Unknown,
             Presence::Present if self.are_overridden(task_state, &facts.listed) => Presence::Unknown,
             presence => presence,
         };
-        facts.applied = match stored {
-            Some(stored) => stored.into_iter().map(|(instance, _)| instance).collect(),
+        facts.applied = match chain_instances {
+            Some(chain_instances) => chain_instances.into_iter().map(|(instance, _)| instance).collect(),
             None => applied.instances().filter(|it| name.matches(it)).collect(),
         };
         facts
@@ -159,9 +166,13 @@ impl WaitHandler<'_> {
         let lacks_pod_names = matches!(query, Query::Inventory(_)) && !self.sources.has_responded(query);
         let listing = match (instances, name) {
             (None, _) => LastListing::Missing,
-            (Some(all), Some(name)) if all.iter().any(|it| name.matches(it)) => LastListing::Listed,
-            (Some(all), Some(name))
-                if lacks_pod_names && name.may_be_unknown_pod() && all.iter().any(Instance::may_be_pod) =>
+            (Some(source_instances), Some(name)) if source_instances.iter().any(|it| name.matches(it)) => {
+                LastListing::Listed
+            }
+            (Some(source_instances), Some(name))
+                if lacks_pod_names
+                    && name.may_be_unknown_pod()
+                    && source_instances.iter().any(Instance::may_be_pod) =>
             {
                 LastListing::UnnamedPods
             }
@@ -171,18 +182,18 @@ impl WaitHandler<'_> {
     }
 
     /// Whether, in the last successful apply, earlier `condition` blocks overrode the keys of all these instances.
-    fn are_overridden(&self, task_state: &TaskState, listed: &[&Instance]) -> bool {
+    fn are_overridden(&self, task_state: &TaskState, instances: &[&Instance]) -> bool {
         let spec = &task_state.definition.spec;
-        if !spec.condition.is_repeated() || listed.is_empty() {
+        if !spec.condition.has_multiple_blocks() || instances.is_empty() {
             return false;
         }
         let is_rendered = |block: &&Condition| matches!(block, Condition::Services { use_as_module_input: true, .. });
-        let rendered: Vec<Query> =
+        let input_queries: Vec<Query> =
             spec.condition.blocks().iter().filter(is_rendered).flat_map(Condition::queries).collect();
         let applied = self.sources.order.last_applied(task_state.name()).collect_map();
-        listed.iter().all(|instance| {
-            let mut all = rendered.iter().filter_map(|query| applied.get(query)).copied().flatten();
-            let winner = all.find(|it| it.id == instance.id && it.key() == instance.key());
+        instances.iter().all(|instance| {
+            let mut applied_instances = input_queries.iter().filter_map(|query| applied.get(query)).copied().flatten();
+            let winner = applied_instances.find(|it| it.id == instance.id && it.key() == instance.key());
             winner.is_some_and(|winner| routing_fields(winner) != routing_fields(instance))
         })
     }

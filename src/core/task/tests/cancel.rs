@@ -6,7 +6,7 @@ use super::*;
 const BY: &str = "cancelled by somebody";
 
 impl World {
-    fn cancel(&mut self, task: &str) -> Result<Cancelling, TaskError> {
+    fn cancel(&mut self, task: &str) -> Result<PendingCancellation, TaskError> {
         let result = self.tasks.requests().cancel(task, BY, self.now);
         self.drain();
         result
@@ -19,7 +19,7 @@ fn a_cancelled_run_is_an_event_and_is_not_tried_again() {
     let ticket = world.request("a").unwrap();
     let start = world.started();
     let cancelling = world.cancel("a").unwrap();
-    assert!(cancelling.started && cancelling.queued.is_none() && !cancelling.has_pending_request);
+    assert!(cancelling.has_process && cancelling.queued_trigger.is_none() && !cancelling.has_pending_request);
     assert_eq!(cancelling.event.id, start.run);
     assert!(matches!(world.activity("a"), Activity::Running(_)), "until its process has ended");
     assert_eq!(world.report("a").run.unwrap().cancelled_by.as_deref(), Some(BY));
@@ -64,7 +64,7 @@ fn a_trigger_behind_a_cancelled_run_starts_a_run() {
     let first = world.started();
     world.members(&["a", "c"]);
     let cancelling = world.cancel("a").unwrap();
-    assert_eq!((cancelling.queued, cancelling.has_pending_request), (Some(Trigger::Members), false));
+    assert_eq!((cancelling.queued_trigger, cancelling.has_pending_request), (Some(Trigger::Members), false));
     world.request("a").unwrap();
     assert!(world.cancel("a").unwrap().has_pending_request);
     world.finish(&first, Outcome::Cancelled(BY.to_owned()));
@@ -78,7 +78,7 @@ fn between_two_attempts_the_run_ends_at_once() {
     world.request("a").unwrap();
     let start = world.started();
     world.fail(&start, "one");
-    assert!(!world.cancel("a").unwrap().started);
+    assert!(!world.cancel("a").unwrap().has_process);
     assert_eq!(world.events("a")[0].outcome(), "cancelled");
     world.pass(60.0);
     assert_eq!(world.take_starts(), [""; 0]);
@@ -125,14 +125,14 @@ fn cancelled_runs_do_not_park_a_task_and_late_ones_do() {
 }
 
 /// Creates the next leader, whose history contains only a canceled run.
-fn next_leader(spec: TaskSpec, cancelling: &Cancelling, before: &[&str], after: &[&str]) -> World {
+fn next_leader(spec: TaskSpec, cancelling: &PendingCancellation, before: &[&str], after: &[&str]) -> World {
     let mut next = World::new(vec![spec]);
     next.members(before);
     next.members(after);
     let cancelled = CancelledRun {
         event: cancelling.event.clone(),
-        watched: cancelling.watched,
-        queued: cancelling.queued.is_some(),
+        watched_data_hash: cancelling.watched_data_hash,
+        has_queued_trigger: cancelling.queued_trigger.is_some(),
     };
     let kept = SavedHistory { cancelled: Some(cancelled), ..SavedHistory::default() };
     next.tasks.failover().restore([("a".into(), kept)].into(), &BTreeSet::new());
@@ -168,12 +168,12 @@ fn a_take_over_runs_what_was_triggered_after_the_cancelled_run_began() {
     world.members(&["x"]);
     world.started();
     let cancelling = world.cancel("a").unwrap();
-    let runs = |cancelling: &Cancelling, members: &[&str]| {
+    let runs = |cancelling: &PendingCancellation, members: &[&str]| {
         next_leader(on_members("a", None), cancelling, &["x"], members).take_starts()
     };
     assert_eq!(runs(&cancelling, &["x"]), [""; 0]);
     assert_eq!(runs(&cancelling, &["y"]), ["a take-over 0"], "the members have changed since");
-    let queued = Cancelling { queued: Some(Trigger::Members), ..cancelling };
+    let queued = PendingCancellation { queued_trigger: Some(Trigger::Members), ..cancelling };
     assert_eq!(runs(&queued, &["x"]), ["a take-over 0"], "a trigger was queued behind it");
 }
 

@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Finishes the current run successfully.
-    pub(super) fn succeed(&mut self) -> Start {
+    pub(super) fn succeed(&mut self) -> StartAttempt {
         let start = self.started();
         self.finish(&start, Outcome::Success);
         start
@@ -54,11 +54,11 @@ fn a_take_over_waits_for_the_first_answer_of_every_query() {
     world.lead(1);
     world.data(&service("web"), instances(&["w1"]));
     assert!(world.starts.is_empty(), "db is not known yet");
-    let Activity::Waiting { why, .. } = world.report("a").activity else { panic!("it waits") };
-    assert_eq!(why, "no-inputs: waiting for the first response from Consul for service \"db\"");
+    let Activity::Waiting { reason, .. } = world.report("a").activity else { panic!("it waits") };
+    assert_eq!(reason, "no-inputs: waiting for the first response from Consul for service \"db\"");
     world.data(&service("db"), instances(&[]));
     let start = world.succeed();
-    assert_eq!((start.trigger, start.inputs.data.len()), (Trigger::TakeOver, 2));
+    assert_eq!((start.trigger, start.inputs.data.len()), (Trigger::Failover, 2));
     assert!(world.starts.is_empty(), "a first answer is no trigger");
 }
 
@@ -77,12 +77,12 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     world.lead(1);
     world.tasks.inputs().handle_faults(BTreeMap::from([(
         Query::from(filtered),
-        crate::definition::Fault::new("Selector is not valid"),
+        crate::definition::QueryFault::new("Selector is not valid"),
     )]));
     world.drain();
     let waits = |world: &World, name: &str| {
-        let Activity::Waiting { why, .. } = world.report(name).activity else { panic!("{name} waits") };
-        why
+        let Activity::Waiting { reason, .. } = world.report(name).activity else { panic!("{name} waits") };
+        reason
     };
     let first = "no-inputs: waiting for the first response from Consul for service \"web\"";
     assert_eq!(waits(&world, "a"), format!("{first} with filter `wrong`: Selector is not valid"));
@@ -223,11 +223,11 @@ fn a_lost_lease_forgets_the_data_only_when_told() {
     world.data(&service("web"), instances(&["w1"]));
     world.succeed();
     world.lose();
-    world.tasks.inputs().forget_data();
+    world.tasks.inputs().clear_results();
     world.lead(3);
     assert!(world.starts.is_empty(), "nothing is known until Consul has answered again");
     world.data(&service("web"), instances(&["w1"]));
-    assert_eq!(world.succeed().trigger, Trigger::TakeOver);
+    assert_eq!(world.succeed().trigger, Trigger::Failover);
 }
 
 #[test]
@@ -239,8 +239,8 @@ fn too_few_instances_are_not_acted_on() {
     world.succeed();
     world.data(&service("web"), instances(&["w1"]));
     assert!(world.starts.is_empty());
-    let Activity::Waiting { why, .. } = world.report("a").activity else { panic!("it is held") };
-    assert!(why.starts_with("guard: only 1 instance is available and min_instances is 2"), "{why}");
+    let Activity::Waiting { reason, .. } = world.report("a").activity else { panic!("it is held") };
+    assert!(reason.starts_with("guard: only 1 instance is available and min_instances is 2"), "{reason}");
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
     world.data(&service("web"), instances(&[]));
@@ -315,7 +315,7 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.fail(&first, "no");
     world.pass(60.0);
     assert!(world.starts.is_empty() && world.tasks.view().long_lived_obstacle("a").is_some());
-    assert_eq!(world.tasks.view().accepted_loss("a"), Some(&Accepted::Nothing));
+    assert_eq!(world.tasks.view().accepted_loss("a"), Some(&AcceptedLoss::Nothing));
     assert_eq!(
         (world.tasks.view().has_run("a"), world.events("a")[0].is_failure(), world.served.len()),
         (false, true, 1)
@@ -434,15 +434,15 @@ fn a_guard_compares_with_an_adopted_run() {
         );
         next.lead(2);
         let adopted = AdoptedRun {
-            instances: if is_stored { former.tasks.view().instances_of(start.run).cloned() } else { None },
+            instances: if is_stored { former.tasks.view().run_instances(start.run).cloned() } else { None },
             task: "a".into(),
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),
             trigger: start.trigger,
-            began: next.now.wall,
+            started_at: next.now.wall,
             attempt: 0,
             tickets: Vec::new(),
-            inputs: Some(start.inputs.hash(&start.spec)),
+            inputs_hash: Some(start.inputs.hash(&start.spec)),
         };
         assert!(next.tasks.failover().adopt(adopted, Epoch(2), next.now));
         if ends_first {

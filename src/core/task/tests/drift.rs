@@ -1,7 +1,7 @@
 //! Drift checks: when they run, what they detect, and which runs must not be treated as one.
 
 use super::*;
-use crate::task::drift::DriftFound;
+use crate::task::drift::DetectedDrift;
 
 const HOUR: f64 = 3600.0;
 
@@ -17,8 +17,8 @@ fn applied(spec: TaskSpec) -> World {
     World::idle_leader(vec![spec])
 }
 
-fn found(world: &World) -> Option<DriftFound> {
-    world.report("edge").drift.and_then(|drift| drift.found)
+fn found(world: &World) -> Option<DetectedDrift> {
+    world.report("edge").drift.and_then(|drift| drift.detected)
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn a_drift_check_comes_an_hour_after_the_run_and_then_hourly() {
     assert_eq!(look.trigger, Trigger::DriftCheck);
     world.finish(&look, Outcome::Success);
     let report = world.report("edge");
-    assert!(report.drift.is_some_and(|drift| drift.found.is_none()) && report.events.len() == 1, "it is no event");
+    assert!(report.drift.is_some_and(|drift| drift.detected.is_none()) && report.events.len() == 1, "it is no event");
     world.pass(HOUR);
     let look = world.started();
     world.finish(&look, Outcome::Drifted("one".to_owned()));
@@ -118,7 +118,7 @@ fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
     world.tasks.failover().restore([("edge".into(), kept)].into(), &BTreeSet::new());
     world.lead(2);
     let run = world.started();
-    assert_eq!(run.trigger, Trigger::TakeOver);
+    assert_eq!(run.trigger, Trigger::Failover);
     world.finish(&run, Outcome::Unchanged);
     assert!(found(&world).is_some(), "a run that was not needed corrects nothing");
     world.pass(HOUR / 2.0 - 60.0);

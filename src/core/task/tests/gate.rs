@@ -32,12 +32,12 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     spec.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: false });
     let (mut world, task) = (World::idle_leader(vec![spec.clone()]), spec.name.clone());
     // The obstacle appears after a one-off run was admitted.
-    world.tasks.obstacles().place(&task, ObstacleKind::RenameCheck.self_clearing("not yet"));
+    world.tasks.obstacles().set_obstacle(&task, ObstacleKind::RenameCheck.self_clearing("not yet"));
     if run.is_one_off() {
         world.tasks.begin_one_off(spec, run, None, world.now).unwrap();
     }
-    world.tasks.obstacles().lift(&task, ObstacleKind::RenameCheck);
-    world.tasks.obstacles().place(&task, obstacle.self_clearing("it is in the way"));
+    world.tasks.obstacles().clear_obstacle(&task, ObstacleKind::RenameCheck);
+    world.tasks.obstacles().set_obstacle(&task, obstacle.self_clearing("it is in the way"));
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();

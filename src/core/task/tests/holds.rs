@@ -25,7 +25,7 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
     world.pass(7200.0);
     assert!(world.starts.is_empty() && !world.events("net")[0].is_success());
     assert!(
-        matches!(world.activity("net"), Activity::Waiting { why, .. } if why.contains("quorate state dismiss net"))
+        matches!(world.activity("net"), Activity::Waiting { reason, .. } if reason.contains("quorate state dismiss net"))
     );
     world.hold("net", &[]);
     assert_eq!(world.take_starts(), ["net members 0"], "the trigger was kept");
@@ -72,7 +72,7 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
 fn a_held_task_is_not_in_sync_although_no_run_is_due() {
     let mut world = World::idle_leader(vec![command("net")]);
     let reason =
-        |world: &mut World| world.tasks.reports().iter().next()?.behind.as_ref().map(|behind| behind.reason.kind);
+        |world: &mut World| world.tasks.reports().iter().next()?.out_of_sync.as_ref().map(|behind| behind.reason.kind);
     world.hold("net", &[unsaved()]);
     assert_eq!(reason(&mut world), Some(ObstacleKind::Held));
     world.hold("net", &[]);

@@ -50,14 +50,16 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         4..=7 => tasks.inputs().handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
         8 => tasks
             .inputs()
-            .handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
-        9 => tasks.inputs().forget_data(),
+            .handle_faults(yes.then(|| (query, crate::definition::QueryFault::new(why()))).into_iter().collect()),
+        9 => tasks.inputs().clear_results(),
         10 | 11 => drop(tasks.requests().trigger(&task, None, at)),
         12 => drop(tasks.definitions().set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.requests().cancel(&task, "me", at)),
         14 => tasks.obstacles().set_pause(b.is_multiple_of(4).then(pause)),
-        15 if b.is_multiple_of(4) => tasks.obstacles().place(&task, ObstacleKind::RenameCheck.self_clearing(why())),
-        15 => tasks.obstacles().lift(&task, ObstacleKind::RenameCheck),
+        15 if b.is_multiple_of(4) => {
+            tasks.obstacles().set_obstacle(&task, ObstacleKind::RenameCheck.self_clearing(why()))
+        }
+        15 => tasks.obstacles().clear_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
             tasks.obstacles().set_holds(&task, hold.as_slice(), at);
@@ -98,24 +100,24 @@ proptest! {
         let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
         if delegates {
             for world in [&mut few, &mut all] {
-                world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));
+                world.tasks.enable_delegation(Assigner::new(MemberId::new("a1").unwrap(), executor()));
             }
         }
         for (epoch, input) in (1..).zip(inputs) {
-            all.tasks.touch_all();
+            all.tasks.mark_all_dirty();
             apply(&mut few, input, epoch);
             apply(&mut all, input, epoch);
             prop_assert_eq!((&few.starts, &few.served), (&all.starts, &all.served));
             prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
             prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
-            prop_assert_eq!(few.tasks.slots().process_count(), few.starts.len());
+            prop_assert_eq!(few.tasks.task_states().process_count(), few.starts.len());
             let mut expected = all.uncached_reports();
-            expected.retain(|report| all.tasks.view().history(&report.name).is_some() || all.tasks.view().being_removed().any(|it| it.name == report.name));
+            expected.retain(|report| all.tasks.view().history(&report.name).is_some() || all.tasks.view().removed_specs().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
             let specs: Vec<_> = few.tasks.reports_and_specs().1.iter().cloned().collect();
             let view = few.tasks.view();
-            prop_assert_eq!(specs, view.specs().chain(view.being_removed().cloned()).collect::<Vec<_>>());
+            prop_assert_eq!(specs, view.specs().chain(view.removed_specs().cloned()).collect::<Vec<_>>());
             for query in view.all_specs().flat_map(TaskSpec::queries) {
                 let users = view.all_specs().filter(|spec| spec.queries().contains(&query));
                 prop_assert!(users.eq(view.specs_using(&[query.clone()].into())));
@@ -131,7 +133,7 @@ fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let before = world.tasks.reports();
     let first = world.starts.remove(0);
     world.finish(&first, Outcome::Success);
-    assert_eq!(world.tasks.slots().dirty_ids().len(), 1, "the task that has started");
+    assert_eq!(world.tasks.task_states().dirty_ids().len(), 1, "the task that has started");
     let after = world.tasks.reports();
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);

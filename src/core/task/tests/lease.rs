@@ -23,7 +23,7 @@ fn a_take_over_runs_every_enabled_task_once_in_order_and_at_once() {
     world.lead(3);
     assert!(world.starts.iter().all(|start| start.epoch == Epoch(3)));
     assert_eq!(world.take_starts(), ["z take-over 0", "m take-over 0", "a take-over 0"]);
-    assert_eq!(world.tasks.slots().process_count(), 3);
+    assert_eq!(world.tasks.task_states().process_count(), 3);
     assert_eq!((world.events("off"), world.activity("off")), (vec![], Activity::Idle));
 }
 
@@ -34,7 +34,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
     world.lead(1);
     let first = world.starts[0].clone();
     assert_eq!(world.take_starts(), ["a take-over 0", "b take-over 0"]);
-    assert!(matches!(world.activity("c"), Activity::Waiting { why: text, .. } if text.contains("another run")));
+    assert!(matches!(world.activity("c"), Activity::Waiting { reason: text, .. } if text.contains("another run")));
     // A later request for `a` does not overtake `c`.
     world.pass(1.0);
     world.request("a").unwrap();
@@ -50,7 +50,7 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
     world.lead_after(2, vec![unfinished("a"), unfinished("gone")]);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
     assert!(
-        matches!(world.activity("a"), Activity::Waiting { why, until: Some(_) } if why == "former-run: run of cts-01")
+        matches!(world.activity("a"), Activity::Waiting { reason, until: Some(_) } if reason == "former-run: run of cts-01")
     );
     assert!(world.logged("is not configured"));
     world.pass(29.9);
@@ -99,7 +99,7 @@ fn a_regained_lease_waits_for_the_old_run_that_still_ends() {
     world.finish(&old, Outcome::Interrupted("the lease ended".to_owned()));
     assert_eq!(world.events("a"), []);
     let new = world.started();
-    assert_eq!((new.epoch, new.trigger, new.attempt), (Epoch(2), Trigger::TakeOver, 0));
+    assert_eq!((new.epoch, new.trigger, new.attempt), (Epoch(2), Trigger::Failover, 0));
     assert_ne!(new.run, old.run);
 }
 
@@ -164,7 +164,7 @@ fn during_a_hand_over_nothing_starts_not_even_retries() {
     world.finish(&b, Outcome::Success);
     world.pass(60.0);
     world.request("b").unwrap();
-    assert_eq!((world.take_starts(), world.tasks.slots().process_count()), (vec![], 0));
+    assert_eq!((world.take_starts(), world.tasks.task_states().process_count()), (vec![], 0));
 }
 
 #[test]
@@ -238,8 +238,8 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.drain();
     let names = |world: &World| world.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
     assert_eq!(names(&world), ["new", "kept", "removed"], "it is there until its run has ended");
-    assert!(world.report("removed").deleted && world.tasks.view().being_removed().count() == 1);
-    assert_eq!((world.take_starts(), world.tasks.slots().process_count()), (vec![], 1));
+    assert!(world.report("removed").deleted && world.tasks.view().removed_specs().count() == 1);
+    assert_eq!((world.take_starts(), world.tasks.task_states().process_count()), (vec![], 1));
     assert_eq!(world.events("kept").len(), 1);
     assert!(world.report("kept").next_run.is_some());
     // The task is added back while its process is still running, so its next run waits.
@@ -254,7 +254,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.drain();
     world.finish(&again, Outcome::Success);
     assert!(world.served.contains(&(ticket, None)), "the waiting caller is told");
-    assert_eq!((names(&world), world.tasks.slots().process_count()), (vec!["kept".into()], 0));
+    assert_eq!((names(&world), world.tasks.task_states().process_count()), (vec!["kept".into()], 0));
     assert!(world.tasks.view().history("removed").is_none(), "its events went with it");
 }
 

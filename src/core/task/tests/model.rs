@@ -52,7 +52,7 @@ struct Model {
     epoch: u64,
     leads: bool,
     stopping: bool,
-    running: BTreeMap<RunId, Start>,
+    running: BTreeMap<RunId, StartAttempt>,
     /// Tasks with a trigger that no later start has served.
     owed: BTreeSet<TaskName>,
     enabled: BTreeSet<TaskName>,
@@ -164,7 +164,7 @@ impl Model {
             assert!(twice.is_none(), "{start:?} starts while {twice:?} is under way");
             self.running.insert(start.run, start);
         }
-        assert_eq!(self.world.tasks.slots().process_count(), self.running.len());
+        assert_eq!(self.world.tasks.task_states().process_count(), self.running.len());
         assert!(self.running.len() <= self.max_parallel);
         let check_result = self.world.uncached_reports();
         for report in &check_result {

@@ -7,7 +7,7 @@ mod wait;
 
 use super::data::{named, on_services, service};
 use super::*;
-use crate::rollout::{Order, Outputs, RolloutBlocks, Target, Targets, Window};
+use crate::rollout::{Outputs, RolloutBlocks, RolloutOrder, Target, Targets, Window};
 use crate::rules::Rules;
 
 #[test]
@@ -47,7 +47,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
 #[test]
 fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
-    world.tasks.obstacles().place(&"a".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));
+    world.tasks.obstacles().set_obstacle(&"a".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));
     world.request("a").unwrap();
     world.request("b").unwrap();
     assert_eq!(world.active(), ["b"]);
@@ -167,7 +167,7 @@ fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_befo
     world
         .tasks
         .failover()
-        .restore_rollout(Order::new(stored, Epoch(9), Epoch(9), Rules::default()), Targets::default());
+        .restore_rollout(RolloutOrder::new(stored, Epoch(9), Epoch(9), Rules::default()), Targets::default());
     world.lead(9);
     assert_eq!(world.active(), ["fw"]);
     assert_eq!(world.apply_all()[..3], ["fw a:1 b:1", "lb b:1", "fw b:1"]);
@@ -202,7 +202,7 @@ fn a_later_task_waits_for_the_first_outputs_and_runs_after_each_success_under_st
     assert!(world.obstacle("commit", ObstacleKind::NoOutputs).text.contains("'fw'"));
     for (member, succeeds) in [("b", false), ("c", true), ("d", false), ("e", true)] {
         let outputs = Outputs { values: [("last".to_owned(), member.into())].into(), ..Outputs::default() };
-        assert!(world.active() == ["fw"] && world.starts[0].inputs.exports);
+        assert!(world.active() == ["fw"] && world.starts[0].inputs.exports_outputs);
         world.tasks.run(world.starts[0].run).record_outputs(&world.starts[0].task, outputs.clone());
         world.members(&[member]);
         world.end("fw", if succeeds { Outcome::Success } else { failure() });
@@ -230,7 +230,7 @@ fn site(tasks: Vec<TaskSpec>, min_interval: u64) -> World {
     let window = Window { cron: Cron::in_zone("0 * * * *", Some("UTC")).unwrap(), duration: Duration::from_mins(1) };
     let targets = ["x", "y"].map(|name| (name.to_owned(), target)).into();
     let mut world = World::new(tasks);
-    world.tasks.set_blocks(RolloutBlocks { targets, windows: [("hourly".to_owned(), window)].into() });
+    world.tasks.set_rollout_blocks(RolloutBlocks { targets, windows: [("hourly".to_owned(), window)].into() });
     world.members(&["a"]);
     world.lead(1);
     world.apply_all();

@@ -176,17 +176,17 @@ fn a_tick_missed_without_a_leader_runs_once() {
         world.finish(&start, Outcome::Success);
         start.trigger
     };
-    assert_eq!(led(&mut world, 2, 1800.0), Trigger::TakeOver, "no tick yet");
+    assert_eq!(led(&mut world, 2, 1800.0), Trigger::Failover, "no tick yet");
     assert_eq!(led(&mut world, 3, 1800.0), Trigger::Schedule, "so it runs whatever has not changed");
     assert!(world.logged("while there was no leader"));
-    assert_eq!(led(&mut world, 4, 0.0), Trigger::TakeOver, "once");
+    assert_eq!(led(&mut world, 4, 0.0), Trigger::Failover, "once");
     assert_eq!(world.report("a").next_run, Some(world.in_seconds(3600.0)));
     // Enabled again after the moment at which it would have been due.
     world.lose();
     let enabled = world.in_seconds(3610.0);
     world.pass(4000.0);
     take_over(&mut world, 5, Some(enabled), &[]);
-    assert_eq!(world.started().trigger, Trigger::TakeOver, "ticks of a disabled task are skipped");
+    assert_eq!(world.started().trigger, Trigger::Failover, "ticks of a disabled task are skipped");
 }
 
 #[test]
@@ -223,11 +223,11 @@ fn a_command_with_a_schedule_runs_again_if_it_was_interrupted() {
     world.lose();
     take_over(&mut world, 2, None, &["a"]);
     let start = world.started();
-    assert_eq!((start.trigger, start.skip_if_fingerprint), (Trigger::TakeOver, None));
+    assert_eq!((start.trigger, start.skip_if_fingerprint), (Trigger::Failover, None));
     // So does a run that an operator requested.
     world.finish(&start, Outcome::Success);
     world.lose();
-    world.tasks.failover().restore_run_request("a", 7, None, Accepted::Everything);
+    world.tasks.failover().restore_run_request("a", 7, None, AcceptedLoss::Everything);
     world.lead(3);
     assert_eq!(world.started().tickets, [7]);
 }

@@ -24,7 +24,7 @@ fn on(name: &str, member: &str) -> TaskSpec {
 /// `a1` is about to become the leader; the members in `here` have already reported.
 fn shared(specs: Vec<TaskSpec>, here: &[&str]) -> World {
     let mut world = World::new(specs);
-    world.tasks.delegate_with(Assigner::new(id("a1"), executor(2)));
+    world.tasks.enable_delegation(Assigner::new(id("a1"), executor(2)));
     let (here, alive) = (here.iter().map(|name| (id(name), executor(2))).collect(), ["a1", "a2", "a3"].map(id));
     world.tasks.failover().begin_delegation(BTreeMap::new(), BTreeSet::new(), alive.into(), here, world.now);
     world
@@ -37,10 +37,10 @@ fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
         run: RunId::from_u128(7),
         executor: id("a2"),
         trigger: Trigger::Request,
-        began: DateTime::from_timestamp(1_793_491_100, 0).unwrap().with_timezone(&Local),
+        started_at: DateTime::from_timestamp(1_793_491_100, 0).unwrap().with_timezone(&Local),
         attempt: 0,
         tickets: tickets.to_vec(),
-        inputs: None,
+        inputs_hash: None,
     }
 }
 
@@ -55,7 +55,7 @@ fn an_executor_known_before_the_leadership_need_not_announce_itself_again() {
 fn a_refused_run_goes_to_another_member_and_is_offered_again_later() {
     let mut world = shared(vec![without_retry(command("any")), on("third", "a3")], &["a2", "a3"]);
     world.lead(1);
-    let refuse = |world: &mut World, start: &Start| {
+    let refuse = |world: &mut World, start: &StartAttempt| {
         let member = start.executor.clone().unwrap_or_else(|| id("a1"));
         let why = format!("{member} refuses the run: no provider");
         world.tasks.executors().handle_rejection(&start.task, &member, why.clone(), world.now);
@@ -89,13 +89,13 @@ fn a_full_cluster_leaves_no_timer_behind() {
 fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
     for (of_run, served) in [(vec![41], true), (vec![40], false)] {
         let mut world = shared(vec![without_retry(command("t"))], &["a2", "a3"]);
-        world.tasks.failover().restore_run_request("t", 41, Some("token b".to_owned()), Accepted::Everything);
+        world.tasks.failover().restore_run_request("t", 41, Some("token b".to_owned()), AcceptedLoss::Everything);
         let until = world.now.mono + Duration::from_secs(30);
         world.lead_after(2, vec![PreviousRunWait { task: "t".into(), until, text: String::new() }]);
         assert!(world.tasks.failover().adopt(adopted("t", &of_run), Epoch(2), world.now));
         world.drain();
         assert_eq!(world.starts, []);
-        world.tasks.run(RunId::from_u128(7)).record_process_end(
+        world.tasks.run(RunId::from_u128(7)).record_process_exit(
             MemberId::new("a2").unwrap(),
             None,
             Some([7; 32]),
@@ -149,9 +149,9 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.members(&["a1"]);
     world.lead(1);
     world.request("t").unwrap();
-    let mut inputs = None;
+    let mut inputs_hash = None;
     while let Some(start) = world.starts.pop() {
-        inputs = Some(start.inputs.hash(&start.spec));
+        inputs_hash = Some(start.inputs.hash(&start.spec));
         world.finish(&start, Outcome::Success);
     }
     world.lose();
@@ -161,7 +161,7 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.tasks.failover().restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![PreviousRunWait { task: "t".into(), until, text: String::new() }]);
-    assert!(world.tasks.failover().adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now));
+    assert!(world.tasks.failover().adopt(AdoptedRun { inputs_hash, ..adopted("t", &[]) }, Epoch(2), world.now));
     world
 }
 
@@ -226,10 +226,10 @@ fn an_adopted_run_with_the_present_inputs_does_not_serve_a_new_revision() {
 
 #[test]
 fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
-    for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
+    for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::Failover))] {
         let mut world = adopting(on_members("t", None), members);
         world.drain();
-        assert_eq!(world.tasks.requests().cancel("t", "a test", world.now).unwrap().queued, queued);
+        assert_eq!(world.tasks.requests().cancel("t", "a test", world.now).unwrap().queued_trigger, queued);
     }
 }
 

@@ -37,7 +37,7 @@ impl World {
     }
 
     fn since(&self) -> Option<DateTime<Local>> {
-        self.report("a").behind.map(|behind| behind.since)
+        self.report("a").out_of_sync.map(|behind| behind.since)
     }
 
     /// The next leader, a minute later.
@@ -124,7 +124,7 @@ fn a_task_that_nothing_will_run_names_the_command() {
         world.request("a").unwrap();
         let start = world.started();
         world.finish(&start, outcome);
-        assert_eq!(world.report("a").behind.unwrap().reason.command(), Some("quorate task run a"));
+        assert_eq!(world.report("a").out_of_sync.unwrap().reason.command(), Some("quorate task run a"));
         let ticket = world.request("a").unwrap();
         world.succeed();
         assert_eq!((world.events("a").remove(0).tickets, world.notifications), (vec![ticket], vec![reason, "in-sync"]));
@@ -199,7 +199,10 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
     let mut world = World::in_sync(balancer());
     world.web(&["w1", "w2"]);
     world.pass(1.0);
-    world.tasks.obstacles().place(&"a".into(), ObstacleKind::RevisionRejected.cleared_by("go back", "it is not valid"));
+    world
+        .tasks
+        .obstacles()
+        .set_obstacle(&"a".into(), ObstacleKind::RevisionRejected.cleared_by("go back", "it is not valid"));
     world.drain();
     world.succeed();
     assert_eq!(world.notifications, ["revision-rejected"]);
@@ -208,7 +211,7 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
 #[test]
 fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
     let mut world = World::in_sync(balancer());
-    world.tasks.inputs().handle_faults([(service("web"), Fault::new("refused".to_owned()))].into());
+    world.tasks.inputs().handle_faults([(service("web"), QueryFault::new("refused".to_owned()))].into());
     world.request("a").unwrap();
     world.succeed();
     assert_eq!((world.reason("a"), world.successor().since()), (Some("source-failing"), Some(world.now.wall)));
@@ -266,7 +269,7 @@ fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
     world.tasks.definitions().assume_applied_revision("a", revision(1));
     world.drain();
     assert_eq!(world.reason("a"), None);
-    let other_secret = RevisionKey { supplied: crate::revision::Digest::of(&"secret").short(), ..revision(1) };
+    let other_secret = RevisionKey { local_values_hash: crate::revision::Digest::of(&"secret").short(), ..revision(1) };
     for (key, reason) in [(revision(1), None), (revision(2), Some("not-run")), (other_secret, Some("not-run"))] {
         let mut next = world.successor();
         next.tasks.definitions().set_revision("a", key);
@@ -324,7 +327,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
 fn an_instance_is_certain_only_if_the_last_success_and_all_attempts_since_agree() {
     use Presence::{Absent, Present, Unknown};
     let presence = |world: &World| {
-        ["w1", "w2", "w3"].map(|id| world.tasks.slots().get("a").unwrap().applied().presence(|it| it.id == id))
+        ["w1", "w2", "w3"].map(|id| world.tasks.task_states().get("a").unwrap().applied().presence(|it| it.id == id))
     };
     let mut world = World::in_sync(balancer());
     let mut next = world.successor();

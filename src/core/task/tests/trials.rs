@@ -4,14 +4,14 @@ use super::*;
 use crate::task::manual::{ManualRun, TerraformCommand};
 use crate::task::report::Status;
 
-fn manual(world: &mut World, run: ManualRun) -> Start {
+fn manual(world: &mut World, run: ManualRun) -> StartAttempt {
     let spec = module(on_members("a", None));
     world.tasks.begin_manual(spec, run, "a token".to_owned(), world.now).unwrap();
     world.drain();
     world.started()
 }
 
-fn try_out(world: &mut World, spec: TaskSpec, kind: RunKind) -> Start {
+fn try_out(world: &mut World, spec: TaskSpec, kind: RunKind) -> StartAttempt {
     world.tasks.begin_one_off(spec, kind, None, world.now).unwrap();
     world.drain();
     world.started()
@@ -77,7 +77,7 @@ fn the_repeat_of_an_interrupted_run_has_its_tick() {
     world.pass(20.0);
     world.lead(2);
     let again = world.started();
-    assert_eq!((again.trigger, world.tasks.view().scheduled_time(again.run)), (Trigger::TakeOver, Some(tick)));
+    assert_eq!((again.trigger, world.tasks.view().scheduled_time(again.run)), (Trigger::Failover, Some(tick)));
     world.finish(&again, Outcome::Success);
     world.request("backup").unwrap();
     let requested = world.started();

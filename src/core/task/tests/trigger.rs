@@ -35,7 +35,9 @@ fn a_task_that_takes_members_waits_until_they_are_known() {
     let mut world = World::new(vec![on_members("a", None), command("b")]);
     world.lead(1);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
-    assert!(matches!(world.activity("a"), Activity::Waiting { why: text, .. } if text.contains("initial member list")));
+    assert!(
+        matches!(world.activity("a"), Activity::Waiting { reason: text, .. } if text.contains("initial member list"))
+    );
     world.members(&["x"]);
     assert_eq!(world.take_starts(), ["a take-over 0"]);
 }

@@ -9,7 +9,7 @@ fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
     let [old, new, third] = ["old", "new", "third"].map(|path| consul("a", path));
     let record = used(&old);
     let found = [
-        (SearchLocation::Own, LocationContents::Nothing),
+        (SearchLocation::RunBackend, LocationContents::Empty),
         (SearchLocation::Directory, state("one", 5)),
         (SearchLocation::Recorded, state("one", 5)),
     ];
@@ -27,17 +27,21 @@ fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
     let moving = SearchInputs { recorded: Some(consul("a", "old")), ..places(&record, &consul("a", "new"), None) };
     for (own, recorded, expected) in [
         (state("one", 4), state("one", 5), Copy(SearchLocation::Recorded)),
-        (state("two", 1), state("one", 5), Hold(SearchHoldReason::TwoStates)),
-        (state("one", 5), LocationContents::Nothing, Use),
-        (LocationContents::Nothing, LocationContents::Nothing, Hold(SearchHoldReason::InNeither)),
-        (LocationContents::Nothing, LocationContents::Unreadable, Fail(Failure::Unreadable(SearchLocation::Recorded))),
-        (LocationContents::Unreadable, state("one", 5), Fail(Failure::Unreadable(SearchLocation::Own))),
+        (state("two", 1), state("one", 5), Hold(SearchHoldReason::ConflictingStates)),
+        (state("one", 5), LocationContents::Empty, Use),
+        (LocationContents::Empty, LocationContents::Empty, Hold(SearchHoldReason::NotInEitherBackend)),
+        (
+            LocationContents::Empty,
+            LocationContents::Unreadable,
+            Fail(SearchFailure::Unreadable(SearchLocation::Recorded)),
+        ),
+        (LocationContents::Unreadable, state("one", 5), Fail(SearchFailure::Unreadable(SearchLocation::RunBackend))),
     ] {
-        assert_eq!(next(&moving, &[(SearchLocation::Own, own), (SearchLocation::Recorded, recorded)]), expected);
+        assert_eq!(next(&moving, &[(SearchLocation::RunBackend, own), (SearchLocation::Recorded, recorded)]), expected);
     }
     assert_eq!(
-        next(&SearchInputs { recorded: None, ..moving }, &[(SearchLocation::Own, LocationContents::Nothing)]),
-        Hold(SearchHoldReason::OutOfReach)
+        next(&SearchInputs { recorded: None, ..moving }, &[(SearchLocation::RunBackend, LocationContents::Empty)]),
+        Hold(SearchHoldReason::Unreachable)
     );
 }
 
@@ -45,8 +49,9 @@ fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
 fn another_address_must_show_each_version_that_was_written_through_another_one() {
     let [first, second] = ["a", "b"].map(|address| consul(address, "p"));
     let record = used(&first);
-    let with = |own| decide(&places(&record, &second, Some(&second)), &BTreeMap::from([(SearchLocation::Own, own)]));
-    assert_eq!(with(LocationContents::Nothing).0, Hold(SearchHoldReason::Missing));
+    let with =
+        |own| decide(&places(&record, &second, Some(&second)), &BTreeMap::from([(SearchLocation::RunBackend, own)]));
+    assert_eq!(with(LocationContents::Empty).0, Hold(SearchHoldReason::Missing));
     assert_eq!(with(state("two", 9)).0, Hold(SearchHoldReason::Outdated));
     assert_eq!(with(state("one", 4)).0, Hold(SearchHoldReason::Outdated));
     let (decision, mut record) = with(state("one", 5));
@@ -56,11 +61,11 @@ fn another_address_must_show_each_version_that_was_written_through_another_one()
     record.record_written(&second, version("one", 5));
     assert_eq!(both(&record), [Use, Use], "the apply has changed nothing");
     record.record_written(&second, version("one", 6));
-    assert_eq!(both(&record), [Read(SearchLocation::Own), Use]);
+    assert_eq!(both(&record), [Read(SearchLocation::RunBackend), Use]);
     record.record_used(&consul("c", "p"));
     assert_eq!(
         both(&record),
-        [Read(SearchLocation::Own), Read(SearchLocation::Own)],
+        [Read(SearchLocation::RunBackend), Read(SearchLocation::RunBackend)],
         "the state was copied to another server"
     );
 }
@@ -68,13 +73,13 @@ fn another_address_must_show_each_version_that_was_written_through_another_one()
 #[test]
 fn resources_from_before_the_upgrade_need_a_state() {
     let own = consul("a", "p");
-    let mut record = Workspace::unlocated();
+    let mut record = Workspace::with_unknown_location();
     assert_eq!(next(&places(&record, &own, Some(&own)), &[]), Use);
     assert_eq!(
-        next(&places(&record, &own, None), &[(SearchLocation::Own, LocationContents::Nothing)]),
+        next(&places(&record, &own, None), &[(SearchLocation::RunBackend, LocationContents::Empty)]),
         Hold(SearchHoldReason::Missing)
     );
-    assert_eq!(next(&places(&record, &own, None), &[(SearchLocation::Own, state("any", 1))]), Use);
+    assert_eq!(next(&places(&record, &own, None), &[(SearchLocation::RunBackend, state("any", 1))]), Use);
     record.clear_location();
     assert_eq!(next(&places(&record, &own, None), &[]), Use);
 }
@@ -82,17 +87,22 @@ fn resources_from_before_the_upgrade_need_a_state() {
 #[test]
 fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
     let record = Workspace::default();
-    let moved =
-        SearchInputs { cluster: InCluster::MovedOut(version("l", 5)), ..places(&record, &consul("a", "p"), None) };
+    let moved = SearchInputs {
+        cluster: ClusterStorage::MigratedOut(version("l", 5)),
+        ..places(&record, &consul("a", "p"), None)
+    };
     for (own, is_used) in [(state("l", 4), false), (state("l", 5), true), (state("l", 6), true), (state("m", 6), false)]
     {
-        assert_eq!(next(&moved, &[(SearchLocation::Own, own)]), if is_used { Use } else { Fail(Failure::MovedAway) });
+        assert_eq!(
+            next(&moved, &[(SearchLocation::RunBackend, own)]),
+            if is_used { Use } else { Fail(SearchFailure::MigratedToUnknownLocation) }
+        );
     }
 }
 
 #[test]
 fn a_left_over_state_is_copied_once() {
-    for place in [SearchLocation::Consul, SearchLocation::FormerPath] {
+    for place in [SearchLocation::Consul, SearchLocation::LegacyConsulPath] {
         let search = |record: &Workspace| {
             let places =
                 SearchInputs { legacy_locations: vec![place], ..places(record, &empty_http_block(None), None) };
@@ -107,16 +117,16 @@ fn a_left_over_state_is_copied_once() {
 fn no_plan_is_made_with_the_resources_of_another_task() {
     let own = empty_http_block(Some("shared"));
     let record = used(&own);
-    let found = [(SearchLocation::Own, state("one", 5))];
+    let found = [(SearchLocation::RunBackend, state("one", 5))];
     let owner = SearchInputs { is_initialized: true, ..places(&record, &own, Some(&own)) };
     assert_eq!(next(&owner, &found), Use);
-    for cluster in [InCluster::Never, InCluster::Current] {
+    for cluster in [ClusterStorage::NeverStored, ClusterStorage::Current] {
         assert_eq!(
             next(&SearchInputs { task: "db", cluster, ..owner.clone() }, &found),
             Hold(SearchHoldReason::SharedWith("web".to_owned()))
         );
     }
-    assert_eq!(next(&SearchInputs { task: "db", plans: false, ..owner }, &[]), Use);
+    assert_eq!(next(&SearchInputs { task: "db", creates_plan: false, ..owner }, &[]), Use);
 }
 
 #[test]
@@ -124,7 +134,10 @@ fn another_url_in_the_environment_must_show_the_state() {
     let record = used(&empty_http_block(Some("old")));
     for own in [empty_http_block(Some("new")), empty_http_block(None)] {
         let places = SearchInputs { is_initialized: true, ..places(&record, &own, Some(&own)) };
-        assert_eq!(next(&places, &[(SearchLocation::Own, LocationContents::Nothing)]), Hold(SearchHoldReason::Missing));
+        assert_eq!(
+            next(&places, &[(SearchLocation::RunBackend, LocationContents::Empty)]),
+            Hold(SearchHoldReason::Missing)
+        );
     }
 }
 
@@ -132,29 +145,33 @@ fn next(places: &SearchInputs<'_>, found: &[(SearchLocation, LocationContents)])
     decide(places, &found.iter().cloned().collect()).0
 }
 
-fn places<'a>(record: &'a Workspace, own: &Access, last: Option<&Access>) -> SearchInputs<'a> {
+fn places<'a>(record: &'a Workspace, own: &BackendAccess, last: Option<&BackendAccess>) -> SearchInputs<'a> {
     let difference = if last == Some(own) { BackendDifference::None } else { BackendDifference::Other };
     SearchInputs {
         task: "web",
         record,
         run_backend: own.clone(),
-        cluster: InCluster::Never,
-        directory: last.cloned().map(|access| LastInit { access, difference }),
+        cluster: ClusterStorage::NeverStored,
+        last_init: last.cloned().map(|access| LastInit { access, difference }),
         recorded: None,
         legacy_locations: Vec::new(),
         is_initialized: false,
         is_clustered: true,
-        plans: true,
+        creates_plan: true,
     }
 }
 
-fn consul(address: &str, path: &str) -> Access {
+fn consul(address: &str, path: &str) -> BackendAccess {
     let key = BTreeMap::from([("path".to_owned(), path.to_owned())]);
-    Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: address.to_owned(), url: None }
+    BackendAccess {
+        location: Location::Backend { kind: "consul".to_owned(), key },
+        address: address.to_owned(),
+        url: None,
+    }
 }
 
-fn empty_http_block(url: Option<&str>) -> Access {
-    Access { location: Location::Cluster, address: String::new(), url: url.map(str::to_owned) }
+fn empty_http_block(url: Option<&str>) -> BackendAccess {
+    BackendAccess { location: Location::Cluster, address: String::new(), url: url.map(str::to_owned) }
 }
 
 fn version(lineage: &str, serial: u64) -> StateVersion {
@@ -166,7 +183,7 @@ fn state(lineage: &str, serial: u64) -> LocationContents {
     LocationContents::State(StateFile::read(file.as_bytes()).outline())
 }
 
-fn used(access: &Access) -> Workspace {
+fn used(access: &BackendAccess) -> Workspace {
     let mut record = Workspace::default();
     record.record_used(access);
     record.set_version(Some(version("one", 5)));

@@ -13,17 +13,17 @@ const NICENESS: i32 = 10;
 
 /// Runs blocking work at low priority. Uses a dedicated thread, because a thread cannot regain its priority.
 pub(super) async fn work<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    let (done, result) = oneshot::channel();
+    let (result_tx, result) = oneshot::channel();
     std::thread::Builder::new().name("standby".to_owned()).spawn(move || {
         // On Linux, this affects the calling thread and the processes that it starts. A sandbox may deny it.
         rustix::process::nice(NICENESS).ok();
-        drop(done.send(work()));
+        drop(result_tx.send(work()));
     })?;
     result.await.map_err(io::Error::other)
 }
 
 /// Runs a process to completion. Kills it and its children after `limit`, or when the agent stops.
-pub(super) async fn process(mut command: Command, limit: Duration) -> io::Result<Output> {
+pub(super) async fn run_process(mut command: Command, timeout: Duration) -> io::Result<Output> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
     let runtime = tokio::runtime::Handle::current();
     let start = move || {
@@ -31,17 +31,17 @@ pub(super) async fn process(mut command: Command, limit: Duration) -> io::Result
         command.spawn()
     };
     let child = work(start).await??;
-    let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-    let output = tokio::time::timeout(limit, child.wait_with_output()).await;
-    let output = output.map_err(|_| io::Error::other(format!("timed out after {} seconds", limit.as_secs())))?;
+    let mut group = ProcessGroup(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    let output = tokio::time::timeout(timeout, child.wait_with_output()).await;
+    let output = output.map_err(|_| io::Error::other(format!("timed out after {} seconds", timeout.as_secs())))?;
     group.0 = None;
     output
 }
 
 /// A process group that is killed on drop.
-struct Group(Option<Pid>);
+struct ProcessGroup(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
             // The group may have exited already.

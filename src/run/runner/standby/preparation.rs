@@ -11,13 +11,13 @@ use quorate_core::revision::ModuleSnapshot;
 use quorate_terraform::binary::BinaryError;
 use quorate_terraform::directory::{Directory, DirectoryError};
 use quorate_terraform::revision::{
-    InstallError, Installation, MovedModule, Program, ProviderStore, Providers, remove_all,
+    InstallError, Installation, MovedModule, ProviderStore, Providers, TerraformCli, remove_all,
 };
 use quorate_terraform::workspace::{self, WorkspaceError};
 use quorate_terraform::{Binary, SelectedBackend};
 
-use super::{Prepared, Standby, Target, background};
-use crate::runner::revision::constrain;
+use super::{PreparedRevision, Standby, Target, background};
+use crate::runner::revision::apply_provider_constraints;
 use crate::runner::run_user::allow_parent_traversal;
 use crate::runner::secrets::RunSecrets;
 
@@ -26,7 +26,7 @@ const INIT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Maximum length of a reported `init` error, in bytes.
 const ERROR_MAX: usize = 600;
 /// The directory that `init` downloads providers to. Using the operator's cache would block `init` in real runs.
-const DOWNLOADS: &str = "downloads";
+const DOWNLOADS_DIR: &str = "downloads";
 
 /// Why this agent is not ready for a task. Preparation is retried.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub(super) enum PrepareError {
 
 impl PrepareError {
     /// Whether a run on this agent would probably also fail, or need an operator.
-    pub(super) fn stops_runs(&self) -> bool {
+    pub(super) fn blocks_runs(&self) -> bool {
         !matches!(self, Self::Unpinned)
     }
 }
@@ -83,65 +83,65 @@ impl<'a> Preparation<'a> {
                 .map_err(|error| PrepareError::Unavailable(error.to_string()))?;
         }
         let binary = runner.terraform.binary(&runner.environment.agent_env).await?;
-        let all = &runner.terraform.revisions.prepared;
-        let known = all.get(task).filter(|it| it.revision.id() == self.target.module.id());
-        let known = Prepared::if_intact(known).await;
+        let prepared_tasks = &runner.terraform.revisions.prepared;
+        let existing = prepared_tasks.get(task).filter(|it| it.revision.id() == self.target.module.id());
+        let existing = PreparedRevision::if_intact(existing).await;
         if was_ready
-            && known.is_some()
+            && existing.is_some()
             && self.with_installation(&binary, |it, rev| Ok(it.install(rev, None)?)).await.is_ok()
         {
             return Ok(());
         }
-        let content = self.standby.contents.load(&self.target.revision).await;
-        let content = content.map_err(|why| PrepareError::Unavailable(why.to_string()))?;
-        let of_runs = self.target.spec.working_dir.clone();
-        let program = Program::new(binary.kind, &Vec::from_iter(runner.templates(&self.target.spec).set));
-        let install = move |it: &Installation<'_>, revision: &ModuleSnapshot| {
-            let of_runs = Installation { dir: &of_runs, program: &program, ..*it };
-            if of_runs.is_unpinned(revision) {
+        let content = self.standby.file_loader.load(&self.target.revision).await;
+        let content = content.map_err(|cause| PrepareError::Unavailable(cause.to_string()))?;
+        let task_dir = self.target.spec.working_dir.clone();
+        let program = TerraformCli::new(binary.kind, &Vec::from_iter(runner.templates(&self.target.spec).run_env));
+        let install = move |installation: &Installation<'_>, revision: &ModuleSnapshot| {
+            let task_installation = Installation { dir: &task_dir, cli: &program, ..*installation };
+            if task_installation.is_unpinned(revision) {
                 return Err(PrepareError::Unpinned);
             }
-            Directory::open(it.dir)?;
-            it.install(revision, Some(&content))?;
+            Directory::open(installation.dir)?;
+            installation.install(revision, Some(&content))?;
             // After a local apply, the state contains this agent's paths.
-            let has_applied = || of_runs.placement().is_ok_and(|it| it.applied_by().is_some());
-            let paths = it.placement()?.check_paths(&content, &program.data_dir);
-            Ok(paths.or_else(|moved| if has_applied() { Ok(()) } else { Err(moved) }))
+            let has_applied = || task_installation.layout().is_ok_and(|it| it.last_applied_run().is_some());
+            let path_check = installation.layout()?.check_paths(&content, &program.data_dir);
+            Ok(path_check.or_else(|moved_module| if has_applied() { Ok(()) } else { Err(moved_module) }))
         };
-        let paths = self.with_installation(&binary, install).await?;
-        if known.is_none() {
-            let providers = self.fetch(&binary).await;
+        let path_check = self.with_installation(&binary, install).await?;
+        if existing.is_none() {
+            let providers = self.fetch_providers(&binary).await;
             // Variable values do not need to remain on disk.
             self.with_installation(&binary, |it, _| Ok(remove_all(&it.dir.join("variables.auto.tfvars"))?)).await?;
             let prepared =
-                Prepared { revision: self.target.module.clone(), dir: self.dir.clone(), providers: providers? };
-            all.all().insert(task.clone(), Arc::new(prepared));
+                PreparedRevision { revision: self.target.module.clone(), dir: self.dir.clone(), providers: providers? };
+            prepared_tasks.lock().insert(task.clone(), Arc::new(prepared));
         }
-        Ok(paths?)
+        Ok(path_check?)
     }
 
     /// Runs `init` with the locally available providers, falling back to the registries.
-    async fn fetch(&self, binary: &Binary) -> Result<Providers, PrepareError> {
+    async fn fetch_providers(&self, binary: &Binary) -> Result<Providers, PrepareError> {
         let (secrets, env) = self.write_root(binary).await?;
         let store = ProviderStore::new(&self.standby.dir, secrets.account.as_ref().map(|account| account.user.uid));
-        let (kept, of_runs) = (store.clone(), self.target.spec.working_dir.clone());
-        let link_known = move |it: &Installation<'_>, _: &ModuleSnapshot| {
-            let found = kept.find(it.dir, &of_runs)?;
-            Ok(found.link(it.dir, it.program).map(|()| found)?)
+        let (store_copy, task_dir) = (store.clone(), self.target.spec.working_dir.clone());
+        let link_cached = move |installation: &Installation<'_>, _: &ModuleSnapshot| {
+            let cached_providers = store_copy.find(installation.dir, &task_dir)?;
+            Ok(cached_providers.link(installation.dir, installation.cli).map(|()| cached_providers)?)
         };
-        let known = self.with_installation(binary, link_known.clone()).await?.arguments();
-        let providers = if !known.is_empty() && self.init(binary, &secrets, &env, known).await.is_ok() {
+        let provider_args = self.with_installation(binary, link_cached.clone()).await?.arguments();
+        let providers = if !provider_args.is_empty() && self.init(binary, &secrets, &env, provider_args).await.is_ok() {
             // The lock file may have changed.
-            self.with_installation(binary, link_known).await?
+            self.with_installation(binary, link_cached).await?
         } else {
-            self.with_installation(binary, |it, _| Ok(Providers::unlink(it.dir, it.program)?)).await?;
+            self.with_installation(binary, |it, _| Ok(Providers::unlink(it.dir, it.cli)?)).await?;
             self.init(binary, &secrets, &env, Vec::new()).await?;
-            self.with_installation(binary, move |it, _| Ok(store.import(it.dir, DOWNLOADS)?)).await?
+            self.with_installation(binary, move |it, _| Ok(store.import(it.dir, DOWNLOADS_DIR)?)).await?
         };
-        let finish = move |it: &Installation<'_>, revision: &ModuleSnapshot| {
-            providers.link(it.dir, it.program)?;
-            remove_all(&it.dir.join(DOWNLOADS))?;
-            it.verify(revision).and_then(|()| it.record_installed(revision))?;
+        let finish = move |installation: &Installation<'_>, revision: &ModuleSnapshot| {
+            providers.link(installation.dir, installation.cli)?;
+            remove_all(&installation.dir.join(DOWNLOADS_DIR))?;
+            installation.verify(revision).and_then(|()| installation.record_installed(revision))?;
             Ok(providers)
         };
         self.with_installation(binary, finish).await
@@ -153,23 +153,23 @@ impl<'a> Preparation<'a> {
             (&self.standby.runner, TaskSpec { working_dir: self.dir.clone(), ..self.target.spec.clone() });
         let Work::Terraform(work) = &spec.work else { unreachable!("only module tasks are prepared") };
         let mut settings = runner.terraform.settings.clone();
-        constrain(&self.target.definition, &mut settings);
+        apply_provider_constraints(&self.target.definition, &mut settings);
         let secrets = runner.environment.read_for_init(&spec, &settings).await;
-        let secrets = secrets.map_err(|why| PrepareError::Unavailable(why.text().to_owned()))?;
+        let secrets = secrets.map_err(|cause| PrepareError::Unavailable(cause.message().to_owned()))?;
         let work = secrets.work(work).clone();
         let mut env = runner.environment.for_terraform(&secrets, &work, &std::collections::BTreeMap::new());
         env.retain(|(name, _)| {
             name != "TF_DATA_DIR" && name != "TF_WORKSPACE" && !name.starts_with("TF_PLUGIN_CACHE_")
         });
-        env.push(("TF_PLUGIN_CACHE_DIR".to_owned(), self.dir.join(DOWNLOADS).to_string_lossy().into_owned()));
-        let (shared, program) = (secrets.clone(), binary.clone());
-        let write = move |it: &Installation<'_>, _: &ModuleSnapshot| {
+        env.push(("TF_PLUGIN_CACHE_DIR".to_owned(), self.dir.join(DOWNLOADS_DIR).to_string_lossy().into_owned()));
+        let (secrets_copy, program) = (secrets.clone(), binary.clone());
+        let write = move |installation: &Installation<'_>, _: &ModuleSnapshot| {
             Ok(workspace::prepare(
-                it.dir,
-                &shared.spec,
+                installation.dir,
+                &secrets_copy.spec,
                 &work,
                 &program,
-                &shared.settings,
+                &secrets_copy.settings,
                 &SelectedBackend::default(),
             )?)
         };
@@ -184,30 +184,30 @@ impl<'a> Preparation<'a> {
         env: &[(String, String)],
         arguments: Vec<OsString>,
     ) -> Result<(), PrepareError> {
-        let (owner, base) = (secrets.clone(), self.standby.dir.clone());
-        let make_room = move |it: &Installation<'_>, _: &ModuleSnapshot| {
-            remove_all(&it.dir.join(DOWNLOADS))?;
-            Directory::open(&it.dir.join(DOWNLOADS))?;
-            if it.is_shared {
-                allow_parent_traversal(&base)?;
+        let (secrets_copy, standby_dir) = (secrets.clone(), self.standby.dir.clone());
+        let reset_downloads = move |installation: &Installation<'_>, _: &ModuleSnapshot| {
+            remove_all(&installation.dir.join(DOWNLOADS_DIR))?;
+            Directory::open(&installation.dir.join(DOWNLOADS_DIR))?;
+            if installation.runs_as_other_user {
+                allow_parent_traversal(&standby_dir)?;
             }
-            owner.chown_directory().map_err(PrepareError::Unavailable)
+            secrets_copy.chown_directory().map_err(PrepareError::Unavailable)
         };
-        self.with_installation(binary, make_room).await?;
+        self.with_installation(binary, reset_downloads).await?;
         let mut command = tokio::process::Command::new(&binary.path);
         command.args(["init", "-no-color", "-input=false", "-backend=false"]).args(arguments);
         command.current_dir(&self.dir).env_clear().envs(env.iter().cloned());
         if let Some(account) = &secrets.account {
             command.uid(account.user.uid).gid(account.user.gid);
         }
-        let result = background::process(command, INIT_TIMEOUT).await;
+        let result = background::run_process(command, INIT_TIMEOUT).await;
         let result = result.map_err(|error| PrepareError::Init(error.to_string()))?;
         if result.status.success() {
             return Ok(());
         }
         let message = secrets.mask.redact_text(&String::from_utf8_lossy(&result.stderr));
-        let words = message.split_once("Error: ").map_or(&*message, |(_, error)| error).replacen("\n\n", ". ", 1);
-        let line = words.split_whitespace().collect::<Vec<_>>().join(" ");
+        let error_text = message.split_once("Error: ").map_or(&*message, |(_, error)| error).replacen("\n\n", ". ", 1);
+        let line = error_text.split_whitespace().collect::<Vec<_>>().join(" ");
         // Truncate at a word boundary, so that credentials in a URL are still recognized.
         let end = if line.len() > ERROR_MAX {
             line[..line.floor_char_boundary(ERROR_MAX)].rfind(' ')
@@ -226,11 +226,12 @@ impl<'a> Preparation<'a> {
         work: impl FnOnce(&Installation<'_>, &ModuleSnapshot) -> Result<T, PrepareError> + Send + 'static,
     ) -> Result<T, PrepareError> {
         let (dir, task, definition) = (self.dir.clone(), self.target.spec.name.clone(), self.target.definition.clone());
-        let (sources, revision) = (self.standby.contents.copies.sources.clone(), self.target.module.clone());
-        let (is_shared, program) = (self.target.spec.run.run_as.is_some(), Program::new(binary.kind, &[]));
+        let (sources, revision) = (self.standby.file_loader.module_reader.sources.clone(), self.target.module.clone());
+        let (runs_as_other_user, program) =
+            (self.target.spec.run.run_as.is_some(), TerraformCli::new(binary.kind, &[]));
         let work = move || {
-            let (dir, task, definition, sources, program) = (&dir, &task, &definition, &sources, &program);
-            work(&Installation { dir, task, definition, sources, is_shared, program }, &revision)
+            let (dir, task, definition, sources, cli) = (&dir, &task, &definition, &sources, &program);
+            work(&Installation { dir, task, definition, sources, runs_as_other_user, cli }, &revision)
         };
         background::work(work).await?
     }

@@ -59,14 +59,14 @@ impl Rules {
 
     /// Whether the rules grant a permission, or `None` if no rule applies. An exact match takes precedence, then the
     /// longest prefix, then "deny".
-    pub(super) fn allow(&self, permission: &Permission) -> Option<bool> {
+    pub(super) fn allows(&self, permission: &Permission) -> Option<bool> {
         let (resource, name) = permission.parts();
-        let applying = self.0.iter().filter_map(|rule| match rule.resource.strip_prefix(resource)? {
+        let matching_rules = self.0.iter().filter_map(|rule| match rule.resource.strip_prefix(resource)? {
             "" if rule.name == name => Some((usize::MAX, rule.denies)),
             "_prefix" if name.starts_with(&rule.name) => Some((rule.name.len(), rule.denies)),
             _ => None,
         });
-        applying.max().map(|(_, denies)| !denies)
+        matching_rules.max().map(|(_, denies)| !denies)
     }
 
     fn push(&mut self, resource: &str, name: &str, policy: &str) {
@@ -87,9 +87,9 @@ mod tests {
             service "web-a" { policy = "write", intentions = "deny" } service "www" { policy = "read" }"#;
         rules.add(hcl).unwrap();
         rules.add(r#"{"acl": "read", "service": {"www": {"policy": "deny"}}}"#).unwrap();
-        let found = ["web", "web-a", "web-b", "www", "db"].map(|name| rules.allow(&Permission::Service(name.into())));
+        let found = ["web", "web-a", "web-b", "www", "db"].map(|name| rules.allows(&Permission::Service(name.into())));
         assert_eq!(found, [Some(true), Some(true), Some(false), Some(false), None]);
-        assert_eq!(rules.allow(&Permission::Node("web".into())), None);
+        assert_eq!(rules.allows(&Permission::Node("web".into())), None);
         assert_eq!(rules.add(r#"namespace "a" { service "web" { policy = "deny" } }"#), None);
     }
 }

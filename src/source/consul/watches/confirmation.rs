@@ -15,12 +15,12 @@ use quorate_core::definition::consul_query::ConsulQuery;
 
 use super::Watches;
 use crate::consul::acl::Permission;
-use crate::consul::answer::Content;
 use crate::consul::client::Reply;
+use crate::consul::permissions::Baseline;
 use crate::consul::plan::{self, Kind};
 use crate::consul::request::Endpoint;
-use crate::consul::rights::Baseline;
-use crate::{SETTLE, SETTLE_UNSTABLE};
+use crate::consul::response::Content;
+use crate::{SETTLE_DELAY, UNSTABLE_SETTLE_DELAY};
 
 /// How long a regexp query that shrank waits for its other services. Every watch sends a new request within this time.
 const COALESCE_DELAY: Duration = Duration::from_millis(150);
@@ -65,13 +65,14 @@ impl Watches {
     /// Whether repeated requests have confirmed that the entries missing from `data` are really gone. If not, schedules
     /// those requests.
     pub(super) fn is_loss_confirmed(&mut self, query: &ConsulQuery, data: &Data, now: Duration) -> bool {
-        let Some((pause, endpoints)) = self.required_confirmation(query, data, now) else { return true };
+        let Some((delay, endpoints)) = self.required_confirmation(query, data, now) else { return true };
         let Some(query_state) = self.queries.states.get_mut(query) else { return true };
         let unstable_since = self.unstable_at.get(plan::datacenter(query)).copied();
-        let is_valid = |period: &ConfirmationPeriod| pause == COALESCE_DELAY || unstable_since <= Some(period.since);
-        let kept = query_state.confirmation.as_ref().map(|it| it.period).filter(is_valid);
-        let ConfirmationPeriod { since, until } = kept.unwrap_or(ConfirmationPeriod { since: now, until: now });
-        let period = ConfirmationPeriod { since, until: until.max(since + pause) };
+        let is_valid = |period: &ConfirmationPeriod| delay == COALESCE_DELAY || unstable_since <= Some(period.since);
+        let current_period = query_state.confirmation.as_ref().map(|it| it.period).filter(is_valid);
+        let ConfirmationPeriod { since, until } =
+            current_period.unwrap_or(ConfirmationPeriod { since: now, until: now });
+        let period = ConfirmationPeriod { since, until: until.max(since + delay) };
         query_state.confirmation = Some(Confirmation { period, endpoints: endpoints.clone() });
         self.queries.unconfirmed.insert(query.clone());
         self.is_confirmed(query, &endpoints, period, now)
@@ -85,77 +86,83 @@ impl Watches {
         now: Duration,
     ) -> Option<(Duration, Vec<Endpoint>)> {
         let was_unstable = self.is_unstable(plan::datacenter(query), now);
-        let (before, settle) = (self.queries.baseline(query), if was_unstable { SETTLE_UNSTABLE } else { SETTLE });
+        let (baseline, settle_delay) =
+            (self.queries.baseline(query), if was_unstable { UNSTABLE_SETTLE_DELAY } else { SETTLE_DELAY });
         if data.is_empty() {
-            return (!before.is_empty()).then(|| (settle, self.sources(query)));
+            return (!baseline.is_empty()).then(|| (settle_delay, self.sources(query)));
         }
         let ConsulQuery::Services(regexp) = query else { return None };
         let sources = self.sources(query);
         let is_outdated = |endpoint: &&Endpoint| {
             let read = self.endpoints.get(endpoint).filter(|endpoint_state| endpoint_state.kind == Kind::Read);
-            read.is_some_and(|endpoint_state| endpoint_state.due().is_some() || endpoint_state.request.ticket.is_some())
+            read.is_some_and(|endpoint_state| {
+                endpoint_state.due().is_some() || endpoint_state.request.request_id.is_some()
+            })
         };
         let outdated = sources.iter().filter(is_outdated).cloned();
-        let vanished = before.permissions_for_lost_entries(data)?.into_iter();
-        let of_service = |permission| {
+        let lost_entry_permissions = baseline.permissions_for_lost_entries(data)?.into_iter();
+        let service_endpoint = |permission| {
             if let Permission::Service(name) = permission {
                 Some(Endpoint::for_regexp_match(regexp, &name))
             } else {
                 None
             }
         };
-        let emptied: Vec<Endpoint> = vanished.filter_map(of_service).collect();
-        if !emptied.is_empty() {
-            return Some((settle, outdated.chain(emptied).chain([plan::catalog(query)]).collect()));
+        let emptied_services: Vec<Endpoint> = lost_entry_permissions.filter_map(service_endpoint).collect();
+        if !emptied_services.is_empty() {
+            return Some((settle_delay, outdated.chain(emptied_services).chain([plan::catalog(query)]).collect()));
         }
-        let has_several = sources.iter().filter(|it| plan::is_query_specific(it)).count() > 1;
-        let has_shrunk = matches!(&before, Baseline::Answer(old) if data.len() < old.len());
-        (has_several && has_shrunk).then(|| (COALESCE_DELAY, outdated.collect()))
+        let has_multiple_services = sources.iter().filter(|it| plan::is_query_specific(it)).count() > 1;
+        let has_shrunk = matches!(&baseline, Baseline::LastResponse(old) if data.len() < old.len());
+        (has_multiple_services && has_shrunk).then(|| (COALESCE_DELAY, outdated.collect()))
     }
 
     /// Whether all endpoints have responded since the delay expired. If not, schedules the missing requests.
     pub(super) fn is_confirmed(
         &mut self,
         query: &ConsulQuery,
-        required: &[Endpoint],
-        confirmation: ConfirmationPeriod,
+        endpoints: &[Endpoint],
+        period: ConfirmationPeriod,
         now: Duration,
     ) -> bool {
-        let mut all = true;
-        for endpoint in required.iter().chain([&plan::leader(query)]) {
+        let mut all_confirmed = true;
+        for endpoint in endpoints.iter().chain([&plan::leader(query)]) {
             let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { continue };
             let is_leaderless = endpoint_state.response.content == Some(Content::Leader(false));
-            if endpoint_state.response.requested_at.is_some_and(|requested_at| requested_at >= confirmation.until)
+            if endpoint_state.response.requested_at.is_some_and(|requested_at| requested_at >= period.until)
                 && endpoint_state.failures.error.is_none()
                 && !is_leaderless
             {
                 continue;
             }
-            all = false;
+            all_confirmed = false;
             // A retry or a non-blocking request produces a response anyway, which is then checked here.
             if endpoint_state.failures.error.is_some()
-                || endpoint_state.request.ticket.is_some() && !endpoint_state.request.was_blocking
+                || endpoint_state.request.request_id.is_some() && !endpoint_state.request.was_blocking
             {
                 continue;
             }
-            let soon = if is_leaderless { now + SETTLE } else { confirmation.until.min(now + SETTLE) };
-            let due =
-                endpoint_state.due().filter(|_| endpoint_state.kind == Kind::Read).map_or(soon, |due| due.min(soon));
+            let reread_at = if is_leaderless { now + SETTLE_DELAY } else { period.until.min(now + SETTLE_DELAY) };
+            let due = endpoint_state
+                .due()
+                .filter(|_| endpoint_state.kind == Kind::Read)
+                .map_or(reread_at, |due| due.min(reread_at));
             self.schedule.set_due(endpoint, endpoint_state, Some(due));
             endpoint_state.request.omit_index = true;
             self.cancel(endpoint);
         }
-        all
+        all_confirmed
     }
 
     /// Whether a streamed response is missing an instance from the previous response.
     pub(super) fn is_streamed_loss(&self, endpoint: &Endpoint, reply: &Reply) -> bool {
         // Through a proxy, a request without an index may also reach the stream. Retrying would then loop forever.
-        let has_waited = self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking);
+        let was_blocking =
+            self.endpoints.get(endpoint).is_some_and(|endpoint_state| endpoint_state.request.was_blocking);
         match (self.content(endpoint), &reply.content) {
-            (Some(Content::Service(old)), Some(Content::Service(new))) if reply.is_streamed && has_waited => {
-                let present = new.iter().map(|it| (&it.node, &it.id)).collect_set();
-                old.iter().any(|it| !present.contains(&(&it.node, &it.id)))
+            (Some(Content::Service(old)), Some(Content::Service(new))) if reply.is_streamed && was_blocking => {
+                let new_ids = new.iter().map(|it| (&it.node, &it.id)).collect_set();
+                old.iter().any(|it| !new_ids.contains(&(&it.node, &it.id)))
             }
             _ => false,
         }
@@ -164,7 +171,7 @@ impl Watches {
     /// Retries immediately without an index, so that a server handles the request.
     pub(super) fn query_server(&mut self, endpoint: &Endpoint, now: Duration) {
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
-        (endpoint_state.request.ticket, endpoint_state.request.omit_index) = (None, true);
+        (endpoint_state.request.request_id, endpoint_state.request.omit_index) = (None, true);
         self.schedule.set_due(endpoint, endpoint_state, Some(now));
     }
 }

@@ -14,12 +14,12 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 
 use super::{INTERVAL_MIN, Watches};
-use crate::consul::answer::{Content, changed_names};
 use crate::consul::error::ConsulError;
 use crate::consul::node_dump::NodeDump;
 use crate::consul::plan::{self, Kind};
 use crate::consul::query_schedule::Priority;
 use crate::consul::request::{Endpoint, Scope};
+use crate::consul::response::{Content, changed_names};
 
 /// The reread interval for a service that only *may* have changed, per watched service in its scope, and at least
 /// `INTERVAL_MIN` in total. This bounds the read rate regardless of the number of services.
@@ -42,7 +42,7 @@ pub(super) struct PreviousResponse {
 
 /// The services that may have changed, in addition to those known to have changed.
 #[derive(Clone, Copy)]
-enum Suspects {
+enum PossiblyChanged {
     None,
     /// Services that are being read, or whose last response has a higher index than this.
     NewerThan(u64),
@@ -64,22 +64,25 @@ impl Watches {
         if index == endpoint_state.response.index {
             return;
         }
-        let (changed, suspects, is_explained) = match (&content, &endpoint_state.response.content) {
+        let (changed, possibly_changed, identifies_services) = match (&content, &endpoint_state.response.content) {
             (Content::Checks(old), Some(Content::Checks(new))) => {
                 let changed = changed_names(old, new);
-                let is_of_node = changed.contains("");
-                (changed, Suspects::NewerThan(index), !is_of_node)
+                let node_check_changed = changed.contains("");
+                (changed, PossiblyChanged::NewerThan(index), !node_check_changed)
             }
-            (Content::Catalog(old), Some(Content::Catalog(new))) => (changed_names(old, new), Suspects::None, false),
-            _ => (BTreeSet::new(), Suspects::None, false),
+            (Content::Catalog(old), Some(Content::Catalog(new))) => {
+                (changed_names(old, new), PossiblyChanged::None, false)
+            }
+            _ => (BTreeSet::new(), PossiblyChanged::None, false),
         };
-        let suspects = if is_explained || self.request_dump(&scope, now) { suspects } else { Suspects::All };
-        self.read_again(&scope, &changed, suspects, now);
+        let possibly_changed =
+            if identifies_services || self.request_dump(&scope, now) { possibly_changed } else { PossiblyChanged::All };
+        self.schedule_rereads(&scope, &changed, possibly_changed, now);
     }
 
     /// Reads all services of the scope again.
     pub(super) fn reread_all(&mut self, scope: &Scope, now: Duration) {
-        self.read_again(scope, &BTreeSet::new(), Suspects::All, now);
+        self.schedule_rereads(scope, &BTreeSet::new(), PossiblyChanged::All, now);
     }
 
     /// Handles a failed node dump request. Until it is retried, changes cause all services to be reread. The failure is
@@ -88,7 +91,7 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { return };
         tracing::debug!(%error, again_in = ?DUMP_RETRY, "no node dump from Consul: reading all services after a change");
-        (endpoint_state.request.ticket, endpoint_state.response.content, endpoint_state.request.repeat_after) =
+        (endpoint_state.request.request_id, endpoint_state.response.content, endpoint_state.request.repeat_after) =
             (None, None, None);
         self.schedule.set_due(&endpoint, endpoint_state, Some(now + DUMP_RETRY));
         self.reread_all(scope, now);
@@ -111,9 +114,9 @@ impl Watches {
         let endpoint = Endpoint::NodeDump(scope.clone());
         let Some(Content::NodeDump(dump)) = self.content(&endpoint) else { return false };
         let is_usable = dump.instances <= self.watched_service_count(scope) * DUMP_INSTANCES_MAX;
-        let pause = if is_usable { scaled_interval(DUMP_INTERVAL, dump.instances) } else { DUMP_RETRY };
+        let interval = if is_usable { scaled_interval(DUMP_INTERVAL, dump.instances) } else { DUMP_RETRY };
         let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { return false };
-        self.schedule.request(&endpoint, endpoint_state, pause, now);
+        self.schedule.request(&endpoint, endpoint_state, interval, now);
         is_usable
     }
 
@@ -126,53 +129,64 @@ impl Watches {
         };
         let mut changed = changed_names(&old.services, &new.services);
         changed.extend(self.missing_from_dump(new, scope));
-        self.read_again(scope, &changed, Suspects::NewerThan(index), now);
+        self.schedule_rereads(scope, &changed, PossiblyChanged::NewerThan(index), now);
     }
 
     /// Returns the catalog services that are missing from the dump.
     fn missing_from_dump(&self, dump: &NodeDump, scope: &Scope) -> Vec<String> {
         let [catalog, ..] = plan::sentinels(scope);
-        let Some(Content::Catalog(all)) = self.content(&catalog) else { return Vec::new() };
-        all.keys().filter(|name| !dump.services.contains_key(*name)).cloned().collect()
+        let Some(Content::Catalog(services)) = self.content(&catalog) else { return Vec::new() };
+        services.keys().filter(|name| !dump.services.contains_key(*name)).cloned().collect()
     }
 
     pub(super) fn watched_service_count(&self, scope: &Scope) -> usize {
-        self.endpoints.keys().filter(|it| matches!(it, Endpoint::Service { scope: own, .. } if own == scope)).count()
+        self.endpoints
+            .keys()
+            .filter(|it| matches!(it, Endpoint::Service { scope: endpoint_scope, .. } if endpoint_scope == scope))
+            .count()
     }
 
     /// Schedules rereads of the services that changed and, at a lower priority, of those that may have changed.
-    fn read_again(&mut self, scope: &Scope, changed: &BTreeSet<String>, suspects: Suspects, now: Duration) {
-        let sweep = scaled_interval(SWEEP_INTERVAL, self.watched_service_count(scope));
+    fn schedule_rereads(
+        &mut self,
+        scope: &Scope,
+        changed: &BTreeSet<String>,
+        possibly_changed: PossiblyChanged,
+        now: Duration,
+    ) {
+        let sweep_interval = scaled_interval(SWEEP_INTERVAL, self.watched_service_count(scope));
         // Consul matches names case-insensitively, and returns them as they were registered.
         let changed: BTreeSet<String> = changed.iter().map(|name| name.to_lowercase()).collect_set();
         for (endpoint, endpoint_state) in
             self.endpoints.iter_mut().filter(|(_, endpoint_state)| endpoint_state.kind == Kind::Read)
         {
-            let Endpoint::Service { scope: own, name, .. } = endpoint else { continue };
+            let Endpoint::Service { scope: endpoint_scope, name, .. } = endpoint else { continue };
             let is_urgent = !changed.is_empty() && changed.contains(&name.to_lowercase());
-            let is_suspect = match suspects {
-                Suspects::None => false,
-                Suspects::NewerThan(index) => {
-                    endpoint_state.response.index > index || endpoint_state.request.ticket.is_some()
+            let may_have_changed = match possibly_changed {
+                PossiblyChanged::None => false,
+                PossiblyChanged::NewerThan(index) => {
+                    endpoint_state.response.index > index || endpoint_state.request.request_id.is_some()
                 }
-                Suspects::All => true,
+                PossiblyChanged::All => true,
             };
-            if !(is_urgent || is_suspect) || own != scope {
+            if !(is_urgent || may_have_changed) || endpoint_scope != scope {
                 continue;
             }
-            let is_recent =
-                endpoint_state.response.changed_at.is_some_and(|changed| now.saturating_sub(changed) < RECENT_WINDOW);
+            let is_recent = endpoint_state
+                .response
+                .changed_at
+                .is_some_and(|changed_at| now.saturating_sub(changed_at) < RECENT_WINDOW);
             if is_urgent {
                 self.schedule.set_priority(endpoint, endpoint_state, Priority::Urgent);
             } else if is_recent && !endpoint_state.is_urgent() {
                 self.schedule.set_priority(endpoint, endpoint_state, Priority::Recent);
             }
-            self.schedule.request(endpoint, endpoint_state, if is_urgent { INTERVAL_MIN } else { sweep }, now);
+            self.schedule.request(endpoint, endpoint_state, if is_urgent { INTERVAL_MIN } else { sweep_interval }, now);
         }
     }
 }
 
 /// Returns `count` times `per_item`, but at least `INTERVAL_MIN`.
-fn scaled_interval(each: Duration, count: usize) -> Duration {
-    each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)).max(INTERVAL_MIN)
+fn scaled_interval(per_item: Duration, count: usize) -> Duration {
+    per_item.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)).max(INTERVAL_MIN)
 }

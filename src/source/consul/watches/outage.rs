@@ -8,7 +8,7 @@ use super::{Output, Watches};
 use crate::consul::request::Endpoint;
 
 /// The delay before each ping.
-const PING_PAUSE: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The datacenters that are pinged, by name.
 #[derive(Debug, Default)]
@@ -24,8 +24,8 @@ struct Outage {
 
 impl Outages {
     /// Starts pinging a datacenter after a request to it failed.
-    pub(super) fn suspect(&mut self, datacenter: String, now: Duration) {
-        self.0.entry(datacenter).or_insert(Outage { next_ping: Some(now + PING_PAUSE), is_confirmed: false });
+    pub(super) fn start_pinging(&mut self, datacenter: String, now: Duration) {
+        self.0.entry(datacenter).or_insert(Outage { next_ping: Some(now + PING_INTERVAL), is_confirmed: false });
     }
 
     /// Whether the last ping of this datacenter failed.
@@ -56,7 +56,7 @@ impl Watches {
         });
         let failing: Vec<Endpoint> = failing.map(|(endpoint, _)| endpoint.clone()).collect();
         if !has_responded && !failing.is_empty() {
-            self.outages.0.insert(datacenter, Outage { next_ping: Some(now + PING_PAUSE), is_confirmed: true });
+            self.outages.0.insert(datacenter, Outage { next_ping: Some(now + PING_INTERVAL), is_confirmed: true });
         } else if outage.is_confirmed && !failing.is_empty() {
             // A Consul that has just come back may not know all instances yet.
             self.unstable_at.insert(datacenter, now);

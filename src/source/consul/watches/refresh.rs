@@ -14,16 +14,16 @@ use super::{ConfirmationPeriod, Output, Watches};
 pub(super) struct Refresh {
     /// The request time on the caller's clock, which is returned to the caller.
     requested_at: Duration,
-    since: Duration,
+    started_at: Duration,
     /// When all of the query's endpoints had responded again.
     reread_at: Option<Duration>,
 }
 
 impl Watches {
     /// Rereads these queries. A refresh in progress continues, so that later ones cannot starve it.
-    pub(in crate::consul) fn refresh(&mut self, queries: BTreeSet<ConsulQuery>, asked: Duration, now: Duration) {
+    pub(in crate::consul) fn refresh(&mut self, queries: BTreeSet<ConsulQuery>, requested_at: Duration, now: Duration) {
         for query in queries {
-            self.queries.refreshes.entry(query).or_insert(Refresh { requested_at: asked, since: now, reread_at: None });
+            self.queries.refreshes.entry(query).or_insert(Refresh { requested_at, started_at: now, reread_at: None });
         }
         self.handle_timeout(now);
     }
@@ -31,15 +31,19 @@ impl Watches {
     /// Schedules the missing requests, and reports completed refreshes.
     pub(super) fn advance_refreshes(&mut self, now: Duration) {
         for (query, mut refresh) in std::mem::take(&mut self.queries.refreshes) {
-            let period = ConfirmationPeriod { since: refresh.since, until: refresh.since };
+            let period = ConfirmationPeriod { since: refresh.started_at, until: refresh.started_at };
             if refresh.reread_at.is_none() && self.is_confirmed(&query, &self.sources(&query), period, now) {
                 refresh.reread_at = Some(now);
             }
             let Some(query_state) = self.queries.states.get(&query) else { continue };
-            let is_held_back = self.queries.unconfirmed.contains(&query) || self.queries.withheld.has(&query);
+            let is_withheld = self.queries.unconfirmed.contains(&query) || self.queries.withheld.contains(&query);
             match (&query_state.published, refresh.reread_at) {
-                (Some(data), Some(read)) if !is_held_back || query_state.current_at >= read => {
-                    self.outputs.push_back(Output::Fresh { query, data: data.clone(), asked: refresh.requested_at });
+                (Some(data), Some(reread_at)) if !is_withheld || query_state.current_at >= reread_at => {
+                    self.outputs.push_back(Output::Refreshed {
+                        query,
+                        data: data.clone(),
+                        requested_at: refresh.requested_at,
+                    });
                 }
                 _ => drop(self.queries.refreshes.insert(query, refresh)),
             }

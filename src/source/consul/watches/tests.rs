@@ -2,7 +2,7 @@ use quorate_core::definition::Instance;
 use quorate_core::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 use super::*;
-use crate::consul::rights::AclCheckOutcome;
+use crate::consul::permissions::AclCheckOutcome;
 
 mod clearance;
 mod confirmation;
@@ -80,7 +80,7 @@ impl Bench {
             waits: BTreeMap::new(),
             notices: Vec::new(),
             answers_pings: true,
-            rights: Ok(AclCheckOutcome::NoAcls),
+            rights: Ok(AclCheckOutcome::AclsDisabled),
             hanging: None,
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
@@ -91,20 +91,20 @@ impl Bench {
     fn drain(&mut self) {
         while let Some(output) = self.watches.poll_output() {
             match output {
-                Output::Request { ticket, endpoint, blocking, known } => {
+                Output::Request { ticket, endpoint, blocking, known_index } => {
                     let index = blocking.map(|it| it.index);
                     self.waits.extend(blocking.map(|it| (endpoint.clone(), it.wait)));
                     assert!(self.out.insert(endpoint.clone(), (ticket, index)).is_none(), "asked twice at a time");
-                    self.known.insert(endpoint, known);
+                    self.known.insert(endpoint, known_index);
                 }
-                Output::Verify { inquiry, .. } if self.hanging == Some(plan::datacenter(&inquiry.query)) => {}
-                Output::Verify { ticket, .. } => {
+                Output::CheckPermissions { check, .. } if self.hanging == Some(plan::datacenter(&check.query)) => {}
+                Output::CheckPermissions { ticket, .. } => {
                     self.watches.handle_permission_check(ticket, self.rights.clone(), self.now);
                 }
                 Output::Ping(datacenter) => self.watches.handle_ping(datacenter, self.answers_pings, self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),
                 Output::Notification(query, data) => self.notices.push((query, data)),
-                Output::Fresh { query, data, .. } => self.notices.push((query, Ok(data))),
+                Output::Refreshed { query, data, .. } => self.notices.push((query, Ok(data))),
             }
         }
     }

@@ -13,10 +13,10 @@ use quorate_core::definition::consul_query::ConsulQuery;
 
 use super::{BACKOFF_MAX, Watches};
 use crate::consul::acl::Permission;
-use crate::consul::answer::Content;
 use crate::consul::client::Reply;
 use crate::consul::error::ConsulError;
 use crate::consul::request::Endpoint;
+use crate::consul::response::Content;
 
 impl Watches {
     /// Whether the error is due to the name of a service, and no query loses anything without that service.
@@ -27,15 +27,16 @@ impl Watches {
             return false;
         };
         let is_dns_label = name.len() < 64 && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
-        let can_do_without = |query: &ConsulQuery| {
-            let had = self
+        let can_skip = |query: &ConsulQuery| {
+            let baseline_permissions = self
                 .queries
                 .baseline(query)
                 .permissions_for_lost_entries(&Data::Services(Arc::default()))
                 .unwrap_or_default();
-            matches!(query, ConsulQuery::Services(_)) && !had.contains(&Permission::Service(name.clone()))
+            matches!(query, ConsulQuery::Services(_))
+                && !baseline_permissions.contains(&Permission::Service(name.clone()))
         };
-        !is_dns_label && self.queries.readers.get(endpoint).into_iter().flatten().all(can_do_without)
+        !is_dns_label && self.queries.readers.get(endpoint).into_iter().flatten().all(can_skip)
     }
 
     /// Treats the service as having no instances, and retries it infrequently.

@@ -17,12 +17,12 @@ use crate::inventory::lister::Failure;
 use crate::inventory::retry_after;
 
 /// The page size.
-const PAGE: &str = "500";
+const PAGE_SIZE: &str = "500";
 /// The server closes each watch after this many seconds, which is its only reliable sign of life.
 const WATCH_SECONDS: &str = "50";
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Minimum interval between watch requests.
-const REOPEN_PAUSE: Duration = Duration::from_millis(500);
+const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The objects at one path.
 pub(super) struct Collection {
@@ -75,11 +75,11 @@ struct ErrorDetails {
 }
 
 /// Reads the events after a version.
-struct Events {
+struct EventStream {
     collection: Collection,
     version: String,
     response: Option<Response>,
-    may_reopen: Instant,
+    reopen_at: Instant,
     buffer: Vec<u8>,
 }
 
@@ -102,16 +102,16 @@ impl Collection {
     /// Inserts the current objects into the map by name, and returns the stream of subsequent events.
     pub(super) async fn list<T: Object>(
         self,
-        all: &mut BTreeMap<String, T>,
+        objects: &mut BTreeMap<String, T>,
         retry_deadline: Instant,
     ) -> Result<BoxStream<'static, Result<Event<T>, Failure>>, Failure> {
         let mut position = Position::default();
         loop {
             // Without a resource version, the response never comes from a stale cache.
             let response =
-                self.send("list", &[("limit", PAGE), ("continue", &position.next_page)], retry_deadline).await?;
+                self.send("list", &[("limit", PAGE_SIZE), ("continue", &position.next_page)], retry_deadline).await?;
             let page: Page<T> = self.client.json(response).await?;
-            all.extend(page.items.into_iter().map(|object| (object.name().to_owned(), object)));
+            objects.extend(page.items.into_iter().map(|object| (object.name().to_owned(), object)));
             position = page.metadata;
             if position.next_page.is_empty() {
                 break;
@@ -119,7 +119,7 @@ impl Collection {
         }
         let version = position.resource_version;
         let events =
-            Events { collection: self, version, response: None, may_reopen: Instant::now(), buffer: Vec::new() };
+            EventStream { collection: self, version, response: None, reopen_at: Instant::now(), buffer: Vec::new() };
         Ok(stream::try_unfold(events, |mut events| async { Ok(Some((events.next().await?, events))) }).boxed())
     }
 
@@ -144,13 +144,13 @@ impl Collection {
     }
 }
 
-impl Events {
+impl EventStream {
     async fn next<T: Object>(&mut self) -> Result<Event<T>, Failure> {
         let client = Arc::clone(&self.collection.client);
         let invalid = |error: serde_json::Error| client.invalid_response(&error.to_string());
         loop {
-            let silent = |_| Failure::new(format_args!("{} stopped responding", client.name));
-            let line = timeout(SILENCE_MAX, self.next_line()).await.map_err(silent)??;
+            let timeout_failure = |_| Failure::new(format_args!("{} stopped responding", client.name));
+            let line = timeout(IDLE_TIMEOUT, self.next_line()).await.map_err(timeout_failure)??;
             if line.trim_ascii().is_empty() {
                 continue;
             }
@@ -176,22 +176,22 @@ impl Events {
             Some(response) => response,
             None => self.open().await?,
         };
-        let mut searched = 0;
+        let mut scan_offset = 0;
         loop {
-            if let Some(length) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
+            if let Some(length) = self.buffer[scan_offset..].iter().position(|byte| *byte == b'\n') {
                 self.response = Some(response);
-                return Ok(self.buffer.drain(..=searched + length).collect());
+                return Ok(self.buffer.drain(..=scan_offset + length).collect());
             }
-            searched = self.buffer.len();
-            if !self.collection.client.read_more(&mut response, &mut self.buffer).await? {
+            scan_offset = self.buffer.len();
+            if !self.collection.client.read_chunk(&mut response, &mut self.buffer).await? {
                 return Ok(std::mem::take(&mut self.buffer));
             }
         }
     }
 
     async fn open(&mut self) -> Result<Response, Failure> {
-        sleep_until(self.may_reopen).await;
-        self.may_reopen = Instant::now() + REOPEN_PAUSE;
+        sleep_until(self.reopen_at).await;
+        self.reopen_at = Instant::now() + REOPEN_INTERVAL;
         let query = [
             ("watch", "true"),
             ("resourceVersion", self.version.as_str()),

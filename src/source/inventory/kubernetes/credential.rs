@@ -8,15 +8,15 @@ use quorate_base::clock;
 use quorate_base::tls::Pem;
 use serde::Deserialize;
 
-use super::access::{Access, bearer};
+use super::access::{ClientConfig, bearer};
 use crate::inventory::lister::{Failure, PollEnvironment};
 
 /// A credential is replaced this long before it expires, so that it lasts for a poll.
-const MARGIN: TimeDelta = TimeDelta::seconds(30);
+const EXPIRY_MARGIN: TimeDelta = TimeDelta::seconds(30);
 
 /// An invocation of a credential plugin.
 #[derive(PartialEq, Eq)]
-pub(super) struct Program {
+pub(super) struct ExecPlugin {
     pub(super) argv: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
     /// The server that the credential is for.
@@ -25,7 +25,7 @@ pub(super) struct Program {
 
 /// Caches the plugin's last credential.
 #[derive(Default)]
-pub(super) struct Credentials(Mutex<Option<(Program, Credential)>>);
+pub(super) struct CredentialCache(Mutex<Option<(ExecPlugin, Credential)>>);
 
 #[derive(Deserialize)]
 struct ExecCredential {
@@ -41,49 +41,54 @@ pub(super) struct Credential {
     expiration_timestamp: Option<String>,
 }
 
-impl Credentials {
-    pub(super) async fn get(&self, program: Program, environment: &dyn PollEnvironment) -> Result<Credential, Failure> {
-        if let Some((known, credential)) = &*self.last()
-            && *known == program
+impl CredentialCache {
+    pub(super) async fn get(
+        &self,
+        plugin: ExecPlugin,
+        environment: &dyn PollEnvironment,
+    ) -> Result<Credential, Failure> {
+        if let Some((cached_plugin, credential)) = &*self.cached()
+            && *cached_plugin == plugin
             && credential.is_valid(clock::utc())
         {
             return Ok(credential.clone());
         }
-        let explained = |failure: Failure| failure.with_advice("this is the kubeconfig's credential plugin");
-        let printed = environment.run(&program.argv, &program.variables).await.map_err(explained)?;
+        let with_context = |failure: Failure| failure.with_advice("this is the kubeconfig's credential plugin");
+        let output = environment.run(&plugin.argv, &plugin.variables).await.map_err(with_context)?;
         // The parse error could contain the token.
-        let credential = serde_json::from_slice(&printed.stdout).ok().map(|it: ExecCredential| it.status);
+        let credential = serde_json::from_slice(&output.stdout).ok().map(|it: ExecCredential| it.status);
         let Some(credential) = credential.filter(|it| it.token.is_some() || it.client_key_data.is_some()) else {
-            let text = format!("{} printed no ExecCredential with a token or a certificate", program.argv[0]);
-            return Err(explained(Failure::new(text).with_output_tail(&printed.stderr)));
+            let message = format!("{} printed no ExecCredential with a token or a certificate", plugin.argv[0]);
+            return Err(with_context(Failure::new(message).with_output_tail(&output.stderr)));
         };
-        *self.last() = Some((program, credential.clone()));
+        *self.cached() = Some((plugin, credential.clone()));
         Ok(credential)
     }
 
     /// Clears the cached credential. Returns whether there was one.
     pub(super) fn clear(&self) -> bool {
-        self.last().take().is_some()
+        self.cached().take().is_some()
     }
 
-    fn last(&self) -> MutexGuard<'_, Option<(Program, Credential)>> {
+    fn cached(&self) -> MutexGuard<'_, Option<(ExecPlugin, Credential)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Credential {
-    pub(super) fn add_to(self, access: &mut Access) {
+    pub(super) fn add_to(self, config: &mut ClientConfig) {
         let pem = |text: String| Pem { origin: PathBuf::from("from the credential plugin"), text: text.into() };
-        access.authorization = self.token.as_deref().filter(|token| !token.is_empty()).map(bearer);
+        config.authorization = self.token.as_deref().filter(|token| !token.is_empty()).map(bearer);
         if let Some((certificate, key)) = self.client_certificate_data.zip(self.client_key_data)
             && !key.is_empty()
         {
-            access.connection.inline.identity = Some((pem(certificate), pem(key)));
+            config.connection.inline.identity = Some((pem(certificate), pem(key)));
         }
     }
 
     fn is_valid(&self, now: DateTime<Utc>) -> bool {
-        let is_ahead = |text: &str| DateTime::parse_from_rfc3339(text).is_ok_and(|end| now + MARGIN < end);
-        self.expiration_timestamp.as_deref().is_none_or(is_ahead)
+        let is_unexpired =
+            |text: &str| DateTime::parse_from_rfc3339(text).is_ok_and(|expires_at| now + EXPIRY_MARGIN < expires_at);
+        self.expiration_timestamp.as_deref().is_none_or(is_unexpired)
     }
 }

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::access::{self, Access, bearer, read_pem};
-use super::credential::Program;
+use super::access::{self, ClientConfig, bearer, read_pem};
+use super::credential::ExecPlugin;
 use super::yaml;
 use crate::inventory::client::{Connection, basic_auth_header, nullable};
 use crate::inventory::lister::Failure;
@@ -119,21 +119,21 @@ struct Exec {
 }
 
 /// Returns the connection settings and credentials of `context`, or else of the current context.
-pub(super) fn read(paths: &[PathBuf], context: Option<&str>) -> Result<Access, Failure> {
+pub(super) fn read(paths: &[PathBuf], context: Option<&str>) -> Result<ClientConfig, Failure> {
     let files = paths.iter().map(|path| File::read(path)).collect::<Result<Vec<_>, _>>()?;
-    let current = files.iter().map(|file| file.current_context.as_str()).find(|name| !name.is_empty());
-    let Some(name) = context.or(current) else {
+    let current_context = files.iter().map(|file| file.current_context.as_str()).find(|name| !name.is_empty());
+    let Some(name) = context.or(current_context) else {
         return Err(Failure::new("the kubeconfig has no current context").with_advice("set `context`"));
     };
     let (_, context) = find(&files, "context", name, |file| &file.contexts)?;
     let (file, cluster) = find(&files, "cluster", &context.cluster, |file| &file.clusters)?;
     let connection = file.connection(cluster)?;
-    let mut access = Access { connection, namespace: non_empty(&context.namespace), ..Access::default() };
+    let mut config = ClientConfig { connection, namespace: non_empty(&context.namespace), ..ClientConfig::default() };
     if !context.user.is_empty() {
         let (file, user) = find(&files, "user", &context.user, |file| &file.users)?;
-        file.add_user(user, cluster, &mut access)?;
+        file.add_user(user, cluster, &mut config)?;
     }
-    Ok(access)
+    Ok(config)
 }
 
 fn find<'a, T>(
@@ -142,8 +142,8 @@ fn find<'a, T>(
     name: &str,
     list: impl Fn(&'a File) -> &'a Vec<Named<T>>,
 ) -> Result<(&'a File, &'a T), Failure> {
-    let found = files.iter().find_map(|file| Some((file, &list(file).iter().find(|it| it.name == name)?.value)));
-    found.ok_or_else(|| Failure::new(format_args!("no kubeconfig has the {kind} {name:?}")))
+    let entry = files.iter().find_map(|file| Some((file, &list(file).iter().find(|it| it.name == name)?.value)));
+    entry.ok_or_else(|| Failure::new(format_args!("no kubeconfig has the {kind} {name:?}")))
 }
 
 fn non_empty(text: &str) -> Option<String> {
@@ -153,14 +153,15 @@ fn non_empty(text: &str) -> Option<String> {
 impl File {
     fn read(path: &Path) -> Result<Self, Failure> {
         let file: Self = yaml::parse(&access::read(path)?).map_err(|error| {
-            let place = error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
-            Failure::new(format_args!("the kubeconfig {} is invalid{}", path.display(), place.unwrap_or_default()))
+            let location =
+                error.location().map(|position| format!(" at line {} column {}", position.line(), position.column()));
+            Failure::new(format_args!("the kubeconfig {} is invalid{}", path.display(), location.unwrap_or_default()))
         })?;
         Ok(Self { path: path.to_owned(), ..file })
     }
 
     fn connection(&self, cluster: &Cluster) -> Result<Connection, Failure> {
-        let authorities = self.pem(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
+        let ca_certs = self.pem(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
         let scheme = if cluster.server.contains("://") { "" } else { "https://" };
         Ok(Connection {
             address: format!("{scheme}{}", cluster.server),
@@ -169,13 +170,13 @@ impl File {
                 server_name: non_empty(&cluster.tls_server_name),
                 ..Tls::default()
             },
-            inline: Inline { authorities, identity: None },
+            inline: Inline { ca_pem: ca_certs, identity: None },
             proxy: non_empty(&cluster.proxy_url),
             ..Connection::default()
         })
     }
 
-    fn add_user(&self, user: &User, cluster: &Cluster, access: &mut Access) -> Result<(), Failure> {
+    fn add_user(&self, user: &User, cluster: &Cluster, config: &mut ClientConfig) -> Result<(), Failure> {
         if user.auth_provider.is_some() {
             return Err(self.invalid("has `auth-provider`, which is not supported").with_advice("use `exec`"));
         }
@@ -184,25 +185,25 @@ impl File {
         if certificate.is_some() && key.is_none() {
             return Err(self.invalid("has a client certificate without its key"));
         }
-        let connection = &mut access.connection;
+        let connection = &mut config.connection;
         connection.inline.identity = certificate.zip(key);
         connection.headers.extend(non_empty(&user.as_name).map(|name| ("impersonate-user", name)));
         connection.headers.extend(non_empty(&user.as_uid).map(|uid| ("impersonate-uid", uid)));
         connection.headers.extend(user.as_groups.iter().map(|group| ("impersonate-group", group.clone())));
         if !user.token_file.is_empty() {
             let token = access::read(&self.resolve_path(&user.token_file));
-            access.authorization = Some(bearer(&token.or_else(|failure| non_empty(&user.token).ok_or(failure))?));
+            config.authorization = Some(bearer(&token.or_else(|failure| non_empty(&user.token).ok_or(failure))?));
         } else if !user.token.is_empty() {
-            access.authorization = Some(bearer(&user.token));
+            config.authorization = Some(bearer(&user.token));
         } else if !user.username.is_empty() {
-            access.authorization = Some(basic_auth_header(&format!("{}:{}", user.username, user.password)));
+            config.authorization = Some(basic_auth_header(&format!("{}:{}", user.username, user.password)));
         } else if let Some(exec) = &user.exec {
-            access.program = Some(self.program(exec, cluster, connection.inline.authorities.as_ref()));
+            config.plugin = Some(self.exec_plugin(exec, cluster, connection.inline.ca_pem.as_ref()));
         }
         Ok(())
     }
 
-    fn program(&self, exec: &Exec, cluster: &Cluster, authorities: Option<&Pem>) -> Program {
+    fn exec_plugin(&self, exec: &Exec, cluster: &Cluster, ca_certs: Option<&Pem>) -> ExecPlugin {
         let mut request =
             json!({"apiVersion": exec.api_version, "kind": "ExecCredential", "spec": {"interactive": false}});
         if exec.provide_cluster_info {
@@ -210,17 +211,17 @@ impl File {
                 "server": cluster.server,
                 "tls-server-name": cluster.tls_server_name,
                 "insecure-skip-tls-verify": cluster.insecure_skip_tls_verify,
-                "certificate-authority-data": authorities.map(|pem| STANDARD.encode(pem.text.expose())),
+                "certificate-authority-data": ca_certs.map(|pem| STANDARD.encode(pem.text.expose())),
                 "proxy-url": cluster.proxy_url,
                 "config": cluster.extensions.iter().find(|it| it.name == EXEC_EXTENSION).map(|it| &it.value),
             });
         }
         let command =
             if exec.command.contains('/') { self.resolve_path(&exec.command) } else { PathBuf::from(&exec.command) };
-        let own = exec.env.iter().map(|it| (it.name.clone(), it.value.clone()));
-        Program {
+        let plugin_env = exec.env.iter().map(|it| (it.name.clone(), it.value.clone()));
+        ExecPlugin {
             argv: [command.display().to_string()].into_iter().chain(exec.args.iter().cloned()).collect(),
-            variables: own.chain([("KUBERNETES_EXEC_INFO".to_owned(), request.to_string())]).collect(),
+            variables: plugin_env.chain([("KUBERNETES_EXEC_INFO".to_owned(), request.to_string())]).collect(),
             server: cluster.server.clone(),
         }
     }
@@ -239,8 +240,8 @@ impl File {
         self.path.with_file_name("").join(path)
     }
 
-    fn invalid(&self, what: &str) -> Failure {
-        Failure::new(format_args!("the kubeconfig {} {what}", self.path.display()))
+    fn invalid(&self, problem: &str) -> Failure {
+        Failure::new(format_args!("the kubeconfig {} {problem}", self.path.display()))
     }
 }
 
@@ -299,11 +300,11 @@ users:
             std::fs::write(dir.path().join(name), text).unwrap();
             dir.path().join(name)
         });
-        let access = read(&files[..2], None).unwrap();
-        assert_eq!(access.authorization.as_deref(), Some("Bearer hunter2"));
-        assert_eq!(access.namespace.as_deref(), Some("shop"));
-        assert_eq!(access.connection.inline.authorities.unwrap().text.expose(), "PEM");
-        let program = read(&files[..2], Some("login")).unwrap().program.unwrap();
+        let config = read(&files[..2], None).unwrap();
+        assert_eq!(config.authorization.as_deref(), Some("Bearer hunter2"));
+        assert_eq!(config.namespace.as_deref(), Some("shop"));
+        assert_eq!(config.connection.inline.ca_pem.unwrap().text.expose(), "PEM");
+        let program = read(&files[..2], Some("login")).unwrap().plugin.unwrap();
         assert_eq!(program.argv, [dir.path().join("bin/login").to_str().unwrap(), "--port", "8000"]);
 
         let error = |files: &[PathBuf]| read(files, None).err().unwrap().to_string();

@@ -23,9 +23,9 @@ const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-bala
 const SCALE_DOWN_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
 /// Changes within this window are batched, because an endpoint that moves changes two slices.
-const BATCH: Duration = Duration::from_millis(100);
+const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How long to wait for a deleted slice to be recreated. The controller waits one second before it does so.
-const RECREATION: Duration = Duration::from_secs(2);
+const RECREATION_WAIT: Duration = Duration::from_secs(2);
 
 /// The objects by their names. Services and nodes are watched only for node ports.
 #[derive(Default)]
@@ -53,13 +53,13 @@ pub(super) trait Object: DeserializeOwned + PartialEq + Send + 'static {
 impl Objects {
     /// Applies a change. Returns how long to wait for related changes, or `None` if nothing relevant changed.
     pub(super) fn apply(&mut self, change: Change) -> Option<Duration> {
-        let may_return = matches!(&change, Change::Slice(Event::Deleted(slice)) if slice.may_be_recreated());
+        let may_be_recreated = matches!(&change, Change::Slice(Event::Deleted(slice)) if slice.may_be_recreated());
         let has_changed = match change {
             Change::Slice(event) => event.apply(&mut self.slices),
             Change::Service(event) => event.apply(&mut self.services),
             Change::Node(event) => event.apply(&mut self.nodes),
         };
-        has_changed.then_some(if may_return { RECREATION } else { BATCH })
+        has_changed.then_some(if may_be_recreated { RECREATION_WAIT } else { BATCH_WINDOW })
     }
 
     pub(super) fn instance_list(&self, settings: &Kubernetes, namespace: &str) -> Result<InstanceList, Failure> {
@@ -81,22 +81,26 @@ impl Objects {
 
     /// The headless services that either have no ports, or have only pods that lack their named target ports.
     pub(super) fn services_with_unknown_ports(&self) -> BTreeSet<String> {
-        let with_ports = self.services_with_evident_ports();
+        let services_with_ports = self.services_with_implied_ports();
         let slices = self.slices.values().filter(|slice| slice.is_built_from_pods() && !slice.endpoints.is_empty());
-        slices.filter_map(Slice::service).filter(|name| !with_ports.contains(name)).map(str::to_owned).collect_set()
+        slices
+            .filter_map(Slice::service)
+            .filter(|name| !services_with_ports.contains(name))
+            .map(str::to_owned)
+            .collect_set()
     }
 
-    fn services_with_evident_ports(&self) -> BTreeSet<&str> {
+    fn services_with_implied_ports(&self) -> BTreeSet<&str> {
         self.slices.values().filter(|slice| slice.implies_ports()).filter_map(Slice::service).collect_set()
     }
 
     fn add_pods(&self, collector: &mut InstanceCollector<'_>) {
         let no_port = [Port::default()];
-        let with_ports = self.services_with_evident_ports();
+        let services_with_ports = self.services_with_implied_ports();
         for slice in self.slices.values() {
             let Some(service) = slice.service() else { continue };
             let declares_ports = self.services.get(service).is_some_and(|it| !it.spec.ports.is_empty());
-            let needs_port = with_ports.contains(service) || (slice.is_built_from_pods() && declares_ports);
+            let needs_port = services_with_ports.contains(service) || (slice.is_built_from_pods() && declares_ports);
             let ports = if slice.ports.is_empty() { &no_port[..] } else { &slice.ports };
             for endpoint in &slice.endpoints {
                 let Some(address) = endpoint.addresses.first() else { continue };
@@ -125,17 +129,17 @@ impl Objects {
         if !self.nodes.is_empty() && self.nodes.values().all(|node| node.address(kind, false).is_none()) {
             return Err(Failure::new(format_args!("no node has an {kind}")).with_advice("check `node_address`"));
         }
-        let mut by_node = BTreeMap::<_, Vec<&Endpoint>>::new();
+        let mut endpoints_by_node = BTreeMap::<_, Vec<&Endpoint>>::new();
         for slice in self.slices.values() {
             let Some(service) = slice.service() else { continue };
             for endpoint in &slice.endpoints {
                 for port in &slice.ports {
-                    by_node.entry((service, &endpoint.node_name, &port.name)).or_default().push(endpoint);
+                    endpoints_by_node.entry((service, &endpoint.node_name, &port.name)).or_default().push(endpoint);
                 }
             }
         }
         for (service, Service { spec, .. }) in &self.services {
-            let ports: Vec<&Port> = spec.ports.iter().filter(|port| port.on_nodes != 0).collect();
+            let ports: Vec<&Port> = spec.ports.iter().filter(|port| port.node_port != 0).collect();
             if ports.is_empty() {
                 collector.skip(format!("service {service}"), "it has no node port".to_owned());
                 continue;
@@ -148,17 +152,18 @@ impl Objects {
                 {
                     let is_local = spec.external_traffic_policy == "Local";
                     for port in &ports {
-                        let local = by_node.get(&(service.as_str(), name, &port.name)).filter(|_| is_local);
-                        let endpoints = local.map(Vec::as_slice).unwrap_or_default();
-                        let forwards = !is_local || endpoints.iter().any(|it| it.is_ready());
+                        let local_endpoints =
+                            endpoints_by_node.get(&(service.as_str(), name, &port.name)).filter(|_| is_local);
+                        let endpoints = local_endpoints.map(Vec::as_slice).unwrap_or_default();
+                        let can_forward = !is_local || endpoints.iter().any(|it| it.is_ready());
                         let backend = Backend {
                             service,
                             address,
                             node: name,
-                            is_ready: node.is_ready() && !node.is_being_deleted() && forwards,
+                            is_ready: node.is_ready() && !node.is_being_deleted() && can_forward,
                             endpoints,
                         };
-                        collector.add(&backend, port, port.on_nodes);
+                        collector.add(&backend, port, port.node_port);
                     }
                 } else {
                     collector.skip(format!("node {name}"), format!("it has no {kind}"));
@@ -171,12 +176,12 @@ impl Objects {
 
 impl<T: Object> Event<T> {
     /// Applies the event to the cached objects, and returns whether they changed.
-    fn apply(self, all: &mut BTreeMap<String, T>) -> bool {
+    fn apply(self, objects: &mut BTreeMap<String, T>) -> bool {
         match self {
-            Self::Deleted(object) => all.remove(object.name()).is_some(),
+            Self::Deleted(object) => objects.remove(object.name()).is_some(),
             Self::Set(object) => {
-                let has_changed = all.get(object.name()) != Some(&object);
-                all.insert(object.name().to_owned(), object);
+                let has_changed = objects.get(object.name()) != Some(&object);
+                objects.insert(object.name().to_owned(), object);
                 has_changed
             }
         }
@@ -198,17 +203,17 @@ struct Backend<'a> {
 struct InstanceCollector<'a> {
     namespace: &'a str,
     port_name: Option<&'a str>,
-    by_id: BTreeMap<String, Instance>,
+    instances_by_id: BTreeMap<String, Instance>,
     pods: BTreeSet<PodEndpoint>,
     skipped: BTreeSet<SkippedEntry>,
     /// The services that have a port with another name.
-    with_other_ports: BTreeSet<String>,
+    services_with_other_ports: BTreeSet<String>,
 }
 
 impl InstanceCollector<'_> {
     fn add(&mut self, backend: &Backend<'_>, port: &Port, number: u16) {
-        if self.port_name.is_some_and(|wanted| wanted != port.name) {
-            self.with_other_ports.insert(backend.service.to_owned());
+        if self.port_name.is_some_and(|port_name| port_name != port.name) {
+            self.services_with_other_ports.insert(backend.service.to_owned());
             return;
         }
         let Backend { service, address, node, is_ready, endpoints } = *backend;
@@ -218,7 +223,7 @@ impl InstanceCollector<'_> {
         let pods = pods.chain(endpoints.is_empty().then_some((None, is_ready)));
         self.pods.extend(pods.map(|(pod, is_ready)| PodEndpoint { instance: id.clone(), pod, is_ready }));
         // An endpoint that moves is in two slices for a moment.
-        if !is_ready && self.by_id.contains_key(&id) {
+        if !is_ready && self.instances_by_id.contains_key(&id) {
             return;
         }
         let instance = Instance {
@@ -232,23 +237,23 @@ impl InstanceCollector<'_> {
             node: node.to_owned(),
             ..Instance::default()
         };
-        self.by_id.insert(id, instance);
+        self.instances_by_id.insert(id, instance);
     }
 
     fn into_result(mut self) -> Result<InstanceList, Failure> {
-        let mut unlisted = std::mem::take(&mut self.with_other_ports);
-        for instance in self.by_id.values() {
-            unlisted.remove(&instance.name);
+        let mut unmatched_services = std::mem::take(&mut self.services_with_other_ports);
+        for instance in self.instances_by_id.values() {
+            unmatched_services.remove(&instance.name);
         }
-        let wanted = self.port_name.unwrap_or_default();
-        for service in unlisted {
-            self.skip(format!("service {service}"), format!("it has no port named {wanted:?}"));
+        let port_name = self.port_name.unwrap_or_default();
+        for service in unmatched_services {
+            self.skip(format!("service {service}"), format!("it has no port named {port_name:?}"));
         }
-        let left_out = self.skipped.into_iter().collect();
+        let skipped = self.skipped.into_iter().collect();
         Ok(InstanceList {
-            skipped: left_out,
+            skipped,
             pods: Some(self.pods.into()),
-            ..InstanceList::new(self.by_id.into_values().collect())?
+            ..InstanceList::new(self.instances_by_id.into_values().collect())?
         })
     }
 
@@ -306,14 +311,14 @@ struct Port {
     #[serde(rename = "port", deserialize_with = "port_number")]
     number: u16,
     #[serde(rename = "nodePort")]
-    on_nodes: u16,
+    node_port: u16,
     protocol: Option<String>,
 }
 
 /// Treats an out-of-range port as missing. The server accepts such a port in a slice, and it must not break the other
 /// entries.
-fn port_number<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<u16, D::Error> {
-    Ok(u16::try_from(nullable::<_, i64>(reader)?).unwrap_or_default())
+fn port_number<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    Ok(u16::try_from(nullable::<_, i64>(deserializer)?).unwrap_or_default())
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -409,8 +414,8 @@ struct NodeCondition {
 impl Node {
     /// Returns the node's first address of this type, in the preferred family if possible.
     fn address(&self, kind: &str, prefers_ipv6: bool) -> Option<&str> {
-        let all = self.status.addresses.iter().filter(|it| it.kind == kind).map(|it| it.address.as_str());
-        all.min_by_key(|address| address.contains(':') != prefers_ipv6)
+        let addresses = self.status.addresses.iter().filter(|it| it.kind == kind).map(|it| it.address.as_str());
+        addresses.min_by_key(|address| address.contains(':') != prefers_ipv6)
     }
 
     fn is_ready(&self) -> bool {
@@ -458,11 +463,11 @@ mod tests {
         let mut objects = Objects::default();
         let unready = json!([{"addresses": ["10.1.0.1"], "conditions": {"ready": false}}]);
         for (name, endpoints) in [("a", &unready), ("b", &on_first_node()), ("c", &unready), ("d", &Value::Null)] {
-            assert_eq!(objects.apply(Change::Slice(Event::Set(slice(name, endpoints)))), Some(BATCH));
+            assert_eq!(objects.apply(Change::Slice(Event::Set(slice(name, endpoints)))), Some(BATCH_WINDOW));
         }
         assert_eq!(listed(&objects, None).unwrap(), ["web-10.1.0.1-80-tcp passing"]);
         assert_eq!(objects.apply(Change::Slice(Event::Set(slice("a", &unready)))), None);
-        assert_eq!(objects.apply(Change::Slice(Event::Deleted(slice("b", &on_first_node())))), Some(RECREATION));
+        assert_eq!(objects.apply(Change::Slice(Event::Deleted(slice("b", &on_first_node())))), Some(RECREATION_WAIT));
         assert_eq!(listed(&objects, None).unwrap(), ["web-10.1.0.1-80-tcp critical"]);
     }
 

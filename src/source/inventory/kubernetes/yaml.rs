@@ -9,17 +9,17 @@ use crate::inventory::client::nullable;
 
 pub(super) fn parse<T: DeserializeOwned + Default>(text: &str) -> Result<T, Error> {
     // Reading the text directly keeps the positions of errors and the spelling of unquoted numbers.
-    let direct = first_document(text);
+    let direct_result = first_document(text);
     // In the tree, the last occurrence of a repeated key takes precedence.
-    let Ok(mut tree) = first_document::<Value>(text) else { return direct };
-    if !expand_merge_keys(&mut tree) && direct.is_ok() {
-        return direct;
+    let Ok(mut tree) = first_document::<Value>(text) else { return direct_result };
+    if !expand_merge_keys(&mut tree) && direct_result.is_ok() {
+        return direct_result;
     }
-    first_document(&tree.to_string()).or_else(|_| direct.and(Err(Error::custom("a merged value is invalid"))))
+    first_document(&tree.to_string()).or_else(|_| direct_result.and(Err(Error::custom("a merged value is invalid"))))
 }
 
-pub(super) fn boolean<'de, D: Deserializer<'de>>(reader: D) -> Result<bool, D::Error> {
-    match nullable::<_, String>(reader)?.to_ascii_lowercase().as_str() {
+pub(super) fn boolean<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    match nullable::<_, String>(deserializer)?.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" => Ok(true),
         "false" | "no" | "n" | "off" | "" => Ok(false),
         _ => Err(D::Error::custom("expected true or false")),

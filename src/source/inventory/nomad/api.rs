@@ -13,29 +13,29 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::budget::{Budget, Requirements};
+use super::budget::{ConnectionBudget, Requirements};
 use crate::inventory::client::{Client, Connection, basic_auth_header, nullable};
 use crate::inventory::lister::{Failure, PollEnvironment};
 use crate::inventory::settings::{Nomad, TOKEN_VARIABLE, Tls};
 
-/// The concurrent requests of one poll or watch. All inventories together are limited by their [`Budget`].
+/// The concurrent requests of one poll or watch. All inventories together are limited by their [`ConnectionBudget`].
 pub(super) const REQUESTS_MAX: usize = 8;
 /// The wait time of a blocking query, and its client-side timeout.
-const WAIT: &str = "30s";
-const WAIT_LIMIT: Duration = Duration::from_secs(40);
+const BLOCKING_WAIT: &str = "30s";
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often a watch reads the index while the budget has no room for its blocking query.
-const INDEX_PERIOD: Duration = Duration::from_secs(1);
+const INDEX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a Nomad client to report the checks of one allocation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client is not queried after a timeout, because each such request occupies a connection of the server.
-pub(super) const SILENT_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const UNRESPONSIVE_BACKOFF: Duration = Duration::from_secs(10);
 
 /// A client for one namespace.
 pub(super) struct Api {
     /// Only blocking queries use this client's own connections.
     client: Client,
-    budget: Arc<Budget>,
-    required: Requirements,
+    budget: Arc<ConnectionBudget>,
+    requirements: Requirements,
     settings: Nomad,
     environment: Arc<dyn PollEnvironment>,
     pub(super) namespace: String,
@@ -43,7 +43,7 @@ pub(super) struct Api {
 }
 
 /// The result of querying a Nomad client for the checks of an allocation.
-pub(super) enum Report {
+pub(super) enum ChecksResponse {
     Checks(Vec<Check>),
     Unavailable,
     TimedOut,
@@ -142,11 +142,11 @@ impl Api {
             return Err(Failure::new("NOMAD_NAMESPACE is \"*\"").with_advice("set `namespace` to one namespace"));
         }
         let region = settings.region.clone().or_else(|| environment.variable("NOMAD_REGION"));
-        let connection = Connection { idle_max: Some(0), ..connection(settings, &*environment) };
-        let budget = Budget::for_address(&connection.address);
-        let required = Requirements { tls: connection.tls.clone(), opened_since: Instant::now() };
+        let connection = Connection { max_idle: Some(0), ..connection(settings, &*environment) };
+        let budget = ConnectionBudget::for_address(&connection.address);
+        let requirements = Requirements { tls: connection.tls.clone(), opened_since: Instant::now() };
         let client = Client::new("Nomad", connection, Arc::clone(&environment)).await?;
-        Ok(Self { client, budget, required, settings: settings.clone(), environment, namespace, region })
+        Ok(Self { client, budget, requirements, settings: settings.clone(), environment, namespace, region })
     }
 
     /// Returns the server's name for messages.
@@ -181,38 +181,44 @@ impl Api {
     ///
     /// Do not cancel this: an abandoned query counts toward Nomad's per-client connection limit until its wait time
     /// expires.
-    pub(super) async fn next_index(&self, known: u64) -> Result<u64, Failure> {
+    pub(super) async fn next_index(&self, known_index: u64) -> Result<u64, Failure> {
         let query = async {
             if let Some(_permit) = self.budget.reserve_blocking() {
-                self.services(self.client.clone(), &[("index", &known.to_string()), ("wait", WAIT)]).await
+                self.services(self.client.clone(), &[("index", &known_index.to_string()), ("wait", BLOCKING_WAIT)])
+                    .await
             } else {
-                sleep(INDEX_PERIOD).await;
+                sleep(INDEX_POLL_INTERVAL).await;
                 self.request(|client| self.services(client, &[])).await
             }
         };
         let timeout_error = |_| Failure::new(format_args!("a blocking query to {} timed out", self.name()));
-        Ok(timeout(WAIT_LIMIT, query).await.map_err(timeout_error)??.0)
+        Ok(timeout(BLOCKING_TIMEOUT, query).await.map_err(timeout_error)??.0)
     }
 
     /// Queries a client for the checks of an allocation. Waiting for a connection does not count toward `max_wait`.
-    pub(super) async fn checks(&self, node: &str, allocation: &str, limit: Duration) -> Result<Report, Failure> {
-        let mut silent_until = self.budget.lock_node(node).await;
-        if silent_until.is_some_and(|until| Instant::now() < until) {
-            return Ok(Report::Unavailable);
+    pub(super) async fn checks(
+        &self,
+        node: &str,
+        allocation: &str,
+        max_wait: Duration,
+    ) -> Result<ChecksResponse, Failure> {
+        let mut backoff_until = self.budget.lock_node(node).await;
+        if backoff_until.is_some_and(|until| Instant::now() < until) {
+            return Ok(ChecksResponse::Unavailable);
         }
         let path = ["v1", "client", "allocation", allocation, "checks"];
         let request = |client| async {
             let checks = self.read::<Option<BTreeMap<String, Check>>>(client, &path, &[]);
-            Ok(timeout(limit.min(CLIENT_TIMEOUT), checks).await.ok())
+            Ok(timeout(max_wait.min(CLIENT_TIMEOUT), checks).await.ok())
         };
         match self.request(request).await? {
-            Some(Ok(checks)) => Ok(Report::Checks(checks.unwrap_or_default().into_values().collect())),
+            Some(Ok(checks)) => Ok(ChecksResponse::Checks(checks.unwrap_or_default().into_values().collect())),
             Some(Err(failure)) if matches!(failure.status, Some(401 | 403 | 429)) => Err(failure),
-            Some(Err(_)) => Ok(Report::Unavailable),
+            Some(Err(_)) => Ok(ChecksResponse::Unavailable),
             None => {
                 // An inventory with a shorter timeout must not pause the client for the others.
-                *silent_until = (limit >= CLIENT_TIMEOUT).then(|| Instant::now() + SILENT_PAUSE);
-                Ok(Report::TimedOut)
+                *backoff_until = (max_wait >= CLIENT_TIMEOUT).then(|| Instant::now() + UNRESPONSIVE_BACKOFF);
+                Ok(ChecksResponse::TimedOut)
             }
         }
     }
@@ -240,12 +246,12 @@ impl Api {
         &self,
         request: impl FnOnce(Client) -> R,
     ) -> Result<T, Failure> {
-        self.budget.request(&self.required, self.open(), |pool| request(self.client.with_pool(pool))).await
+        self.budget.request(&self.requirements, self.open_pool(), |pool| request(self.client.with_pool(pool))).await
     }
 
-    fn open(&self) -> BoxFuture<'_, Result<reqwest::Client, Failure>> {
+    fn open_pool(&self) -> BoxFuture<'_, Result<reqwest::Client, Failure>> {
         Box::pin(async {
-            let connection = Connection { idle_max: Some(1), ..connection(&self.settings, &*self.environment) };
+            let connection = Connection { max_idle: Some(1), ..connection(&self.settings, &*self.environment) };
             Ok(Client::new("Nomad", connection, Arc::clone(&self.environment)).await?.into_pool())
         })
     }
@@ -259,10 +265,10 @@ impl Api {
         client.json(self.send(&client, path, query).await?).await
     }
 
-    async fn send(&self, client: &Client, path: &[&str], more: &[(&str, &str)]) -> Result<Response, Failure> {
+    async fn send(&self, client: &Client, path: &[&str], extra_params: &[(&str, &str)]) -> Result<Response, Failure> {
         let mut query = vec![("namespace", self.namespace.as_str())];
         query.extend(self.region.as_deref().map(|region| ("region", region)));
-        query.extend(more);
+        query.extend(extra_params);
         client.send(path, &query).await.map_err(|failure| match failure.status {
             Some(403) => {
                 failure.with_advice(&format!("the token needs `read-job` in the namespace {:?}", self.namespace))
@@ -296,8 +302,8 @@ fn connection(settings: &Nomad, environment: &dyn PollEnvironment) -> Connection
         ..tls
     };
     let token = variable(TOKEN_VARIABLE).or_else(|| variable("NOMAD_TOKEN")).map(|token| ("x-nomad-token", token));
-    let login = variable("NOMAD_HTTP_AUTH").map(|it| if it.contains(':') { it } else { it + ":" });
-    let headers = token.into_iter().chain(login.map(|it| ("authorization", basic_auth_header(&it)))).collect();
+    let basic_auth = variable("NOMAD_HTTP_AUTH").map(|it| if it.contains(':') { it } else { it + ":" });
+    let headers = token.into_iter().chain(basic_auth.map(|it| ("authorization", basic_auth_header(&it)))).collect();
     let address = settings.address.as_ref().map(|it| it.expose().to_owned()).or_else(|| variable("NOMAD_ADDR"));
     let address = address.unwrap_or_else(|| "http://127.0.0.1:4646".to_owned());
     Connection { address, tls, headers, ..Connection::default() }

@@ -19,18 +19,18 @@ const CONNECTIONS_MAX: usize = 16;
 /// The maximum number of blocking queries. They are counted separately, so that they never delay a poll.
 const BLOCKING_MAX: usize = 32;
 
-static BUDGETS: Mutex<BTreeMap<String, Weak<Budget>>> = Mutex::new(BTreeMap::new());
+static BUDGETS: Mutex<BTreeMap<String, Weak<ConnectionBudget>>> = Mutex::new(BTreeMap::new());
 
 /// The time until which a Nomad client is not queried, because a request to it timed out.
-pub(super) type SilentUntil = Option<Instant>;
+pub(super) type BackoffUntil = Option<Instant>;
 
 /// The connections to one address. `C` is an HTTP client that keeps at most one connection open.
-pub(super) struct Budget<C = reqwest::Client> {
-    requests: Semaphore,
-    blocking: Arc<Semaphore>,
+pub(super) struct ConnectionBudget<C = reqwest::Client> {
+    request_permits: Semaphore,
+    blocking_permits: Arc<Semaphore>,
     /// The idle connections, least recently used first.
-    idle: Mutex<Vec<Pooled<C>>>,
-    nodes: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<SilentUntil>>>>,
+    idle: Mutex<Vec<PooledConnection<C>>>,
+    node_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<BackoffUntil>>>>,
 }
 
 /// What a poll requires of a connection. Tokens are sent with each request, so they do not matter here.
@@ -40,78 +40,82 @@ pub(super) struct Requirements {
     pub(super) opened_since: Instant,
 }
 
-struct Pooled<C> {
+struct PooledConnection<C> {
     client: C,
     tls: Tls,
-    opened: Instant,
+    opened_at: Instant,
 }
 
-impl Budget {
+impl ConnectionBudget {
     /// Returns the budget for an address. Its connections close when the last poll or watch drops it.
     pub(super) fn for_address(address: &str) -> Arc<Self> {
         let url = parse_address(address).ok().filter(|_| unix_socket_path(address).is_none());
         let server = url.map_or_else(|| address.to_owned(), |url| url.origin().ascii_serialization());
-        let mut all = lock(&BUDGETS);
-        all.retain(|_, budget| budget.strong_count() > 0);
-        let budget = all.get(&server).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Self::new()));
-        all.insert(server, Arc::downgrade(&budget));
+        let mut budgets = lock(&BUDGETS);
+        budgets.retain(|_, budget| budget.strong_count() > 0);
+        let budget = budgets.get(&server).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Self::new()));
+        budgets.insert(server, Arc::downgrade(&budget));
         budget
     }
 }
 
-impl<C: Clone> Budget<C> {
+impl<C: Clone> ConnectionBudget<C> {
     fn new() -> Self {
         Self {
-            requests: Semaphore::new(CONNECTIONS_MAX),
-            blocking: Arc::new(Semaphore::new(BLOCKING_MAX)),
+            request_permits: Semaphore::new(CONNECTIONS_MAX),
+            blocking_permits: Arc::new(Semaphore::new(BLOCKING_MAX)),
             idle: Mutex::default(),
-            nodes: Mutex::default(),
+            node_locks: Mutex::default(),
         }
     }
 
     /// Runs a request once a connection is free, in order of arrival. Awaits `open` only if no idle connection fits.
     pub(super) async fn request<T, R: Future<Output = Result<T, Failure>>>(
         &self,
-        required: &Requirements,
+        requirements: &Requirements,
         open: impl Future<Output = Result<C, Failure>>,
         request: impl FnOnce(C) -> R,
     ) -> Result<T, Failure> {
-        let _permit = self.requests.acquire().await.map_err(Failure::new)?;
-        let pooled = match self.reuse_or_make_room(required) {
-            Some(pooled) => pooled,
-            None => Pooled { opened: Instant::now(), tls: required.tls.clone(), client: open.await? },
+        let _permit = self.request_permits.acquire().await.map_err(Failure::new)?;
+        let connection = match self.reuse_or_evict(requirements) {
+            Some(connection) => connection,
+            None => PooledConnection { opened_at: Instant::now(), tls: requirements.tls.clone(), client: open.await? },
         };
-        let result = request(pooled.client.clone()).await;
-        lock(&self.idle).push(pooled);
+        let result = request(connection.client.clone()).await;
+        lock(&self.idle).push(connection);
         result
     }
 
-    fn reuse_or_make_room(&self, required: &Requirements) -> Option<Pooled<C>> {
+    fn reuse_or_evict(&self, requirements: &Requirements) -> Option<PooledConnection<C>> {
         let mut idle = lock(&self.idle);
-        if let Some(found) = idle.iter().rposition(|it| it.opened >= required.opened_since && it.tls == required.tls) {
-            return Some(idle.remove(found));
+        if let Some(index) =
+            idle.iter().rposition(|it| it.opened_at >= requirements.opened_since && it.tls == requirements.tls)
+        {
+            return Some(idle.remove(index));
         }
-        let outdated = idle.iter().position(|it| it.tls == required.tls);
-        if let Some(replaced) = outdated.or((idle.len() > self.requests.available_permits()).then_some(0)) {
-            idle.remove(replaced);
+        let outdated_index = idle.iter().position(|it| it.tls == requirements.tls);
+        if let Some(evicted_index) =
+            outdated_index.or((idle.len() > self.request_permits.available_permits()).then_some(0))
+        {
+            idle.remove(evicted_index);
         }
         None
     }
 
     /// Reserves a connection for a blocking query, if one is free.
     pub(super) fn reserve_blocking(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.blocking).try_acquire_owned().ok()
+        Arc::clone(&self.blocking_permits).try_acquire_owned().ok()
     }
 
     /// Serializes queries to a Nomad client, so that an unresponsive one gets one request, not one per inventory.
-    pub(super) async fn lock_node(&self, node: &str) -> OwnedMutexGuard<SilentUntil> {
-        let turn = {
-            let mut nodes = lock(&self.nodes);
+    pub(super) async fn lock_node(&self, node: &str) -> OwnedMutexGuard<BackoffUntil> {
+        let node_lock = {
+            let mut nodes = lock(&self.node_locks);
             let now = Instant::now();
             nodes.retain(|_, it| Arc::strong_count(it) > 1 || it.try_lock().is_ok_and(|until| *until > Some(now)));
             Arc::clone(nodes.entry(node.to_owned()).or_default())
         };
-        turn.lock_owned().await
+        node_lock.lock_owned().await
     }
 }
 
@@ -131,17 +135,17 @@ mod tests {
 
     #[test]
     fn spellings_of_one_address_share_a_budget() {
-        let budget = Budget::for_address("https://nomad.test");
-        assert!(Arc::ptr_eq(&budget, &Budget::for_address("https://me:secret@NOMAD.test:443/")));
-        assert!(!Arc::ptr_eq(&budget, &Budget::for_address("https://nomad.test:4646")));
-        assert!(!Arc::ptr_eq(&Budget::for_address("unix:///a"), &Budget::for_address("unix:///b")));
+        let budget = ConnectionBudget::for_address("https://nomad.test");
+        assert!(Arc::ptr_eq(&budget, &ConnectionBudget::for_address("https://me:secret@NOMAD.test:443/")));
+        assert!(!Arc::ptr_eq(&budget, &ConnectionBudget::for_address("https://nomad.test:4646")));
+        assert!(!Arc::ptr_eq(&ConnectionBudget::for_address("unix:///a"), &ConnectionBudget::for_address("unix:///b")));
     }
 
     #[tokio::test]
     async fn idle_connections_count_and_are_reused_only_with_the_same_certificates() {
         const REQUESTS: usize = 100;
         for (certificates, expected) in [(1, CONNECTIONS_MAX), (REQUESTS, REQUESTS)] {
-            let (budget, connections, opened) = (&Budget::new(), &Arc::new(()), &Cell::new(0));
+            let (budget, connections, opened) = (&ConnectionBudget::new(), &Arc::new(()), &Cell::new(0));
             let watches: Vec<_> = std::iter::from_fn(|| budget.reserve_blocking()).collect();
             assert_eq!(watches.len(), BLOCKING_MAX);
             let request = async |number: usize, opened_since| {
@@ -167,7 +171,7 @@ mod tests {
 
     #[tokio::test]
     async fn inventories_take_turns_at_a_client_and_share_its_timeout() {
-        let budget = Budget::<()>::new();
+        let budget = ConnectionBudget::<()>::new();
         let mut turn = budget.lock_node("a").await;
         assert!(budget.lock_node("a").now_or_never().is_none());
         *turn = Some(Instant::now() + Duration::from_hours(1));

@@ -13,25 +13,25 @@ use std::time::Duration;
 
 use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::definition::Instance;
-use quorate_core::task::Seen;
+use quorate_core::task::SeenNames;
 
-use super::api::{Allocation, Catalog, Check, ClientStatus, Registration, SILENT_PAUSE};
+use super::api::{Allocation, Catalog, Check, ClientStatus, Registration, UNRESPONSIVE_BACKOFF};
 use crate::inventory::lister::{Failure, InstanceList, LastKnownHealth, SkippedEntry, status};
 
 /// New allocations that do not pass yet are also queried between polls: for this long, and `STARTING_MAX` at a time.
-const STARTING_TIME: Duration = Duration::from_mins(1);
+const STARTUP_WINDOW: Duration = Duration::from_mins(1);
 const STARTING_MAX: usize = 8;
 
 /// Allocation IDs, grouped by client, least recently queried first.
-pub(super) type ByNode = Vec<Vec<String>>;
+pub(super) type AllocationsByNode = Vec<Vec<String>>;
 
 /// The known check results of the allocations that have registrations.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     allocations: BTreeMap<String, AllocationState>,
     /// When queries to each unresponsive node resume.
-    paused: BTreeMap<String, Duration>,
-    changes: u64,
+    paused_until: BTreeMap<String, Duration>,
+    change_count: u64,
     /// Whether each instance passed in the last list, or under the previous leader or configuration.
     pub(super) last_known: LastKnownHealth,
 }
@@ -44,7 +44,7 @@ struct AllocationState {
     /// The allocation's registration IDs.
     registrations: BTreeSet<String>,
     /// When the allocation got its latest registration, or reconnected.
-    since: Duration,
+    registered_at: Duration,
     /// When the allocation was last queried after `registered_at`.
     queried_at: Option<Duration>,
     /// The last check results.
@@ -60,111 +60,116 @@ struct AllocationState {
 impl Health {
     /// Replaces the tracked allocations with those in this catalog.
     pub(super) fn handle_catalog(&mut self, catalog: &Catalog, now: Duration) {
-        let mut before = std::mem::take(&mut self.allocations);
+        let mut previous_states = std::mem::take(&mut self.allocations);
         let mut by_allocation = BTreeMap::<&String, Vec<&Registration>>::new();
         for registration in &catalog.registrations {
             by_allocation.entry(&registration.allocation).or_default().push(registration);
         }
-        for (id, all) in by_allocation {
-            let mut known = before.remove(id).unwrap_or_default();
-            let registrations: BTreeSet<String> = all.iter().map(|it| it.id.clone()).collect_set();
-            if !known.can_respond() || !registrations.is_subset(&known.registrations) {
-                known.since = now;
-                known.queried_at = None;
+        for (id, group) in by_allocation {
+            let mut state = previous_states.remove(id).unwrap_or_default();
+            let registrations: BTreeSet<String> = group.iter().map(|it| it.id.clone()).collect_set();
+            if !state.can_respond() || !registrations.is_subset(&state.registrations) {
+                state.registered_at = now;
+                state.queried_at = None;
             }
             let status = catalog.allocations.get(id).map(|it| it.client_status);
             let version = catalog.allocations.get(id).map(|it| it.job_version);
-            if known.registrations.is_empty() && status == Some(ClientStatus::Pending) {
-                known.unchecked_version = version;
+            if state.registrations.is_empty() && status == Some(ClientStatus::Pending) {
+                state.unchecked_version = version;
             }
             // No job update added these checks, so the allocation passed only because they were not set up yet.
-            if known.check_count() > 0 && known.unchecked_version.take().is_some_and(|it| Some(it) == version) {
+            if state.check_count() > 0 && state.unchecked_version.take().is_some_and(|it| Some(it) == version) {
                 for registration in &registrations {
-                    self.last_known.remove(&Seen::hash_id(registration));
+                    self.last_known.remove(&SeenNames::hash_id(registration));
                 }
             }
             self.allocations
-                .insert(id.clone(), AllocationState { node: all[0].node.clone(), status, registrations, ..known });
+                .insert(id.clone(), AllocationState { node: group[0].node.clone(), status, registrations, ..state });
         }
-        self.paused.retain(|_, until| now < *until);
+        self.paused_until.retain(|_, until| now < *until);
     }
 
     /// Handles the result of a check request. `checks` is `None` if the request failed.
     pub(super) fn handle_checks(&mut self, allocation: &str, checks: Option<Vec<Check>>, now: Duration) {
-        let Some(known) = self.allocations.get_mut(allocation) else { return };
-        known.queried_at = Some(now);
-        known.is_unresponsive = checks.is_none();
+        let Some(state) = self.allocations.get_mut(allocation) else { return };
+        state.queried_at = Some(now);
+        state.is_unresponsive = checks.is_none();
         let Some(count) = checks.as_ref().map(Vec::len) else { return };
-        if known.checks.is_none() && count > 0 || checks.iter().flatten().any(Check::passes) {
-            known.unchecked_version = None;
+        if state.checks.is_none() && count > 0 || checks.iter().flatten().any(Check::passes) {
+            state.unchecked_version = None;
         }
-        known.is_losing_checks = count < known.check_count() && !known.is_losing_checks;
-        if !known.is_losing_checks && checks != known.checks {
-            known.checks = checks;
-            self.changes += 1;
+        state.is_losing_checks = count < state.check_count() && !state.is_losing_checks;
+        if !state.is_losing_checks && checks != state.checks {
+            state.checks = checks;
+            self.change_count += 1;
         }
     }
 
     /// Handles a timeout of this allocation's client. The client's other allocations wait for the next poll.
     pub(super) fn handle_timeout(&mut self, allocation: &str, now: Duration) {
         let Some(node) = self.node_of(allocation) else { return };
-        for known in self.allocations.values_mut().filter(|known| known.node == node) {
-            known.queried_at.get_or_insert(Duration::ZERO);
+        for state in self.allocations.values_mut().filter(|state| state.node == node) {
+            state.queried_at.get_or_insert(Duration::ZERO);
         }
         self.handle_checks(allocation, None, now);
-        self.paused.insert(node, now + SILENT_PAUSE);
+        self.paused_until.insert(node, now + UNRESPONSIVE_BACKOFF);
     }
 
     /// The ID of the client that runs an allocation.
     pub(super) fn node_of(&self, allocation: &str) -> Option<String> {
-        self.allocations.get(allocation).map(|known| known.node.clone())
+        self.allocations.get(allocation).map(|state| state.node.clone())
     }
 
     /// Returns a counter that increases whenever check results change.
-    pub(super) fn changes(&self) -> u64 {
-        self.changes
+    pub(super) fn change_count(&self) -> u64 {
+        self.change_count
     }
 
     /// Returns the allocations that a poll queries.
-    pub(super) fn pollable_allocations(&self, now: Duration) -> ByNode {
+    pub(super) fn pollable_allocations(&self, now: Duration) -> AllocationsByNode {
         self.select(|_| true, usize::MAX, now)
     }
 
     /// Returns the allocations that have not been queried since their latest registration.
-    pub(super) fn unqueried(&self, now: Duration) -> ByNode {
-        self.select(|known| known.queried_at.is_none(), usize::MAX, now)
+    pub(super) fn unqueried_allocations(&self, now: Duration) -> AllocationsByNode {
+        self.select(|state| state.queried_at.is_none(), usize::MAX, now)
     }
 
     /// The allocations whose checks may not be set up yet: those that are new since `started_at`, or are losing checks.
-    pub(super) fn queried_early(&self, started: Duration) -> ByNode {
-        let is_early = |known: &AllocationState| {
-            known.since >= started
-                && known.status == Some(ClientStatus::Pending)
-                && known.checks.as_ref().is_some_and(Vec::is_empty)
-                || known.is_losing_checks && !known.is_unresponsive
+    pub(super) fn unsettled_allocations(&self, started_at: Duration) -> AllocationsByNode {
+        let is_unsettled = |state: &AllocationState| {
+            state.registered_at >= started_at
+                && state.status == Some(ClientStatus::Pending)
+                && state.checks.as_ref().is_some_and(Vec::is_empty)
+                || state.is_losing_checks && !state.is_unresponsive
         };
-        self.select(is_early, usize::MAX, started)
+        self.select(is_unsettled, usize::MAX, started_at)
     }
 
     /// Returns a limited number of new allocations that do not pass yet.
-    pub(super) fn starting(&self, now: Duration) -> ByNode {
-        let is_starting = |known: &AllocationState| {
-            now < known.since + STARTING_TIME
-                && !known.is_unresponsive
-                && !known.checks.iter().flatten().all(Check::passes)
+    pub(super) fn starting_allocations(&self, now: Duration) -> AllocationsByNode {
+        let is_starting = |state: &AllocationState| {
+            now < state.registered_at + STARTUP_WINDOW
+                && !state.is_unresponsive
+                && !state.checks.iter().flatten().all(Check::passes)
         };
         self.select(is_starting, STARTING_MAX, now)
     }
 
-    fn select(&self, is_wanted: impl Fn(&AllocationState) -> bool, count_max: usize, now: Duration) -> ByNode {
-        let is_paused = |known: &AllocationState| self.paused.get(&known.node).is_some_and(|until| now < *until);
-        let mut wanted: Vec<_> =
-            self.allocations.iter().filter(|(_, it)| it.can_respond() && !is_paused(it) && is_wanted(it)).collect();
-        wanted.order_by_key(|(_, known)| known.queried_at);
+    fn select(
+        &self,
+        predicate: impl Fn(&AllocationState) -> bool,
+        count_max: usize,
+        now: Duration,
+    ) -> AllocationsByNode {
+        let is_paused = |state: &AllocationState| self.paused_until.get(&state.node).is_some_and(|until| now < *until);
+        let mut candidates: Vec<_> =
+            self.allocations.iter().filter(|(_, it)| it.can_respond() && !is_paused(it) && predicate(it)).collect();
+        candidates.order_by_key(|(_, state)| state.queried_at);
         let mut positions = BTreeMap::new();
-        let mut nodes = ByNode::new();
-        for (id, known) in wanted.into_iter().take(count_max) {
-            let position = *positions.entry(&known.node).or_insert_with(|| {
+        let mut nodes = AllocationsByNode::new();
+        for (id, state) in candidates.into_iter().take(count_max) {
+            let position = *positions.entry(&state.node).or_insert_with(|| {
                 nodes.push(Vec::new());
                 nodes.len() - 1
             });
@@ -175,23 +180,23 @@ impl Health {
 
     /// Converts Nomad's registrations to instances with their health, and records that health as the last known.
     pub(super) fn instance_list(&mut self, catalog: &Catalog, namespace: &str) -> Result<InstanceList, Failure> {
-        let verdicts =
-            catalog.registrations.iter().filter_map(|it| Some((Seen::hash_id(&it.id), self.is_passing(it)?)));
-        self.last_known = verdicts.collect_map();
-        let (complete, incomplete): (Vec<_>, Vec<_>) =
+        let health =
+            catalog.registrations.iter().filter_map(|it| Some((SeenNames::hash_id(&it.id), self.is_passing(it)?)));
+        self.last_known = health.collect_map();
+        let (with_address, without_address): (Vec<_>, Vec<_>) =
             catalog.registrations.iter().partition(|it| !it.address.trim().is_empty());
         let allocation = |it: &Registration| catalog.allocations.get(&it.allocation);
         let is_unknown = |it: &Registration| allocation(it).is_some_and(|it| it.client_status == ClientStatus::Unknown);
         let is_healthy = |it: &Registration| self.is_healthy(it, allocation(it));
-        let served: BTreeSet<&String> =
-            complete.iter().filter(|it| !is_unknown(it) && is_healthy(it)).map(|it| &it.service_name).collect_set();
-        let instances = complete.iter().map(|it| Instance {
+        let available_services: BTreeSet<&String> =
+            with_address.iter().filter(|it| !is_unknown(it) && is_healthy(it)).map(|it| &it.service_name).collect_set();
+        let instances = with_address.iter().map(|it| Instance {
             id: it.id.clone(),
             name: it.service_name.clone(),
             address: it.address.clone(),
             port: it.port,
             tags: it.tags.clone(),
-            status: status(is_healthy(it) && !(is_unknown(it) && served.contains(&it.service_name))),
+            status: status(is_healthy(it) && !(is_unknown(it) && available_services.contains(&it.service_name))),
             meta: [("job".to_owned(), it.job.clone()), ("allocation".to_owned(), it.allocation.clone())].into(),
             namespace: namespace.to_owned(),
             node_id: it.node.clone(),
@@ -199,47 +204,47 @@ impl Health {
             ..Instance::default()
         });
         let skipped =
-            incomplete.iter().map(|it| SkippedEntry { entry: it.id.clone(), reason: "it has no address".into() });
+            without_address.iter().map(|it| SkippedEntry { entry: it.id.clone(), reason: "it has no address".into() });
         let warnings = self.warning().into_iter().collect();
         Ok(InstanceList { skipped: skipped.collect(), warnings, ..InstanceList::new(instances.collect())? })
     }
 
     /// Whether a registration passes its checks, or `None` if that is unknown.
     fn is_passing(&self, registration: &Registration) -> Option<bool> {
-        let last = || self.last_known.get(&Seen::hash_id(&registration.id)).copied();
-        match self.allocations.get(&registration.allocation).and_then(|known| known.checks.as_deref()) {
-            Some(checks) => passes(registration, checks).or_else(last).or(Some(false)),
-            None => last(),
+        let last_known = || self.last_known.get(&SeenNames::hash_id(&registration.id)).copied();
+        match self.allocations.get(&registration.allocation).and_then(|state| state.checks.as_deref()) {
+            Some(checks) => passes(registration, checks).or_else(last_known).or(Some(false)),
+            None => last_known(),
         }
     }
 
     fn is_healthy(&self, registration: &Registration, allocation: Option<&Allocation>) -> bool {
-        let known = self.allocations.get(&registration.allocation);
-        let seen = self.is_passing(registration);
+        let state = self.allocations.get(&registration.allocation);
+        let check_health = self.is_passing(registration);
         // A registration can outlive its allocation.
         let Some(allocation) = allocation else {
-            return seen == Some(true) && known.is_some_and(|it| !it.is_unresponsive);
+            return check_health == Some(true) && state.is_some_and(|it| !it.is_unresponsive);
         };
-        let deployed = allocation.deployment_status.as_ref().and_then(|it| it.healthy);
+        let deployment_health = allocation.deployment_status.as_ref().and_then(|it| it.healthy);
         match allocation.client_status {
-            ClientStatus::Pending => seen.unwrap_or(false),
+            ClientStatus::Pending => check_health.unwrap_or(false),
             // Nomad evaluates the health of every service job allocation, so one without a result is not healthy yet.
-            ClientStatus::Running => {
-                seen.or(deployed).unwrap_or(allocation.job_type != "service" && allocation.deployment_status.is_none())
-            }
-            ClientStatus::Unknown => seen.or(deployed).unwrap_or(true),
+            ClientStatus::Running => check_health
+                .or(deployment_health)
+                .unwrap_or(allocation.job_type != "service" && allocation.deployment_status.is_none()),
+            ClientStatus::Unknown => check_health.or(deployment_health).unwrap_or(true),
             ClientStatus::Ended => false,
         }
     }
 
     fn warning(&self) -> Option<String> {
-        let silent =
+        let unresponsive =
             self.allocations.values().filter(|it| it.is_unresponsive && it.status == Some(ClientStatus::Running));
-        let nodes: BTreeSet<&String> = silent.map(|known| &known.node).collect_set();
-        let first = nodes.first()?;
-        let others = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
+        let nodes: BTreeSet<&String> = unresponsive.map(|state| &state.node).collect_set();
+        let first_node = nodes.first()?;
+        let more_suffix = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
         Some(format!(
-            "no response from the Nomad client {first}{others}; the affected instances keep their last known health"
+            "no response from the Nomad client {first_node}{more_suffix}; the affected instances keep their last known health"
         ))
     }
 }
@@ -256,12 +261,14 @@ impl AllocationState {
 
 /// Whether all of this service's checks in its allocation succeed, or `None` if that depends on a pending check.
 fn passes(registration: &Registration, checks: &[Check]) -> Option<bool> {
-    let is_named = |check: &&Check| {
+    let matches_name = |check: &&Check| {
         check.service_name() == registration.service_name && !check.belongs_to_other_task(registration)
     };
-    let has_named = checks.iter().any(|check| is_named(&check));
-    let own = checks.iter().filter(|check| if has_named { is_named(check) } else { check.could_match(registration) });
-    let mut unsuccessful = own.filter(|check| !check.passes()).peekable();
+    let has_name_match = checks.iter().any(|check| matches_name(&check));
+    let service_checks = checks
+        .iter()
+        .filter(|check| if has_name_match { matches_name(check) } else { check.could_match(registration) });
+    let mut unsuccessful = service_checks.filter(|check| !check.passes()).peekable();
     if unsuccessful.peek().is_none() {
         return Some(true);
     }
@@ -283,20 +290,22 @@ impl Check {
     fn belongs_to_other_task(&self, registration: &Registration) -> bool {
         let Registration { id, allocation, service_name, .. } = registration;
         let Some(owner) = id.strip_prefix(&format!("_nomad-task-{allocation}-")) else { return false };
-        let own = format!("{}-{service_name}-", self.task);
-        !self.task.is_empty() && !owner.starts_with("group-") && !owner.starts_with(&own)
+        let task_prefix = format!("{}-{service_name}-", self.task);
+        !self.task.is_empty() && !owner.starts_with("group-") && !owner.starts_with(&task_prefix)
     }
 
     /// Whether the registration belongs to the same task, and the check's service name could expand to the
     /// registration's.
     fn could_match(&self, registration: &Registration) -> bool {
         let Registration { id, allocation, service_name, .. } = registration;
-        let written = self.service_name();
-        let Some((prefix, rest)) = written.split_once("${") else { return false };
-        let suffix = rest.rsplit('}').next().unwrap_or_default();
-        let own = if self.task.is_empty() { "group-".to_owned() } else { format!("{}-{service_name}-", self.task) };
-        let is_same_task = id.strip_prefix(&format!("_nomad-task-{allocation}-")).is_none_or(|it| it.starts_with(&own));
-        is_same_task && service_name.strip_prefix(prefix).is_some_and(|rest| rest.ends_with(suffix))
+        let name_template = self.service_name();
+        let Some((prefix, tail)) = name_template.split_once("${") else { return false };
+        let suffix = tail.rsplit('}').next().unwrap_or_default();
+        let task_prefix =
+            if self.task.is_empty() { "group-".to_owned() } else { format!("{}-{service_name}-", self.task) };
+        let is_same_task =
+            id.strip_prefix(&format!("_nomad-task-{allocation}-")).is_none_or(|it| it.starts_with(&task_prefix));
+        is_same_task && service_name.strip_prefix(prefix).is_some_and(|tail| tail.ends_with(suffix))
     }
 }
 
@@ -389,7 +398,7 @@ mod tests {
     #[test]
     fn inherited_verdicts_last_until_a_check_has_a_result() {
         let catalog = catalog(&[(Running, None), (Running, Some(true)), (Running, None)]);
-        let verdicts = [(0, true), (1, false)].map(|(number, it)| (Seen::hash_id(&registration(number).id), it));
+        let verdicts = [(0, true), (1, false)].map(|(number, it)| (SeenNames::hash_id(&registration(number).id), it));
         let mut health = Health { last_known: verdicts.into(), ..Health::default() };
         assert_eq!(passing(&mut health, &catalog), [true, false, false]);
         for (status, expected) in [("pending", [true, false, false]), ("failure", [false; 3])] {
@@ -413,14 +422,14 @@ mod tests {
     fn requests_between_polls_are_bounded_and_a_client_that_hangs_is_left_alone() {
         let mut health = Health::default();
         health.handle_catalog(&catalog(&[(Running, None); 100]), START);
-        for allocation in health.unqueried(START).concat() {
+        for allocation in health.unqueried_allocations(START).concat() {
             health.handle_checks(&allocation, Some(checks("pending")), START);
         }
-        assert!(health.unqueried(START).is_empty());
-        assert_eq!(health.starting(START).concat().len(), STARTING_MAX);
-        assert!(health.starting(STARTING_TIME).is_empty());
+        assert!(health.unqueried_allocations(START).is_empty());
+        assert_eq!(health.starting_allocations(START).concat().len(), STARTING_MAX);
+        assert!(health.starting_allocations(STARTUP_WINDOW).is_empty());
         health.handle_timeout("a0", START);
-        assert_eq!([START, SILENT_PAUSE].map(|now| health.pollable_allocations(now).concat().len()), [50, 100]);
+        assert_eq!([START, UNRESPONSIVE_BACKOFF].map(|now| health.pollable_allocations(now).concat().len()), [50, 100]);
     }
 
     fn registration(number: usize) -> Registration {

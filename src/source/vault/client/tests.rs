@@ -49,13 +49,13 @@ async fn refusals_say_why_and_no_token() {
     let vault = Vault::start().await;
     let client = Client::connect(&Settings { token: "s.other".into(), ..vault.settings() }).await.unwrap();
     let error = client.read("kv/fw").await.unwrap_err();
-    assert!(matches!(error, VaultError::Refused { status: 403, .. }), "{error}");
+    assert!(matches!(error, VaultError::Rejected { status: 403, .. }), "{error}");
     assert!(error.to_string().contains("permission denied") && !error.to_string().contains("s.other"), "{error}");
     assert!(!format!("{client:?}").contains("s.other"));
     let client = Client::connect(&vault.settings()).await.unwrap();
-    assert!(matches!(client.read("kv/none").await, Err(VaultError::Absent(_))));
-    assert!(matches!(client.read("kv/deleted").await, Err(VaultError::Absent(_))));
-    assert!(matches!(client.read("kv/odd").await, Err(VaultError::Answer { .. })));
+    assert!(matches!(client.read("kv/none").await, Err(VaultError::NotFound(_))));
+    assert!(matches!(client.read("kv/deleted").await, Err(VaultError::NotFound(_))));
+    assert!(matches!(client.read("kv/odd").await, Err(VaultError::InvalidResponse { .. })));
     let error = client.read("kv/tls").await.unwrap_err().to_string();
     assert!(error.contains("an HTTP request to an HTTPS server"), "{error}");
     let error = client.read("kv/huge").await.unwrap_err().to_string();

@@ -17,12 +17,13 @@ pub(super) fn token(text: &str) -> Option<&str> {
 }
 
 /// Parses a decimal string, if its value round-trips exactly.
-pub fn exact(text: &str) -> Option<Number> {
-    let whole = |text: &str| text.parse::<u64>().map(Number::from).or_else(|_| text.parse::<i64>().map(Number::from));
-    let number = whole(text).ok().or_else(|| {
+pub fn parse_exact(text: &str) -> Option<Number> {
+    let parse_integer =
+        |text: &str| text.parse::<u64>().map(Number::from).or_else(|_| text.parse::<i64>().map(Number::from));
+    let number = parse_integer(text).ok().or_else(|| {
         let float: f64 = text.parse().ok()?;
         let digits = (float.fract() == 0.0).then(|| format!("{float:.0}"));
-        digits.and_then(|digits| whole(&digits).ok()).or_else(|| Number::from_f64(float))
+        digits.and_then(|digits| parse_integer(&digits).ok()).or_else(|| Number::from_f64(float))
     })?;
     (scientific(text)? == scientific(&number.to_string())?).then_some(number)
 }
@@ -31,10 +32,10 @@ pub fn exact(text: &str) -> Option<Number> {
 fn scientific(text: &str) -> Option<(bool, String, i64)> {
     let unsigned = text.trim_start_matches('-');
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all = format!("{whole}{fraction}");
-    let digits = all.trim_end_matches('0');
-    let shift = i64::try_from(digits.len()).ok()? - i64::try_from(whole.len()).ok()?;
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all_digits = format!("{integer_part}{fraction}");
+    let digits = all_digits.trim_end_matches('0');
+    let shift = i64::try_from(digits.len()).ok()? - i64::try_from(integer_part.len()).ok()?;
     let power = if digits.is_empty() { 0 } else { exponent.parse::<i64>().ok()?.checked_sub(shift)? };
     Some((text.starts_with('-'), digits.trim_start_matches('0').to_owned(), power))
 }

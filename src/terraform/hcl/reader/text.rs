@@ -11,20 +11,20 @@ struct Text {
     literal: String,
     is_computed: bool,
     /// The open directives, each with its closing keyword and the number of names that were in scope before it.
-    open: Vec<(&'static str, usize)>,
+    open_directives: Vec<(&'static str, usize)>,
 }
 
 impl Reader<'_> {
     pub(super) fn quoted(&mut self) -> ParseResult {
-        let open = SyntaxError { at: self.at, kind: SyntaxErrorKind::Unterminated("a string") };
+        let unterminated = SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Unterminated("a string") };
         self.advance(1);
         let mut text = Text::default();
         loop {
-            match self.rest().chars().next() {
-                None => return Err(open),
+            match self.remaining().chars().next() {
+                None => return Err(unterminated),
                 Some('"') => break,
                 Some('\\') => text.literal.push(self.escape()?),
-                Some(c) => self.piece(c, &mut text)?,
+                Some(c) => self.template_part(c, &mut text)?,
             }
         }
         self.advance(1);
@@ -33,28 +33,28 @@ impl Reader<'_> {
 
     /// Parses a heredoc, which ends at the first line that contains only its marker and whitespace.
     pub(super) fn heredoc(&mut self) -> ParseResult {
-        let open = SyntaxError { at: self.at, kind: SyntaxErrorKind::Unterminated("a heredoc") };
-        let is_indented = self.rest().starts_with("<<-");
+        let unterminated = SyntaxError { offset: self.offset, kind: SyntaxErrorKind::Unterminated("a heredoc") };
+        let is_indented = self.remaining().starts_with("<<-");
         self.advance(2 + usize::from(is_indented));
-        let marker = identifier(self.rest()).ok_or_else(|| self.expected("the marker of the heredoc"))?;
+        let marker = identifier(self.remaining()).ok_or_else(|| self.expected("the marker of the heredoc"))?;
         self.advance(marker.len());
-        let line_end = ["\n", "\r\n"].into_iter().find(|end| self.rest().starts_with(end));
+        let line_end = ["\n", "\r\n"].into_iter().find(|end| self.remaining().starts_with(end));
         self.advance(line_end.ok_or_else(|| self.expected("a new line after the marker"))?.len());
         let mut text = Text::default();
         loop {
-            let line = self.rest().split('\n').next().unwrap_or_default();
-            let ends = |suffix: &&str| {
+            let line = self.remaining().split('\n').next().unwrap_or_default();
+            let is_terminator = |suffix: &&str| {
                 suffix.trim().is_empty()
                     || self.is_lenient && suffix.trim_start().starts_with([',', ']', '}', ')', '#'])
             };
-            if let Some(suffix) = line.trim_start().strip_prefix(marker).filter(ends) {
+            if let Some(suffix) = line.trim_start().strip_prefix(marker).filter(is_terminator) {
                 self.advance(line.len() - suffix.len());
-                self.at += suffix.len() - suffix.trim_start().len();
+                self.offset += suffix.len() - suffix.trim_start().len();
                 break;
             }
             loop {
-                let Some(c) = self.rest().chars().next() else { return Err(open) };
-                self.piece(c, &mut text)?;
+                let Some(c) = self.remaining().chars().next() else { return Err(unterminated) };
+                self.template_part(c, &mut text)?;
                 if c == '\n' {
                     break;
                 }
@@ -67,23 +67,23 @@ impl Reader<'_> {
     }
 
     fn finish(&mut self, text: Text) -> ParseResult {
-        if !text.open.is_empty() {
+        if !text.open_directives.is_empty() {
             return Err(self.expected("`%{ endif }` or `%{ endfor }` before the end of the string"));
         }
-        self.leaves.push(text.literal.clone());
+        self.scalars.push(text.literal.clone());
         Ok((!text.is_computed).then_some(Value::String(text.literal)))
     }
 
     /// Consumes the character `c`, or the interpolation or directive that it starts.
-    fn piece(&mut self, c: char, text: &mut Text) -> Result<(), SyntaxError> {
-        match self.rest().as_bytes() {
+    fn template_part(&mut self, c: char, text: &mut Text) -> Result<(), SyntaxError> {
+        match self.remaining().as_bytes() {
             [b'$', b'$', b'{', ..] | [b'%', b'%', b'{', ..] => {
                 text.literal.extend([c, '{']);
                 self.advance(3);
             }
             [b'$' | b'%', b'{', suffix @ ..] => {
                 text.is_computed = true;
-                self.leaves.push(std::mem::take(&mut text.literal));
+                self.scalars.push(std::mem::take(&mut text.literal));
                 self.advance(2 + usize::from(suffix.starts_with(b"~")));
                 self.enclosed(true, ("}", "`}`"), |it| {
                     if c == '$' { it.expression().map(drop) } else { it.directive(text) }?;
@@ -99,25 +99,27 @@ impl Reader<'_> {
     }
 
     fn directive(&mut self, text: &mut Text) -> Result<(), SyntaxError> {
-        let (at, known) = (self.at, self.bound.len());
-        match (self.name("`if` or `for`")?, text.open.last().copied()) {
-            _ if text.open.len() > DEPTH_MAX => return Err(SyntaxError { at, kind: SyntaxErrorKind::Depth }),
+        let (offset, scope_len) = (self.offset, self.bound_names.len());
+        match (self.name("`if` or `for`")?, text.open_directives.last().copied()) {
+            _ if text.open_directives.len() > DEPTH_MAX => {
+                return Err(SyntaxError { offset, kind: SyntaxErrorKind::Depth });
+            }
             ("if", _) => {
                 self.expression()?;
-                text.open.push(("endif", known));
+                text.open_directives.push(("endif", scope_len));
             }
             ("for", _) => {
                 self.bind()?;
-                text.open.push(("endfor", known));
+                text.open_directives.push(("endfor", scope_len));
             }
             ("else", Some(("endif", _))) => {}
-            (word, Some((end, known))) if word == end => {
-                self.bound.truncate(known);
-                text.open.pop();
+            (keyword, Some((end_keyword, scope_len))) if keyword == end_keyword => {
+                self.bound_names.truncate(scope_len);
+                text.open_directives.pop();
             }
             _ => {
                 return Err(SyntaxError {
-                    at,
+                    offset,
                     kind: SyntaxErrorKind::Expected("`if`, `for` or the end of the open directive"),
                 });
             }
@@ -127,23 +129,23 @@ impl Reader<'_> {
 
     /// Parses an escape sequence. JSON escapes are also accepted, because the API accepts values as JSON.
     fn escape(&mut self) -> Result<char, SyntaxError> {
-        let rest = self.rest();
-        let code = |digits: usize| {
-            let hex = rest.get(2..2 + digits).filter(|hex| hex.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+        let input = self.remaining();
+        let unicode_escape = |digits: usize| {
+            let hex = input.get(2..2 + digits).filter(|hex| hex.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
             Some((char::from_u32(u32::from_str_radix(hex, 16).ok()?)?, 2 + digits))
         };
-        let found = match rest.as_bytes().get(1) {
+        let decoded = match input.as_bytes().get(1) {
             Some(b'n') => Some(('\n', 2)),
             Some(b'r') => Some(('\r', 2)),
             Some(b't') => Some(('\t', 2)),
             Some(b'b') => Some(('\u{8}', 2)),
             Some(b'f') => Some(('\u{c}', 2)),
-            Some(sign @ (b'"' | b'\\' | b'/')) => Some((char::from(*sign), 2)),
-            Some(b'u') => code(4),
-            Some(b'U') => code(8),
+            Some(byte @ (b'"' | b'\\' | b'/')) => Some((char::from(*byte), 2)),
+            Some(b'u') => unicode_escape(4),
+            Some(b'U') => unicode_escape(8),
             Some(_) | None => None,
         };
-        let (c, length) = found.ok_or_else(|| self.expected(r"an escape such as \n; a backslash itself is \\"))?;
+        let (c, length) = decoded.ok_or_else(|| self.expected(r"an escape such as \n; a backslash itself is \\"))?;
         self.advance(length);
         Ok(c)
     }
@@ -152,6 +154,6 @@ impl Reader<'_> {
 /// Removes the common indentation. Blank lines are ignored and left unchanged.
 fn unindented(text: &str) -> String {
     let indent = |line: &str| line.chars().position(|c| !c.is_whitespace());
-    let common = text.split_inclusive('\n').filter_map(indent).min().unwrap_or(0);
-    text.split_inclusive('\n').flat_map(|line| line.chars().skip(indent(line).map_or(0, |_| common))).collect()
+    let common_indent = text.split_inclusive('\n').filter_map(indent).min().unwrap_or(0);
+    text.split_inclusive('\n').flat_map(|line| line.chars().skip(indent(line).map_or(0, |_| common_indent))).collect()
 }

@@ -129,7 +129,7 @@ fn without_an_answer_nothing_is_rendered() {
     let error = body(&task, &Inputs::default()).unwrap_err();
     assert!(matches!(&error, WorkspaceError::NoData(query) if **query == Query::from(kv.clone())), "{error}");
     let wrong = Inputs::default().with_data([(Query::from(kv.clone()), Arc::new(Data::Services(Arc::default())))]);
-    assert!(matches!(body(&task, &wrong), Err(WorkspaceError::WrongData("consul_kv"))));
+    assert!(matches!(body(&task, &wrong), Err(WorkspaceError::WrongDataType("consul_kv"))));
     let absent = Inputs::default().with_data([(Query::from(kv), Arc::new(Data::Kv(BTreeMap::new())))]);
     check(&task, &absent, "consul_kv = {\n}\n\nservices = {\n}\n");
 }

@@ -13,7 +13,7 @@ use quorate_core::cluster::leadership::registers::Registers;
 use quorate_proto::message;
 use quorate_proto::{BlobHash, Epoch, WriteVersion};
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::{Fact, Value};
 
 /// The obligations: every leader above this epoch must have at least this origin.
@@ -54,15 +54,15 @@ impl ActiveData {
     }
 
     /// Checks that the leader of `epoch` has all required data in its registers.
-    pub(crate) fn lacks(&self, epoch: Epoch, registers: &Registers) -> Result<(), Broken> {
+    pub(crate) fn check_required_data(&self, epoch: Epoch, registers: &Registers) -> Result<(), CheckFailure> {
         self.compare(epoch, &self.origins_of(registers))
     }
 
-    fn compare(&self, epoch: Epoch, has: &BTreeMap<String, WriteVersion>) -> Result<(), Broken> {
+    fn compare(&self, epoch: Epoch, leader_origins: &BTreeMap<String, WriteVersion>) -> Result<(), CheckFailure> {
         for (key, required) in &self.required {
             for (under, (origin, invariant)) in required.range(..epoch) {
-                let found = has.get(key);
-                if !self.suffices(key, found, origin) {
+                let found = leader_origins.get(key);
+                if !self.is_recent_enough(key, found, origin) {
                     let text = format!(
                         "the leader of epoch {epoch} has {key} as first written by {found:?}, \
                          but {origin} was agreed under epoch {under}"
@@ -75,7 +75,7 @@ impl ActiveData {
     }
 
     /// Whether the value that was found for a key is new enough.
-    fn suffices(&self, key: &str, found: Option<&WriteVersion>, origin: &WriteVersion) -> bool {
+    fn is_recent_enough(&self, key: &str, found: Option<&WriteVersion>, origin: &WriteVersion) -> bool {
         match found {
             Some(found) => found >= origin,
             None => self.deleted.get(key).and_then(BTreeSet::last).is_some_and(|deleted| deleted >= origin),
@@ -88,7 +88,7 @@ impl ActiveData {
         value: Value,
         under: Option<Epoch>,
         invariant: &'static str,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), CheckFailure> {
         let Some(origin) = self.origins.get(&value).copied() else { return Ok(()) };
         let under = under.unwrap_or(origin.epoch);
         let required = self.required.entry(key.to_owned()).or_default();
@@ -98,9 +98,9 @@ impl ActiveData {
         }
         *before = (origin, invariant);
         // A previous leader may acknowledge a write late. Every later leader must already have had the value.
-        for (epoch, has) in self.active.range(under.next()..) {
-            let found = has.get(key);
-            if !self.suffices(key, found, &origin) {
+        for (epoch, leader_origins) in self.active.range(under.next()..) {
+            let found = leader_origins.get(key);
+            if !self.is_recent_enough(key, found, &origin) {
                 let text = format!(
                     "{key} of {origin} is agreed under epoch {under}, but the leader of epoch {epoch} \
                      became active with {found:?}"
@@ -113,23 +113,23 @@ impl ActiveData {
 }
 
 impl Checker for ActiveData {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
-            Fact::Proposed { value, stamp } => {
-                self.origins.insert(*value, *stamp);
+            Fact::Proposed { value, stamp: version } => {
+                self.origins.insert(*value, *version);
                 Ok(())
             }
-            Fact::Deleted { key, value, stamp } => {
-                self.origins.insert(*value, *stamp);
-                self.deleted.entry((*key).to_owned()).or_default().insert(*stamp);
+            Fact::Deleted { key, value, stamp: version } => {
+                self.origins.insert(*value, *version);
+                self.deleted.entry((*key).to_owned()).or_default().insert(*version);
                 Ok(())
             }
             Fact::Acknowledged { key, value } => self.require_value(key, *value, None, "I4"),
             Fact::Served { key, value, epoch } => self.require_value(key, *value, Some(*epoch), "I5"),
             Fact::Active { epoch, registers } => {
-                let has = self.origins_of(registers);
-                self.compare(*epoch, &has)?;
-                self.active.insert(*epoch, has);
+                let leader_origins = self.origins_of(registers);
+                self.compare(*epoch, &leader_origins)?;
+                self.active.insert(*epoch, leader_origins);
                 Ok(())
             }
             _ => Ok(()),

@@ -8,7 +8,7 @@ use quorate_core::cluster::leadership::registers::{Registers, VERSION_KEY};
 use quorate_proto::message::{Put, Value};
 use quorate_proto::{Epoch, WriteVersion};
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// Returns the second write of the batch with this unique number. The keys rotate, so each differs in age from the
@@ -39,7 +39,7 @@ impl Batches {
         self.origins.get(&encoded(&Put { key: key.to_owned(), value })).copied()
     }
 
-    fn check_whole(&self, registers: &Registers) -> Result<(), Broken> {
+    fn check_atomicity(&self, registers: &Registers) -> Result<(), CheckFailure> {
         for (key, _) in registers.iter().filter(|(_, (_, value))| value.is_some()) {
             let Some(batch) = self.origin(registers, key) else { continue };
             if self.latest_unmarked > batch.epoch {
@@ -54,16 +54,16 @@ impl Batches {
 }
 
 /// Whether the cluster version guarantees the invariant.
-fn is_promised(registers: &Registers) -> bool {
+fn guarantees_atomicity(registers: &Registers) -> bool {
     supports_marks(registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()))
 }
 
 fn supports_marks(version: Option<&Value>) -> bool {
-    version.and_then(|value| value.inline()?.first().copied()) >= Some(Feature::RecoveryMark.since())
+    version.and_then(|value| value.inline()?.first().copied()) >= Some(Feature::RecoveryMarker.since())
 }
 
 impl Checker for Batches {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
             Fact::Batch { stamp, puts } => {
                 self.keys.insert(*stamp, puts.iter().map(|put| put.key.clone()).collect());
@@ -73,11 +73,11 @@ impl Checker for Batches {
                 }
                 Ok(())
             }
-            Fact::Stamped { key: VERSION_KEY, stamp, value } if !supports_marks(*value) => {
+            Fact::RegisterWritten { key: VERSION_KEY, stamp, value } if !supports_marks(*value) => {
                 self.latest_unmarked = self.latest_unmarked.max(stamp.epoch);
                 Ok(())
             }
-            Fact::Active { registers, .. } if is_promised(registers) => self.check_whole(registers),
+            Fact::Active { registers, .. } if guarantees_atomicity(registers) => self.check_atomicity(registers),
             _ => Ok(()),
         }
     }
@@ -121,7 +121,7 @@ mod tests {
             let version = Value::Inline(vec![version]);
             let history = [
                 Fact::Batch { stamp: stamp(1), puts: &batch },
-                Fact::Stamped { key: VERSION_KEY, stamp: stamp(epoch), value: Some(&version) },
+                Fact::RegisterWritten { key: VERSION_KEY, stamp: stamp(epoch), value: Some(&version) },
                 Fact::Active { epoch: Epoch(3), registers: &registers },
             ];
             assert_eq!(finds(&mut Batches::default(), &history), expected, "{epoch} {version:?}");

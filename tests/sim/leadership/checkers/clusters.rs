@@ -2,7 +2,7 @@
 
 use quorate_proto::ClusterId;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The cluster that was formed first.
@@ -10,7 +10,7 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Clusters(Option<ClusterId>);
 
 impl Checker for Clusters {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Formed { cluster } = fact else { return Ok(()) };
         let first = self.0.get_or_insert(*cluster);
         if first == cluster {

@@ -3,7 +3,7 @@
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::{Fact, ProcessId};
 
 /// The latest epoch that had an effect.
@@ -11,7 +11,7 @@ use crate::leadership::facts::{Fact, ProcessId};
 pub(crate) struct Effects(Option<(Epoch, ProcessId)>);
 
 impl Checker for Effects {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Effect { epoch, who, live, excused } = fact else { return Ok(()) };
         if !live {
             return Err(("I7", format!("{who} acted under epoch {epoch} without a live lease")));

@@ -2,7 +2,7 @@
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The highest known epochs, indexed by process number.
@@ -10,8 +10,8 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Epochs(Vec<Epoch>);
 
 impl Checker for Epochs {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
-        let Fact::Knows { life, epoch } = fact else { return Ok(()) };
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
+        let Fact::HighestEpoch { life, epoch } = fact else { return Ok(()) };
         let index = *life as usize;
         if self.0.len() <= index {
             self.0.resize(index + 1, Epoch(0));
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn an_epoch_that_falls_is_found() {
-        let fact = |life, epoch| Fact::Knows { life, epoch: Epoch(epoch) };
+        let fact = |life, epoch| Fact::HighestEpoch { life, epoch: Epoch(epoch) };
         assert_eq!(finds(&mut Epochs::default(), &[fact(1, 5), fact(2, 1), fact(1, 5)]), None);
         assert_eq!(finds(&mut Epochs::default(), &[fact(1, 5), fact(1, 4)]), Some("epoch"));
     }

@@ -2,7 +2,7 @@
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The highest token accepted.
@@ -10,7 +10,7 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Fence(Epoch);
 
 impl Checker for Fence {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Accepted { token } = fact else { return Ok(()) };
         if *token < self.0 {
             return Err(("I8", format!("token {token} was accepted after {}", self.0)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The abandoned claims, as process number and epoch.
@@ -12,9 +12,9 @@ use crate::leadership::facts::Fact;
 pub(crate) struct GivenUp(BTreeSet<(u32, Epoch)>);
 
 impl Checker for GivenUp {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
-            Fact::GivesUp { epoch, who } => {
+            Fact::ClaimAbandoned { epoch, who } => {
                 self.0.insert((who.life, *epoch));
                 Ok(())
             }
@@ -36,7 +36,7 @@ mod tests {
     fn a_leader_of_a_claim_that_it_gave_up_is_found() {
         let who = |life| ProcessId { host: 0, disk: 1, life };
         let leads = |epoch, life| Fact::Leads { epoch: Epoch(epoch), who: who(life) };
-        let gives_up = Fact::GivesUp { epoch: Epoch(3), who: who(7) };
+        let gives_up = Fact::ClaimAbandoned { epoch: Epoch(3), who: who(7) };
         assert_eq!(finds(&mut GivenUp::default(), &[gives_up.clone(), leads(4, 7), leads(3, 8)]), None);
         assert_eq!(finds(&mut GivenUp::default(), &[gives_up, leads(3, 7)]), Some("given up"));
     }

@@ -1,13 +1,13 @@
 //! Checks that no lease exceeds the maximum that any voter may grant.
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 #[derive(Default)]
 pub(crate) struct Leases;
 
 impl Checker for Leases {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Lease { left, longest } = fact else { return Ok(()) };
         if left <= longest {
             return Ok(());

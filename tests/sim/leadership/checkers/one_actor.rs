@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::{Fact, ProcessId};
 
 /// The process that acts under each epoch.
@@ -12,7 +12,7 @@ use crate::leadership::facts::{Fact, ProcessId};
 pub(crate) struct OneActor(BTreeMap<Epoch, ProcessId>);
 
 impl Checker for OneActor {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Leads { epoch, who } = fact else { return Ok(()) };
         let first = self.0.entry(*epoch).or_insert(*who);
         if first == who {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_proto::Epoch;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// Per disk, the highest epoch that was stored or promised in a response.
@@ -12,9 +12,9 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Promises(BTreeMap<u32, Epoch>);
 
 impl Checker for Promises {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
-            Fact::Answered { disk, epoch } => {
+            Fact::VoterResponded { disk, epoch } => {
                 let highest = self.0.entry(*disk).or_default();
                 *highest = (*highest).max(*epoch);
                 Ok(())
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_was_not_on_disk_is_found_after_the_crash() {
-        let answered = Fact::Answered { disk: 1, epoch: Epoch(4) };
+        let answered = Fact::VoterResponded { disk: 1, epoch: Epoch(4) };
         assert_eq!(finds(&mut Promises::default(), &[on_disk(3), answered, on_disk(3)]), Some("I2"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The processes that reported a fatal error.
@@ -10,7 +10,7 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Silence(BTreeSet<u32>);
 
 impl Checker for Silence {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
             Fact::Fatal { life } => {
                 self.0.insert(*life);

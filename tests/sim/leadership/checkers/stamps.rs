@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_proto::WriteVersion;
 use quorate_proto::message::Value;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The value of each key at each version.
@@ -13,8 +13,8 @@ use crate::leadership::facts::Fact;
 pub(crate) struct Stamps(BTreeMap<(WriteVersion, String), Option<Value>>);
 
 impl Checker for Stamps {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
-        let Fact::Stamped { key, stamp, value } = fact else { return Ok(()) };
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
+        let Fact::RegisterWritten { key, stamp, value } = fact else { return Ok(()) };
         let known = self.0.entry((*stamp, (*key).to_owned())).or_insert_with(|| value.cloned());
         if known.as_ref() == *value {
             return Ok(());
@@ -33,7 +33,7 @@ mod tests {
     fn two_values_under_one_stamp_are_found() {
         let stamp = WriteVersion { epoch: Epoch(2), seq: Seq(3) };
         let [a, b] = [b"a", b"b"].map(|text| Value::Inline(text.to_vec()));
-        let fact = |value| Fact::Stamped { key: "k", stamp, value: Some(value) };
+        let fact = |value| Fact::RegisterWritten { key: "k", stamp, value: Some(value) };
         assert_eq!(finds(&mut Stamps::default(), &[fact(&a), fact(&a)]), None);
         assert_eq!(finds(&mut Stamps::default(), &[fact(&a), fact(&b)]), Some("I3"));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// The maximum number of consecutive past deadlines that is tolerated.
@@ -13,13 +13,13 @@ const IN_A_ROW_MAX: u32 = 8;
 pub(crate) struct Timers(BTreeMap<u32, u32>);
 
 impl Checker for Timers {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
-            Fact::Sleeps { life } => {
+            Fact::FutureDeadline { life } => {
                 self.0.remove(life);
                 Ok(())
             }
-            Fact::Spins { life, reason } => {
+            Fact::PastDeadline { life, reason } => {
                 let spins = self.0.entry(*life).or_default();
                 *spins += 1;
                 if *spins > IN_A_ROW_MAX {
@@ -39,10 +39,10 @@ mod tests {
 
     #[test]
     fn a_storm_is_found() {
-        let spin = Fact::Spins { life: 1, reason: "a reason" };
+        let spin = Fact::PastDeadline { life: 1, reason: "a reason" };
         let mut history = vec![spin.clone(); IN_A_ROW_MAX as usize];
         assert_eq!(finds(&mut Timers::default(), &history), None);
-        history.push(Fact::Sleeps { life: 1 });
+        history.push(Fact::FutureDeadline { life: 1 });
         history.push(spin.clone());
         assert_eq!(finds(&mut Timers::default(), &history), None);
         let storm = vec![spin; IN_A_ROW_MAX as usize + 1];

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::WriteVersion;
 use quorate_proto::message::{Voter, Voters};
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 /// Every voter set that any leader has sent, by version.
@@ -22,13 +22,14 @@ fn quorums_intersect(one: &Voters, other: &Voters) -> bool {
     all.len() < majority(one.0.len()) + majority(other.0.len())
 }
 
-fn holds(set: &Voters, stamp: WriteVersion, on_disk: &BTreeMap<Voter, WriteVersion>) -> bool {
-    let having = set.0.iter().filter(|voter| on_disk.get(voter).is_some_and(|had| *had >= stamp)).count();
-    having >= majority(set.0.len())
+fn is_committed(set: &Voters, stamp: WriteVersion, on_disk: &BTreeMap<Voter, WriteVersion>) -> bool {
+    let stored_count =
+        set.0.iter().filter(|voter| on_disk.get(voter).is_some_and(|stored_version| *stored_version >= stamp)).count();
+    stored_count >= majority(set.0.len())
 }
 
 impl Checker for VoterSets {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::VotersSent { stamp, voters, on_disk } = fact else { return Ok(()) };
         let before = self.0.range(..*stamp).next_back().map(|(s, v)| (*s, v.clone()));
         self.0.insert(*stamp, (*voters).clone());
@@ -38,7 +39,7 @@ impl Checker for VoterSets {
             return Err(("I10", text));
         }
         // When one leader changes the set again, the previous set must have been committed.
-        if old_stamp.epoch == stamp.epoch && old != **voters && !holds(&old, old_stamp, on_disk) {
+        if old_stamp.epoch == stamp.epoch && old != **voters && !is_committed(&old, old_stamp, on_disk) {
             return Err(("I10", format!("{stamp} changes the voters before {old_stamp} was committed")));
         }
         Ok(())

@@ -3,14 +3,14 @@
 //! The world excludes hosts whose clocks were frozen or drifted beyond the bound. The guarantee does not apply to them,
 //! so their overlaps are only counted.
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 #[derive(Default)]
 pub(crate) struct Windows;
 
 impl Checker for Windows {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         let Fact::Windows { open } = fact else { return Ok(()) };
         let Some((first, rest)) = open.split_first() else { return Ok(()) };
         match rest.iter().find(|other| *other != first) {

@@ -1,13 +1,13 @@
 //! Checks that a witness never claims or holds leadership, whatever input the agents receive.
 
-use super::{Broken, Checker};
+use super::{CheckFailure, Checker};
 use crate::leadership::facts::Fact;
 
 #[derive(Default)]
 pub(crate) struct Witnesses;
 
 impl Checker for Witnesses {
-    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), CheckFailure> {
         match fact {
             Fact::WitnessClaims { epoch, who } => {
                 Err(("witness", format!("{who} is a witness, and claims or leads epoch {epoch}")))

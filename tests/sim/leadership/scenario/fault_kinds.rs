@@ -43,9 +43,9 @@ pub(crate) enum Fault {
     /// The leader dies while it removes a voter.
     CrashInRemoval,
     /// The leader dies, and each agent briefly considers all others dead.
-    Duel,
+    CompetingClaims,
     /// The accuracy of membership views changes.
-    Advice,
+    InaccurateViews,
 }
 
 impl Fault {
@@ -74,8 +74,8 @@ impl Fault {
             Self::Leave => "leaves",
             Self::RemoveVoter => "removals",
             Self::CrashInRemoval => "crashes in a removal",
-            Self::Duel => "duels",
-            Self::Advice => "bad advice",
+            Self::CompetingClaims => "duels",
+            Self::InaccurateViews => "bad advice",
         }
     }
 }
@@ -98,7 +98,7 @@ pub(super) const USUAL: &[(Fault, u32)] = &[
     (Fault::ClockRate, 4),
     (Fault::StepDown, 4),
     (Fault::Leave, 2),
-    (Fault::Advice, 5),
+    (Fault::InaccurateViews, 5),
 ];
 
 pub(super) const CHANGING: &[(Fault, u32)] = &[
@@ -118,11 +118,11 @@ pub(super) const CHANGING: &[(Fault, u32)] = &[
     (Fault::StepDown, 3),
     (Fault::Leave, 3),
     (Fault::RemoveVoter, 6),
-    (Fault::Advice, 3),
+    (Fault::InaccurateViews, 3),
 ];
 
 pub(super) const SUCCESSIONS: &[(Fault, u32)] = &[
-    (Fault::Duel, 10),
+    (Fault::CompetingClaims, 10),
     (Fault::CrashInRemoval, 10),
     (Fault::CrashLeader, 4),
     (Fault::CrashLeaderWithRelease, 4),
@@ -149,7 +149,7 @@ pub(super) const LARGE: &[(Fault, u32)] = &[
     (Fault::StepDown, 4),
 ];
 
-pub(super) const FOUNDING: &[(Fault, u32)] = &[
+pub(super) const BOOTSTRAP: &[(Fault, u32)] = &[
     (Fault::Crash, 10),
     (Fault::PowerLoss, 1),
     (Fault::Partition, 8),

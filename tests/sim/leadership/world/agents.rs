@@ -11,12 +11,12 @@ use quorate_proto::message::{Entry, Put};
 
 use super::{GRANT, MARGIN, SimEvent, World};
 use crate::leadership::checkers::{second_write, value_of};
-use crate::leadership::clock::Real;
+use crate::leadership::clock::SimTime;
 use crate::leadership::facts::{Fact, ProcessId, Value};
 use crate::leadership::scenario::{MS, SECOND};
 
 impl World {
-    pub(super) fn event(&mut self, host: usize, who: ProcessId, event: &Event) {
+    pub(super) fn handle_agent_event(&mut self, host: usize, who: ProcessId, event: &Event) {
         self.trace(|| format!("n{} {event:?}", host + 1));
         let now = self.hosts[host].now(self.real);
         match event {
@@ -24,15 +24,15 @@ impl World {
                 let lease = *lease;
                 self.stats.count("leaders");
                 self.led.push((self.real, lease.epoch(), who));
-                self.fact(&Fact::Leads { epoch: lease.epoch(), who });
+                self.check_fact(&Fact::Leads { epoch: lease.epoch(), who });
                 let Some(running) = &mut self.hosts[host].running else { return };
                 running.lease = Some(lease);
                 let registers: Registers = running.machine.durable().registers.clone();
                 self.check_lease(lease.remaining(now));
-                self.fact(&Fact::Active { epoch: lease.epoch(), registers: &registers });
-                self.look_at_contents(host, lease.epoch());
+                self.check_fact(&Fact::Active { epoch: lease.epoch(), registers: &registers });
+                self.check_blobs(host, lease.epoch());
                 self.serve(host, lease.epoch());
-                let first = self.rng.range(0, self.scenario.work_every);
+                let first = self.rng.range(0, self.scenario.work_interval);
                 self.after(first, SimEvent::Work { host, life: who.life });
             }
             Event::LeaseExtended(lease) => {
@@ -47,22 +47,22 @@ impl World {
                 if let Some(running) = &mut self.hosts[host].running {
                     running.lease = None;
                 }
-                let delay = self.time_to_end_runs();
+                let delay = self.run_exit_delay();
                 self.after(delay, SimEvent::RunsEnded { host, life: who.life, epoch: *epoch });
             }
             Event::TransferLeadership { .. } => {
                 self.stats.count("hand-overs");
-                let delay = self.time_to_end_runs();
+                let delay = self.run_exit_delay();
                 self.after(delay, SimEvent::RunsStopped { host, life: who.life });
             }
             Event::Committed(id) => {
                 let write = self.hosts[host].running.as_mut().and_then(|r| r.writes.remove(id));
                 if let Some((key, value)) = write {
                     self.stats.count("writes acknowledged");
-                    self.fact(&Fact::Acknowledged { key: &key, value });
+                    self.check_fact(&Fact::Acknowledged { key: &key, value });
                 }
             }
-            Event::Unknown(id) => {
+            Event::OutcomeUnknown(id) => {
                 self.stats.count("writes unknown");
                 if let Some(running) = &mut self.hosts[host].running {
                     running.writes.remove(id);
@@ -70,11 +70,11 @@ impl World {
             }
             Event::Fatal { .. } => {
                 self.stats.count("processes told to stop");
-                self.fact(&Fact::Fatal { life: who.life });
+                self.check_fact(&Fact::Fatal { life: who.life });
                 // The driver reacts a little later.
                 let restart = self.rng.range(SECOND, 3 * SECOND);
                 while self.hosts[host].running.as_mut().is_some_and(|r| r.machine.poll_output().is_some()) {
-                    self.fact(&Fact::Output { life: who.life });
+                    self.check_fact(&Fact::Output { life: who.life });
                 }
                 self.crash(host);
                 self.after(restart, SimEvent::Start { host });
@@ -84,12 +84,12 @@ impl World {
             Event::Claiming { epoch, .. } => {
                 self.stats.count("claims");
                 if self.hosts[host].role == AgentRole::Witness {
-                    self.fact(&Fact::WitnessClaims { epoch: *epoch, who });
+                    self.check_fact(&Fact::WitnessClaims { epoch: *epoch, who });
                 }
             }
-            Event::ClaimGivenUp { epoch, .. } => {
+            Event::ClaimAbandoned { epoch, .. } => {
                 self.stats.count("claims given up");
-                self.fact(&Fact::GivesUp { epoch: *epoch, who });
+                self.check_fact(&Fact::ClaimAbandoned { epoch: *epoch, who });
             }
             Event::ClaimFailed { .. } => self.stats.count("claims failed"),
             Event::Formed { .. } => self.stats.count("formed"),
@@ -98,24 +98,24 @@ impl World {
         }
     }
 
-    pub(super) fn check_lease(&mut self, left: Duration) {
+    pub(super) fn check_lease(&mut self, remaining: Duration) {
         let longest = GRANT * if self.scenario.mixed_grants { 2 } else { 1 };
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
-        self.fact(&Fact::Lease { left: micros(left), longest: micros(longest) });
+        self.check_fact(&Fact::Lease { left: micros(remaining), longest: micros(longest) });
     }
 
     /// Performs a leader action under the lease.
     pub(super) fn work(&mut self, host: usize, life: u32) {
-        if !self.lives_on(host, life) || self.hosts[host].paused {
-            if self.lives_on(host, life) {
+        if !self.is_process_alive(host, life) || self.hosts[host].paused {
+            if self.is_process_alive(host, life) {
                 self.after(20 * MS, SimEvent::Work { host, life });
             }
             return;
         }
         let now = self.hosts[host].now(self.real);
-        let Some(who) = self.hosts[host].who(host) else { return };
+        let Some(who) = self.hosts[host].process_id(host) else { return };
         let Some(lease) = self.hosts[host].running.as_ref().and_then(|r| r.lease) else { return };
-        let next = self.rng.around(self.scenario.work_every);
+        let next = self.rng.exponential(self.scenario.work_interval);
         self.after(next, SimEvent::Work { host, life });
         if !lease.is_live(MARGIN.min(GRANT / 3), now) {
             return;
@@ -124,9 +124,9 @@ impl World {
         match self.rng.index(4) {
             0 | 1 => self.propose(host),
             2 => {
-                let excused = self.is_exempt(host) || self.scenario.excuse_windows;
+                let excused = self.is_exempt(host) || self.scenario.allow_window_overlap;
                 self.stats.count("effects");
-                self.fact(&Fact::Effect { epoch, who, live: lease.is_live(Duration::ZERO, now), excused });
+                self.check_fact(&Fact::Effect { epoch, who, live: lease.is_live(Duration::ZERO, now), excused });
                 if self.resources.unfenced(epoch, self.real) {
                     self.stats.count("unfenced effects overtaken");
                 }
@@ -135,7 +135,7 @@ impl World {
                 self.after(arrival, SimEvent::Effect { token: epoch });
             }
             _ => {
-                self.look_at_contents(host, epoch);
+                self.check_blobs(host, epoch);
                 self.serve(host, epoch);
             }
         }
@@ -148,8 +148,8 @@ impl World {
         if self.scenario.deletes > 0 && self.rng.percent(self.scenario.deletes) {
             return self.write(host, &Entry::new(key, None), value);
         }
-        if self.scenario.large > 0 && self.rng.percent(self.scenario.large) {
-            return self.store_contents(host, key, value);
+        if self.scenario.blob_percent > 0 && self.rng.percent(self.scenario.blob_percent) {
+            return self.store_blob(host, key, value);
         }
         self.write(host, &Entry::new(key, Some(value.to_le_bytes().to_vec())), value);
     }
@@ -172,20 +172,20 @@ impl World {
         }
         if let (Some(_), Some(stamp)) = (id, stamp) {
             self.stats.count("writes");
-            self.fact(&Fact::Batch { stamp, puts: &puts });
+            self.check_fact(&Fact::Batch { stamp, puts: &puts });
             if contents.is_some() {
-                self.fact(&Fact::Proposed { value, stamp });
+                self.check_fact(&Fact::Proposed { value, stamp });
             } else {
                 self.stats.count("deletions");
-                self.fact(&Fact::Deleted { key: &key, value, stamp });
+                self.check_fact(&Fact::Deleted { key: &key, value, stamp });
             }
         }
-        self.with(host, |_, _| {});
+        self.with_machine(host, |_, _| {});
     }
 
-    fn time_to_end_runs(&mut self) -> Real {
+    fn run_exit_delay(&mut self) -> SimTime {
         let mean = if self.rng.percent(10) { 2 * SECOND } else { 50 * MS };
-        self.rng.around(mean)
+        self.rng.exponential(mean)
     }
 
     /// Serves all committed values to a client, except keys that this leader is currently writing.
@@ -201,7 +201,7 @@ impl World {
             .filter_map(|(key, (_, value))| Some((key.clone(), value_of(value.as_ref())?)))
             .collect();
         for (key, value) in served {
-            self.fact(&Fact::Served { key: &key, value, epoch });
+            self.check_fact(&Fact::Served { key: &key, value, epoch });
         }
     }
 }

@@ -8,7 +8,7 @@ use quorate_proto::message::{VOTERS_KEY, Voter};
 use quorate_proto::{BootNonce, Epoch, WriteVersion};
 
 use super::{GRANT, SimEvent, World, address};
-use crate::leadership::clock::{Flow, Real};
+use crate::leadership::clock::{ClockState, SimTime};
 use crate::leadership::facts::Fact;
 use crate::leadership::node::{Contact, Input, Running};
 use crate::leadership::scenario::SECOND;
@@ -18,8 +18,8 @@ impl World {
         if self.hosts[host].running.is_some() {
             return;
         }
-        self.lives += 1;
-        let life = self.lives;
+        self.process_count += 1;
+        let life = self.process_count;
         let mut nonce = [0; 16];
         nonce[..4].copy_from_slice(&life.to_be_bytes());
         nonce[15] = 2;
@@ -41,23 +41,23 @@ impl World {
             machine,
             life,
             lease: None,
-            leads: None,
+            leader_epoch: None,
             writes: BTreeMap::new(),
             timeout: None,
             wake_at: None,
-            held: VecDeque::new(),
+            queued_inputs: VecDeque::new(),
             peers: BTreeMap::new(),
             fatal: false,
         });
         self.trace(|| format!("n{} starts as process {life}", host + 1));
-        self.fact(&Fact::OnDisk { disk: self.hosts[host].disk.number, promised });
-        self.with(host, |machine, now| machine.handle_seeds(seeds, address(host), now));
+        self.check_fact(&Fact::OnDisk { disk: self.hosts[host].disk.number, promised });
+        self.with_machine(host, |machine, now| machine.handle_seeds(seeds, address(host), now));
     }
 
     fn rules_of(&self, host: usize) -> Rules {
-        let rules = if self.scenario.small { self.rules.small() } else { self.rules };
-        let rules = if self.scenario.crowded { rules.crowded() } else { rules };
-        if host < self.scenario.older { rules.older() } else { rules }
+        let rules = if self.scenario.small_limits { self.rules.with_small_limits() } else { self.rules };
+        let rules = if self.scenario.uses_relays { rules.with_relays() } else { rules };
+        if host < self.scenario.old_version_agents { rules.without_watermark() } else { rules }
     }
 
     /// Kills the process. Unsynced writes may be lost.
@@ -73,20 +73,20 @@ impl World {
         self.hosts[host].paused = false;
         self.hosts[host].pause = 0;
         let real = self.real;
-        self.hosts[host].clock.set_flow(Flow::Runs, real);
+        self.hosts[host].clock.set_state(ClockState::Running, real);
         true
     }
 
     /// Discards the data directory, so that the host becomes a new instance.
     pub(crate) fn lose_disk(&mut self, host: usize) {
         let durable = &self.hosts[host].disk.durable;
-        let stamp = durable.registers.get(VOTERS_KEY).map_or(WriteVersion::default(), |(stamp, _)| *stamp);
-        self.lost.insert(Voter { id: durable.id.clone(), instance: durable.instance }, stamp);
+        let version = durable.registers.get(VOTERS_KEY).map_or(WriteVersion::default(), |(version, _)| *version);
+        self.lost.insert(Voter { id: durable.id.clone(), instance: durable.instance }, version);
         self.hosts[host].disk = self.new_disk(host);
         self.trace(|| format!("n{} has a new disk", host + 1));
     }
 
-    pub(crate) fn pause(&mut self, host: usize, flow: Flow, length: Real) -> bool {
+    pub(crate) fn pause(&mut self, host: usize, flow: ClockState, length: SimTime) -> bool {
         if self.hosts[host].paused || self.hosts[host].running.is_none() {
             return false;
         }
@@ -96,10 +96,10 @@ impl World {
         let node = &mut self.hosts[host];
         node.paused = true;
         node.pause = pause;
-        if flow != Flow::Runs {
-            node.clock.set_flow(flow, real);
+        if flow != ClockState::Running {
+            node.clock.set_state(flow, real);
         }
-        if flow == Flow::Frozen {
+        if flow == ClockState::Frozen {
             node.excused_until = real + length + 3 * SECOND;
         }
         self.after(length, SimEvent::Resume { host, pause });
@@ -113,7 +113,7 @@ impl World {
         self.trace(|| format!("n{} goes on", host + 1));
         let real = self.real;
         self.hosts[host].paused = false;
-        self.hosts[host].clock.set_flow(Flow::Runs, real);
+        self.hosts[host].clock.set_state(ClockState::Running, real);
         let Some(life) = self.hosts[host].running.as_ref().map(|r| r.life) else { return };
         // Work in progress comes first, then the timers and the queue in random order.
         if self.rng.percent(50) {
@@ -125,7 +125,7 @@ impl World {
         }
         loop {
             let Some(running) = &mut self.hosts[host].running else { return };
-            let Some(input) = running.held.pop_front() else { break };
+            let Some(input) = running.queued_inputs.pop_front() else { break };
             self.input(host, input);
         }
         self.poll_timers(host);
@@ -133,7 +133,7 @@ impl World {
 
     /// Makes the process check its timers, whether or not they are due.
     pub(super) fn poll_timers(&mut self, host: usize) {
-        self.with(host, Leadership::handle_timeout);
+        self.with_machine(host, Leadership::handle_timeout);
     }
 
     pub(super) fn input(&mut self, host: usize, input: Input) {
@@ -144,12 +144,12 @@ impl World {
         }
         if node.paused {
             // A real socket's queue is bounded too.
-            if running.held.len() < 400 || !matches!(input, Input::Message(..)) {
-                running.held.push_back(input);
+            if running.queued_inputs.len() < 400 || !matches!(input, Input::Message(..)) {
+                running.queued_inputs.push_back(input);
             }
             return;
         }
-        self.with(host, |machine, now| match input {
+        self.with_machine(host, |machine, now| match input {
             Input::Message(from, message) => machine.handle_message(from, *message, now),
             Input::Persisted(ticket) => machine.handle_persisted(ticket, now),
             Input::RunsStopped => machine.runs_stopped(now),
@@ -162,7 +162,7 @@ impl World {
     }
 
     pub(super) fn wake(&mut self, host: usize, life: u32) {
-        if !self.lives_on(host, life) || self.hosts[host].paused {
+        if !self.is_process_alive(host, life) || self.hosts[host].paused {
             return;
         }
         let now = self.hosts[host].now(self.real);
@@ -176,11 +176,11 @@ impl World {
             self.schedule_wake(host);
             return;
         }
-        self.with(host, Leadership::handle_timeout);
+        self.with_machine(host, Leadership::handle_timeout);
         let Some(running) = &self.hosts[host].running else { return };
         match running.timeout {
-            Some((at, reason)) if at <= now.mono => self.fact(&Fact::Spins { life, reason }),
-            Some(_) | None => self.fact(&Fact::Sleeps { life }),
+            Some((at, reason)) if at <= now.mono => self.check_fact(&Fact::PastDeadline { life, reason }),
+            Some(_) | None => self.check_fact(&Fact::FutureDeadline { life }),
         }
     }
 
@@ -189,7 +189,7 @@ impl World {
         let Some(running) = &mut node.running else { return };
         let Some((deadline, _)) = running.timeout else { return };
         let at = node.clock.real_at(deadline, self.real);
-        if running.wake_at.is_none_or(|had| at < had || had < self.real) {
+        if running.wake_at.is_none_or(|scheduled_at| at < scheduled_at || scheduled_at < self.real) {
             running.wake_at = Some(at);
             let life = running.life;
             self.at(at, SimEvent::Wake { host, life });
@@ -197,7 +197,7 @@ impl World {
     }
 
     /// Calls a host's state machine and handles its outputs.
-    pub(crate) fn with(&mut self, host: usize, call: impl FnOnce(&mut Leadership, quorate_core::cluster::Now)) {
+    pub(crate) fn with_machine(&mut self, host: usize, call: impl FnOnce(&mut Leadership, quorate_core::cluster::Now)) {
         let now = self.hosts[host].now(self.real);
         let Some(running) = &mut self.hosts[host].running else { return };
         if running.fatal {
@@ -208,26 +208,26 @@ impl World {
         loop {
             let Some(running) = &mut self.hosts[host].running else { return };
             let Some(output) = running.machine.poll_output() else { break };
-            self.fact(&Fact::Output { life });
+            self.check_fact(&Fact::Output { life });
             self.handle_output(host, output);
         }
         let Some(running) = &mut self.hosts[host].running else { return };
         running.timeout = running.machine.poll_timeout();
         let epoch = running.machine.epoch();
-        self.fact(&Fact::Knows { life, epoch });
+        self.check_fact(&Fact::HighestEpoch { life, epoch });
         self.schedule_wake(host);
     }
 
     pub(super) fn handle_output(&mut self, host: usize, output: Output) {
-        let Some(who) = self.hosts[host].who(host) else { return };
+        let Some(who) = self.hosts[host].process_id(host) else { return };
         match output {
             Output::Send { to, message } => self.send(host, who, to, message),
             Output::Persist { ticket, changes } => self.persist(host, who, ticket, changes),
             Output::Fetch { hash, from, .. } => self.fetch(host, who.life, hash, from),
-            Output::DropBlob { hash } => self.drop_contents(host, hash),
+            Output::DropBlob { hash } => self.drop_blob(host, hash),
             // These scenarios have no external register. `tests/model` covers it.
             Output::QueryWitness { .. } => {}
-            Output::Event(event) => self.event(host, who, &event),
+            Output::Event(event) => self.handle_agent_event(host, who, &event),
         }
     }
 }

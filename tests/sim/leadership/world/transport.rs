@@ -19,17 +19,17 @@ impl World {
             Body::Write { epoch, seq, entries } => {
                 let stamp = WriteVersion { epoch: *epoch, seq: *seq };
                 for Put { key, value } in entries {
-                    self.fact(&Fact::Stamped { key, stamp, value: value.as_ref() });
+                    self.check_fact(&Fact::RegisterWritten { key, stamp, value: value.as_ref() });
                     if key == VOTERS_KEY && self.sent_voters.insert(stamp) {
-                        self.voters_sent(stamp, value.as_ref().and_then(Value::inline).unwrap_or_default());
+                        self.record_voter_set(stamp, value.as_ref().and_then(Value::inline).unwrap_or_default());
                     }
                 }
-                self.leads(host, who, *epoch);
+                self.record_leader_action(host, who, *epoch);
             }
             Body::RelayedWrite { epoch, seq, entries, .. } => {
                 self.stats.count("relayed writes");
                 for Put { key, value } in entries {
-                    self.fact(&Fact::Stamped {
+                    self.check_fact(&Fact::RegisterWritten {
                         key,
                         stamp: WriteVersion { epoch: *epoch, seq: *seq },
                         value: value.as_ref(),
@@ -38,9 +38,9 @@ impl World {
             }
             Body::Conflict { .. } => self.stats.count("conflicts told"),
             Body::OldCopy { .. } => self.stats.count("old copies told"),
-            Body::Renew { epoch, .. } => self.leads(host, who, *epoch),
+            Body::Renew { epoch, .. } => self.record_leader_action(host, who, *epoch),
             Body::Grant { epoch, .. } | Body::Ack { epoch, .. } => {
-                self.fact(&Fact::Answered { disk: who.disk, epoch: *epoch });
+                self.check_fact(&Fact::VoterResponded { disk: who.disk, epoch: *epoch });
             }
             _ => {}
         }
@@ -72,30 +72,30 @@ impl World {
         let from = self.hosts[host].addr;
         let [first, second] = arrivals;
         if let Some(at) = second {
-            self.at(at, SimEvent::Arrives { to: target, from, message: Box::new(message.clone()) });
+            self.at(at, SimEvent::MessageArrived { to: target, from, message: Box::new(message.clone()) });
         }
         if let Some(at) = first {
-            self.at(at, SimEvent::Arrives { to: target, from, message: Box::new(message) });
+            self.at(at, SimEvent::MessageArrived { to: target, from, message: Box::new(message) });
         }
     }
 
-    pub(super) fn leads(&mut self, host: usize, who: ProcessId, epoch: Epoch) {
-        self.fact(&Fact::Leads { epoch, who });
+    pub(super) fn record_leader_action(&mut self, host: usize, who: ProcessId, epoch: Epoch) {
+        self.check_fact(&Fact::Leads { epoch, who });
         let Some(running) = &mut self.hosts[host].running else { return };
-        if running.leads == Some(epoch) {
+        if running.leader_epoch == Some(epoch) {
             return;
         }
-        running.leads = Some(epoch);
+        running.leader_epoch = Some(epoch);
         self.stats.count("elections");
         // A majority has granted the new epoch, so no agent may act under an older one.
         let mut open = self.open_windows(host);
         if !self.is_exempt(host) {
             open.push((epoch, who));
         }
-        self.fact(&Fact::Windows { open: &open });
+        self.check_fact(&Fact::Windows { open: &open });
     }
 
-    pub(super) fn voters_sent(&mut self, stamp: WriteVersion, value: &[u8]) {
+    pub(super) fn record_voter_set(&mut self, stamp: WriteVersion, value: &[u8]) {
         let Ok((voters, _)) = decode_voters(value) else { return };
         let mut on_disk = self.lost.clone();
         on_disk.extend(self.hosts.iter().filter_map(|h| {
@@ -104,7 +104,7 @@ impl World {
         }));
         self.trace(|| format!("voters {stamp}: {voters:?}"));
         self.stats.count("voter sets");
-        self.fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
+        self.check_fact(&Fact::VotersSent { stamp, voters: &voters, on_disk: &on_disk });
     }
 
     pub(super) fn persist(&mut self, host: usize, who: ProcessId, ticket: Ticket, changes: Vec<Change>) {
@@ -119,10 +119,11 @@ impl World {
     }
 
     pub(super) fn disk_done(&mut self, host: usize, life: u32, ticket: Ticket) {
-        if !self.lives_on(host, life) {
+        if !self.is_process_alive(host, life) {
             return;
         }
-        if self.waits_for_space(host) || self.hosts[host].disk.pending.front().is_none_or(|(next, _)| *next != ticket) {
+        if self.detect_full_disk(host) || self.hosts[host].disk.pending.front().is_none_or(|(next, _)| *next != ticket)
+        {
             return; // The write is rescheduled when space is freed.
         }
         self.hosts[host].disk.complete();
@@ -135,9 +136,9 @@ impl World {
         let disk = &self.hosts[host].disk;
         let promised = disk.durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
         let (number, cluster) = (disk.number, disk.durable.cluster);
-        self.fact(&Fact::OnDisk { disk: number, promised });
+        self.check_fact(&Fact::OnDisk { disk: number, promised });
         if let Some(cluster) = cluster {
-            self.fact(&Fact::Formed { cluster });
+            self.check_fact(&Fact::Formed { cluster });
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::leadership::oracle;
 
 impl World {
     pub(crate) fn is_exempt(&self, host: usize) -> bool {
-        self.scenario.excuse_windows || self.hosts[host].excused_until > self.real
+        self.scenario.allow_window_overlap || self.hosts[host].excused_until > self.real
     }
 
     /// Returns the current holders of a valid lease, other than `except`.
@@ -20,13 +20,13 @@ impl World {
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(lease) = host.running.as_ref().and_then(|r| r.lease) else { continue };
             if i != except && lease.is_live(Duration::ZERO, host.now(self.real)) && !self.is_exempt(i) {
-                open.extend(host.who(i).map(|who| (lease.epoch(), who)));
+                open.extend(host.process_id(i).map(|who| (lease.epoch(), who)));
             }
         }
         open
     }
 
-    pub(super) fn look_at_windows(&mut self) {
+    pub(super) fn check_windows(&mut self) {
         if self.hosts.iter().filter(|host| host.running.as_ref().is_some_and(|r| r.lease.is_some())).count() < 2 {
             return;
         }
@@ -40,41 +40,43 @@ impl World {
         }
         self.stats.count("moments of overlap");
         let open = self.open_windows(usize::MAX);
-        self.fact(&Fact::Windows { open: &open });
+        self.check_fact(&Fact::Windows { open: &open });
     }
 
-    pub(super) fn look(&mut self) {
-        self.after(oracle::PERIOD, SimEvent::Look);
-        for me in 0..self.hosts.len() {
-            if !self.hosts[me].is_up() {
+    pub(super) fn update_views(&mut self) {
+        self.after(oracle::PERIOD, SimEvent::UpdateViews);
+        for observer in 0..self.hosts.len() {
+            if !self.hosts[observer].is_up() {
                 continue;
             }
             for other in 0..self.hosts.len() {
-                if other == me {
+                if other == observer {
                     continue;
                 }
-                let reachable =
-                    self.hosts[other].is_up() && !self.network.is_cut(me, other) && !self.network.is_cut(other, me);
-                let mut contact = self.hosts[me].contacts[other];
-                let local = || self.hosts[me].now(self.real).mono;
-                oracle::look(&mut contact, &self.hosts[other], reachable, self.real, local);
-                self.hosts[me].contacts[other] = contact;
+                let reachable = self.hosts[other].is_up()
+                    && !self.network.is_cut(observer, other)
+                    && !self.network.is_cut(other, observer);
+                let mut contact = self.hosts[observer].contacts[other];
+                let local = || self.hosts[observer].now(self.real).mono;
+                oracle::update_contact(&mut contact, &self.hosts[other], reachable, self.real, local);
+                self.hosts[observer].contacts[other] = contact;
             }
-            let Some(running) = &self.hosts[me].running else { continue };
-            let peers = oracle::advise(me, &self.hosts, self.advice, &running.peers, self.real, &mut self.rng);
+            let Some(running) = &self.hosts[observer].running else { continue };
+            let peers =
+                oracle::next_view(observer, &self.hosts, self.view_accuracy, &running.peers, self.real, &mut self.rng);
             let Some(peers) = peers else { continue };
-            if let Some(running) = &mut self.hosts[me].running {
+            if let Some(running) = &mut self.hosts[observer].running {
                 running.peers.clone_from(&peers);
             }
-            self.with(me, |machine, now| machine.handle_members(peers, now));
+            self.with_machine(observer, |machine, now| machine.handle_members(peers, now));
         }
     }
 
     /// Checks that this host has all the committed data that a leader must now have.
-    pub(crate) fn agreed_data_is_with(&self, host: usize) -> Result<(), String> {
+    pub(crate) fn check_committed_data(&self, host: usize) -> Result<(), String> {
         let Some(running) = &self.hosts[host].running else { return Err("nobody is there".to_owned()) };
         let machine = &running.machine;
-        let above = machine.epoch().next();
-        self.checkers.data().lacks(above, &machine.durable().registers).map_err(|(_, text)| text)
+        let next_epoch = machine.epoch().next();
+        self.checkers.data().check_required_data(next_epoch, &machine.durable().registers).map_err(|(_, text)| text)
     }
 }

@@ -25,7 +25,7 @@ fn settled() -> Pair {
 #[test]
 fn the_first_leader_that_both_elect_names_both() {
     let pair = settled();
-    assert!(pair.machines.values().all(|machine| machine.alarms().count() == 0 && machine.node.is_tiebreaker_in_use()));
+    assert!(pair.machines.values().all(|machine| machine.alarms().count() == 0 && machine.node.uses_consul_witness()));
 }
 
 #[test]

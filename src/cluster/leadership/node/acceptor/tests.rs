@@ -23,8 +23,8 @@ fn an_epoch_is_promised_to_one_process_only() {
     assert_eq!(voter.promise(Epoch(1), &a, D, D).unwrap().1.len(), 1);
     assert!(voter.promise(Epoch(1), &a, D, D).unwrap().1.is_empty(), "the same process asks again");
     let later = D * 10;
-    assert_eq!(voter.promise(Epoch(1), &b, D, later).unwrap_err().reason, RefuseReason::Promised);
-    assert_eq!(voter.promise(Epoch(1), &process("a", 2), D, later).unwrap_err().reason, RefuseReason::Promised);
+    assert_eq!(voter.promise(Epoch(1), &b, D, later).unwrap_err().reason, RejectReason::Promised);
+    assert_eq!(voter.promise(Epoch(1), &process("a", 2), D, later).unwrap_err().reason, RejectReason::Promised);
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn a_running_lease_refuses_others_until_it_ends() {
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &process("a", 1), D, D).unwrap();
     let refusal = voter.promise(Epoch(2), &process("b", 1), D, D + D / 2).unwrap_err();
-    assert_eq!((refusal.reason, refusal.remaining), (RefuseReason::LeaseRuns, D / 2));
+    assert_eq!((refusal.reason, refusal.remaining), (RejectReason::LeaseRuns, D / 2));
     assert!(voter.promise(Epoch(2), &process("b", 1), D, D * 2).is_ok());
 }
 
@@ -41,9 +41,9 @@ fn after_a_restart_the_recorded_lease_is_waited_for() {
     let promise = Promise { epoch: Epoch(4), holder: process("a", 1), lease: D * 3 };
     let voter = acceptor(Some(promise));
     let other = process("a", 2);
-    assert_eq!(voter.would_promise(Epoch(5), &other, D).unwrap_err().reason, RefuseReason::Quiet);
-    assert!(voter.would_promise(Epoch(5), &process("a", 1), D).is_ok(), "the recorded process itself");
-    assert!(voter.would_promise(Epoch(5), &other, D * 3).is_ok());
+    assert_eq!(voter.check_promise(Epoch(5), &other, D).unwrap_err().reason, RejectReason::Quiet);
+    assert!(voter.check_promise(Epoch(5), &process("a", 1), D).is_ok(), "the recorded process itself");
+    assert!(voter.check_promise(Epoch(5), &other, D * 3).is_ok());
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_ended_lease_is_not_extended_by_messages_in_flight() {
     assert!(voter.release(Epoch(1), &a, D));
     assert_eq!(voter.extend_lease(D, D), Duration::ZERO, "a renewal that came late");
     assert_eq!(voter.promise(Epoch(1), &a, D, D).unwrap(), (Duration::ZERO, Vec::new()), "a claim that came late");
-    assert!(voter.would_promise(Epoch(2), &b, D).is_ok());
+    assert!(voter.check_promise(Epoch(2), &b, D).is_ok());
     voter.promise(Epoch(2), &b, D, D).unwrap();
     assert_eq!(voter.extend_lease(D, D), D, "another lease");
 }
@@ -122,11 +122,11 @@ fn a_rogue_epoch_is_not_believed() {
     for rogue in [u64::MAX, u64::MAX - 1, EPOCH_MAX, 8 + JUMP_MAX] {
         voter.observe_epoch(Epoch(rogue));
         assert_eq!(voter.highest_epoch(), Epoch(7), "{rogue}");
-        let refusal = voter.would_promise(Epoch(rogue), &process("a", 1), D).unwrap_err();
-        assert_eq!(refusal.reason, RefuseReason::Jump, "{rogue}");
+        let refusal = voter.check_promise(Epoch(rogue), &process("a", 1), D).unwrap_err();
+        assert_eq!(refusal.reason, RejectReason::Jump, "{rogue}");
         assert!(voter.write(Epoch(rogue), Seq(1), &[], &process("a", 1)).is_err(), "{rogue}");
     }
-    assert!(voter.would_promise(Epoch(7 + JUMP_MAX), &process("a", 1), D).is_ok());
+    assert!(voter.check_promise(Epoch(7 + JUMP_MAX), &process("a", 1), D).is_ok());
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn the_highest_numbers_neither_wrap_nor_panic() {
     let promise = Promise { epoch: Epoch(u64::MAX), holder: a.clone(), lease: Duration::ZERO };
     let mut voter = acceptor(Some(promise));
     assert_eq!(voter.highest_epoch().next(), Epoch(u64::MAX));
-    assert_eq!(voter.would_promise(voter.highest_epoch().next(), &a, D).unwrap_err().reason, RefuseReason::Jump);
+    assert_eq!(voter.check_promise(voter.highest_epoch().next(), &a, D).unwrap_err().reason, RejectReason::Jump);
     voter.handle_caught_up(Epoch(u64::MAX), Seq(u64::MAX));
     voter.handle_applied(Epoch(u64::MAX), Seq(u64::MAX));
     assert_eq!(voter.applied(), Seq(u64::MAX));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_proto::message::{Body, Message, Put, Value};
-use quorate_proto::seal::PLAIN_MAX;
+use quorate_proto::seal::PLAINTEXT_MAX;
 use quorate_proto::{Epoch, Seq, WriteVersion, codec};
 
 use crate::durable::{Change, Promise};
@@ -46,7 +46,7 @@ impl SlowCluster {
         let write_version = |key| WriteVersion { epoch: Epoch(epoch.into()), seq: Seq(key as u64) };
         let register = |key| Change::Register {
             key: format!("{prefix}/{key}"),
-            stamp: write_version(key),
+            version: write_version(key),
             value: Some(value(epoch)),
         };
         machine.node.acceptor.apply(&(0..KEYS).map(register).collect::<Vec<_>>());
@@ -87,7 +87,7 @@ impl SlowCluster {
                 let Some(to) = self.machines.keys().copied().find(|it| address(*it) == to) else { return };
                 let bytes = codec::encode(&message).unwrap().len();
                 let input = Input::Message(from, Box::new(message));
-                if bytes > PLAIN_MAX {
+                if bytes > PLAINTEXT_MAX {
                     self.sent += bytes;
                     self.queue(from, to, bytes, input);
                 } else {
@@ -97,8 +97,8 @@ impl SlowCluster {
             Output::Persist { ticket, changes } => {
                 self.queue(from, from, changes.len() * VALUE_BYTES, Input::Persisted(ticket));
             }
-            Output::Event(Event::ClaimFailed { why, .. } | Event::LeaseLost { why, .. }) if from == 1 => {
-                self.failure = Some(why);
+            Output::Event(Event::ClaimFailed { reason, .. } | Event::LeaseLost { reason, .. }) if from == 1 => {
+                self.failure = Some(reason);
             }
             _ => {}
         }
@@ -158,8 +158,8 @@ fn a_follower_catches_up_although_each_bucket_has_keys_that_the_leader_lacks() {
 #[test]
 fn a_claim_wins_with_an_older_voter_that_ignores_the_cursor() {
     let without_cursor = |_, body: &mut Body| {
-        if let Body::Pull { have, .. } = body {
-            have.truncate(quorate_proto::message::BUCKETS);
+        if let Body::Pull { bucket_hashes, .. } = body {
+            bucket_hashes.truncate(quorate_proto::message::BUCKETS);
         }
         true
     };
@@ -188,10 +188,10 @@ fn a_follower_stores_no_part_of_an_uncommitted_batch() {
     cluster.machines.get_mut(&1).unwrap().propose(&batch, at(cluster.now)).unwrap();
     cluster.start(3, "task", 1);
     cluster.run_until(|cluster| cluster.newest_values(3) > 0);
-    assert_eq!(cluster.machines[&3].deleted_keys(), 0);
+    assert_eq!(cluster.machines[&3].tombstone_count(), 0);
     cluster.filter = None;
     cluster.run_until(|cluster| cluster.machines[&3].node.acceptor.applied() > Seq(0));
-    assert_eq!((cluster.machines[&3].deleted_keys(), cluster.newest_values(3)), (200, KEYS));
+    assert_eq!((cluster.machines[&3].tombstone_count(), cluster.newest_values(3)), (200, KEYS));
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn acknowledgements_of_a_learner_do_not_prolong_a_recovery() {
     cluster.machines.get_mut(&1).unwrap().handle_members(with_learner, at(cluster.now));
     cluster.run_until(|cluster| cluster.failure.is_some());
     assert!(
-        cluster.machines[&4].node.acceptor.promised() > Epoch(2)
+        cluster.machines[&4].node.acceptor.promised_epoch() > Epoch(2)
             && cluster.failure.unwrap().contains("too few voters store")
     );
 }

@@ -43,13 +43,13 @@ pub(super) fn entries(task: &str, saved_history: &SavedHistory) -> Vec<Entry> {
     let counts = runs().map(|(run, it)| StoredCounts {
         run,
         summary: it.summary,
-        changes: it.more.saturating_add(it.named.len() as u64),
+        changes: it.omitted.saturating_add(it.changes.len() as u64),
     });
-    let names = runs().filter(|(_, it)| !it.named.is_empty()).map(|(run, it)| shortened(run, it));
-    let (counts, names) = (as_many_as_fit(counts), as_many_as_fit(names));
-    let found = saved_history.drift.as_ref().and_then(|drift| drift.found.as_ref());
-    let drifted = found.and_then(|found| {
-        Some(StoredResources { run: id_prefix(found.run), resources: found.resources.as_deref()?.clone() })
+    let names = runs().filter(|(_, it)| !it.changes.is_empty()).map(|(run, it)| truncate_to_fit(run, it));
+    let (counts, names) = (take_within_limit(counts), take_within_limit(names));
+    let finding = saved_history.drift.as_ref().and_then(|drift| drift.detected.as_ref());
+    let drifted = finding.and_then(|finding| {
+        Some(StoredResources { run: id_prefix(finding.run), resources: finding.resources.as_deref()?.clone() })
     });
     let entries = [
         (!counts.is_empty()).then(|| RESOURCE_COUNTS.put(task, &counts)),
@@ -59,35 +59,36 @@ pub(super) fn entries(task: &str, saved_history: &SavedHistory) -> Vec<Entry> {
     entries.into_iter().flatten().collect()
 }
 
-fn size<T: Wire>(value: &T) -> usize {
+fn encoded_size<T: Wire>(value: &T) -> usize {
     codec::encode(value).map_or(REGISTER_SIZE_MAX + 1, |bytes| bytes.len())
 }
 
 /// Truncates a run's resource list to fit in the register.
-fn shortened(run: [u8; 8], resources: &ResourceChanges) -> StoredResources {
+fn truncate_to_fit(run: [u8; 8], resources: &ResourceChanges) -> StoredResources {
     let mut stored = StoredResources { run, resources: resources.clone() };
-    while size(&stored) > REGISTER_SIZE_MAX
-        && let Some(fewer) = stored.resources.named.len().checked_sub(1)
+    while encoded_size(&stored) > REGISTER_SIZE_MAX
+        && let Some(new_len) = stored.resources.changes.len().checked_sub(1)
     {
-        stored.resources = stored.resources.truncated(fewer);
+        stored.resources = stored.resources.truncated(new_len);
     }
     stored
 }
 
-fn as_many_as_fit<T: Wire>(newest_first: impl Iterator<Item = T>) -> Vec<T> {
+fn take_within_limit<T: Wire>(newest_first: impl Iterator<Item = T>) -> Vec<T> {
     let mut total = 0;
-    let fit = newest_first.take_while(|stored| {
-        total += size(stored);
+    let items = newest_first.take_while(|stored| {
+        total += encoded_size(stored);
         total <= REGISTER_SIZE_MAX
     });
-    fit.collect()
+    items.collect()
 }
 
 /// Adds the changed resources to the events.
 pub(super) fn add_to_events(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
-    let counted = RESOURCE_COUNTS.get(values, task).into_iter().flatten();
-    let counted = counted.map(|it| (it.run, ResourceChanges { summary: it.summary, named: vec![], more: it.changes }));
-    let mut by_run = counted.collect_map();
+    let counts = RESOURCE_COUNTS.get(values, task).into_iter().flatten();
+    let counts =
+        counts.map(|it| (it.run, ResourceChanges { summary: it.summary, changes: vec![], omitted: it.changes }));
+    let mut by_run = counts.collect_map();
     by_run.extend(RESOURCE_NAMES.get(values, task).into_iter().flatten().map(|it| (it.run, it.resources)));
     for event in events {
         event.resources = by_run.remove(&id_prefix(event.id)).map(Arc::new);
@@ -97,9 +98,9 @@ pub(super) fn add_to_events(task: &str, events: &mut VecDeque<RunEvent>, values:
 /// Adds the drifted resources to a drift result. Ignores those from a different check, because an older agent may have
 /// been the leader since.
 pub(super) fn add_to_drift(task: &str, mut drift: DriftState, values: &Values) -> DriftState {
-    if let Some(found) = &mut drift.found {
-        let stored = DRIFTED_RESOURCES.get(values, task).filter(|stored| stored.run == id_prefix(found.run));
-        found.resources = stored.map(|stored| Arc::new(stored.resources));
+    if let Some(finding) = &mut drift.detected {
+        let stored = DRIFTED_RESOURCES.get(values, task).filter(|stored| stored.run == id_prefix(finding.run));
+        finding.resources = stored.map(|stored| Arc::new(stored.resources));
     }
     drift
 }

@@ -30,49 +30,54 @@ pub(super) struct StoredChanges {
 
 impl StoredChanges {
     fn from_event(event: &RunEvent) -> Option<Self> {
-        let changed = event.changed.as_deref()?;
-        let kind = |kind: ChangedKind| ChangedKind::ALL.iter().position(|known| *known == kind);
-        let name = |of: &InputChange| {
-            let kind = u8::try_from(kind(of.kind)?).ok()?;
-            Some((kind, of.name.clone(), of.added, of.removed, of.changed))
+        let changed = event.input_changes.as_deref()?;
+        let kind = |kind: ChangedKind| ChangedKind::ALL.iter().position(|candidate| *candidate == kind);
+        let encode_change = |change: &InputChange| {
+            let kind = u8::try_from(kind(change.kind)?).ok()?;
+            Some((kind, change.name.clone(), change.added, change.removed, change.changed))
         };
-        Some(Self { run: event.id, names: changed.names.iter().filter_map(name).collect(), more: changed.more })
+        Some(Self {
+            run: event.id,
+            names: changed.names.iter().filter_map(encode_change).collect(),
+            more: changed.omitted_names,
+        })
     }
 
-    fn read(self) -> InputChanges {
+    fn into_changes(self) -> InputChanges {
         let name = |(kind, name, added, removed, changed): (u8, String, u32, u32, u32)| {
             let kind = *ChangedKind::ALL.get(usize::from(kind))?;
             Some(InputChange { kind, name, added, removed, changed })
         };
         InputChanges {
             names: self.names.into_iter().filter_map(name).collect(),
-            more: self.more,
+            omitted_names: self.more,
             ..InputChanges::default()
         }
     }
 }
 
 /// Returns the write for the changed inputs of as many recent runs as fit, or `None` if the latest run has none.
-pub(super) fn changed_entry(task: &str, saved_history: &SavedHistory) -> Option<Entry> {
+pub(super) fn input_changes_entry(task: &str, saved_history: &SavedHistory) -> Option<Entry> {
     // Only the latest event can be new.
-    saved_history.events.front()?.changed.as_ref()?;
-    let (mut fit, mut size) = (Vec::new(), 0);
+    saved_history.events.front()?.input_changes.as_ref()?;
+    let (mut items, mut size) = (Vec::new(), 0);
     for stored in saved_history.events.iter().filter_map(StoredChanges::from_event) {
         size += codec::encode(&stored).map_or(usize::MAX, |bytes| bytes.len());
         if size > REGISTER_SIZE_MAX {
             break;
         }
-        fit.push(stored);
+        items.push(stored);
     }
-    Some(INPUT_CHANGES.put(task, &fit))
+    Some(INPUT_CHANGES.put(task, &items))
 }
 
 /// Adds the changed inputs to the events.
 pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
-    let Some(all) = INPUT_CHANGES.get(values, task) else { return };
-    let mut by_run: BTreeMap<RunId, StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect_map();
+    let Some(stored_changes) = INPUT_CHANGES.get(values, task) else { return };
+    let mut by_run: BTreeMap<RunId, StoredChanges> =
+        stored_changes.into_iter().map(|stored| (stored.run, stored)).collect_map();
     for event in events {
-        event.changed = by_run.remove(&event.id).map(|stored| Arc::new(stored.read()));
+        event.input_changes = by_run.remove(&event.id).map(|stored| Arc::new(stored.into_changes()));
     }
 }
 
@@ -86,9 +91,9 @@ pub(super) struct StoredExecutors {
 }
 
 pub(super) fn id_prefix(run: RunId) -> [u8; 8] {
-    let (mut short, id) = ([0; 8], run.into_bytes());
-    short.copy_from_slice(&id[..8]);
-    short
+    let (mut prefix, id) = ([0; 8], run.into_bytes());
+    prefix.copy_from_slice(&id[..8]);
+    prefix
 }
 
 impl StoredExecutors {
@@ -99,17 +104,17 @@ impl StoredExecutors {
         let (mut executors, mut size) = (Self::default(), 0);
         for event in events {
             let Some(agent) = &event.agent else { continue };
-            let known = executors.agents.iter().position(|known| known == agent);
-            size += RUN_SIZE + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
-            let place = known.unwrap_or(executors.agents.len());
+            let existing = executors.agents.iter().position(|existing| existing == agent);
+            size += RUN_SIZE + if existing.is_none() { agent.as_str().len() + 1 } else { 0 };
+            let agent_index = existing.unwrap_or(executors.agents.len());
             if size > REGISTER_SIZE_MAX {
                 break;
             }
-            let Ok(place) = u8::try_from(place) else { break };
-            if known.is_none() {
+            let Ok(agent_index) = u8::try_from(agent_index) else { break };
+            if existing.is_none() {
                 executors.agents.push(agent.clone());
             }
-            executors.runs.push((id_prefix(event.id), place, event.exit_code));
+            executors.runs.push((id_prefix(event.id), agent_index, event.exit_code));
         }
         executors
     }
@@ -119,10 +124,10 @@ impl StoredExecutors {
 pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let Some(StoredExecutors { agents, runs }) = RUN_EXECUTORS.get(values, task) else { return };
     let runs: BTreeMap<[u8; 8], (u8, Option<i32>)> =
-        runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect_map();
+        runs.into_iter().map(|(run, agent_index, code)| (run, (agent_index, code))).collect_map();
     for event in events {
-        if let Some((by, code)) = runs.get(&id_prefix(event.id)) {
-            (event.agent, event.exit_code) = (agents.get(usize::from(*by)).cloned(), *code);
+        if let Some((agent_index, code)) = runs.get(&id_prefix(event.id)) {
+            (event.agent, event.exit_code) = (agents.get(usize::from(*agent_index)).cloned(), *code);
         }
     }
 }
@@ -142,8 +147,8 @@ impl StoredRevisions {
 
 /// Adds the revisions to the events.
 pub(super) fn add_revisions(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
-    let Some(StoredRevisions(all)) = RUN_REVISIONS.get(values, task) else { return };
-    let by_run: BTreeMap<[u8; 8], RevisionId> = all.into_iter().collect_map();
+    let Some(StoredRevisions(revisions)) = RUN_REVISIONS.get(values, task) else { return };
+    let by_run: BTreeMap<[u8; 8], RevisionId> = revisions.into_iter().collect_map();
     for event in events {
         event.revision = by_run.get(&id_prefix(event.id)).copied();
     }

@@ -90,7 +90,7 @@ proptest! {
             }
             let index = world.document();
             prop_assert!(index.fence.map_or(Epoch(0), |token| token.epoch) >= fence_before);
-            prop_assert!(index.versions.len() as u64 <= VERSIONS);
+            prop_assert!(index.versions.len() as u64 <= RETAINED_VERSIONS);
             let numbers: Vec<u64> = index.versions.iter().map(|version| version.number).collect();
             for number in numbers {
                 let response = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });

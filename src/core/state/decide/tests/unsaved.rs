@@ -33,7 +33,10 @@ impl World {
     }
 
     fn rescue(&mut self, token: Token, content: Vec<u8>) -> StateResponse {
-        self.ask(StateCaller::Agent(agent("a1")), StateRequest::Rescue { aside: aside_of(token, &content), content })
+        self.ask(
+            StateCaller::Agent(agent("a1")),
+            StateRequest::UploadUnsaved { record: aside_of(token, &content), content },
+        )
     }
 
     /// Returns the reason for each hold that a request places, and whether the hold blocks applies.
@@ -57,7 +60,7 @@ fn an_unsaved_state_is_pushed_when_nobody_has_written_since() {
     for _ in 0..2 {
         assert_eq!(world.rescue(token(1, 1), with(2, &["new"])), StateResponse::Done);
     }
-    assert_eq!((world.document().newest, world.document().lock), (2, None));
+    assert_eq!((world.document().latest_version, world.document().lock), (2, None));
 }
 
 #[test]
@@ -82,12 +85,12 @@ fn the_orphans_of_a_refused_state_are_listed_if_every_agent_can_read_that_index(
         world.finish();
         let unsaved = with(5, &["a", "b"]);
         assert!(matches!(world.rescue(token(1, 1), unsaved.clone()), StateResponse::Conflict(_)));
-        world.ask(StateCaller::Agent(agent("a1")), StateRequest::SetAside(aside_of(token(1, 1), &unsaved)));
+        world.ask(StateCaller::Agent(agent("a1")), StateRequest::ReportUnsaved(aside_of(token(1, 1), &unsaved)));
 
         let expected = Orphans { count: 1, addresses: vec!["t.n".to_owned()] };
         assert_eq!(summary("fw", &world.document()).errored[0].orphaned.0, lists_orphans.then_some(expected));
         assert_eq!(world.registers[&index_key("fw")][0] == 1, !lists_orphans);
-        world.ask(StateCaller::Operator, StateRequest::Dismiss);
+        world.ask(StateCaller::Operator, StateRequest::DismissUnsaved);
         assert_eq!(world.registers[&index_key("fw")][0], 1);
     }
 }
@@ -130,10 +133,10 @@ fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
     world.begin_apply(token(1, 1));
     world.start(token(2, 2));
     let next = || StateCaller::Run { token: token(2, 2), agent: agent("a2") };
-    assert_eq!(world.placed(next(), StateRequest::Settle), [(Reason::LostApply, false)]);
-    assert_eq!(world.placed(next(), StateRequest::Settle), []);
+    assert_eq!(world.placed(next(), StateRequest::RunExited), [(Reason::LostApply, false)]);
+    assert_eq!(world.placed(next(), StateRequest::RunExited), []);
     world.run(token(2, 2), StateRequest::Lock { info: br#"{"ID":"p","Operation":"OperationTypePlan"}"#.to_vec() });
-    assert_eq!(world.placed(next(), StateRequest::Settle), []);
+    assert_eq!(world.placed(next(), StateRequest::RunExited), []);
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn sizes_near_the_limit_mark_and_sizes_above_it_hold() {
     assert_eq!(world.placed(StateCaller::Operator, push(sized(1, 799))), []);
     assert_eq!(world.placed(StateCaller::Operator, push(sized(2, 800))), [(Reason::StateNearLimit, false)]);
     for (size, reason) in [(1000, Reason::UnsavedState), (1001, Reason::StateTooLarge)] {
-        let report = StateRequest::SetAside(aside_of(token(1, 1), &sized(3, size)));
+        let report = StateRequest::ReportUnsaved(aside_of(token(1, 1), &sized(3, size)));
         assert_eq!(world.placed(StateCaller::Agent(agent("a1")), report), [(reason, true)]);
     }
 }

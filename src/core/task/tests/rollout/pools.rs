@@ -8,7 +8,7 @@ use super::wait::{name, question};
 use super::*;
 use crate::cluster::ClusterVersion;
 use crate::definition::consul_query::{KvQuery, ServiceQuery};
-use crate::rollout::Order;
+use crate::rollout::RolloutOrder;
 use crate::rollout::wait::{Goal, WaitError, WaitStage};
 use crate::rules::Rules;
 
@@ -217,7 +217,7 @@ fn pool(name: &str, blocks: Vec<Condition>) -> TaskSpec {
     without_retry(TaskSpec { condition: Condition::from_blocks(blocks), ..command(name) })
 }
 
-fn document(start: &Start) -> Value {
+fn document(start: &StartAttempt) -> Value {
     start.inputs.document(&start.spec).to_map().into()
 }
 
@@ -244,7 +244,7 @@ impl World {
     fn cut_off(&mut self, datacenters: &[&str]) {
         self.tasks
             .inputs()
-            .handle_faults(datacenters.iter().map(|it| (web(it).into(), Fault::new("no path"))).collect());
+            .handle_faults(datacenters.iter().map(|it| (web(it).into(), QueryFault::new("no path"))).collect());
         self.drain();
     }
 
@@ -255,8 +255,8 @@ impl World {
             stored.insert(task, serde_json::from_str(&json!(progress).to_string()).unwrap());
         }
         self.lose();
-        self.tasks.inputs().forget_data();
-        let order = Order::new(stored, Epoch(epoch), Epoch(0), Rules::default());
+        self.tasks.inputs().clear_results();
+        let order = RolloutOrder::new(stored, Epoch(epoch), Epoch(0), Rules::default());
         self.tasks.failover().restore_rollout(order, crate::rollout::Targets::default());
         self.lead(epoch);
     }

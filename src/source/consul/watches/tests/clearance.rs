@@ -1,8 +1,8 @@
 use super::*;
-use crate::consul::watches::clearance::CACHE_TIME;
+use crate::consul::watches::permission_check::ACL_CACHE_TTL;
 
 fn hidden() -> ConsulError {
-    ConsulError::Hidden { missing: "node:read".into(), has_token: true }
+    ConsulError::HiddenByAcl { missing: "node:read".into(), has_token: true }
 }
 
 fn on_nodes(nodes: &[&str]) -> Content {
@@ -71,7 +71,7 @@ fn cached_rights_do_not_clear_an_answer_that_looks_filtered() {
         let (mut bench, web) = watching();
         let content = on_nodes(&["a"]);
         bench.reply_with(&at(&web), Reply { index, content: Some(content.clone()), is_filtered, is_streamed: false });
-        bench.serve(CACHE_TIME.as_secs() - 1, &at(&web), index, &content);
+        bench.serve(ACL_CACHE_TTL.as_secs() - 1, &at(&web), index, &content);
         assert_eq!(bench.news().is_empty(), is_held, "{index} {is_filtered}");
         bench.serve(3, &at(&web), index, &content);
         assert_eq!(bench.news().len(), usize::from(is_held), "{index} {is_filtered}");
@@ -94,7 +94,7 @@ fn a_lower_index_of_the_streaming_backend_is_no_restart_and_its_older_data_is_no
 /// A new leader. The last run had instances on two nodes.
 fn taking_over() -> (Bench, ConsulQuery) {
     let (mut bench, web) = (Bench::new(&[]), service("web"));
-    let seen = Seen { nodes: ["a", "b"].map(String::from).into(), ..Seen::default() };
+    let seen = SeenNames { nodes: ["a", "b"].map(String::from).into(), ..SeenNames::default() };
     bench.watches.set_baselines([(web.clone(), seen)].into(), bench.now);
     bench.watches.set_queries(&[web.clone()].into(), bench.now);
     bench.drain();
@@ -130,7 +130,7 @@ fn an_answer_that_was_held_back_counts_when_less_is_expected() {
     bench.rights = Err(hidden());
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
     assert_eq!(bench.news(), []);
-    bench.watches.set_baselines([(web.clone(), Seen::default())].into(), bench.now);
+    bench.watches.set_baselines([(web.clone(), SeenNames::default())].into(), bench.now);
     bench.drain();
     assert_eq!((bench.news(), bench.watches.faults()), (vec![(web, 1)], (BTreeMap::new(), 0)));
 }

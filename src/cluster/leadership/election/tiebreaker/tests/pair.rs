@@ -40,7 +40,7 @@ fn serve(index: &mut u64, held: &mut Option<Record>, request: Request) -> Witnes
     match request {
         Request::Read => WitnessResponse::Read {
             index: *index,
-            found: held.clone().map_or(WitnessContents::Nothing, WitnessContents::Record),
+            contents: held.clone().map_or(WitnessContents::Missing, WitnessContents::Record),
         },
         Request::Swap { index: expected, record } if expected == *index => {
             (*index, *held) = (*index + 1, Some(record));
@@ -165,7 +165,7 @@ impl Pair {
                         }
                         self.requests += 1;
                         assert!(self.requests < 1_000, "requests without a pause");
-                        machine.handle_tiebreaker(id, response, now);
+                        machine.handle_witness_response(id, response, now);
                     }
                     Output::Fetch { .. } | Output::DropBlob { .. } => {}
                 }

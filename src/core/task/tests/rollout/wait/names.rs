@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::definition::PodEndpoint;
-use crate::rollout::wait::{Hint, Mistake};
+use crate::rollout::wait::{Hint, InstanceArgError};
 
 const DONE: [&str; 0] = [];
 
@@ -57,9 +57,12 @@ fn an_allocation_is_found_in_the_service_ids_that_nomad_registers() {
 
 #[test]
 fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
-    for (text, mistake) in
-        [("a,b", Mistake::List), ("10.0.0.1/32", Mistake::Address), ("web", Mistake::Service), ("lb", Mistake::Task)]
-    {
+    for (text, mistake) in [
+        ("a,b", InstanceArgError::List),
+        ("10.0.0.1/32", InstanceArgError::Address),
+        ("web", InstanceArgError::Service),
+        ("lb", InstanceArgError::Task),
+    ] {
         let mut world = balancer("a:1");
         assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
         assert_eq!(world.open(&WaitPoll { was_seen: true, ..removed(text) }), DONE);
@@ -75,17 +78,17 @@ fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
 #[test]
 fn a_service_or_node_name_is_refused_while_a_device_has_its_instances() {
     for (text, mistake) in [
-        ("web", Mistake::Service),
-        ("web.service.consul", Mistake::Service),
-        ("n1", Mistake::Node),
-        ("a:1", Mistake::NameWithPort),
+        ("web", InstanceArgError::Service),
+        ("web.service.consul", InstanceArgError::Service),
+        ("n1", InstanceArgError::Node),
+        ("a:1", InstanceArgError::NameWithPort),
     ] {
         let mut world = balancer("a:1");
         let instance = Instance { node: "n1".to_owned(), ..listed("a:1").instances()[0].clone() };
         world.data(&service("web"), Data::Services(vec![instance].into()));
         world.apply_all();
         let added = world.wait_status(&question(Goal::Added(name(text)), &[])).unwrap();
-        assert_eq!((added.is_done(), added.hint), (false, Some(Hint::Mistake(mistake))));
+        assert_eq!((added.is_done(), added.hint), (false, Some(Hint::LikelyInvalid(mistake))));
         world.register("");
         assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
         world.apply_all();

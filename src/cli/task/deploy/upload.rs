@@ -1,0 +1,90 @@
+//! Builds the request that sends a task from this machine, with its local module.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quorate_api::bodies::{DeployRequest, SentModule, TaskObject};
+use quorate_cluster::collections::Collect as _;
+use quorate_config::TaskFile;
+use quorate_core::definition::TaskSpec;
+use quorate_core::registry::module_directory;
+use quorate_terraform::revision::ModuleUpload;
+
+use super::git;
+use crate::cli::color::clean;
+use crate::cli::exit::Exit;
+use crate::cli::output::{Failure, print_stderr};
+use crate::cli::task::dialogue::Flags;
+
+/// The maximum number of files listed per task.
+const LISTED_MAX: usize = 200;
+
+/// A task that is ready to be sent.
+pub(super) struct PackedTask {
+    /// The task definition, with local paths.
+    pub(super) spec: TaskSpec,
+    pub(super) request: DeployRequest,
+    /// The module's files.
+    files: Vec<String>,
+}
+
+impl PackedTask {
+    /// Packs a task and prints any module warnings. All task files and variable files are excluded from the
+    /// module, because they may contain secrets.
+    pub(super) fn pack(task: &TaskFile, all_tasks: &[TaskFile]) -> Result<Self, Failure> {
+        let mut object = task.object.clone();
+        let mut paths: BTreeSet<PathBuf> = config_files(task).collect_set();
+        let mut packed = Self { spec: task.spec.clone(), request: DeployRequest::default(), files: Vec::new() };
+        if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
+            let excluded_files: Vec<PathBuf> = all_tasks.iter().flat_map(config_files).collect();
+            let module = ModuleUpload::pack(source, Path::new(&directory), &excluded_files).map_err(|error| {
+                let hint = "Relative paths are resolved from the current directory.";
+                Failure::with_exit(
+                    Exit::Config,
+                    format!("unable to send the module {}\n{error}\n{hint}", clean(&directory)),
+                )
+            })?;
+            print_warnings(&module);
+            paths.extend(module.files.iter().filter_map(|file| module.root.join(file).parent().map(Path::to_owned)));
+            object["module"] = module.source.into();
+            packed.request.module = Some(SentModule {
+                hash: module.digest.into(),
+                code_hash: Some(module.code_digest.into()),
+                archive: STANDARD.encode(module.archive),
+            });
+            packed.files = module.files;
+        }
+        packed.request.task = Some(TaskObject(object));
+        packed.request.commit = task.path.parent().and_then(|dir| git::commit(dir, &paths));
+        Ok(packed)
+    }
+
+    /// Prints the names of the files that are sent.
+    pub(super) fn list_files(&self, flags: &Flags) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            return Ok(());
+        }
+        let mut lines = vec![format!("==> Uploading files for '{}':", clean(&self.spec.name))];
+        lines.extend(self.files.iter().take(LISTED_MAX).map(|file| clean(file)));
+        if self.files.len() > LISTED_MAX {
+            lines.push(format!("and {} more", self.files.len() - LISTED_MAX));
+        }
+        flags.print(&(lines.join("\n    ") + "\n"))
+    }
+}
+
+fn config_files(task: &TaskFile) -> impl Iterator<Item = PathBuf> {
+    task.variable_files.iter().chain([&task.path]).cloned()
+}
+
+fn print_warnings(module: &ModuleUpload) {
+    let root = module.root.display();
+    let ignored_warnings = git::ignored_files(&module.root, &module.files).into_iter().map(|file| {
+        format!("{file:?} in {root} is sent, although git ignores it: add it to .terraformignore to exclude it")
+    });
+    for warning in module.warnings.iter().cloned().chain(ignored_warnings) {
+        print_stderr(&format!("==> Warning: {}", clean(&warning)));
+    }
+}

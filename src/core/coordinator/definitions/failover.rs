@@ -1,0 +1,182 @@
+//! Reconciles a new leader's configuration files with the stored tasks.
+//!
+//! | case | what the leader knows | effect of its files |
+//! |---|---|---|
+//! | normal | the revision, and the files that each agent had | they take effect if they changed |
+//! | restore | the revision, but not whether the files are newer | if they differ, an operator decides |
+//! | migration | the parts that an earlier release stored | they supply the missing parts ([`migration`]) |
+
+use tracing::{error, warn};
+
+use super::obstacles::{hold_for_decision, refresh_hold_command, update_obstacles};
+use super::{
+    Definitions, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process, migration,
+    store_reporters, uses_local_config,
+};
+use crate::coordinator::recovery::Recovery;
+use crate::coordinator::revisions;
+use crate::coordinator::runs::Runs;
+use crate::coordinator::state::State;
+use crate::records::tasks::StoredTasks;
+use crate::registry::{Adoption, LeaderInfo, ModuleScans, ReporterRole, Reporters, TaskRegistry};
+use crate::rules::Rule;
+use crate::task::TaskName;
+
+/// The context that all tasks share during one failover.
+struct FailoverContext {
+    leader: LeaderInfo,
+    /// The stored tasks, before the leader's configuration is applied.
+    stored_registry: TaskRegistry,
+    /// Whether no leader has reconciled its configuration with the tasks yet, because the cluster is new or below
+    /// version 7.
+    is_first_reconcile: bool,
+}
+
+/// Builds a new leader's task registry from the stored tasks and its own configuration, and passes the tasks to the
+/// scheduler.
+pub(in crate::coordinator) fn fail_over(mut stored: StoredTasks, module_scans: ModuleScans, state: &mut State) {
+    if uses_local_config(state) {
+        stored.discard_revisions();
+    }
+    let previous_registry = state.registry.clone();
+    state.registry = stored.registry(&previous_registry);
+    state.registry.cache_module_scans(module_scans);
+    state.adoption = Adoption::default();
+
+    let is_first_reconcile = stored.reporters.is_empty();
+    // Earlier releases did not record restores, but every restore pauses the cluster.
+    let is_restored = stored.reporters.restore_epoch != state.view.restore_epoch.0
+        && (!is_first_reconcile || state.term.pause.current().is_some());
+    let mut reporters = if is_restored { Reporters::default() } else { stored.reporters };
+    reporters.restore_epoch = state.view.restore_epoch.0;
+    let agents = agents(&state.view);
+    let (instance, generation) = local_process(&state.view);
+    let role = reporters.record(&agents.leader, &instance, generation, &agents);
+    let stores_full_revisions = !is_first_reconcile || allows_full_revisions(state);
+    state.term.definitions = Definitions {
+        agents,
+        reporters,
+        stores_full_revisions,
+        legacy_tasks: stored.legacy_tasks,
+        ..Definitions::default()
+    };
+    migration::mark_missing_variables(state);
+
+    let failover =
+        FailoverContext { leader: leader_info(state), stored_registry: state.registry.clone(), is_first_reconcile };
+    for name in failover.stored_registry.names() {
+        if is_restored {
+            failover.recover_restored_task(&name, state);
+        } else if state.term.definitions.legacy_tasks.contains_key(&name) {
+            failover.recover_legacy_task(&name, state);
+        } else {
+            failover.recover_stored_task(&name, role, state);
+        }
+    }
+    for (_, key) in state.term.undecodable() {
+        warn!(key, "failed to decode a task record; a newer version may have written it");
+    }
+    failover.fill_scheduler(&previous_registry, state);
+}
+
+/// Persists and publishes the changes made during failover. Call it after the scheduler gets the histories and before
+/// it gets the lease.
+pub(in crate::coordinator) fn finish_failover(runs: &mut Runs, recovery: &Recovery, state: &mut State) {
+    for name in state.registry.names() {
+        revisions::record_outcomes_in_history(&name, state);
+    }
+    apply_registry_changes(None, runs, recovery, state);
+    store_reporters(state);
+    for name in state.registry.names() {
+        update_obstacles(&name, state);
+        refresh_hold_command(&name, state);
+    }
+}
+
+impl FailoverContext {
+    /// Recovers a task whose entire definition is stored. The role is the one that this agent had when it loaded its
+    /// configuration files.
+    fn recover_stored_task(&self, name: &TaskName, role: ReporterRole, state: &mut State) {
+        self.create_if_unknown(name, state);
+        self.report_local_config(name, role, state);
+    }
+
+    /// Recovers a task after a restore. Places a hold if the leader's configuration and the snapshot disagree.
+    fn recover_restored_task(&self, name: &TaskName, state: &mut State) {
+        let is_in_snapshot = !self.stored_registry.entry(name).is_empty();
+        if is_in_snapshot {
+            self.create_if_unknown(name, state);
+        } else {
+            state.reconciler(&self.leader).create_from_first_files(name);
+        }
+        let files_differ = state.registry.has(name) && !Adoption::has_current_files(&state.registry, name);
+        if is_in_snapshot {
+            state.reconciler(&self.leader).assume_all_have_local_config(name);
+        }
+        self.report_local_config(name, ReporterRole::NewMachine, state);
+
+        let has_module = self.stored_registry.local_config().spec(name).is_some_and(|spec| spec.module().is_some());
+        if files_differ && state.settings.rules.is_enabled(Rule::RestoreComparesFiles) {
+            hold_for_decision(name, "differ from the restored revision, and it is unknown which is newer", state);
+        } else if !is_in_snapshot && has_module && state.settings.stores_terraform_state {
+            let reason = "define this task but the snapshot does not, so a run may create duplicate resources";
+            hold_for_decision(name, reason, state);
+        } else {
+            migration::check_condition(name, &self.stored_registry, state);
+        }
+        if state.term.definitions.legacy_tasks.contains_key(name) {
+            state.registry.mark_changed(name);
+        }
+    }
+
+    /// Recovers a task that is stored in the format used before cluster version 7, preserving what it last ran with.
+    fn recover_legacy_task(&self, name: &TaskName, state: &mut State) {
+        self.create_if_unknown(name, state);
+        // With a single agent, the files can only differ because an operator changed them.
+        let has_peers = self.leader.agents.all.len() > 1;
+        if has_peers && migration::has_outdated_files(name, &self.stored_registry, state) {
+            state.reconciler(&self.leader).assume_all_have_local_config(name);
+        }
+        self.report_local_config(name, ReporterRole::NewMachine, state);
+        if has_peers && !uses_local_config(state) {
+            migration::check_definition(name, state);
+        }
+        migration::check_condition(name, &self.stored_registry, state);
+        state.registry.mark_changed(name);
+    }
+
+    /// Creates a task from the leader's configuration if no agent has reported its files yet, or if the task record is
+    /// undecodable.
+    fn create_if_unknown(&self, name: &TaskName, state: &mut State) {
+        if self.is_first_reconcile || state.term.is_undecodable(name) {
+            state.reconciler(&self.leader).create_from_first_files(name);
+        }
+    }
+
+    /// Compares the leader's local files with a stored task, unless the task record is undecodable.
+    fn report_local_config(&self, name: &TaskName, role: ReporterRole, state: &mut State) {
+        if !state.term.is_undecodable(name) {
+            state.reconciler(&self.leader).record_local_config(name, role);
+        }
+    }
+
+    /// Passes all tasks to the scheduler. This includes tasks that the leader's configuration just removed, because
+    /// removal needs their history. The given registry contains the scheduler's previous tasks.
+    fn fill_scheduler(&self, previous_registry: &TaskRegistry, state: &mut State) {
+        let mut specs = state.registry.tasks();
+        // API-created tasks are listed last, but used the provider first.
+        if let Some(conflict) = state.provider_conflict(specs.iter().rev()) {
+            error!("this agent's configuration conflicts with a task created through the API: {conflict}");
+        }
+        let removed = self.stored_registry.stored_tasks().keys().filter(|name| !state.registry.has(name));
+        specs.extend(removed.filter_map(|name| self.stored_registry.task(name)));
+        for name in previous_registry.stored_tasks().keys() {
+            let is_recreated =
+                state.term.definitions.stores_full_revisions && previous_registry.id(name) != state.registry.id(name);
+            if is_recreated {
+                state.tasks.definitions().remove(name, state.time.moment());
+            }
+        }
+        state.tasks.definitions().replace(specs, state.time.moment());
+    }
+}

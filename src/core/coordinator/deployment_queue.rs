@@ -1,0 +1,79 @@
+//! Queues deployments for a busy task.
+//!
+//! A task whose inputs keep changing runs back to back, so a caller would never find it idle. A deployment therefore
+//! waits in this queue, and is served before the scheduler starts anything else for that task.
+
+use std::time::Duration;
+
+use super::callers::{self, RequestProgress};
+use super::context::Context;
+use super::{CallId, ChangeError, Request, changes, speculation};
+use crate::registry::Source;
+use crate::task::{TaskError, TaskName};
+
+/// A queued request is rejected after this long, and its caller retries. This keeps an abandoned request from being
+/// applied hours later.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request that is waiting for its task to become idle.
+#[derive(Debug)]
+pub(super) struct QueuedRequest {
+    pub(super) caller: CallId,
+    /// When the request times out, on the `Now::mono` clock.
+    pub(super) deadline: Duration,
+    task: TaskName,
+    request: Request,
+}
+
+/// Serves a request, or queues it if it is a deployment whose task is busy.
+pub(super) fn serve_or_queue(caller: CallId, request: Request, cx: &mut Context<'_>) {
+    cx.force = false;
+    match changes::handle_request(request.clone(), cx) {
+        Ok(RequestProgress::Busy(task)) => {
+            let deadline = cx.state.time.now.mono + QUEUE_TIMEOUT;
+            cx.state.term.callers.queued.push(QueuedRequest { caller, deadline, task, request });
+        }
+        progress => callers::respond_or_wait(caller, progress, cx.state),
+    }
+}
+
+/// Serves the queued requests whose task is idle, oldest first, and rejects those that timed out.
+pub(super) fn serve_queued(cx: &mut Context<'_>) {
+    for queued in std::mem::take(&mut cx.state.term.callers.queued) {
+        if !cx.leadership.may_respond(&queued.request, cx.state) {
+            cx.state.respond_unchanged(queued.caller, Err(ChangeError::NotLeader));
+            continue;
+        }
+        if !is_preview(&queued.request) {
+            cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
+        }
+        if can_start(&queued, cx) {
+            serve_or_queue(queued.caller, queued.request, cx);
+        } else if queued.deadline <= cx.state.time.now.mono {
+            cx.state.respond_unchanged(queued.caller, Err(TaskError::Active(queued.task).into()));
+        } else {
+            cx.state.term.callers.queued.push(queued);
+        }
+    }
+}
+
+/// Whether a queued deployment can start its plan now.
+fn can_start(queued: &QueuedRequest, cx: &Context<'_>) -> bool {
+    if speculation::is_requested(&queued.request, cx.state) {
+        speculation::unused_plan_name(&queued.task, cx).is_some()
+    } else {
+        !cx.state.tasks.view().has_run(&queued.task)
+    }
+}
+
+/// Whether a request may be only a preview, such as the plan for a pull request. A preview must not cancel a run's
+/// retries.
+fn is_preview(request: &Request) -> bool {
+    match request {
+        Request::Forced(request) => is_preview(request),
+        Request::PlanRevision { source, options, .. } => {
+            !options.auto_approve && (options.speculative || !matches!(source, Source::Rollback(_)))
+        }
+        _ => false,
+    }
+}

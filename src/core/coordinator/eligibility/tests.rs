@@ -1,0 +1,276 @@
+mod rotation;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::Voter;
+
+use super::Eligibility::{Able, Unable, Unknown, Unneeded};
+use super::EligibilityDecision::{MarkEligible, MarkIneligible, TransferLeadership};
+use super::*;
+use crate::cluster::ClusterVersion;
+use crate::cluster::leadership::fixtures::{id, process};
+use crate::cluster::view::MemberView;
+
+#[test]
+fn a_leader_that_alone_is_unable_hands_over_to_the_lowest_id_that_is_able() {
+    let mut leader = Leader::new("a1");
+    assert_eq!(leader.hear([Unable, Able, Able], 10), []);
+    assert_eq!(leader.hear([Unable, Able, Able], 60), [MarkIneligible(id("a1")), TransferLeadership(id("a2"))]);
+    for second in [Unable, Unknown] {
+        let decisions = Leader::new("a1").hear([Unable, second, Able], 12);
+        assert_eq!(
+            decisions,
+            [MarkIneligible(id("a1")), MarkIneligible(id("a2")), TransferLeadership(id("a3"))],
+            "{second:?}"
+        );
+    }
+}
+
+#[test]
+fn an_outage_that_all_notice_within_some_seconds_changes_nothing() {
+    let mut leader = Leader::new("a1");
+    let outage = [([Able; 3], 60), ([Unable, Able, Able], 8), ([Unable; 3], 600), ([Unable, Unable, Able], 8)];
+    for (reports, seconds) in outage.into_iter().chain([([Able; 3], 60)]) {
+        assert_eq!(leader.hear(reports, seconds), [], "{reports:?}");
+    }
+}
+
+#[test]
+fn a_voter_that_fails_again_waits_longer_for_the_end_of_its_mark() {
+    let mut leader = Leader::new("a2");
+    for wait in [10, 20, 40, 80, 160, 320, 320] {
+        assert_eq!(leader.hear([Unable, Able, Able], 12), [MarkIneligible(id("a1"))]);
+        assert_eq!(leader.hear([Able; 3], wait), []);
+        assert_eq!(leader.hear([Able; 3], 2), [MarkEligible(id("a1"))], "{wait}");
+    }
+}
+
+#[test]
+fn a_marked_voter_gets_the_leadership_only_if_no_other_is_able() {
+    for (third, successor) in [(Able, "a3"), (Unable, "a1")] {
+        let mut leader = Leader::new("a2");
+        leader.abilities.recoveries = vec![(id("a1"), Duration::ZERO); 3];
+        leader.abilities.restore([id("a1")].into());
+        assert_eq!(leader.hear([Able, Unable, third], 12).last(), Some(&TransferLeadership(id(successor))));
+        assert_eq!(leader.abilities.is_flagged_ineligible(&id("a1")), successor != "a1");
+    }
+}
+
+#[test]
+fn a_leader_knows_from_the_first_reports_that_no_other_voter_is_able() {
+    for (reports, is_last) in [
+        ([Able, Unable, Unable], true),
+        ([Able, Unable, Able], false),
+        ([Able, Unable, Unknown], false),
+        ([Unable, Unable, Unable], false),
+    ] {
+        let mut leader = Leader::new("a1");
+        assert!(!leader.abilities.is_last_eligible(&id("a1")), "nobody has reported");
+        leader.hear(reports, 2);
+        assert_eq!(leader.abilities.is_last_eligible(&id("a1")), is_last, "{reports:?}");
+    }
+}
+
+#[test]
+fn a_lower_id_waits_until_it_is_known_to_be_able() {
+    for (reports, waits) in [
+        ([Unknown, Able, Able], true),
+        ([Unable, Unable, Unable], true),
+        ([Able, Able, Unknown], false),
+        ([Unknown, Unneeded, Unknown], false),
+    ] {
+        let mut leader = Leader::new("a2");
+        leader.hear(reports, 2);
+        assert_eq!(leader.abilities.may_be_ineligible(&id("a1"), &leader.view), waits, "{reports:?}");
+    }
+}
+
+#[test]
+fn beside_older_agents_nobody_is_marked_and_their_silence_means_nothing() {
+    let mut leader = Leader::new("a2");
+    leader.view.version.number = Feature::Eligibility.since() - 1;
+    leader.abilities.restore([id("a3")].into());
+    assert_eq!(leader.hear([Unknown, Unable, Able], 60), [MarkEligible(id("a3"))]);
+    assert!(!leader.abilities.may_be_ineligible(&id("a1"), &leader.view));
+}
+
+#[test]
+fn a_mark_stays_while_its_voter_is_down_and_goes_with_its_vote() {
+    let mut leader = Leader::new("a1");
+    assert_eq!(leader.hear([Able, Unable, Able], 12), [MarkIneligible(id("a2"))]);
+    std::sync::Arc::make_mut(&mut leader.view.members)[1].state = MemberState::Down;
+    assert_eq!(leader.hear([Able; 3], 60), []);
+    std::sync::Arc::make_mut(&mut leader.view.members)[1].voter = false;
+    assert_eq!(leader.hear([Able; 3], 2), [MarkEligible(id("a2"))]);
+}
+
+#[test]
+fn what_a_task_lacks_moves_the_leadership_only_to_a_voter_that_can_do_more() {
+    for (missing, successor) in [
+        (["t", "", ""], Some("a2")),
+        (["t", "t", ""], Some("a3")),
+        (["t u", "t", "t"], Some("a2")),
+        (["t", "t", "t"], None),
+        (["t", "u", "v"], None),
+        (["unknown", "", ""], None),
+    ] {
+        for eligibility in [Able, Unneeded, Unable] {
+            let reports = missing.map(|tasks| lacks(eligibility, tasks));
+            assert_eq!(successor_of("a1", reports), successor.map(id), "{missing:?} {eligibility:?}");
+        }
+    }
+}
+
+#[test]
+fn no_successor_hands_over_again() {
+    let all: Vec<_> =
+        [Able, Unable].iter().flat_map(|it| ["", "t", "u", "t u"].map(|tasks| lacks(*it, tasks))).collect();
+    let mut hand_overs = 0;
+    for number in 0..8 * 8 * 8 {
+        let reports = [1, 8, 64].map(|index| all[number / index % 8].clone());
+        if let Some(next) = successor_of("a1", reports.clone()) {
+            assert_eq!(successor_of(next.as_str(), reports.clone()), None, "{reports:?}");
+            hand_overs += 1;
+        }
+    }
+    assert!(hand_overs > 100, "{hand_overs}");
+}
+
+#[test]
+fn a_hand_over_is_expected_from_the_first_reports_that_call_for_it() {
+    let mut leader = Leader::new("a1");
+    for (missing, is_expected) in [(["t", "", ""], true), (["t", "t", "t"], false), (["t", "u", "u"], false)] {
+        assert_eq!(leader.hear_reports(missing.map(|tasks| lacks(Able, tasks)), 2), []);
+        assert_eq!(leader.abilities.expects_transfer(&leader.view), is_expected, "{missing:?}");
+    }
+}
+
+#[test]
+fn one_task_stops_no_hand_over() {
+    assert_eq!(successor_of("a1", [lacks(Unable, "t"), lacks(Able, "u"), lacks(Able, "u")]), Some(id("a2")));
+    let mut leader = Leader::new("a1");
+    let decisions = leader.hear_reports(["", "t", "t"].map(|tasks| lacks(Able, tasks)), 12);
+    assert_eq!(decisions, [MarkIneligible(id("a2")), MarkIneligible(id("a3"))]);
+    assert!(!leader.abilities.is_last_eligible(&id("a1")), "an operator may still ask for it");
+}
+
+#[test]
+fn a_task_counts_only_against_an_agent_that_is_known_to_have_it() {
+    let report = |blocked| EligibilityReport { eligibility: Able, blocked, ..EligibilityReport::default() };
+    let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
+    for has_tried_all in [false, true] {
+        let other = report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
+        assert_eq!(successor_of("a1", [failed.clone(), other.clone(), other]).is_some(), has_tried_all);
+    }
+    let [cold, warm] =
+        [false, true].map(|has_tried_all| report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() })));
+    assert_eq!(successor_of("a1", [failed.clone(), cold.clone(), warm.clone()]), Some(id("a3")));
+    assert_eq!(successor_of("a1", [cold, failed, warm]), None);
+    assert_eq!(successor_of("a1", [lacks(Able, "t"), report(None), lacks(Able, "t")]), None, "an older release");
+}
+
+#[test]
+fn a_leader_that_delegates_need_not_be_able_to_execute() {
+    let mut leader = Leader { executors: Executors::Members, ..Leader::new("a1") };
+    assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| lacks(Able, tasks)), 60), []);
+}
+
+#[test]
+fn the_voter_that_reads_the_most_sites_of_a_pool_leads() {
+    let report = |count| {
+        let blocked = BlockedTasks { unreadable_sites: [("t".into(), count)].into(), ..BlockedTasks::default() };
+        EligibilityReport { eligibility: Unable, blocked: Some(blocked), ..EligibilityReport::default() }
+    };
+    assert_eq!(successor_of("a1", [2, 2, 1].map(report)), Some(id("a3")));
+    assert_eq!(successor_of("a1", [1, 1, 1].map(report)), None);
+}
+
+/// Returns the report of an agent that cannot execute these tasks.
+fn lacks(ability: Eligibility, tasks: &str) -> EligibilityReport {
+    let as_executor = tasks.split_whitespace().map(Into::into).collect();
+    EligibilityReport {
+        eligibility: ability,
+        blocked: Some(BlockedTasks { as_executor, ..BlockedTasks::default() }),
+        ..EligibilityReport::default()
+    }
+}
+
+fn successor_of(leader: &str, reports: [EligibilityReport; 3]) -> Option<MemberId> {
+    if let Some(TransferLeadership(next)) = Leader::new(leader).hear_reports(reports, 30).pop() {
+        Some(next)
+    } else {
+        None
+    }
+}
+
+/// The leader of a three-voter cluster.
+struct Leader {
+    abilities: EligibilityTracker,
+    executors: Executors,
+    view: View,
+    now: Duration,
+}
+
+impl Leader {
+    fn new(me: &str) -> Self {
+        let member = |number| {
+            let voter = Voter { id: process(number).id, instance: process(number).instance };
+            MemberView { state: MemberState::Alive, voter: true, ..MemberView::missing(&voter, None) }
+        };
+        let view = View {
+            index: 1,
+            name: "test".to_owned(),
+            observer: id(me),
+            members: (1..=3).map(member).collect::<Vec<_>>().into(),
+            leader: Some(id(me)),
+            last_release: None,
+            epoch: Epoch(1),
+            mode: LeadershipMode::Quorum,
+            voters: 3,
+            voters_alive: 3,
+            quorum_size: 2,
+            voter_set: std::sync::Arc::default(),
+            formed: true,
+            bootstrapped_paused: false,
+            restore_epoch: Epoch(0),
+            has_stranded_learners: false,
+            removed_voters: [].into(),
+            readiness_obstacle: None,
+            replication_faults: Vec::new(),
+            lower_id_explanation: None,
+            cluster: None,
+            has_live_lease: true,
+            caught_up: true,
+            reason: String::new(),
+            alarms: Vec::new(),
+            tiebreaker: None,
+            version: ClusterVersion::default(),
+        };
+        Self { abilities: EligibilityTracker::default(), executors: Executors::Leader, view, now: Duration::ZERO }
+    }
+
+    /// Delivers these reports every two seconds.
+    fn hear(&mut self, reports: [Eligibility; 3], seconds: u64) -> Vec<EligibilityDecision> {
+        self.hear_reports(
+            reports.map(|ability| EligibilityReport { eligibility: ability, ..EligibilityReport::default() }),
+            seconds,
+        )
+    }
+
+    /// Returns only the ineligible flags and transfers.
+    fn hear_reports(&mut self, reports: [EligibilityReport; 3], seconds: u64) -> Vec<EligibilityDecision> {
+        let mut decisions = self.decide_on(reports, seconds);
+        decisions.retain(|it| matches!(it, MarkIneligible(_) | MarkEligible(_) | TransferLeadership(_)));
+        decisions
+    }
+
+    fn decide_on(&mut self, reports: [EligibilityReport; 3], seconds: u64) -> Vec<EligibilityDecision> {
+        let reports = ["a1", "a2", "a3"].map(id).into_iter().zip(reports).collect();
+        let mut decisions = Vec::new();
+        for _ in 0..seconds / 2 {
+            self.now += Duration::from_secs(2);
+            self.abilities.record_reports(&reports, self.executors, |task| task != "unknown", &self.view, self.now);
+            decisions.extend(self.abilities.decide(&self.view, self.now));
+        }
+        decisions
+    }
+}

@@ -1,0 +1,354 @@
+//! Task registry tests. `adoption` covers the rules for configuration files, and the simulator tests them under faults
+//! (`tests/sim/agent/stories.rs`).
+
+mod adoption;
+mod rollback;
+mod variants;
+
+use super::*;
+use crate::definition::spec::{Condition, TerraformWork, Work};
+use crate::records::Values;
+use crate::records::tasks::{self, StoredTasks};
+use crate::revision::{Digest, ModuleSnapshot, RevisionContent};
+
+fn command(name: &str, argument: &str) -> TaskSpec {
+    TaskSpec::new(name, Work::Command { argv: vec!["/bin/render".to_owned(), argument.to_owned()] })
+}
+
+fn module(variables: &[(&str, &str)]) -> TaskSpec {
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let work = TerraformWork { module: "a/b/c".to_owned(), version: String::new(), providers: Vec::new(), variables };
+    let mut spec = TaskSpec::new("m", Work::Terraform(work));
+    spec.run.sensitive.insert("password".to_owned());
+    spec
+}
+
+/// The leader of three agents, and the registers.
+struct Cluster {
+    roster: TaskRegistry,
+    adoption: Adoption,
+    leader: LeaderInfo,
+    values: Values,
+}
+
+impl Cluster {
+    fn new(files: &[TaskSpec]) -> Self {
+        let agents = Agents { all: ["a1", "a2", "a3"].map(str::to_owned).into(), ..Agents::default() };
+        let leader = LeaderInfo { agents, stores_modules: true, ..LeaderInfo::default() };
+        let mut cluster =
+            Self { roster: TaskRegistry::default(), adoption: Adoption::default(), leader, values: Values::new() };
+        cluster.take_over("a1", files);
+        for spec in files {
+            cluster.reconciler().create_from_first_files(&spec.name);
+        }
+        cluster
+    }
+
+    fn reconciler(&mut self) -> Reconciler<'_> {
+        Reconciler::new(&mut self.roster, &mut self.adoption, &self.leader)
+    }
+
+    fn store(&mut self) -> &Values {
+        for RegistryChange { name, before } in self.roster.take_changes() {
+            let mut task = Task::clone(&self.roster.entry(&name));
+            for entry in tasks::write(&name, &before, &mut task, self.roster.stored_tasks()) {
+                self.values.remove(&entry.key);
+                self.values.extend(entry.value.map(|value| (entry.key, value)));
+            }
+            self.roster.set_stored(&name, task);
+        }
+        &self.values
+    }
+
+    fn take_over(&mut self, agent: &str, files: &[TaskSpec]) {
+        let own = TaskRegistry::new(LocalConfig::new(files.to_vec(), LocalSettings::default()), Rules::default());
+        self.roster = StoredTasks::read(self.store(), &mut BTreeMap::new()).registry(&own);
+        self.adoption = Adoption::default();
+        (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);
+        for name in self.roster.names() {
+            self.reconciler().record_local_config(&name, ReporterRole::NewMachine);
+        }
+    }
+
+    fn reload(&mut self, files: &[TaskSpec]) {
+        self.reconciler().reload(files.to_vec(), ModuleScans::new());
+    }
+
+    fn submit(&mut self, name: &str, source: Source) -> Result<(), RegistryError> {
+        let submission = self.roster.plan(&name.into(), source, "token a".to_owned(), &self.leader)?;
+        self.reconciler().submit(&submission)
+    }
+
+    fn send(&mut self, spec: &TaskSpec) -> Result<(), RegistryError> {
+        self.submit(&spec.name, Source::Uploaded { spec: spec.clone().into(), module: None })
+    }
+
+    /// Simulates a run of `m` that validates its revision. Without a pin, it fetches provider version `newest`.
+    fn run(&mut self, latest: &str) -> String {
+        let revision = self.roster.revision("m").unwrap().clone();
+        let mut module =
+            ModuleSnapshot { is_validated: true, ..ModuleSnapshot::clone(revision.module.as_ref().unwrap()) };
+        let version = module.providers.entry("null".to_owned()).or_insert(latest.to_owned()).clone();
+        self.roster.validate(
+            revision.with_validated_module(
+                module,
+                RevisionContent { lock: Some(version.clone()), ..RevisionContent::default() },
+            ),
+            0,
+        );
+        self.store();
+        version
+    }
+
+    fn end_apply(&mut self, name: &str, outcome: RevisionOutcome) {
+        let number = self.roster.revision(name).unwrap().number;
+        self.roster.record_outcome(&name.into(), number, outcome, 0);
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.roster.tasks().into_iter().map(|task| task.name.to_string()).collect()
+    }
+}
+
+#[test]
+fn the_files_come_first_and_a_name_is_taken_once_regardless_of_its_case() {
+    let files = [command("z", "1"), command("b", "1")];
+    let mut cluster = Cluster::new(&files);
+    let created = ["y", "a", "Z"].map(|name| cluster.send(&command(name, "1")));
+    assert_eq!(created, [Ok(()), Ok(()), Err(RegistryError::Exists("Z".into()))]);
+    cluster.take_over("a2", &files);
+    assert_eq!(cluster.names(), ["z", "b", "y", "a"]);
+    assert!(!cluster.roster.has_changes(), "a take-over with equal files writes nothing");
+}
+
+#[test]
+fn a_flag_that_was_set_at_run_time_ends_only_when_the_files_change_theirs() {
+    let mut cluster = Cluster::new(&[command("a", "1")]);
+    cluster.roster.set_enabled(&"a".into(), false, String::new(), 1);
+    cluster.take_over("a2", &[command("a", "1")]);
+    cluster.reload(&[command("a", "2")]);
+    assert_eq!(cluster.roster.tasks(), [TaskSpec { enabled: false, ..command("a", "2") }]);
+    cluster.reload(&cluster.roster.tasks());
+    cluster.reload(&[command("a", "2")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "2")]);
+}
+
+#[test]
+fn a_deletion_and_a_task_in_its_place_stand_until_the_files_change() {
+    let mut cluster = Cluster::new(&[command("a", "1")]);
+    let first = cluster.roster.id("a");
+    cluster.roster.delete(&"a".into(), String::new(), 0).unwrap();
+    cluster.take_over("a2", &[command("a", "differs there")]);
+    cluster.take_over("a3", &[command("a", "1")]);
+    cluster.reload(&[command("a", "1"), command("b", "1")]);
+    assert_eq!((cluster.names(), cluster.roster.deleted_task_names()), (vec!["b".to_owned()], vec!["a".into()]));
+    cluster.send(&command("a", "mine")).unwrap();
+    assert_ne!(cluster.roster.id("a"), first);
+    for (files, expected) in [(vec![command("a", "1")], "mine"), (vec![], "mine"), (vec![command("a", "2")], "2")] {
+        cluster.reload(&files);
+        assert_eq!(cluster.roster.tasks(), [command("a", expected)]);
+    }
+}
+
+#[test]
+fn a_task_of_the_api_leaves_nothing_when_it_and_its_state_are_deleted() {
+    let mut cluster = Cluster::new(&[]);
+    cluster.send(&module(&[])).unwrap();
+    cluster.run("1");
+    cluster.roster.delete(&"m".into(), String::new(), 0).unwrap();
+    cluster.take_over("a2", &[]);
+    assert_eq!(cluster.roster.removed_task_revisions().count(), 1);
+    cluster.roster.record_state_deleted(&"m".into(), None, &cluster.leader);
+    assert_eq!(cluster.store(), &Values::new());
+}
+
+#[test]
+fn a_removed_task_keeps_the_revision_of_its_files_beside_a_deployed_one() {
+    let mut cluster = Cluster::new(&[module(&[("zone", "1")])]);
+    for zone in ["2", "3"] {
+        cluster.send(&module(&[("zone", zone)])).unwrap();
+        cluster.run("1");
+    }
+    cluster.reload(&[]);
+    cluster.take_over("a2", &[]);
+    let kept: Vec<u64> = cluster.roster.entry("m").revisions.iter().map(|it| it.number).collect();
+    assert_eq!(kept, [1, 3]);
+}
+
+#[test]
+fn files_that_differ_are_named_and_do_not_count() {
+    let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
+    let before = cluster.roster.tasks();
+    let other = TaskSpec { description: "edited".to_owned(), ..command("other", "2") };
+    cluster.take_over("a2", &[command("same", "1"), other, command("second", "1")]);
+    let expected = [
+        ("first", DefinitionDiff::MissingHere),
+        ("other", DefinitionDiff::Changed),
+        ("second", DefinitionDiff::OnlyHere),
+    ];
+    assert_eq!(cluster.roster.differences(), expected.map(|(name, how)| (name.into(), how)).into());
+    assert_eq!(cluster.roster.tasks(), before);
+}
+
+#[test]
+fn an_edit_of_outdated_files_counts_when_nothing_outdated_is_left() {
+    let files = |zone, size| [module(&[("zone", zone), ("size", size)])];
+    let mut cluster = Cluster::new(&files("1", "1"));
+    cluster.reload(&files("2", "1"));
+    cluster.take_over("a2", &files("1", "1"));
+    cluster.reload(&files("1", "5"));
+    assert_eq!(cluster.roster.tasks(), files("2", "1"));
+    assert_eq!(cluster.adoption.first_outdated_item("m").unwrap(), "variables.zone");
+    cluster.reload(&files("3", "5"));
+    assert_eq!(cluster.roster.tasks(), files("3", "5"));
+}
+
+#[test]
+fn each_agent_supplies_its_own_secrets_and_directories() {
+    let mut cluster = Cluster::new(&[module(&[("password", "hunter2")]), command("a", "1")]);
+    assert!(!cluster.store().values().any(|value| String::from_utf8_lossy(value).contains("hunter2")));
+    let work = Work::Command { argv: vec!["/opt/render".to_owned(), "1".to_owned()] };
+    let own = [module(&[("password", "other")]), TaskSpec { work, working_dir: "/x".into(), ..command("a", "1") }];
+    cluster.take_over("a2", &own);
+    assert_eq!((cluster.roster.tasks(), cluster.roster.differences().len()), (own.to_vec(), 0));
+    cluster.take_over("a3", &[module(&[])]);
+    assert_eq!(cluster.roster.missing_value("m").unwrap(), "the value of variables.password");
+}
+
+#[test]
+fn a_deployment_changes_the_directory_of_a_program() {
+    let [old, new] = ["/v1/render", "/v2/render"]
+        .map(|program| [TaskSpec::new("a", Work::Command { argv: vec![program.to_owned()] })]);
+    for files in [old.to_vec(), Vec::new()] {
+        let mut cluster = Cluster::new(&files);
+        for [spec] in [&old, &old, &new, &new] {
+            cluster.send(spec).unwrap();
+        }
+        cluster.take_over("a2", &files);
+        let task = cluster.roster.entry("a");
+        assert_eq!((cluster.roster.tasks(), task.revisions.len()), (new.to_vec(), 2));
+        assert_eq!(task.revisions[1].changes_from(&task.revisions[0]), ["command"]);
+        for expected in [&old, &new] {
+            cluster.end_apply("a", RevisionOutcome::Succeeded);
+            cluster.submit("a", Source::Rollback(None)).unwrap();
+            assert_eq!(cluster.roster.tasks(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_roll_back_keeps_the_newest_secret_and_what_confines_the_runs() {
+    let confined = |mut spec: TaskSpec| {
+        spec.run.no_new_privs = true;
+        spec
+    };
+    let mut cluster = Cluster::new(&[module(&[("zone", "1"), ("password", "old")])]);
+    cluster.run("1");
+    cluster.reload(&[confined(module(&[("zone", "1"), ("password", "old")]))]);
+    cluster.send(&module(&[("zone", "2"), ("password", "new")])).unwrap();
+    let task = cluster.roster.entry("m");
+    assert_eq!(task.revisions[2].changes_from(&task.revisions[1]), ["variables.zone"]);
+    cluster.submit("m", Source::Rollback(Some(1))).unwrap();
+    assert_eq!(cluster.roster.tasks(), [confined(module(&[("zone", "1"), ("password", "new")]))]);
+}
+
+#[test]
+fn only_an_upgrade_reopens_pins_and_the_history_stays_short() {
+    let mut cluster = Cluster::new(&[module(&[])]);
+    for number in 0..3 * REVISIONS_MAX {
+        cluster.reload(&[module(&[("zone", &number.to_string())])]);
+        assert_eq!(cluster.run(&number.to_string()), "0");
+    }
+    assert_eq!(cluster.store().len(), 1 + REVISIONS_MAX + 1, "the record, the revisions, and one shared layer");
+    cluster.submit("m", Source::Upgrade).unwrap();
+    assert_eq!(cluster.run("new"), "new");
+}
+
+#[test]
+fn the_current_revision_serves_while_the_candidate_is_rejected() {
+    let (good, bad) = ([module(&[])], [module(&[("unknown", "1")])]);
+    let mut cluster = Cluster::new(&good);
+    cluster.run("1");
+    cluster.reload(&bad);
+    cluster.take_over("a2", &good);
+    assert_eq!((cluster.roster.tasks(), cluster.roster.entry("m").record.current), (bad.to_vec(), 1));
+    for (at, expected) in [(100, &good), (120, &bad), (899, &good), (900, &bad), (3600, &bad), (99_999, &good)] {
+        cluster.roster.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
+        cluster.leader.origin.at = at;
+        cluster.roster.retry_due(&cluster.leader);
+        assert_eq!(cluster.roster.tasks(), expected, "{at}");
+    }
+}
+
+#[test]
+fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
+    let (ran, own) = (module(&[("zone", "2")]), module(&[("zone", "1")]));
+    let (variables, definition) = (plain_variables(&ran), Providers::default().definition(&ran).unwrap());
+    let old = ModuleSnapshot {
+        number: 4,
+        definition,
+        variables: Digest::of(&variables),
+        is_validated: true,
+        ..ModuleSnapshot::default()
+    };
+    let old = ModuleSnapshot { replaced: vec![Digest::of(&plain_variables(&own)).short()], ..old };
+    let record = br#"{"origin": {"files": {"hash": "", "enabled": true}}}"#.to_vec();
+    let values = [("task/m".to_owned(), record), ("revision/m".to_owned(), serde_json::to_vec(&old).unwrap())];
+    let mut stored = StoredTasks::read(&values.into(), &mut BTreeMap::new());
+    let registry = TaskRegistry::new(LocalConfig::new(vec![own], LocalSettings::default()), Rules::default());
+    let partial = stored.legacy_tasks.get_mut("m").unwrap();
+    assert!(partial.is_missing_variables("m", registry.local_config()));
+    partial.set_content(
+        &quorate_proto::codec::encode(&RevisionContent { variables, ..RevisionContent::default() }).unwrap(),
+    );
+    let registry = stored.registry(&registry);
+    let leader = LeaderInfo { stores_modules: true, ..LeaderInfo::default() };
+    let upgrade = registry.plan(&"m".into(), Source::Upgrade, String::new(), &leader).unwrap();
+    assert_eq!(upgrade.spec, ran, "an upgrade takes no outdated files");
+    assert_eq!((registry.tasks(), registry.revision("m").unwrap().id()), (vec![ran], Some(old.id())));
+}
+
+#[test]
+fn a_task_of_an_earlier_release_keeps_the_arguments_of_each_agent() {
+    let mut cluster = Cluster::new(&[command("a", "old")]);
+    cluster.roster.edit(&"a".into(), 0, |task| task.record.id = TaskId::default());
+    cluster.reload(&[command("a", "a1")]);
+    cluster.take_over("a3", &[command("a", "old")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "a1")], "outdated arguments do not come back");
+    cluster.take_over("a2", &[command("a", "a2")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "a2")]);
+    cluster.send(&command("a", "sent")).unwrap();
+    assert_eq!(cluster.roster.tasks(), [command("a", "sent")]);
+}
+
+#[test]
+fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
+    let on = |cron: &str| TaskSpec {
+        condition: Condition::Schedule { cron: cron.to_owned(), timezone: None },
+        ..command("a", "1")
+    };
+    let mut cluster = Cluster::new(&[]);
+    let mut since = |at, spec| {
+        cluster.leader.origin.at = at;
+        cluster.reload(&[spec]);
+        cluster.roster.entry("a").record.due_since()
+    };
+    assert_eq!(since(100, on("30 3 * * *")), Some(100));
+    assert_eq!(since(300, TaskSpec { grace: std::time::Duration::ZERO, ..on("30 3 * * *") }), Some(100));
+    assert_eq!(since(400, on("30 4 * * *")), Some(400));
+    since(600, TaskSpec { enabled: false, ..on("30 4 * * *") });
+    assert_eq!(since(700, on("30 4 * * *")), Some(700), "the file enabled it then");
+    assert_eq!(since(800, command("a", "1")), None);
+}
+
+#[test]
+fn a_name_is_taken_in_any_case_until_its_task_is_deleted() {
+    let mut cluster = Cluster::new(&[]);
+    cluster.send(&command("Web", "1")).unwrap();
+    let free = |registry: &TaskRegistry| {
+        ["Web", "web", "WEB", "we"].map(|name| registry.check_name_available(&name.into()).is_ok())
+    };
+    assert_eq!(free(&cluster.roster), [false, false, false, true]);
+    cluster.roster.delete(&"Web".into(), String::new(), 0).unwrap();
+    assert_eq!(free(&cluster.roster), [true; 4]);
+}

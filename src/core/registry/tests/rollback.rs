@@ -1,0 +1,256 @@
+//! Which revision a rollback selects, and which file changes supersede it.
+
+use std::time::Duration;
+
+use super::*;
+use crate::definition::spec::GlobalDefault;
+use crate::revision::{Package, PackedModule};
+
+use RevisionOutcome::{Failed, NotRun, Succeeded};
+
+#[test]
+fn a_roll_back_passes_over_any_number_of_failed_revisions() {
+    let mut cluster = Cluster::new(&[command("a", "good")]);
+    cluster.end_apply("a", Succeeded);
+    cluster.end_apply("a", Failed);
+    for attempt in 0..2 * REVISIONS_MAX {
+        cluster.send(&command("a", &attempt.to_string())).unwrap();
+        cluster.end_apply("a", [Failed, NotRun][attempt % 2]);
+    }
+    cluster.take_over("a2", &[]);
+    let task = cluster.roster.entry("a");
+    assert_eq!([task.revisions.len(), task.record.outcomes.len()], [REVISIONS_MAX; 2]);
+    assert_eq!([1, 20, 21].map(|number| task.outcome(number)), [Succeeded, Failed, NotRun].map(Some));
+    for _ in 0..2 {
+        assert_eq!(cluster.roll_back("a"), command("a", "good"));
+        cluster.end_apply("a", Succeeded);
+    }
+}
+
+#[test]
+fn a_rollback_takes_a_revision_of_release_0_3_that_needed_no_run() {
+    for (second_port, outcomes, expected) in [
+        ("80", [Some(Succeeded), None], 2),
+        ("80", [Some(Succeeded), Some(Failed)], 1),
+        ("never applied", [Some(Succeeded), None], 1),
+        ("81", [None, Some(Failed)], 1),
+        ("81", [None, None], 2),
+    ] {
+        let mut cluster = Cluster::new(&[]);
+        for (port, min_instances) in [("80", None), (second_port, Some(2)), ("4433", Some(2))] {
+            let mut spec = module(&[("port", port)]);
+            spec.guards.min_instances = min_instances;
+            cluster.reload(&[spec]);
+            cluster.run("1");
+        }
+        let known = (1..).zip(outcomes).filter_map(|(number, outcome)| Some((number, outcome?)));
+        cluster.roster.edit(&"m".into(), 0, |task| task.record.outcomes = known.collect());
+        cluster.end_apply("m", Succeeded);
+        assert_eq!(cluster.roster.entry("m").rollback_target().unwrap().number, expected, "{second_port} {outcomes:?}");
+    }
+}
+
+#[test]
+fn a_roll_back_means_the_same_revision_until_it_is_applied() {
+    let mut cluster = Cluster::new(&[command("a", "good")]);
+    cluster.reload(&[command("a", "bad")]);
+    cluster.end_apply("a", Succeeded);
+    for outcome in [NotRun, Failed, Succeeded] {
+        assert_eq!(cluster.roll_back("a"), command("a", "good"));
+        cluster.end_apply("a", outcome);
+    }
+    assert_eq!(cluster.roster.entry("a").revisions.len(), 3, "a repetition makes no revision");
+    assert_eq!(cluster.roll_back("a"), command("a", "bad"), "the next one undoes it");
+}
+
+#[test]
+fn a_failed_roll_back_is_repeated_only_if_its_revision_has_worked() {
+    for (outcome, expected) in [(Failed, "first"), (NotRun, "first"), (Succeeded, "second")] {
+        let mut cluster = Cluster::new(&[command("a", "first")]);
+        cluster.end_apply("a", Succeeded);
+        cluster.reload(&[command("a", "second")]);
+        cluster.end_apply("a", outcome);
+        cluster.reload(&[command("a", "bad")]);
+        cluster.end_apply("a", Succeeded);
+        cluster.submit("a", Source::Rollback(Some(2))).unwrap();
+        assert_eq!(cluster.roll_back("a"), command("a", "second"), "it has not failed yet");
+        cluster.end_apply("a", Failed);
+        assert_eq!(cluster.roll_back("a"), command("a", expected));
+    }
+}
+
+#[test]
+fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
+    let inheriting = |argument, seconds| {
+        let mut spec = command("a", argument);
+        spec.run.warn_behind = Some(Duration::from_secs(seconds));
+        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
+        [spec]
+    };
+    let overrides: [fn(&mut Cluster); 3] = [
+        |cluster| drop(cluster.roll_back("a")),
+        |cluster| cluster.send(&command("a", "sent")).unwrap(),
+        |cluster| cluster.roster.delete(&"a".into(), String::new(), 0).unwrap(),
+    ];
+    for override_files in overrides {
+        let mut cluster = Cluster::new(&inheriting("good", 1));
+        cluster.reload(&inheriting("bad", 1));
+        override_files(&mut cluster);
+        let overridden = cluster.roster.tasks();
+        for seconds in [2, 3] {
+            cluster.reload(&inheriting("bad", seconds));
+            assert_eq!(cluster.roster.tasks(), overridden);
+        }
+        let mut edited = inheriting("bad", 4);
+        edited[0].run.inherited.0.clear();
+        cluster.reload(&edited);
+        assert_eq!(cluster.roster.tasks(), edited, "the same key in the task's block is an edit");
+    }
+}
+
+#[test]
+fn a_global_default_that_comes_with_the_upgrade_undoes_no_roll_back() {
+    for (argument, is_edit) in [("bad", false), ("better", true)] {
+        let mut cluster = Cluster::new(&[command("a", "good")]);
+        cluster.reload(&[command("a", "bad")]);
+        let rolled_back = cluster.roll_back("a");
+        cluster.forget_code_hashes("a");
+        let mut spec = command("a", argument);
+        spec.run.warn_behind = Some(Duration::from_secs(1));
+        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
+        cluster.reload(std::slice::from_ref(&spec));
+        assert_eq!(cluster.roster.tasks(), [if is_edit { spec } else { rolled_back }]);
+    }
+}
+
+#[test]
+fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
+    for correction in ["good", "better"] {
+        let mut cluster = Cluster::new(&[command("a", "good")]);
+        cluster.reload(&[command("a", "bad")]);
+        cluster.roll_back("a");
+        assert!(cluster.roster.entry("a").files_are_rolled_back());
+        cluster.reload(&[command("a", correction)]);
+        assert!(!cluster.roster.entry("a").files_are_rolled_back());
+    }
+}
+
+#[test]
+fn files_that_appear_during_runs_neither_hide_an_edit_nor_bring_it_back() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    for run_files in 0..2 * REVISIONS_MAX {
+        cluster.apply_module("bad", run_files);
+    }
+    cluster.roll_back("m");
+    assert_eq!(cluster.apply_module("bad", 99), good);
+    assert_ne!(cluster.apply_module("better", 99), good);
+}
+
+#[test]
+fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
+    for (code, is_edit) in [("bad", false), ("better", true)] {
+        let mut cluster = Cluster::new(&[]);
+        let good = cluster.apply_module("good", 0);
+        cluster.apply_module("bad", 0);
+        cluster.roll_back("m");
+        cluster.forget_code_hashes("m");
+        assert_eq!(cluster.apply_module(code, 1) != good, is_edit);
+    }
+}
+
+#[test]
+fn the_code_hash_of_release_0_4_ends_no_rollback() {
+    for (code, has_listing) in [("bad", true), ("bad", false), ("better", true), ("better", false)] {
+        let mut cluster = Cluster::new(&[]);
+        let good = cluster.apply_module("good", 0);
+        cluster.apply_module("bad", 0);
+        cluster.roll_back("m");
+        cluster.apply_module("bad", 1);
+        let mut module_scan = Cluster::module_copy(code, 2);
+        let previous =
+            std::mem::replace(&mut module_scan.code_digests, [("m".to_owned(), Digest::of(&"no dotfiles"))].into());
+        if !has_listing {
+            Arc::make_mut(module_scan.packed.as_mut().unwrap()).file_hashes.clear();
+            module_scan.legacy_code_digests = previous;
+        }
+        assert_eq!(cluster.apply_copy(module_scan) == good, code == "bad", "{code} {has_listing}");
+    }
+}
+
+#[test]
+fn making_a_script_executable_ends_a_rollback() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    cluster.apply_module("bad", 0);
+    cluster.roll_back("m");
+    let bad = cluster.roster.entry("m").revisions[1].clone();
+    let mut module_scan = Cluster::module_copy("executable", 0);
+    Arc::make_mut(module_scan.packed.as_mut().unwrap()).file_hashes.clone_from(&bad.listing);
+    assert_ne!(cluster.apply_copy(module_scan), good);
+    assert!(!cluster.roster.revision("m").unwrap().has_same_files(&bad));
+}
+
+#[test]
+fn a_task_upgrade_takes_a_rolled_back_module_only_after_an_edit() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    cluster.apply_module("bad", 0);
+    cluster.roll_back("m");
+    for code in ["bad", "better"] {
+        let mut upgrade = cluster.roster.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
+        upgrade.apply_module_scan(&Cluster::module_copy(code, 1));
+        assert_eq!(upgrade.revision.files().parts["m"] == good, code == "bad");
+    }
+}
+
+impl Cluster {
+    /// Leaves the task as release 0.3 stored it, without hashes of the code.
+    fn forget_code_hashes(&mut self, name: &str) {
+        self.roster.edit(&name.into(), 0, |task| {
+            let in_effect = task.record.pending_changes.files_in_effect();
+            task.record.pending_changes = PendingChanges::new(in_effect.clone(), in_effect.clone());
+        });
+    }
+
+    fn roll_back(&mut self, name: &str) -> TaskSpec {
+        self.submit(name, Source::Rollback(None)).unwrap();
+        self.roster.task(name).unwrap()
+    }
+
+    /// Reloads a local module with `run_files` run-generated files, which its README lists, and applies the task.
+    /// Returns the hash of the applied package.
+    fn apply_module(&mut self, code: &str, run_files: usize) -> Digest {
+        self.apply_copy(Self::module_copy(code, run_files))
+    }
+
+    fn apply_copy(&mut self, module_scan: ModuleScan) -> Digest {
+        let mut spec = module(&[]);
+        let Work::Terraform(work) = &mut spec.work else { unreachable!() };
+        work.module = "/m".to_owned();
+        self.reconciler().reload(vec![spec], [("m".into(), module_scan)].into());
+        self.run("1");
+        self.end_apply("m", Succeeded);
+        self.roster.revision("m").unwrap().files().parts["m"]
+    }
+
+    pub(super) fn module_copy(code: &str, run_files: usize) -> ModuleScan {
+        let digest = Digest::of(&(code, run_files));
+        let code = Digest::of(&(code, 0));
+        let package =
+            Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
+        let packed = PackedModule {
+            packages: [("m".to_owned(), package)].into(),
+            file_hashes: [("main.tf".to_owned(), code), ("README.md".to_owned(), digest)].into(),
+            unused: ["README.md".to_owned()].into(),
+            ..PackedModule::default()
+        };
+        ModuleScan {
+            paths: [("m".to_owned(), "/m".to_owned())].into(),
+            digests: [("m".to_owned(), digest)].into(),
+            code_digests: [("m".to_owned(), code)].into(),
+            packed: Some(packed.into()),
+            ..ModuleScan::default()
+        }
+    }
+}

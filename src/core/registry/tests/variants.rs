@@ -1,0 +1,188 @@
+//! Three agents whose arguments or environment variable names differ. Each scenario runs for both settings.
+
+use super::*;
+use crate::registry::overrides::Setting;
+
+const AGENTS: [&str; 3] = ["a1", "a2", "a3"];
+
+/// A cluster with one task. The files of an agent are written `value:other`: the setting, and another key.
+struct Site {
+    cluster: Cluster,
+    setting: Setting,
+    files: [TaskSpec; 3],
+}
+
+fn task(setting: Setting, files: &str) -> TaskSpec {
+    let (value, other) = files.split_once(':').unwrap_or((files, ""));
+    let mut spec = command("t", if setting == Setting::Command { value } else { "same" });
+    if setting == Setting::EnvNames {
+        spec.run.env.get_or_insert_default().set.insert(value.to_owned(), String::new());
+    }
+    TaskSpec { description: other.to_owned(), ..spec }
+}
+
+fn roster_with(spec: &TaskSpec) -> TaskRegistry {
+    TaskRegistry::new(LocalConfig::new(vec![spec.clone()], LocalSettings::default()), Rules::default())
+}
+
+/// Returns a newly started cluster for each setting.
+fn sites(files: [&str; 3]) -> [Site; 2] {
+    Setting::ALL.map(|setting| {
+        let files = files.map(|files| task(setting, files));
+        let mut site = Site { cluster: Cluster::new(&files[..1]), setting, files };
+        site.report(1, ReporterRole::NewMachine);
+        site.report(2, ReporterRole::NewMachine);
+        site
+    })
+}
+
+impl Site {
+    fn roster_of(&mut self, agent: usize) -> TaskRegistry {
+        StoredTasks::read(self.cluster.store(), &mut BTreeMap::new()).registry(&roster_with(&self.files[agent]))
+    }
+
+    fn report(&mut self, agent: usize, role: ReporterRole) {
+        let report = self.roster_of(agent).compare_files(AGENTS[agent]).report;
+        self.cluster.reconciler().record_report(&report, role);
+    }
+
+    fn edit(&mut self, agent: usize, files: &str) {
+        self.files[agent] = task(self.setting, files);
+        if self.cluster.leader.agents.leader == AGENTS[agent] {
+            self.cluster.reload(&self.files[agent..=agent]);
+        } else {
+            self.report(agent, ReporterRole::Follower);
+        }
+    }
+
+    fn replace_machine(&mut self, agent: usize, files: &str) {
+        self.files[agent] = task(self.setting, files);
+        self.report(agent, ReporterRole::NewMachine);
+    }
+
+    fn lead(&mut self, agent: usize) {
+        self.cluster.roster = self.roster_of(agent);
+        self.cluster.adoption = Adoption::default();
+        AGENTS[agent].clone_into(&mut self.cluster.leader.agents.leader);
+        self.cluster.reconciler().record_local_config(&"t".into(), ReporterRole::Follower);
+    }
+
+    /// Checks what each agent would run, and the number of the revision.
+    #[track_caller]
+    fn runs(&mut self, expected: [&str; 3], revision: u64) {
+        for (agent, expected) in expected.into_iter().enumerate() {
+            assert_eq!(self.roster_of(agent).tasks(), [task(self.setting, expected)], "{}", AGENTS[agent]);
+        }
+        assert_eq!(self.cluster.roster.revision("t").unwrap().number, revision);
+    }
+
+    fn waits(&self) -> bool {
+        self.cluster
+            .roster
+            .entry("t")
+            .record
+            .pending_changes
+            .first_pending_change(&self.cluster.leader.agents)
+            .is_some()
+    }
+}
+
+#[test]
+fn each_agent_keeps_its_own_through_edits_of_other_keys() {
+    for mut site in sites(["a", "b", "c"]) {
+        site.runs(["a", "b", "c"], 1);
+        assert_eq!(site.roster_of(1).missing_value("t"), None);
+        site.edit(2, "c:2");
+        assert!(site.waits());
+        site.edit(0, "a:2");
+        site.runs(["a:2", "b:2", "c:2"], 2);
+        site.edit(1, "b:2");
+        site.lead(1);
+        site.edit(1, "b:3");
+        site.edit(0, "a:3");
+        site.runs(["a:3", "b:3", "c:3"], 3);
+        assert!(!site.waits());
+    }
+}
+
+#[test]
+fn an_edit_that_has_reached_some_agents_is_no_variant() {
+    for mut site in sites(["a", "a", "c"]) {
+        site.edit(1, "new");
+        site.runs(["a", "a", "c"], 1);
+        assert!(site.waits());
+        site.edit(1, "a");
+        site.edit(0, "new");
+        site.runs(["new", "new", "c"], 2);
+        site.replace_machine(2, "a");
+        site.runs(["new"; 3], 2);
+    }
+}
+
+#[test]
+fn an_agent_may_get_another_path_with_each_start() {
+    for mut site in sites(["a", "b", "c"]) {
+        for start in 0..10 {
+            site.edit(1, &format!("b{start}"));
+            site.replace_machine(2, &format!("c{start}"));
+        }
+        site.runs(["a", "b9", "c9"], 1);
+        assert!(!site.waits() && site.cluster.roster.agent_overrides("t").len() <= 16);
+        site.lead(1);
+        site.edit(1, "moved");
+        site.runs(["a", "moved", "c9"], 2);
+    }
+}
+
+#[test]
+fn a_deployment_and_a_roll_back_set_the_command_everywhere_and_leave_the_environment() {
+    let expected = [(["sent:2"; 3], ["a"; 3]), (["a:2", "b:2", "c:2"], ["a", "b", "c"])];
+    for (mut site, (deployed, rolled_back)) in sites(["a", "b", "c"]).into_iter().zip(expected) {
+        site.lead(1);
+        site.cluster.send(&task(site.setting, "sent:2")).unwrap();
+        site.runs(deployed, 2);
+        site.cluster.submit("t", Source::Rollback(Some(1))).unwrap();
+        site.runs(rolled_back, 3);
+        site.edit(1, "b:4");
+        site.runs(["a:4", "b:4", "c:4"], 4);
+    }
+}
+
+#[test]
+fn a_new_task_may_reach_the_followers_first() {
+    for mut site in sites(["a", "b", "c"]) {
+        site.cluster = Cluster::new(&[]);
+        site.edit(2, "c");
+        site.edit(1, "b");
+        site.edit(0, "a");
+        site.runs(["a", "b", "c"], 1);
+    }
+}
+
+#[test]
+fn variants_end_when_all_agents_agree() {
+    for mut site in sites(["a", "b", "b"]) {
+        site.edit(0, "b");
+        site.replace_machine(2, "a");
+        site.runs(["b"; 3], 2);
+    }
+}
+
+#[test]
+fn agents_that_differed_before_the_upgrade_run_their_own_after_it() {
+    for mut site in sites(["a"; 3]) {
+        site.files[1] = task(site.setting, "b");
+        let [first, second] = [0, 1].map(|agent| Files {
+            settings: None,
+            ..site.roster_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
+        });
+        site.cluster
+            .roster
+            .edit(&"t".into(), 0, |task| task.record.pending_changes = PendingChanges::new(first.clone(), first));
+        let report =
+            FilesReport { agent: "a2".to_owned(), tasks: [("t".into(), second)].into(), ..FilesReport::default() };
+        site.cluster.reconciler().record_report(&report, ReporterRole::NewMachine);
+        site.report(1, ReporterRole::Follower);
+        site.runs(["a", "b", "a"], 1);
+    }
+}

@@ -1,0 +1,81 @@
+//! Derives each task's position in its chain from the task definitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_cluster::collections::Collect as _;
+
+use crate::definition::{Query, TaskSpec};
+use crate::ids::TaskName;
+use crate::rollout::chain::Chains;
+
+/// A task's position in its chain.
+#[derive(Debug, Default)]
+pub(super) struct ChainPosition {
+    pub(super) after: BTreeSet<TaskName>,
+    /// All tasks that `after` orders before this task, directly or transitively.
+    pub(super) ancestors: BTreeSet<TaskName>,
+    /// The tasks whose outputs this task consumes, and their ancestors.
+    pub(super) output_providers: BTreeSet<TaskName>,
+    /// The tasks that directly depend on this task.
+    pub(super) dependents: BTreeSet<TaskName>,
+    /// The upstream and downstream tasks that have instances, if this task has some too. Tasks without instances may
+    /// lie in between.
+    pub(super) upstream: BTreeSet<TaskName>,
+    pub(super) downstream: BTreeSet<TaskName>,
+    /// The task's queries that list instances.
+    pub(super) queries: Vec<Query>,
+    pub(super) exports_outputs: bool,
+    pub(super) is_pool: bool,
+    pub(super) min_instances: usize,
+    pub(super) remove_within: Option<Duration>,
+}
+
+/// Returns the positions of pools, and of tasks that have dependencies, dependents, or stored outputs.
+pub(super) fn chain_positions(
+    tasks: &[&TaskSpec],
+    is_pool: &dyn Fn(&TaskSpec) -> bool,
+) -> BTreeMap<TaskName, ChainPosition> {
+    let dependencies: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect_set();
+    let is_tracked = |task: &&TaskSpec| needs_position(task) || dependencies.contains(&task.name) || is_pool(task);
+    let tracked_tasks = || tasks.iter().copied().filter(is_tracked);
+    let chains = Chains::new(tracked_tasks());
+    let mut positions = BTreeMap::new();
+    for task in tracked_tasks() {
+        let position = ChainPosition {
+            after: task.run.rollout.after.clone(),
+            ancestors: chains.upstream_tasks(task).map(|ancestor| ancestor.name.clone()).collect_set(),
+            queries: task.queries().into_iter().filter(Query::lists_instances).collect(),
+            is_pool: is_pool(task),
+            exports_outputs: task.run.rollout.outputs,
+            min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
+            remove_within: task.run.rollout.remove_within,
+            ..ChainPosition::default()
+        };
+        positions.insert(task.name.clone(), position);
+    }
+    for task in tracked_tasks() {
+        let mut providers = BTreeSet::new();
+        for name in task.depends_on() {
+            let Some(position) = positions.get_mut(name) else { continue };
+            position.dependents.insert(task.name.clone());
+            if task.output_dependencies().any(|dependency| dependency == name) {
+                position.exports_outputs = true;
+                providers.extend(position.ancestors.iter().chain([name]).cloned());
+            }
+        }
+        positions.entry(task.name.clone()).or_default().output_providers = providers;
+        for ancestor in positions[&task.name].ancestors.clone() {
+            if !positions[&ancestor].queries.is_empty() && !positions[&task.name].queries.is_empty() {
+                positions.entry(ancestor.clone()).or_default().downstream.insert(task.name.clone());
+                positions.entry(task.name.clone()).or_default().upstream.insert(ancestor);
+            }
+        }
+    }
+    positions
+}
+
+/// Whether a task needs a position even if no other task depends on it.
+pub(super) fn needs_position(task: &TaskSpec) -> bool {
+    task.run.rollout.outputs || task.depends_on().next().is_some() || task.is_pool()
+}

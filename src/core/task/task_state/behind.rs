@@ -1,0 +1,63 @@
+//! Reports whether a task is out of sync, and decides when to notify operators.
+
+use chrono::{DateTime, Local, TimeDelta};
+
+use super::TaskState;
+use crate::task::sync::{DEFAULT_WARN_BEHIND, OutOfSync, Timestamp, Warning};
+use crate::task::{Obstacle, TaskOutput};
+
+/// Updates [`TaskState::out_of_sync`] and the time of the next scheduling pass. Returns the notification to send, if any.
+pub(in crate::task) fn update(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
+    if let Some(since) = task_state.history.saved().sync.out_of_sync_since()
+        && let Some(reason) = task_state.out_of_sync_reason()
+    {
+        mark_out_of_sync(task_state, since, reason, now)
+    } else {
+        mark_in_sync(task_state, now)
+    }
+}
+
+/// Marks the task as in sync. Returns a recovery notification if a warning was sent earlier.
+fn mark_in_sync(task_state: &mut TaskState, now: DateTime<Local>) -> Option<TaskOutput> {
+    task_state.out_of_sync = None;
+    task_state.next_pass_at = match &task_state.schedule.cron {
+        Some(cron) if task_state.is_schedule_blocked() => cron.next_after(&now),
+        _ => None,
+    };
+    task_state.history.sync_mut().warn_timer_start = None;
+    task_state.history.sync_mut().warning.take().map(|_| TaskOutput::InSync(task_state.name().clone()))
+}
+
+/// Marks the task as out of sync. Returns a warning when it becomes overdue, and for each new reason that needs
+/// attention.
+fn mark_out_of_sync(
+    task_state: &mut TaskState,
+    since: Timestamp,
+    reason: Obstacle,
+    now: DateTime<Local>,
+) -> Option<TaskOutput> {
+    let warn_after =
+        TimeDelta::from_std(task_state.definition.spec.run.warn_behind.unwrap_or(DEFAULT_WARN_BEHIND)).ok();
+    let sync = task_state.history.sync_mut();
+    sync.warn_timer_start = if reason.is_intentional() {
+        None
+    } else {
+        Some(sync.warn_timer_start.unwrap_or(Timestamp::from_time(now)).max(since))
+    };
+    let overdue_at = sync.warn_timer_start.and_then(|start| start.time().checked_add_signed(warn_after?));
+    let warning = Warning { since, reason: reason.kind.name().to_owned() };
+    let mut status =
+        OutOfSync { since: since.time(), reason, is_overdue: overdue_at.is_some_and(|at| at <= now), warning: None };
+    let should_warn = match sync.warning.as_ref().filter(|last| last.since == since) {
+        None => status.needs_attention() || status.is_overdue,
+        Some(last) => status.needs_attention() && *last != warning,
+    };
+    if should_warn {
+        sync.warning = Some(warning);
+    }
+    status.warning.clone_from(&sync.warning);
+    let notification = should_warn.then(|| TaskOutput::OutOfSync(task_state.name().clone(), status.clone()));
+    task_state.out_of_sync = Some(status);
+    task_state.next_pass_at = overdue_at.filter(|at| *at > now);
+    notification
+}

@@ -1,0 +1,223 @@
+//! Read-only reporting on a task: its status, what it is waiting for, and which command would unblock it.
+
+use quorate_cluster::collections::Sort as _;
+
+use super::{BufferState, Run, RunPhase, TaskState};
+use crate::definition::retry_later;
+use crate::definition::spec::Work;
+use crate::hold::Hold;
+use crate::task::obstacle::{WaitKind, Waiver};
+use crate::task::report::{ActiveRun, Activity, RunResult, Status, TaskReport};
+use crate::task::{Obstacle, ObstacleKind, RunKind};
+
+impl TaskState {
+    /// Builds the task's status report.
+    pub(in crate::task) fn report(&self, holds: &[Hold]) -> TaskReport {
+        let (source, providers) = match &self.definition.spec.work {
+            Work::Command { argv } => (argv.join(" "), Vec::new()),
+            Work::Terraform(work) => {
+                (crate::definition::address::redact_credentials(&work.module), work.providers.clone())
+            }
+        };
+        TaskReport {
+            name: self.definition.spec.name.clone(),
+            enabled: self.definition.enabled,
+            status: self.status(),
+            events: self.history.events(),
+            activity: self.activity(),
+            obstacles: self.visible_obstacles(),
+            out_of_sync: self.out_of_sync.clone(),
+            source,
+            providers,
+            next_run: self.schedule.next,
+            next_retry: self.schedule.next_retry.map(|next| next.wall),
+            deleted: self.definition.is_removed(),
+            holds: holds.to_vec(),
+            run: self.active_run(),
+            grace: self.definition.spec.grace,
+            timeout: self.definition.spec.timeout,
+            drift: self.history.saved().drift.clone(),
+            agent: self.last_run.executor.clone(),
+            no_executor_reason: self.missing_executor().map(ToString::to_string),
+            stale_sites: self.stale_sites.clone(),
+            conflicts: self.last_run.conflicts.clone(),
+        }
+    }
+
+    /// Returns the CTS-compatible status. While a revision is rejected, a successful run of the previous revision does
+    /// not make the task successful.
+    fn status(&self) -> Status {
+        let is_rejected = self.obstacles.iter().any(|it| it.kind == ObstacleKind::RevisionRejected);
+        match self.history.status() {
+            Status::Successful if is_rejected => Status::Errored,
+            status => status,
+        }
+    }
+
+    /// Returns the current run, unless it is visible only to its caller.
+    pub(in crate::task) fn active_run(&self) -> Option<ActiveRun> {
+        self.visible_run().map(|run| ActiveRun {
+            id: run.id,
+            start_time: run.started_at,
+            trigger: run.trigger,
+            cancelled_by: run.cancelled_by.clone(),
+            tickets: run.request.tickets.clone(),
+            input_changes: run.input_changes.clone(),
+            revision_number: run.attempt.revision_number,
+            agent: self.last_run.executor.clone(),
+        })
+    }
+
+    /// Returns the obstacles that no request bypasses, plus the progress of the next run.
+    pub(in crate::task) fn visible_obstacles(&self) -> Vec<Obstacle> {
+        let active_obstacles = self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned();
+        let mut obstacles: Vec<Obstacle> =
+            active_obstacles.chain(self.progress()).chain(self.idle_obstacle()).collect();
+        obstacles.order_by_key(|obstacle| obstacle.kind);
+        obstacles
+    }
+
+    /// Returns the progress of the next or current run, as an obstacle that clears automatically.
+    pub(in crate::task) fn progress(&self) -> Option<Obstacle> {
+        use ObstacleKind::{BufferPeriod, NoExecutor, Queued, Retry, Running};
+        Some(match (&self.run, self.pending.as_ref().map(|pending| pending.buffer_state)) {
+            _ if let Some(reason) = &self.no_executor_reason => {
+                if reason.is_permanent() { NoExecutor } else { Queued }.self_clearing(reason.to_string())
+            }
+            (Some(run), _) if !run.kind.is_shown_in_report() => {
+                Running.self_clearing("an inspection of the task is running")
+            }
+            (Some(Run { phase: RunPhase::Started, .. }), _) => Running.self_clearing("the task is running"),
+            (Some(Run { phase: RunPhase::BackingOff(until), .. }), _) => {
+                Retry.until(until.wall, "an attempt failed, and a retry is pending")
+            }
+            (None, Some(BufferState::Buffering { expires_at, .. })) => {
+                BufferPeriod.until(expires_at.wall, "the task is collecting changes during its buffer period")
+            }
+            _ => return self.ready_since().map(|_| Queued.self_clearing("waiting for another run to finish")),
+        })
+    }
+
+    /// Returns whether the task is currently running, waiting or idle.
+    pub(in crate::task) fn activity(&self) -> Activity {
+        if self.is_started()
+            && let Some(run) = self.visible_run()
+        {
+            return Activity::Running(run.started_at);
+        }
+        let has_work = self.pending.is_some() || self.regular_run().is_some();
+        // These obstacles are shown even if no run is due.
+        let is_always_shown = |kind| match kind {
+            ObstacleKind::Unreadable | ObstacleKind::Held | ObstacleKind::Parked => true,
+            kind => kind == ObstacleKind::ClusterVersion && self.definition.enabled,
+        };
+        let blocker = self
+            .blocking_obstacles(RunKind::Apply)
+            .find(|it| self.due_run().is_some() && has_work || is_always_shown(it.kind));
+        let Some(obstacle) = blocker.cloned().or_else(|| if has_work { self.progress() } else { None }) else {
+            return Activity::Idle;
+        };
+        match (obstacle.kind, obstacle.until()) {
+            (ObstacleKind::Retry, Some(until)) => Activity::Retrying(until),
+            (ObstacleKind::BufferPeriod, Some(until)) => Activity::Buffering(until),
+            (_, until) => Activity::Waiting { reason: obstacle.to_string(), until },
+        }
+    }
+
+    /// Returns the obstacle to show as the reason that the task is out of sync.
+    ///
+    /// The first obstacle that needs an operator's decision takes precedence, because resuming the cluster or waiting
+    /// for a window would not help. If there is none, or its command is blocked, the first obstacle in table order is
+    /// used.
+    pub(super) fn out_of_sync_reason(&self) -> Option<Obstacle> {
+        let mut obstacles = self.visible_obstacles();
+        obstacles.retain(|obstacle| self.keeps_out_of_sync(obstacle.kind));
+        let mut actionable = obstacles.iter().take_while(|it| it.command().is_some() || !it.kind.blocks_commands());
+        actionable.find(|obstacle| self.needs_decision(obstacle)).or(obstacles.first()).cloned()
+    }
+
+    /// Whether an obstacle advises running `quorate task VERB`. That command must be accepted even during a pause or
+    /// outside a window: it stores the decision, and only the run is deferred.
+    pub(in crate::task) fn suggests_command(&self, verb: &str) -> bool {
+        let command = format!("quorate task {verb} {}", self.name());
+        self.definition.exists()
+            && self.visible_obstacles().iter().any(|it| it.command() == Some(&command) && self.needs_decision(it))
+    }
+
+    /// Whether an obstacle of this kind keeps the task out of sync.
+    fn keeps_out_of_sync(&self, kind: ObstacleKind) -> bool {
+        let is_idle = self.pending.is_none() && self.run.is_none();
+        match kind {
+            ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
+            // No run is needed, so obstacles that only delay runs are irrelevant.
+            _ if self.history.saved().sync.differs_since.is_none() => kind.wait_kind() == WaitKind::OutOfSync,
+            // The instances may return before the next run is due, and a plan may already include the loss.
+            ObstacleKind::Guard => is_idle && !self.has_plan() || self.due_run().is_some(),
+            // Unparking does not start a run by itself.
+            ObstacleKind::Parked => !is_idle,
+            _ => true,
+        }
+    }
+
+    /// Whether an obstacle suggests a command for this task that an operator should run next.
+    fn needs_decision(&self, obstacle: &Obstacle) -> bool {
+        match obstacle.kind {
+            // A held task cannot be enabled with a run.
+            ObstacleKind::Disabled => self.obstacles.iter().all(|it| it.kind != ObstacleKind::Held),
+            // A run may already be creating the next plan.
+            ObstacleKind::Rejected => !self.is_requested() && self.progress().is_none(),
+            kind => obstacle.command().is_some() && kind.waiver() != Waiver::Force,
+        }
+    }
+
+    /// Whether a plan is awaiting approval or was rejected.
+    fn has_plan(&self) -> bool {
+        self.obstacles.iter().any(|it| matches!(it.kind, ObstacleKind::Approval | ObstacleKind::Rejected))
+    }
+
+    /// Why no run is due although the task needs one.
+    fn idle_obstacle(&self) -> Option<Obstacle> {
+        let needs_run = self.history.saved().sync.differs_since.is_some();
+        if !needs_run || self.pending.is_some() || self.regular_run().is_some() || self.has_plan() {
+            return None;
+        }
+        let task = self.name();
+        let (kind, text) = match self.history.latest().map(|event| event.result) {
+            Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was cancelled"),
+            Some(RunResult::Failure) => (ObstacleKind::Failed, "the last run failed"),
+            Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run timed out"),
+            _ if self.history.attempts().has_stale_run() => {
+                (ObstacleKind::StaleRun, "a run on a paused machine outlived the last success, and may have undone it")
+            }
+            _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
+        };
+        let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);
+        let text = match self.definition.revertible_revision {
+            Some((number, created_at))
+                if kind == ObstacleKind::Failed
+                    && success.is_none_or(|success| success.end_time.timestamp() < created_at) =>
+            {
+                format!(
+                    "{text}, and no run of revision {number} has succeeded (to roll back, run `quorate task \
+                     rollback {task}`)"
+                )
+            }
+            _ => text.to_owned(),
+        };
+        let text = match (&self.last_run.advice, self.history.latest()) {
+            (Some((run, advice)), Some(latest)) if latest.id == *run => format!("{text}. {advice}"),
+            _ => text,
+        };
+        Some(match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min() {
+            Some(next) => kind.until(next, text),
+            None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
+            None => kind.cleared_by(format!("quorate task run {task}"), text),
+        })
+    }
+
+    /// Whether a failed task is retried automatically when the cluster resumes or its window opens.
+    fn retries_after_wait(&self) -> bool {
+        !self.forceable_obstacles().is_empty()
+            && retry_later::retry_delay(&self.definition.spec, self.history.consecutive_failures()).is_some()
+    }
+}

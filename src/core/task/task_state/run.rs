@@ -1,0 +1,141 @@
+//! A task's current run and its latest attempt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+use quorate_proto::{Epoch, MemberId};
+
+use super::Moment;
+use crate::task::applied::AttemptBasis;
+use crate::task::input_changes::InputChanges;
+use crate::task::output::Trigger;
+use crate::task::report::{RunEvent, RunResult};
+use crate::task::resource_changes::ResourceChanges;
+use crate::task::{RunId, RunKind};
+
+/// The maximum number of request tickets listed in an event.
+const TICKETS_MAX: usize = 20;
+
+/// A run in progress: a series of attempts, until one succeeds or the retries are exhausted.
+#[derive(Debug)]
+pub(in crate::task) struct Run {
+    pub(in crate::task) id: RunId,
+    pub(in crate::task) trigger: Trigger,
+    pub(in crate::task) kind: RunKind,
+    pub(in crate::task) epoch: Epoch,
+    pub(in crate::task) started_at: DateTime<Local>,
+    pub(in crate::task) attempt: CurrentAttempt,
+    /// The error of each failed attempt.
+    pub(in crate::task) errors: Vec<String>,
+    pub(in crate::task) request: RunTickets,
+    /// The input changes since the previous run, or `None` if unknown.
+    pub(in crate::task) input_changes: Option<Arc<InputChanges>>,
+    /// The resources that the attempts changed, or `None` if unknown.
+    pub(in crate::task) resources: Option<ResourceChanges>,
+    /// The caller that canceled the run.
+    pub(in crate::task) cancelled_by: Option<String>,
+    pub(in crate::task) approval: ApprovalUse,
+    /// Set if a reload made the run obsolete, so that the current attempt is not retried.
+    pub(in crate::task) replaced: Option<ReplacedByReload>,
+    /// Whether the run left a warning on its task. Another attempt would be unaware of the resources that this one
+    /// created.
+    pub(in crate::task) has_warning: bool,
+    pub(in crate::task) phase: RunPhase,
+}
+
+/// What a reload replaced during a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::task) enum ReplacedByReload {
+    /// The condition that triggered the run. The task is a command that now runs only on its new schedule.
+    Condition,
+    /// The task itself. A new task with the same name is waiting for the process to exit.
+    Task,
+}
+
+/// Whether a run has used an approved plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::task) enum ApprovalUse {
+    Unused,
+    /// The current attempt consumed the plan.
+    Used,
+    /// The attempt that consumed the plan failed. A retry can only create a new plan.
+    Failed {
+        exit_code: Option<i32>,
+    },
+}
+
+/// The latest attempt of a run.
+#[derive(Debug, Default)]
+pub(in crate::task) struct CurrentAttempt {
+    /// The zero-based attempt number.
+    pub(in crate::task) number: u32,
+    /// The inputs that the attempt applies.
+    pub(in crate::task) basis: AttemptBasis,
+    /// When the process exited. Set while the result is being replicated to a majority.
+    pub(in crate::task) exited_at: Option<DateTime<Local>>,
+    pub(in crate::task) executor: Option<MemberId>,
+    /// The exit code of the attempt's last process.
+    pub(in crate::task) exit_code: Option<i32>,
+    pub(in crate::task) revision: Option<crate::revision::RevisionId>,
+    pub(in crate::task) revision_number: Option<u64>,
+}
+
+/// The requests that a run serves, if any.
+#[derive(Debug, Default)]
+pub(in crate::task) struct RunTickets {
+    /// The requests that are waiting for the run to finish.
+    pub(in crate::task) tickets: Vec<u64>,
+    /// The caller that requested the run.
+    pub(in crate::task) requested_by: Option<String>,
+}
+
+impl Run {
+    /// Creates a run whose first attempt is starting.
+    pub(in crate::task) fn new(id: RunId, trigger: Trigger, epoch: Epoch, started_at: DateTime<Local>) -> Self {
+        Self {
+            id,
+            trigger,
+            kind: RunKind::from_trigger(trigger),
+            epoch,
+            started_at,
+            attempt: CurrentAttempt::default(),
+            errors: Vec::new(),
+            approval: ApprovalUse::Unused,
+            request: RunTickets::default(),
+            input_changes: None,
+            resources: None,
+            cancelled_by: None,
+            replaced: None,
+            has_warning: false,
+            phase: RunPhase::Started,
+        }
+    }
+
+    /// Builds the event that records the run's result.
+    pub(in crate::task) fn event(&self, result: RunResult, error: Option<String>, at: DateTime<Local>) -> RunEvent {
+        RunEvent {
+            end_time: self.attempt.exited_at.unwrap_or(at),
+            error,
+            requested_by: self.request.requested_by.clone(),
+            tickets: self.request.tickets[self.request.tickets.len().saturating_sub(TICKETS_MAX)..].to_vec(),
+            resources: self.resources.clone().map(Arc::new),
+            input_changes: self.input_changes.clone(),
+            agent: self.attempt.executor.clone(),
+            exit_code: self.attempt.exit_code,
+            revision: self.attempt.revision,
+            revision_number: self.attempt.revision_number,
+            ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.started_at)
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::task) enum RunPhase {
+    /// An attempt is executing.
+    Started,
+    /// The run is backing off until this time.
+    BackingOff(Moment),
+    /// The next attempt has been due since this time.
+    Due(Duration),
+}

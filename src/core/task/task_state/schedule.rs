@@ -1,0 +1,128 @@
+//! Time-based runs: schedules, drift checks, and retries after a failed run. A *tick* is one scheduled time.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local, TimeDelta, TimeZone, Utc};
+
+use super::{Moment, Run};
+use crate::definition::cron::Cron;
+use crate::task::Trigger;
+use crate::task::history::History;
+
+/// A backward wall-clock step larger than this is a correction, not a repeated hour (as in Vixie cron).
+pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
+
+/// A task's upcoming time-based runs. They are computed only while the task is idle.
+#[derive(Debug)]
+pub(in crate::task) struct Schedule {
+    pub(super) cron: Option<Cron>,
+    /// The next scheduled time.
+    pub(in crate::task) next: Option<DateTime<Local>>,
+    /// The last scheduled time that fired. No scheduled time fires twice.
+    pub(in crate::task) last_tick: Option<DateTime<Local>>,
+    /// When the next drift check is due.
+    pub(in crate::task) next_drift_check: Option<Duration>,
+    /// When the task runs again after a failed run.
+    pub(in crate::task) next_retry: Option<Moment>,
+}
+
+impl Schedule {
+    pub(super) fn new(cron: Option<Cron>) -> Self {
+        Self { cron, next: None, last_tick: None, next_drift_check: None, next_retry: None }
+    }
+
+    /// Sets the schedule.
+    pub(in crate::task) fn set(&mut self, cron: Option<Cron>) {
+        self.cron = cron;
+        self.next = None;
+    }
+
+    /// Clears the last and next scheduled times after a wall-clock correction.
+    pub(in crate::task) fn restart(&mut self) {
+        self.next = None;
+        self.last_tick = None;
+    }
+
+    /// Clears the upcoming times until they are recomputed.
+    pub(in crate::task) fn clear(&mut self) {
+        self.next = None;
+        self.next_drift_check = None;
+        self.next_retry = None;
+    }
+
+    /// The last scheduled time at or before this time, within about eight years.
+    fn last_tick_at_or_before(&self, time: DateTime<Local>) -> Option<DateTime<Local>> {
+        let cron = self.cron.as_ref()?;
+        let next = |after: &DateTime<Local>| cron.next_after(after).filter(|tick| *tick <= time);
+        let first = (0..29).find_map(|doublings| next(&(time - TimeDelta::seconds(1 << doublings))))?;
+        std::iter::successors(Some(first), next).last()
+    }
+
+    /// Finds the next scheduled time.
+    pub(super) fn find_next(&mut self, at: Moment) {
+        let after = self.last_tick.map_or(at.wall, |tick| tick.max(at.wall));
+        self.next = self.cron.as_ref().and_then(|cron| cron.next_after(&after));
+    }
+
+    /// Returns a scheduled time since the latest event that was missed because there was no leader. Times are ignored
+    /// if the task was disabled or did not have this schedule yet.
+    pub(in crate::task) fn missed_tick(&self, history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
+        let latest = history.latest().map(|event| event.end_time).max(latest_scheduled_start(history, now));
+        let since = latest.max(history.saved().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
+        let tick = self.first_tick_since(since, now)?;
+        if self.has_run_last_tick(history, now) { None } else { Some(tick) }
+    }
+
+    /// Whether the last scheduled time before `now` already had a run. That scheduled time can appear due if the clock
+    /// was temporarily behind.
+    pub(in crate::task) fn has_run_last_tick(&self, history: &History, now: DateTime<Local>) -> bool {
+        let Some(tick) = self.last_tick_at_or_before(now) else { return false };
+        let mut scheduled_events = history.saved().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+        scheduled_events.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
+    }
+
+    /// Returns the scheduled time that a run is for: its own, or that of the interrupted run that it repeats.
+    pub(super) fn tick_for_run(&self, run: &Run, history: &History) -> Option<DateTime<Utc>> {
+        let started_at = match run.trigger {
+            Trigger::Schedule => run.started_at,
+            Trigger::Failover | Trigger::Request => {
+                let mut interrupted = history.saved().events.iter().take_while(|event| event.is_interrupted());
+                let started_at = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
+                Some(started_at).filter(|started_at| Some(started_at.timestamp()) > history.saved().due_since)?
+            }
+            _ => return None,
+        };
+        self.last_tick_at_or_before(started_at).map(|tick| tick.to_utc())
+    }
+
+    /// Resumes after the latest scheduled run, so that no scheduled time fires twice even if that run's clock was
+    /// ahead.
+    pub(in crate::task) fn resume(&mut self, history: &History, now: DateTime<Local>) {
+        self.last_tick = self.last_tick.max(latest_scheduled_start(history, now).filter(|last| *last > now));
+    }
+
+    /// Returns the first scheduled time after `since`, if it is due by `now`.
+    pub(in crate::task) fn first_tick_since(
+        &self,
+        since: DateTime<Local>,
+        now: DateTime<Local>,
+    ) -> Option<DateTime<Local>> {
+        self.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+    }
+
+    /// Returns the start time for a run with this trigger. It identifies the run's scheduled time even if the clock was
+    /// set back since.
+    pub(in crate::task) fn start_time(&self, trigger: Trigger, at: Moment) -> DateTime<Local> {
+        match self.last_tick {
+            Some(tick) if trigger == Trigger::Schedule => tick.max(at.wall),
+            _ => at.wall,
+        }
+    }
+}
+
+/// Returns the latest start time of a scheduled run, by its leader's clock. Times that are hours in the future are
+/// ignored as clock errors.
+fn latest_scheduled_start(history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
+    let scheduled_events = history.saved().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+    scheduled_events.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
+}

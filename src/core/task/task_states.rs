@@ -1,0 +1,471 @@
+//! The state of all tasks, with indexes that route an input to only the affected tasks.
+//!
+//! A mutably borrowed task is marked as dirty. After each input, a scheduling pass visits the dirty tasks and updates
+//! the indexes. Any state that a scheduling pass depends on must mark the affected tasks as dirty when it changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Index, IndexMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+use quorate_cluster::collections::Collect as _;
+
+use super::history::History;
+use crate::definition::{Cron, Query, TaskSpec};
+use crate::task::report::{RunEvent, TaskReport};
+use crate::task::task_state::{Moment, Run, TaskState};
+use crate::task::{NoExecutor, RunId, SavedHistory, TaskError, TaskList, TaskName};
+
+/// Identifies a task's in-memory state. IDs sort in configuration order, with removed tasks last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TaskStateId {
+    is_removed: bool,
+    number: u64,
+}
+
+impl TaskStateId {
+    /// A number that sorts like the ID.
+    fn position(self) -> u64 {
+        u64::from(self.is_removed) << 63 | self.number
+    }
+}
+
+/// A task's position in the ready queue. Tasks whose latest run was interrupted go first, because that run may be
+/// partially applied. After that, tasks are ordered by due time, then by configuration order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReadyQueueKey {
+    is_uninterrupted: bool,
+    since: Duration,
+    pub(super) id: TaskStateId,
+}
+
+/// When a timer expires, and why.
+type Timer = (Duration, &'static str);
+
+/// The state of all tasks, with their indexes and cached reports.
+#[derive(Debug, Default)]
+pub(super) struct TaskStates {
+    by_id: BTreeMap<TaskStateId, Box<IndexedTaskState>>,
+    /// The ID number of the most recently added task.
+    last_number: u64,
+    by_name: BTreeMap<TaskName, TaskStateId>,
+    /// The tasks that use each query, excluding removed tasks.
+    by_query: BTreeMap<Query, BTreeSet<TaskStateId>>,
+    indexes: Indexes,
+    /// The retained history of names that have no task. The next task with the same name inherits it.
+    retained_histories: BTreeMap<TaskName, History>,
+    dirty: BTreeSet<TaskStateId>,
+    /// Whether a change needs a scheduling pass before the next timer.
+    needs_pass: bool,
+    /// The cached reports, excluding tasks that are not created yet.
+    reports: TaskList<TaskReport>,
+    /// The definitions of the tasks in `reports`.
+    specs: TaskList<TaskSpec>,
+    /// The tasks whose report or definition may have changed.
+    stale_reports: BTreeSet<TaskStateId>,
+}
+
+#[derive(Debug)]
+struct IndexedTaskState {
+    task_state: TaskState,
+    /// The keys under which the task is currently indexed.
+    keys: IndexKeys,
+}
+
+impl TaskStates {
+    /// Appends a task. Its name must be unused, and its name and queries must not change while it is in the list.
+    pub(super) fn push(&mut self, task_state: TaskState) -> TaskStateId {
+        self.last_number += 1;
+        let id = TaskStateId { is_removed: task_state.definition.is_removed(), number: self.last_number };
+        let previous = self.by_name.insert(task_state.name().clone(), id);
+        debug_assert!(previous.is_none(), "two tasks have the name {}", task_state.name());
+        if !id.is_removed {
+            for query in &task_state.definition.queries {
+                self.by_query.entry(query.clone()).or_default().insert(id);
+            }
+        }
+        self.by_id.insert(id, Box::new(IndexedTaskState { task_state, keys: IndexKeys::default() }));
+        self.mark_dirty(id);
+        self.reindex(id);
+        id
+    }
+
+    /// Removes a task from the list and all indexes.
+    pub(super) fn remove(&mut self, id: TaskStateId) -> TaskState {
+        let IndexedTaskState { task_state, keys } = *self.by_id.remove(&id).expect("the task state exists");
+        self.indexes.remove(id, keys);
+        self.by_name.remove(task_state.name());
+        for query in &task_state.definition.queries {
+            if let Some(task_ids) = self.by_query.get_mut(query)
+                && task_ids.remove(&id)
+                && task_ids.is_empty()
+            {
+                self.by_query.remove(query);
+            }
+        }
+        self.dirty.remove(&id);
+        self.stale_reports.remove(&id);
+        self.reports.remove(id.position());
+        self.specs.remove(id.position());
+        task_state
+    }
+
+    /// Appends a new task, with any history retained from an earlier task of the same name.
+    pub(super) fn create(&mut self, spec: TaskSpec, cron: Option<Cron>) -> TaskStateId {
+        let history = self.retained_histories.remove(&spec.name).unwrap_or_default();
+        self.push(TaskState { history, ..TaskState::new(spec, cron) })
+    }
+
+    /// Keeps the part of a history that outlives its task.
+    pub(super) fn retain_history(&mut self, task: TaskName, history: History) {
+        let retained = history.into_retained();
+        if *retained.saved() != SavedHistory::default() {
+            self.retained_histories.insert(task, retained);
+        }
+    }
+
+    /// Replaces all histories with the stored ones.
+    pub(super) fn restore_histories(&mut self, mut stored: BTreeMap<TaskName, SavedHistory>) {
+        for task_state in self.iter_mut() {
+            task_state.history.restore(stored.remove(task_state.name()).unwrap_or_default());
+        }
+        self.retained_histories.clear();
+        for (task, saved) in stored {
+            self.edit_history(&task, |history| history.restore(saved));
+        }
+    }
+
+    // Lookups.
+
+    pub(super) fn ids(&self) -> Vec<TaskStateId> {
+        self.by_id.keys().copied().collect()
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &TaskState> {
+        self.by_id.values().map(|entry| &entry.task_state)
+    }
+
+    pub(super) fn id_by_name(&self, task: &str) -> Option<TaskStateId> {
+        self.by_name.get(task).copied()
+    }
+
+    /// Returns the task with this name, if it satisfies `condition`.
+    pub(super) fn id_by_name_if(&self, task: &str, condition: impl FnOnce(&TaskState) -> bool) -> Option<TaskStateId> {
+        self.id_by_name(task).filter(|id| condition(&self[*id]))
+    }
+
+    /// Returns the task whose current run is `run`.
+    pub(super) fn id_by_run(&self, run: RunId) -> Option<TaskStateId> {
+        self.indexes
+            .runs
+            .get(&run)
+            .copied()
+            .filter(|id| self[*id].run.as_ref().is_some_and(|current| current.id == run))
+    }
+
+    /// Returns the task with this name, which may be removed or not created yet.
+    pub(super) fn get(&self, task: &str) -> Option<&TaskState> {
+        self.id_by_name(task).map(|id| &self[id])
+    }
+
+    /// Returns the task with this name mutably, and marks it as dirty.
+    pub(super) fn get_mut(&mut self, task: &str) -> Option<&mut TaskState> {
+        self.id_by_name(task).map(|id| &mut self[id])
+    }
+
+    /// Returns the task whose current run is `run`.
+    pub(super) fn get_by_run(&self, run: RunId) -> Option<&TaskState> {
+        self.id_by_run(run).map(|id| &self[id])
+    }
+
+    /// Returns the task whose current run is `run` mutably, and marks it as dirty.
+    pub(super) fn get_by_run_mut(&mut self, run: RunId) -> Option<&mut TaskState> {
+        self.id_by_run(run).map(|id| &mut self[id])
+    }
+
+    /// Returns an active run mutably, and marks the task as dirty.
+    pub(super) fn run_mut(&mut self, run: RunId) -> Option<&mut Run> {
+        self.get_by_run_mut(run)?.run.as_mut()
+    }
+
+    /// Returns the persistent history of a task that was created and has not been removed.
+    pub(super) fn history(&self, task: &str) -> Option<&SavedHistory> {
+        self.existing_id(task).ok().map(|id| self[id].history.saved())
+    }
+
+    /// Returns the history of an existing task mutably, and marks the task as dirty.
+    pub(super) fn history_mut(&mut self, task: &str) -> Option<&mut History> {
+        self.existing_id(task).ok().map(|id| &mut self[id].history)
+    }
+
+    /// Returns the run history for a task name, even if no task currently has that name.
+    pub(super) fn history_by_name(&self, task: &str) -> Option<&SavedHistory> {
+        self.get(task)
+            .map(|task_state| &task_state.history)
+            .or_else(|| self.retained_histories.get(task))
+            .map(History::saved)
+    }
+
+    /// Returns all names that have a task or a retained history.
+    pub(super) fn names_with_history(&self) -> Vec<TaskName> {
+        self.by_name.keys().chain(self.retained_histories.keys()).cloned().collect()
+    }
+
+    /// Changes the history under a name, whether a task of that name exists or not.
+    pub(super) fn edit_history(&mut self, task: &TaskName, edit: impl FnOnce(&mut History)) {
+        if let Some(task_state) = self.get_mut(task) {
+            return edit(&mut task_state.history);
+        }
+        let mut history = self.retained_histories.remove(task).unwrap_or_default();
+        edit(&mut history);
+        self.retain_history(task.clone(), history);
+    }
+
+    /// Returns the ID of a task that was created and has not been removed.
+    pub(super) fn existing_id(&self, task: &str) -> Result<TaskStateId, TaskError> {
+        self.id_by_name_if(task, |task_state| task_state.definition.exists())
+            .ok_or_else(|| TaskError::Unknown(task.into()))
+    }
+
+    /// Returns the task in which this run is executing an attempt.
+    pub(super) fn id_by_started_run(&self, run: RunId) -> Option<TaskStateId> {
+        self.id_by_run(run).filter(|id| self[*id].is_started())
+    }
+
+    /// Returns the removed tasks whose process has not exited yet.
+    pub(super) fn removed(&self) -> impl Iterator<Item = &TaskState> {
+        self.by_id.range(TaskStateId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.task_state)
+    }
+
+    /// Returns the distinct queries of all tasks. Disabled tasks are included, so that they can start immediately when
+    /// enabled.
+    pub(super) fn queries(&self) -> BTreeSet<Query> {
+        let one_off_queries = self.one_off_ids().flat_map(|id| self[id].next_queries().into_owned());
+        self.by_query.keys().cloned().chain(one_off_queries).collect_set()
+    }
+
+    /// Returns the tasks that use this query.
+    pub(super) fn ids_using(&self, query: &Query) -> Vec<TaskStateId> {
+        self.by_query.get(query).into_iter().flatten().copied().collect()
+    }
+
+    /// Returns the tasks that had a pending or started one-off run in their last scheduling pass.
+    pub(super) fn one_off_ids(&self) -> impl Iterator<Item = TaskStateId> {
+        self.indexes.one_off_tasks.iter().copied()
+    }
+
+    /// The number of processes that count against `max_parallel`.
+    pub(super) fn process_count(&self) -> usize {
+        self.indexes.running_count
+    }
+
+    pub(super) fn next_timer(&self) -> Option<Timer> {
+        self.indexes.timers.first().map(|(timer, _)| *timer)
+    }
+
+    pub(super) fn next_tick(&self) -> Option<DateTime<Local>> {
+        self.indexes.ticks.first().map(|(tick, _)| *tick)
+    }
+
+    /// Returns the next ready task. If `is_full` is set, skips tasks that are known to be waiting for capacity.
+    pub(super) fn next_ready(&self, after: Option<ReadyQueueKey>, is_full: bool) -> Option<ReadyQueueKey> {
+        let queue = if is_full { &self.indexes.ready_queue_when_full } else { &self.indexes.ready_queue };
+        queue.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).next().copied()
+    }
+
+    // Updates.
+
+    /// Marks a task as dirty for the next scheduling pass, and invalidates its report.
+    pub(super) fn mark_dirty(&mut self, id: TaskStateId) {
+        self.dirty.insert(id);
+        self.stale_reports.insert(id);
+    }
+
+    pub(super) fn mark_all_dirty(&mut self) {
+        self.dirty = self.by_id.keys().copied().collect_set();
+        self.stale_reports.clone_from(&self.dirty);
+    }
+
+    /// Requests a scheduling pass over the dirty tasks after the current input.
+    pub(super) fn request_pass(&mut self) {
+        self.needs_pass = true;
+    }
+
+    /// Marks the task with this name as dirty, if there is one, and requests a scheduling pass.
+    pub(super) fn request_pass_for(&mut self, task: &str) {
+        if let Some(id) = self.id_by_name(task) {
+            self.mark_dirty(id);
+            self.request_pass();
+        }
+    }
+
+    /// Marks all tasks as dirty, and requests a scheduling pass.
+    pub(super) fn request_pass_for_all(&mut self) {
+        self.mark_all_dirty();
+        self.request_pass();
+    }
+
+    pub(super) fn needs_pass(&self) -> bool {
+        self.needs_pass
+    }
+
+    /// Returns whether a scheduling pass was requested, and clears the request.
+    pub(super) fn take_pass_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_pass)
+    }
+
+    /// Marks each task as dirty that has a timer or scheduled time that is due by `at`.
+    pub(super) fn mark_due_dirty(&mut self, at: Moment) {
+        let timers = self.indexes.timers.iter().take_while(|((due, _), _)| *due <= at.mono).map(|(_, id)| *id);
+        let ticks = self.indexes.ticks.iter().take_while(|(due, _)| *due <= at.wall).map(|(_, id)| *id);
+        for id in timers.chain(ticks).collect::<Vec<_>>() {
+            self.mark_dirty(id);
+        }
+    }
+
+    /// Iterates mutably over all tasks, and marks them as dirty.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut TaskState> {
+        self.mark_all_dirty();
+        self.by_id.values_mut().map(|entry| &mut entry.task_state)
+    }
+
+    pub(super) fn dirty_ids(&self) -> Vec<TaskStateId> {
+        self.dirty.iter().copied().collect()
+    }
+
+    /// The dirty tasks, which the caller must update.
+    pub(super) fn take_dirty(&mut self) -> BTreeSet<TaskStateId> {
+        std::mem::take(&mut self.dirty)
+    }
+
+    /// Changes a task without marking it as dirty, and brings the indexes up to date.
+    pub(super) fn update<T>(&mut self, id: TaskStateId, change: impl FnOnce(&mut TaskState) -> T) -> T {
+        let result = change(&mut self.entry(id).task_state);
+        self.stale_reports.insert(id);
+        self.reindex(id);
+        result
+    }
+
+    /// Brings the indexes up to date for one task.
+    pub(super) fn reindex(&mut self, id: TaskStateId) {
+        let entry = self.entry(id);
+        let keys = IndexKeys::from_state(id, &entry.task_state);
+        let old_keys = std::mem::replace(&mut entry.keys, keys);
+        if old_keys != keys {
+            self.indexes.remove(id, old_keys);
+            self.indexes.add(id, keys);
+        }
+    }
+
+    /// The reports and the definitions in order. `report` is called only for tasks that may have changed.
+    pub(super) fn reports_and_specs(
+        &mut self,
+        report: impl Fn(&TaskState) -> TaskReport,
+    ) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
+        for id in std::mem::take(&mut self.stale_reports) {
+            let task_state = &self.by_id[&id].task_state;
+            if !task_state.definition.is_hidden() {
+                self.reports.set(id.position(), Arc::new(report(task_state)));
+                self.specs.set(id.position(), task_state.definition.effective_spec());
+            }
+        }
+        (self.reports.clone(), self.specs.clone())
+    }
+
+    fn entry(&mut self, id: TaskStateId) -> &mut IndexedTaskState {
+        self.by_id.get_mut(&id).expect("the task state exists")
+    }
+}
+
+impl Index<TaskStateId> for TaskStates {
+    type Output = TaskState;
+
+    fn index(&self, id: TaskStateId) -> &TaskState {
+        &self.by_id[&id].task_state
+    }
+}
+
+impl IndexMut<TaskStateId> for TaskStates {
+    fn index_mut(&mut self, id: TaskStateId) -> &mut TaskState {
+        self.mark_dirty(id);
+        &mut self.entry(id).task_state
+    }
+}
+
+/// The index keys of a task.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct IndexKeys {
+    run: Option<RunId>,
+    uses_capacity: bool,
+    has_one_off: bool,
+    timer: Option<Timer>,
+    tick: Option<DateTime<Local>>,
+    ready_key: Option<ReadyQueueKey>,
+    waits_for_capacity: bool,
+}
+
+impl IndexKeys {
+    fn from_state(id: TaskStateId, task_state: &TaskState) -> Self {
+        let is_uninterrupted = !task_state.history.latest().is_some_and(RunEvent::is_interrupted);
+        Self {
+            run: task_state.run.as_ref().map(|run| run.id),
+            uses_capacity: task_state.is_started() && !task_state.is_speculative(),
+            has_one_off: task_state.one_off_run().is_some(),
+            timer: task_state.deadlines().min(),
+            tick: task_state
+                .schedule
+                .next
+                .into_iter()
+                .chain(task_state.next_obstacle_change)
+                .chain(task_state.next_pass_at)
+                .min(),
+            ready_key: task_state.ready_since().map(|since| ReadyQueueKey { is_uninterrupted, since, id }),
+            waits_for_capacity: matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),
+        }
+    }
+}
+
+/// The tasks by their [`IndexKeys`].
+#[derive(Debug, Default)]
+struct Indexes {
+    runs: BTreeMap<RunId, TaskStateId>,
+    running_count: usize,
+    one_off_tasks: BTreeSet<TaskStateId>,
+    timers: BTreeSet<(Timer, TaskStateId)>,
+    ticks: BTreeSet<(DateTime<Local>, TaskStateId)>,
+    ready_queue: BTreeSet<ReadyQueueKey>,
+    ready_queue_when_full: BTreeSet<ReadyQueueKey>,
+}
+
+impl Indexes {
+    fn add(&mut self, id: TaskStateId, keys: IndexKeys) {
+        self.runs.extend(keys.run.map(|run| (run, id)));
+        self.running_count += usize::from(keys.uses_capacity);
+        self.one_off_tasks.extend(keys.has_one_off.then_some(id));
+        self.timers.extend(keys.timer.map(|timer| (timer, id)));
+        self.ticks.extend(keys.tick.map(|tick| (tick, id)));
+        self.ready_queue.extend(keys.ready_key);
+        if !keys.waits_for_capacity {
+            self.ready_queue_when_full.extend(keys.ready_key);
+        }
+    }
+
+    fn remove(&mut self, id: TaskStateId, keys: IndexKeys) {
+        self.running_count -= usize::from(keys.uses_capacity);
+        self.one_off_tasks.remove(&id);
+        if let Some(run) = keys.run {
+            self.runs.remove(&run);
+        }
+        if let Some(timer) = keys.timer {
+            self.timers.remove(&(timer, id));
+        }
+        if let Some(tick) = keys.tick {
+            self.ticks.remove(&(tick, id));
+        }
+        if let Some(ready_key) = keys.ready_key {
+            self.ready_queue.remove(&ready_key);
+            self.ready_queue_when_full.remove(&ready_key);
+        }
+    }
+}

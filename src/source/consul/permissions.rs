@@ -1,0 +1,274 @@
+//! Determines whether an empty or smaller response is real, or the result of ACL filtering.
+//!
+//! Consul does not deny a list request that a token may not read. It omits the entries and returns 200. Since 1.11 a
+//! header reports this, but not for the anonymous token or from the streaming backend, and it is also set if only
+//! irrelevant entries are filtered. So the agent checks its token's permissions:
+//!
+//! - for each service, node and key that disappeared from a response, or since a previous leader's last run;
+//! - for the subject of the query, if its first response is empty and nothing is known about earlier runs.
+//!
+//! Entries that no leader has seen are ignored, so a token may be limited to some services, nodes or keys. If the
+//! permissions remain unknown, a partial loss is accepted and a total loss is not, because a revoked permission also
+//! yields the same response twice.
+
+use std::sync::Arc;
+
+use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
+use quorate_core::definition::{Data, Query};
+use quorate_core::task::SeenNames;
+
+use super::acl::{self, Permission};
+use super::client::Client;
+use super::error::ConsulError;
+use super::plan::{self, CompiledQuery};
+use super::request::Endpoint;
+use super::response::Content;
+use crate::Resources;
+
+/// The baseline that a response is compared with.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Baseline {
+    #[default]
+    Unknown,
+    /// The service, node and key names in the last runs' inputs, under any leader.
+    LastRun(Arc<SeenNames>),
+    /// The last accepted response.
+    LastResponse(Arc<Data>),
+}
+
+impl Baseline {
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::LastRun(names) => names.is_empty(),
+            Self::LastResponse(data) => data.is_empty(),
+        }
+    }
+
+    /// Returns the permissions for entries that are in the baseline but not in `data`, or `None` if there is no
+    /// baseline.
+    pub(super) fn permissions_for_lost_entries(&self, data: &Data) -> Option<Vec<Permission>> {
+        match self {
+            Self::Unknown => None,
+            Self::LastRun(names) => Some(read_permissions(&names.without(&SeenNames::from_data(data)))),
+            Self::LastResponse(old) => {
+                Some(read_permissions(&SeenNames::from_data(old).without(&SeenNames::from_data(data))))
+            }
+        }
+    }
+}
+
+/// A response that may be missing entries because of ACL filtering.
+#[derive(Debug, Clone)]
+pub(super) struct PermissionCheck {
+    pub(super) query: ConsulQuery,
+    pub(super) baseline: Baseline,
+    pub(super) data: Arc<Data>,
+    /// Whether Consul reported that it filtered out instances or keys of this query.
+    pub(super) is_filtered: bool,
+    /// Whether a response since the last accepted one shrank as if permissions were revoked.
+    pub(super) is_suspect: bool,
+}
+
+/// The reason that a response is accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AclCheckOutcome {
+    /// ACLs are disabled.
+    AclsDisabled,
+    /// The token has the permissions.
+    Allowed,
+    /// The permissions are unknown. The loss is partial, and is accepted once a second response confirms it.
+    Unverified,
+}
+
+/// Whether the response must pass [`verify`] before it is accepted.
+pub(super) fn needs_verification(query: &ConsulQuery, baseline: &Baseline, data: &Data) -> bool {
+    // Consul denies access to a single key with 403.
+    let is_list = !matches!(query, ConsulQuery::Kv(query) if !query.recurse);
+    is_list
+        && baseline
+            .permissions_for_lost_entries(data)
+            .map_or_else(|| data.is_empty(), |permissions| !permissions.is_empty())
+}
+
+/// Returns the ACL permissions needed to read these services, nodes and keys.
+pub(super) fn read_permissions(names: &SeenNames) -> Vec<Permission> {
+    let services = names.services.iter().cloned().map(Permission::Service);
+    let nodes = names.nodes.iter().cloned().map(Permission::Node);
+    services.chain(nodes).chain(names.keys.iter().cloned().map(Permission::Key)).collect()
+}
+
+/// Checks with Consul that an empty or smaller response is not caused by missing ACL permissions. On any error, the
+/// response must not be used. Without `resources`, assumes that any run could destroy resources.
+pub(super) async fn verify(
+    client: &Client,
+    permission_check: &PermissionCheck,
+    resources: Option<&dyn Resources>,
+) -> Result<AclCheckOutcome, ConsulError> {
+    if let Some(required_permissions) = permission_check.baseline.permissions_for_lost_entries(&permission_check.data) {
+        return verify_loss(client, permission_check, &required_permissions).await;
+    }
+    let (result, query) =
+        (verify_first_response(client, permission_check).await, Query::Consul(permission_check.query.clone()));
+    if let (Err(error), Some(resources)) = (&result, resources)
+        && error.is_withheld_by_acl()
+        && !resources.could_be_removed(&query).await
+    {
+        tracing::warn!(%query, "accepting an empty response, because its tasks have not created any resources for it yet: {error}");
+        return Ok(AclCheckOutcome::Allowed);
+    }
+    result
+}
+
+/// Checks that the token may still read the entries that disappeared from a response.
+async fn verify_loss(
+    client: &Client,
+    permission_check: &PermissionCheck,
+    required_permissions: &[Permission],
+) -> Result<AclCheckOutcome, ConsulError> {
+    let scope = plan::catalog(&permission_check.query).scope();
+    let Some(missing) = acl::check_permissions(client, &scope, required_permissions, usize::MAX).await? else {
+        return Ok(AclCheckOutcome::AclsDisabled);
+    };
+    missing.require_none_denied(client)?;
+    // The header is irrelevant to this loss if the previous response had it too, but a new leader cannot know that.
+    let suspects_filtering = permission_check.is_suspect
+        || permission_check.is_filtered && matches!(permission_check.baseline, Baseline::LastRun(_));
+    match missing.require_all_known() {
+        Ok(()) => Ok(AclCheckOutcome::Allowed),
+        Err(error) if suspects_filtering || permission_check.data.is_empty() => Err(error),
+        Err(_) => Ok(AclCheckOutcome::Unverified),
+    }
+}
+
+/// Verifies a query's first response if it is empty. Accepts it if the token may read what the query selects.
+async fn verify_first_response(
+    client: &Client,
+    permission_check: &PermissionCheck,
+) -> Result<AclCheckOutcome, ConsulError> {
+    let query = &permission_check.query;
+    let (subject_permissions, any_node) = (query_permissions(query), Permission::Node(String::new()));
+    let mut required_permissions = subject_permissions.clone();
+    required_permissions.extend(query.lists_instances().then(|| any_node.clone()));
+    let Some(missing) =
+        acl::check_permissions(client, &plan::catalog(query).scope(), &required_permissions, usize::MAX).await?
+    else {
+        return Ok(AclCheckOutcome::AclsDisabled);
+    };
+    let missing_error =
+        |description: String| missing.require_all_known().and(Err(client.missing_permissions_error(description)));
+    if subject_permissions.iter().all(|permission| missing.contains(permission)) {
+        let (ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. })) =
+            query
+        else {
+            return missing_error(acl::format_permissions(&subject_permissions));
+        };
+        if find_visible_service(client, query).await?.is_none() {
+            return missing_error(format!("service:read for the services that match {regexp:?}"));
+        }
+    }
+    if missing.contains(&any_node) && !can_read_nodes(client, query).await? {
+        return missing_error("node:read for the nodes of the instances".to_owned());
+    }
+    if permission_check.is_filtered {
+        let description = if query.lists_instances() {
+            "node:read or service:read for all instances"
+        } else {
+            "key:read for all keys"
+        };
+        return Err(client.missing_permissions_error(format!("{description} that exist")));
+    }
+    Ok(AclCheckOutcome::Allowed)
+}
+
+/// Returns the read permissions for the services or key that the query selects. The token needs at least one of them.
+fn query_permissions(query: &ConsulQuery) -> Vec<Permission> {
+    match query {
+        ConsulQuery::Service(query) => vec![Permission::Service(query.name.clone())],
+        ConsulQuery::Kv(query) => vec![Permission::Key(query.path.clone())],
+        ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. }) => {
+            literal_parts(regexp).into_iter().map(Permission::Service).collect()
+        }
+    }
+}
+
+/// Returns the literal parts of a regexp. ACL rules specify services or prefixes, and `^web-.*` maps to the prefix
+/// `web-`. A regexp without literals maps to all services.
+fn literal_parts(regexp: &str) -> Vec<String> {
+    let mut text = String::new();
+    let mut chars = regexp.chars();
+    while let Some(character) = chars.next() {
+        let skip_to =
+            |chars: &mut std::str::Chars<'_>, terminators: &str| chars.find(|it| terminators.contains(*it)).and(None);
+        let literal = match character {
+            '\\' => chars.next().filter(|escaped| "-_.".contains(*escaped)),
+            '[' => skip_to(&mut chars, "]"),
+            '{' => skip_to(&mut chars, "}"),
+            '(' if chars.as_str().starts_with('?') => skip_to(&mut chars, ":)>"),
+            _ => Some(character).filter(|it| it.is_alphanumeric() || "-_".contains(*it)),
+        };
+        text.push(literal.unwrap_or(' '));
+    }
+    let literals: Vec<String> = text.split_whitespace().map(ToOwned::to_owned).collect();
+    if literals.is_empty() { vec![String::new()] } else { literals }
+}
+
+/// Returns a catalog service that matches the query and is visible to the token. The catalog does not depend on health
+/// or on nodes.
+async fn find_visible_service(client: &Client, query: &ConsulQuery) -> Result<Option<String>, ConsulError> {
+    let [catalog, ..] = plan::sentinels(&plan::catalog(query).scope());
+    let Content::Catalog(names) = client.query(&catalog).await? else { return Ok(None) };
+    let compiled = CompiledQuery::new(query)?;
+    let matches_query = |name: &&String| match query {
+        ConsulQuery::Service(query) => query.name.eq_ignore_ascii_case(name),
+        _ => compiled.matches(name),
+    };
+    Ok(names.keys().find(matches_query).cloned())
+}
+
+/// Whether a token that may read only some nodes sees an instance of the query, healthy or not. If there is no
+/// instance, any node will do.
+async fn can_read_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, ConsulError> {
+    let scope = plan::catalog(query).scope();
+    let endpoint = match find_visible_service(client, query).await? {
+        Some(name) => Endpoint::Service { scope, name, filter: String::new(), passing: false },
+        None => Endpoint::Nodes(scope),
+    };
+    let (status, body) = client.exchange(client.get(&endpoint, None), &endpoint).await?;
+    if status.is_success() { Ok(body.trim_ascii() != b"[]") } else { Err(client.response_error(status, &body)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::definition::Instance;
+
+    use super::*;
+
+    #[test]
+    fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {
+        let data = |all: &[(&str, &str)]| {
+            let one = |(name, node): &(&str, &str)| Instance {
+                name: (*name).into(),
+                node: (*node).into(),
+                ..Instance::default()
+            };
+            Data::Services(all.iter().map(one).collect::<Vec<_>>().into())
+        };
+        let names = data(&[("web", "a"), ("web", "b"), ("db", "a")]);
+        for baseline in [Baseline::LastRun(SeenNames::from_data(&names).into()), Baseline::LastResponse(names.into())] {
+            assert_eq!(baseline.permissions_for_lost_entries(&data(&[("web", "b"), ("db", "a")])).unwrap(), []);
+            let expected = [Permission::Service("db".into()), Permission::Node("b".into())];
+            assert_eq!(
+                baseline.permissions_for_lost_entries(&data(&[("web", "a"), ("web", "c"), ("web", "d")])).unwrap(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn the_words_of_a_regexp_are_its_literal_parts() {
+        assert_eq!(literal_parts(r"(?i)^(?:web|db)-[a-z]{2}\d+$"), ["web", "db", "-"]);
+        assert_eq!(literal_parts(r"^team\-a.*"), ["team-a"]);
+        assert_eq!(literal_parts(".*"), [""]);
+    }
+}

@@ -1,0 +1,229 @@
+//! Converts Consul's JSON responses to task inputs. Does no I/O, and fails only if a response deviates from Consul's
+//! documentation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use quorate_cluster::collections::Collect as _;
+use quorate_core::definition::Instance;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::node_dump::NodeDump;
+use super::request::Endpoint;
+
+/// The parsed data of one response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// Instances, sorted by service name, node and ID.
+    Service(Arc<Vec<Instance>>),
+    /// Names and sorted tags.
+    Catalog(Arc<BTreeMap<String, Vec<String>>>),
+    /// A hash of the health checks of each service that has any. Node checks are under the empty name.
+    Checks(Arc<BTreeMap<String, u64>>),
+    /// The node list, of which only the index matters.
+    Nodes,
+    /// A hash of the instances of each service.
+    NodeDump(Arc<NodeDump>),
+    /// Keys and values. Empty if the key does not exist.
+    Kv(Arc<BTreeMap<String, String>>),
+    /// Whether Consul has a leader.
+    Leader(bool),
+}
+
+/// Parses a response body from `endpoint`. For KV, `status` 404 means a missing key and is not an error.
+pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Content, String> {
+    Ok(match endpoint {
+        Endpoint::Service { .. } => Content::Service(Arc::new(parse_instances(body)?)),
+        Endpoint::Catalog { .. } => {
+            let mut names: BTreeMap<String, Option<Vec<String>>> = json(body)?;
+            names.values_mut().flatten().for_each(|tags| tags.sort_unstable());
+            Content::Catalog(Arc::new(
+                names.into_iter().map(|(name, tags)| (name, tags.unwrap_or_default())).collect_map(),
+            ))
+        }
+        Endpoint::Checks(_) => Content::Checks(Arc::new(hash_checks(body)?)),
+        Endpoint::Nodes(_) => Content::Nodes,
+        Endpoint::NodeDump(_) => Content::NodeDump(Arc::new(NodeDump::parse(body)?)),
+        Endpoint::Kv(_) if status == 404 => Content::Kv(Arc::default()),
+        Endpoint::Kv(_) => Content::Kv(Arc::new(parse_kv_pairs(body)?)),
+        Endpoint::Leader(_) => Content::Leader(json::<String>(body).is_ok_and(|leader| !leader.is_empty())),
+    })
+}
+
+impl Content {
+    /// Returns the number of entries that a task can receive from this response.
+    pub(super) fn entry_count(&self) -> usize {
+        match self {
+            Self::Service(instances) => instances.len(),
+            Self::Catalog(services) => services.len(),
+            Self::Kv(entries) => entries.len(),
+            Self::Checks(_) | Self::Nodes | Self::NodeDump(_) | Self::Leader(_) => 0,
+        }
+    }
+}
+
+fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(body).map_err(|error| error.to_string())
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    node: Node,
+    service: Service,
+    checks: Option<Vec<Check>>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Node {
+    #[serde(rename = "ID")]
+    id: Option<String>,
+    #[serde(rename = "Node")]
+    name: String,
+    address: Option<String>,
+    datacenter: Option<String>,
+    tagged_addresses: Option<BTreeMap<String, String>>,
+    meta: Option<BTreeMap<String, String>>,
+    modify_index: u64,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Service {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Service")]
+    name: String,
+    kind: Option<String>,
+    address: Option<String>,
+    port: i64,
+    /// Since Consul 1.22, in place of `port`.
+    ports: Option<Vec<Port>>,
+    tags: Option<Vec<String>>,
+    meta: Option<BTreeMap<String, String>>,
+    namespace: Option<String>,
+    modify_index: u64,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Port {
+    port: i64,
+    default: bool,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Check {
+    node: String,
+    #[serde(rename = "CheckID")]
+    id: String,
+    status: String,
+    service_name: String,
+    output: Option<String>,
+    modify_index: u64,
+}
+
+fn parse_instances(body: &[u8]) -> Result<Vec<Instance>, String> {
+    let mut parsed: Vec<Instance> = json::<Vec<Entry>>(body)?.into_iter().map(instance).collect();
+    parsed.sort_by(|a, b| (&a.name, &a.node, &a.id).cmp(&(&b.name, &b.node, &b.id)));
+    Ok(parsed)
+}
+
+fn instance(entry: Entry) -> Instance {
+    let revision = revision(&entry);
+    let Entry { node, service, checks } = entry;
+    let node_address = node.address.unwrap_or_default();
+    let default_port = service.ports.iter().flatten().find(|it| it.default && service.port == 0);
+    let port = default_port.map_or(service.port, |it| it.port);
+    let mut tags = service.tags.unwrap_or_default();
+    tags.sort_unstable();
+    Instance {
+        status: aggregate_status(&checks.unwrap_or_default()).to_owned(),
+        id: service.id,
+        name: service.name,
+        kind: service.kind.unwrap_or_default(),
+        address: service.address.filter(|address| !address.is_empty()).unwrap_or_else(|| node_address.clone()),
+        port: u16::try_from(port).unwrap_or_default(),
+        meta: service.meta.unwrap_or_default(),
+        tags,
+        namespace: service.namespace.unwrap_or_default(),
+        node: node.name,
+        node_id: node.id.unwrap_or_default(),
+        node_address,
+        node_datacenter: node.datacenter.unwrap_or_default(),
+        node_tagged_addresses: node.tagged_addresses.unwrap_or_default(),
+        node_meta: node.meta.unwrap_or_default(),
+        revision,
+    }
+}
+
+/// Aggregates like Consul's `AggregatedStatus`: maintenance, critical, warning or passing, or empty for an unknown
+/// state.
+fn aggregate_status(checks: &[Check]) -> &'static str {
+    let mut worst = 0;
+    for check in checks {
+        if check.id == "_node_maintenance" || check.id.starts_with("_service_maintenance:") {
+            return "maintenance";
+        }
+        worst = worst.max(match check.status.as_str() {
+            "passing" => 0,
+            "warning" => 1,
+            "critical" => 2,
+            _ => 3,
+        });
+    }
+    ["passing", "warning", "critical", ""][worst]
+}
+
+fn hash_checks(body: &[u8]) -> Result<BTreeMap<String, u64>, String> {
+    let mut health_checks: Vec<Check> = json(body)?;
+    health_checks.sort_by(|a, b| (&a.service_name, &a.node, &a.id).cmp(&(&b.service_name, &b.node, &b.id)));
+    let mut hashers: BTreeMap<String, DefaultHasher> = BTreeMap::new();
+    for check in health_checks {
+        let hasher = hashers.entry(check.service_name).or_default();
+        (check.node, check.id, check.status, check.modify_index).hash(hasher);
+    }
+    Ok(hashers.into_iter().map(|(name, hasher)| (name, hasher.finish())).collect_map())
+}
+
+fn parse_kv_pairs(body: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Pair {
+        key: String,
+        value: Option<String>,
+    }
+    let entries: Vec<Pair> = json(body)?;
+    let mut values = BTreeMap::new();
+    for Pair { key, value } in entries {
+        let bytes = base64::engine::general_purpose::STANDARD.decode(value.unwrap_or_default());
+        let bytes = bytes.map_err(|error| format!("value of key {key:?}: {error}"))?;
+        values.insert(key, String::from_utf8_lossy(&bytes).into_owned());
+    }
+    Ok(values)
+}
+
+/// The names whose values differ.
+pub(super) fn changed_names<V: PartialEq>(old: &BTreeMap<String, V>, new: &BTreeMap<String, V>) -> BTreeSet<String> {
+    let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value)).map(|(name, _)| name);
+    changed.chain(old.keys().filter(|name| !new.contains_key(*name))).cloned().collect_set()
+}
+
+/// Returns a hash that changes with any of Consul's data about an instance. Independent of the response text, because
+/// the streaming backend encodes empty values differently.
+fn revision(entry: &Entry) -> u64 {
+    let checks = entry.checks.iter().flatten();
+    let checks =
+        checks.map(|it| (&it.id, it.modify_index, &it.status, it.output.as_deref().unwrap_or_default())).collect_set();
+    let mut hasher = DefaultHasher::new();
+    (entry.node.modify_index, entry.service.modify_index, checks).hash(&mut hasher);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests;
