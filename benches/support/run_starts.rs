@@ -24,7 +24,7 @@ pub(crate) fn now() -> Duration {
     Duration::from_secs(part(now.tv_sec)) + Duration::from_nanos(part(now.tv_nsec))
 }
 
-/// Runs the task: appends one line. `words` are the file and the agent.
+/// Runs the task: appends one line. `args` are the file and the agent.
 pub(crate) fn append(args: &[String], epoch: &str) -> std::io::Result<()> {
     let at = now().as_nanos();
     let [file, agent] = args else { return Err(std::io::Error::other("mark FILE AGENT")) };

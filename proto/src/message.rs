@@ -216,7 +216,7 @@ pub struct TombstoneWatermark {
     /// A register with a version up to this one is out of date: its key was deleted, or written again with a higher
     /// version.
     pub obsolete_up_to: WriteVersion,
-    /// Registers with a version up to this one are removed; never above `upto`.
+    /// Registers with a version up to this one are removed; never above `obsolete_up_to`.
     pub collected_up_to: WriteVersion,
 }
 

@@ -2,7 +2,7 @@
 //! run this code thousands of times per second.
 //!
 //! `cluster` tracks membership and leadership, and all access to its stored `records` goes through `commit`.
-//! `coordinator` makes the leader's decisions. It uses `roster` for which tasks exist, `task` for when a task is due,
+//! `coordinator` makes the leader's decisions. It uses `registry` for which tasks exist, `task` for when a task is due,
 //! and `delegation` for how long another member may run it.
 
 pub mod access;

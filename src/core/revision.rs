@@ -6,7 +6,7 @@
 //!
 //! A new module is a *draft*. Its first run initializes and validates it, and sends back what `init` fetched.
 //!
-//! `roster` manages the rest of a revision and decides when to create one. `terraform::revision` reads and writes the
+//! `registry` manages the rest of a revision and decides when to create one. `terraform::revision` reads and writes the
 //! files.
 //!
 //! # Invariants

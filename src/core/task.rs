@@ -1,7 +1,7 @@
 //! Pure logic that decides when a task runs and interprets run results.
 //!
 //! The inputs of [`Tasks`] are leases, data changes, the time and run results. Its outputs are [`TaskOutput`]s, most
-//! importantly [`StartAttempt`]. The coordinator dispatches each `Start` and reports its result exactly once.
+//! importantly [`StartAttempt`]. The coordinator dispatches each `StartAttempt` and reports its result exactly once.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -85,7 +85,7 @@ impl Spawn {
 
 impl EncodedSpawn {
     /// Builds the command, with its own process group and the variables that identify the run. Does not set the
-    /// streams. `cgroups` are the limit cgroups to enter first. For `report`, see `launch`.
+    /// streams. `cgroups` are the limit cgroups to enter first. For `error_fd`, see `launch`.
     pub(super) fn command(&self, cgroups: &[PathBuf], error_fd: RawFd) -> Command {
         use std::os::unix::process::CommandExt;
         let directory = Path::new(OsStr::from_bytes(&self.cwd));

@@ -128,8 +128,8 @@ impl Tree {
         self.runs.remove(run);
     }
 
-    /// Attributes each process in `table` to a run. `claimed` lists the processes attributed by cgroup, regardless of
-    /// their parents. `identify` is the fallback for all others.
+    /// Attributes each process in `table` to a run. `cgroup_owners` lists the processes attributed by cgroup,
+    /// regardless of their parents. `identify` is the fallback for all others.
     pub(super) fn observe(
         &mut self,
         table: &Table,

@@ -80,7 +80,7 @@ impl Listener {
     }
 }
 
-/// Returns the addresses that other machines can use, without duplicates or the `known` ones.
+/// Returns the addresses that other machines can use, without duplicates or the `excluded` ones.
 fn routable_addresses<'a>(addrs: impl Iterator<Item = &'a SocketAddr>, excluded: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut routable = Vec::new();
     for addr in addrs {

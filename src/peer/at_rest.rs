@@ -123,8 +123,8 @@ struct CurrentKeys {
 }
 
 impl AtRest {
-    /// Loads the storage encryption keys. `cluster` is the gossip keyring, and `stored` is the replicated keyring as
-    /// persisted on this agent.
+    /// Loads the storage encryption keys. `gossip_keys` is the gossip keyring, and `stored_keyring` is the replicated
+    /// keyring as persisted on this agent.
     pub fn new(source: Source, gossip_keys: GossipKeys, stored_keyring: Option<&[u8]>) -> Self {
         let current =
             Mutex::new(CurrentKeys { keys: Arc::new(Keys::new(&[], false)), revision: 0, previous: Vec::new() });

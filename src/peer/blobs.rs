@@ -48,7 +48,7 @@ impl Blobs {
         drop(self.jobs.send(Job::Install(staged)));
     }
 
-    /// Removes a blob, unless it was stored again after sequence number `seen`.
+    /// Removes a blob, unless it was stored again after sequence number `last_sequence`.
     pub fn remove(&self, hash: BlobHash, last_sequence: u64) {
         drop(self.jobs.send(Job::Remove { hash, last_sequence }));
     }
@@ -67,7 +67,7 @@ pub(crate) fn needs_disk(entries: &[Entry]) -> Result<bool, String> {
     Ok(sizes().any(|(_, size)| size > INLINE_MAX))
 }
 
-/// Starts the thread. `failed` receives disk errors other than a full disk.
+/// Starts the thread. `fatal_errors` receives disk errors other than a full disk.
 pub fn start(
     files: quorate_store::Blobs,
     disk: persist::Store,

@@ -77,7 +77,7 @@ impl Store {
     }
 }
 
-/// Starts the thread. `failed` receives a disk error, after which nothing more is written.
+/// Starts the thread. `fatal_errors` receives a disk error, after which nothing more is written.
 pub fn start(
     mut store: quorate_store::Store,
     commands: tokio::sync::mpsc::Sender<Command>,
@@ -148,7 +148,7 @@ pub fn start(
     Ok(Store(sender))
 }
 
-/// Returns the next job, merging consecutive queued transactions. `later` holds the job that follows the batch.
+/// Returns the next job, merging consecutive queued transactions. `deferred_job` holds the job that follows the batch.
 fn next_job(jobs: &mpsc::Receiver<Job>, deferred_job: &mut Option<Job>, is_full: impl Fn() -> bool) -> Option<Job> {
     let mut job = match deferred_job.take() {
         Some(job) => job,

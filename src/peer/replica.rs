@@ -168,8 +168,8 @@ impl Replica {
         loaded.into_iter().map(|(key, _, plaintext)| Ok((key, plaintext?))).collect()
     }
 
-    /// Applies `take` to each value that `wanted` selects. Blobs and multiple values are processed on a blocking
-    /// thread.
+    /// Applies `read_entry` to each value that `key_filter` selects. Blobs and multiple values are processed on a
+    /// blocking thread.
     async fn load<T: Send + 'static>(
         &self,
         prefix: &str,

@@ -109,7 +109,7 @@ pub struct DependencyChecks {
     pub unmet_requirements: Arc<BTreeMap<TaskName, String>>,
     /// The tasks that module preparation found to be blocked.
     pub blocked_by_preparation: Arc<BlockedTasks>,
-    /// Whether the tasks are loaded, so that `all` is complete.
+    /// Whether the tasks are loaded, so that `by_dependency` is complete.
     pub tasks_loaded: bool,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
     pub delegates_runs: bool,

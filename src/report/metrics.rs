@@ -200,7 +200,7 @@ impl Metrics {
         self.traffic.connections_refused.get_or_create(&ByReason { reason: LabelValue(reason) }).inc();
     }
 
-    /// Counts an encrypted message that contains an implausibly large number. `number` is a fixed label for the field.
+    /// Counts an encrypted message that contains an implausibly large number. `field` is a fixed label for the field.
     pub fn record_implausible_message(&self, field: &'static str) {
         self.traffic.implausible_messages.get_or_create(&ByReason { reason: LabelValue(field) }).inc();
     }

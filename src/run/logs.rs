@@ -125,7 +125,7 @@ impl LiveLog {
         state.ends_with_newline = true;
     }
 
-    /// Returns a chunk starting at offset `from`, and whether it is the last.
+    /// Returns a chunk starting at offset `offset`, and whether it is the last.
     pub(crate) fn read(&self, offset: u64, max_bytes: usize) -> Option<(LogChunk, bool)> {
         let state = self.state();
         let chunk = state.text.read(offset, max_bytes)?;
@@ -233,7 +233,8 @@ impl Logs {
         self.live_logs().get(run).cloned()
     }
 
-    /// Queues a log write after a run process exited and was reported. `over` is whether it was the last process.
+    /// Queues a log write after a run process exited and was reported. `is_complete` is whether it was the last
+    /// process.
     pub fn queue_write(&self, run: RunId, epoch: Epoch, is_complete: bool) {
         let Some(live_log) = self.live_logs().set_complete(run, is_complete) else { return };
         let Some(jobs) = &self.jobs else { return };
@@ -260,7 +261,8 @@ impl Logs {
         self.live_logs().values().all(|live_log| live_log.state().pending_jobs == 0)
     }
 
-    /// Records a finished writer job. If a majority stored the log (`kept`) and it is complete, removes it from memory.
+    /// Records a finished writer job. If a majority stored the log (`is_stored`) and it is complete, removes it from
+    /// memory.
     fn record_write(&self, live_log: &LiveLog, is_stored: bool) {
         let mut table = self.live_logs();
         let mut state = live_log.state();
@@ -297,8 +299,8 @@ impl Logs {
         self.enqueue(Job::CloseInterrupted { epoch, task: task.clone(), run, message: message.to_owned(), timestamp });
     }
 
-    /// Completes the logs of the `ended` runs at the start of a leadership term. `is_here` returns whether a run is
-    /// still active locally.
+    /// Completes the logs of the `finished_runs` runs at the start of a leadership term. `is_active_locally` returns
+    /// whether a run is still active locally.
     pub fn handle_failover(
         &self,
         epoch: Epoch,

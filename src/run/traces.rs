@@ -127,8 +127,8 @@ impl Traces {
         action(inner, &mut inner.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Opens a run's trace, or continues it for another attempt. The trace starts at the run's start time `begun`, or
-    /// at the trigger if that was earlier.
+    /// Opens a run's trace, or continues it for another attempt. The trace starts at the run's start time
+    /// `run_started_at`, or at the trigger if that was earlier.
     pub(crate) fn open(&self, start: &StartAttempt, run_started_at: Duration) {
         self.with_state(|inner, state| {
             if let Some(open_trace) = state.open_traces.get_mut(&start.run) {
@@ -251,7 +251,8 @@ impl Traces {
         });
     }
 
-    /// Exports a failover trace, from `begin`, when this agent became the leader, until now, when it starts its tasks.
+    /// Exports a failover trace, from `start_time`, when this agent became the leader, until now, when it starts its
+    /// tasks.
     pub fn record_failover(&self, cluster: &str, epoch: Epoch, start_time: Duration, tasks: usize, unfinished: usize) {
         self.with_state(|inner, state| {
             let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 take-over trace");

@@ -11,7 +11,7 @@
 //! | `tree`, `ignore`, `path_uses`, `selection`, `outputs`, `unused` | list a package and classify its files |
 //! | `files`, `pack`, `sources` | hash, compare and pack the files |
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the task directory |
-//! | `sending` | packs a module and the modules that it calls, for a deployment |
+//! | `upload` | packs a module and the modules that it calls, for a deployment |
 //! | `capture` | reads the task directory back |
 //! | `scratch` | copies the task directory for a speculative plan |
 //! | `code_in_place` | detects when a symlinked package is overwritten during a run |

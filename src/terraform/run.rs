@@ -70,7 +70,7 @@ pub enum Exit {
 pub enum Action {
     /// Run this step and pass its exit status to [`Run::handle_exit`].
     Exec(Step),
-    /// Record that the directory is initialized ([`super::initialised::mark_initialized`]), then call `next` again.
+    /// Record that the directory is initialized ([`super::initialized::mark_initialized`]), then call `next` again.
     /// Failing to record it only costs an `init` in the next run.
     MarkInitialized,
     /// The state from the previous backend was pushed. `Some` holds Terraform's message if the push was rejected

@@ -126,7 +126,7 @@ pub enum WorkspaceError {
 }
 
 /// Writes a task's files, creating its directory (0750) if needed. Files have mode 0640 and are replaced atomically.
-/// `selected_backend` is the result of [`super::backend::choose`]. Blocks on disk I/O.
+/// `selected_backend` is the result of [`super::backend::select`]. Blocks on disk I/O.
 pub fn write(
     dir: &Path,
     task: &TaskSpec,

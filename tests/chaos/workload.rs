@@ -195,14 +195,14 @@ impl Shared {
         !stop_flag.load(Ordering::Relaxed)
     }
 
-    /// Waits until `lacking` returns `None`, and counts one completed unit of work.
+    /// Waits until `pending_reason` returns `None`, and counts one completed unit of work.
     pub(crate) fn wait_for_effect(&self, kind: &'static str, pending_reason: impl FnMut() -> Option<String>) {
         if self.wait(kind, pending_reason) {
             *self.progress().done.entry(kind).or_default() += 1;
         }
     }
 
-    /// Waits until `lacking` returns `None`. Returns `false` if the test finished first.
+    /// Waits until `pending_reason` returns `None`. Returns `false` if the test finished first.
     pub(crate) fn wait(&self, kind: &'static str, mut pending_reason: impl FnMut() -> Option<String>) -> bool {
         while let Some(reason) = pending_reason() {
             self.progress().pending_effects.insert(kind, reason);

@@ -183,7 +183,7 @@ impl Config {
         self
     }
 
-    /// Disables pre-claims. See the `bare` field.
+    /// Disables pre-claims. See the `skips_pre_claims` field.
     pub(crate) fn without_pre_claims(mut self) -> Self {
         self.skips_pre_claims = true;
         self.rules = modeled_rules().and_without(Rule::PreClaimFirst);

@@ -99,7 +99,7 @@ pub(crate) fn explore_with_retry(config: Config, bounds: Bounds) -> Report {
     Report { cut_off_at: Some(report.states), ..explore(config, further, None) }
 }
 
-/// Explores models, `side_by_side` at a time, largest first. Calls `tell` as each finishes. Returns the reports in
+/// Explores models, `parallelism` at a time, largest first. Calls `on_report` as each finishes. Returns the reports in
 /// model order.
 pub(crate) fn explore_all(
     models: Vec<(Config, Bounds)>,

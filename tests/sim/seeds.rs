@@ -42,7 +42,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// Calls `run` with each seed, on all cores, until `stops` returns `true` for a failure.
+/// Calls `run` with each seed, on all cores, until `should_stop` returns `true` for a failure.
 #[expect(clippy::disallowed_methods, reason = "the speed is only printed")]
 pub(crate) fn run_seeds(
     scenario: &'static str,

@@ -21,7 +21,7 @@ static CLIENT: LazyLock<Client> = LazyLock::new(|| {
     builder.tls_backend_preconfigured(tls_config).build().expect("a client")
 });
 
-/// Sends a request with an optional JSON body. Returns `None` if there was no complete response within `limit`.
+/// Sends a request with an optional JSON body. Returns `None` if there was no complete response within `timeout`.
 pub fn send(
     method: &str,
     url: &str,

@@ -46,7 +46,7 @@ impl ApiClient {
         Self { addr: ([127, 0, 0, 1], port).into(), namespace: None }
     }
 
-    /// Returns `None` if there was no response within `limit`.
+    /// Returns `None` if there was no response within `timeout`.
     pub fn request(
         &self,
         method: &str,
@@ -68,7 +68,7 @@ impl ApiClient {
         self.ask("GET", path, Duration::from_secs(5))
     }
 
-    /// Returns `None` if there was no response within `limit`.
+    /// Returns `None` if there was no response within `timeout`.
     pub fn ask(&self, method: &str, path: &str, timeout: Duration) -> Option<Response> {
         self.request(method, path, &[], None, timeout)
     }

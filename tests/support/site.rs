@@ -46,7 +46,7 @@ impl IndexMut<usize> for Site {
 }
 
 impl Site {
-    /// `founders` agents on loopback that know each other's addresses. No agent is started and no file is written yet.
+    /// `voters` agents on loopback that know each other's addresses. No agent is started and no file is written yet.
     pub fn new(voters: usize, profile: &'static str, settle: &'static str, tasks: Vec<Task>) -> Self {
         Self::build(voters, profile, settle, tasks, None)
     }

@@ -34,8 +34,8 @@ use super::peer_handle::PeerHandle;
 use crate::member_health::MemberHealthService;
 use crate::settings::Settings;
 
-/// Check interval and timeout. `coordinator::ability` relies on all agents detecting an outage within this time of each
-/// other.
+/// Check interval and timeout. `coordinator::eligibility` relies on all agents detecting an outage within this time of
+/// each other.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which the leader polls for results.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

@@ -134,7 +134,7 @@ impl Sources {
         self.faults_reported = false;
     }
 
-    /// See [`quorate_source::Source::expect`].
+    /// See [`quorate_source::Source::set_baseline`].
     pub(super) fn expect(&self, expected: BTreeMap<Query, SeenNames>) {
         for (query, last_observed) in expected {
             if let Ok(source) = self.registry.get(&query.source()) {

@@ -118,7 +118,7 @@ impl Tunnels {
     }
 }
 
-/// Accepts one connection and reads its `CONNECT` request, which must carry `login`.
+/// Accepts one connection and reads its `CONNECT` request, which must carry `credentials`.
 async fn accept(listener: TcpListener, credentials: &str) -> Option<TcpStream> {
     let (mut client, _) = listener.accept().await.ok()?;
     client.set_nodelay(true).ok()?;

@@ -141,7 +141,7 @@ impl Hash for Disk {
             busy_until,
             // The models leave `Rule::RejectStaleCopies` out, so nothing reads this field.
             commits: _,
-            // These numbers are only compared with each other. The order of the waiting writes is in `waiting`.
+            // These numbers are only compared with each other. The order of the waiting writes is in `pending_writes`.
             next_ticket: _,
         } = self;
         (full_reason, busy_until, pending_writes.len()).hash(state);

@@ -1,7 +1,7 @@
 //! Registers: the replicated key-value entries that a member stores, and how two stores are compared and merged.
 //!
 //! A deleted key is retained as a tombstone, so that a member that was offline for a long time cannot resurrect the old
-//! value. The tombstone is removed once a watermark covers it (`replication::forgetting`). The number of keys is
+//! value. The tombstone is removed once a watermark covers it (`replication::tombstones`). The number of keys is
 //! limited.
 //!
 //! Each key is a separate register, and the highest version takes precedence (docs/protocol.md, "Overview"). A version

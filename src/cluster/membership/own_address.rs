@@ -107,7 +107,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, number], 8559))
     }
 
-    /// An agent at address 1 since second 0, which had the routes `before`. Returns its choice at second `at`.
+    /// An agent at address 1 since second 0, which had the routes `before`. Returns its choice at second `index`.
     fn choice(before: &[u8], by_seeds: &[u8], others: &[u8], arrivals: Arrivals, index: u64) -> Option<SocketAddr> {
         let list = |numbers: &[u8]| numbers.iter().copied().map(addr).collect::<Vec<_>>();
         let (mut own, timeout) = (OwnAddress::new(addr(1), Duration::ZERO), Duration::from_secs(5));

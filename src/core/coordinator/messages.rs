@@ -401,7 +401,7 @@ pub enum Output {
     /// Execute this attempt locally, then call `handle_run_ended`. No process may start before its `Call::Begin` is
     /// granted.
     Run(Box<StartAttempt>),
-    /// Send this attempt to a member. Call `handle_not_assigned` unless it accepts.
+    /// Send this attempt to a member. Call `handle_assign_failed` unless it accepts.
     Assign(Box<StartAttempt>, MemberId),
     /// Cancel a local run. `grace` overrides the run's own grace period.
     Cancel { task: TaskName, run: RunId, cancelled_by: String, grace: Option<Duration> },

@@ -72,7 +72,7 @@ struct EndingAttempt {
     run: RunId,
     /// Whether the attempt ran locally.
     is_local: bool,
-    /// The value of [`Attempt::success`], if the attempt succeeded.
+    /// The value of [`Attempt::success_report`], if the attempt succeeded.
     success_report: Option<RunSuccess>,
 }
 

@@ -163,8 +163,8 @@ pub enum Call {
     Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
     /// From an executor: stores the location of the run's Terraform state, as an encoded `workspace::Workspace`.
     StoreWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
-    /// From a follower: reports its configuration files, as a JSON [`crate::roster::FilesReport`]. The reply describes
-    /// which changes took effect.
+    /// From a follower: reports its configuration files, as a JSON [`crate::registry::FilesReport`]. The reply
+    /// describes which changes took effect.
     ReportFiles { report: Vec<u8> },
     /// From an executor: the module outputs of a successful apply, as JSON. Stored together with the run's result.
     Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },

@@ -66,7 +66,7 @@ pub(super) fn read_after_run(
     }
 }
 
-/// Loads the data written by [`sync`] into `histories`. There is none before cluster version 7.
+/// Loads the data written by [`sync_entry`] into `histories`. There is none before cluster version 7.
 pub(crate) fn read_sync(
     histories: &mut BTreeMap<TaskName, SavedHistory>,
     values: &Values,

@@ -51,7 +51,7 @@ pub struct Cancellation {
     by: Requester,
     /// A human-readable reason.
     text: String,
-    /// [`CancelledRun::watched`]
+    /// [`CancelledRun::watched_data_hash`]
     #[serde(rename = "watched")]
     watched_hash: [u8; 32],
     queued: bool,

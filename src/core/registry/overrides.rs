@@ -2,7 +2,7 @@
 //!
 //! A *per-agent override* is a machine-specific value for one of these settings. An agent whose configuration has an
 //! override uses it instead of the revision's value, and is still considered up to date. The cluster stores only the
-//! hashes of overrides. `adoption::offers::variants` decides which values are overrides and which are edits.
+//! hashes of overrides. `adoption::pending_changes::overrides` decides which values are overrides and which are edits.
 
 use serde::{Deserialize, Serialize};
 

@@ -294,7 +294,7 @@ impl TaskRevision {
         Digest::of(&(spec, &self.providers, self.id()))
     }
 
-    /// Puts [`Self::sent_program`] back into a copy of its definition.
+    /// Puts [`Self::uploaded_program`] back into a copy of its definition.
     pub(super) fn restore_uploaded_program(&self, spec: &mut TaskSpec) {
         if self.uploaded_program.is_some() {
             spec.work.clone_from(&self.spec.work);

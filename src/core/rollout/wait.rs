@@ -9,7 +9,7 @@
 //! | `instance` | which instances a caller refers to |
 //! | `lookup` | whether a name is an ID, a pod or an allocation, and what happens if it matches nothing |
 //! | `pods` | which instances a pod has |
-//! | `mistake` | which arguments cannot identify an instance |
+//! | `argument_errors` | which arguments cannot identify an instance |
 //! | `freshness` | when the sources are refreshed |
 //! | `pool` | which stale sources a wait can ignore |
 

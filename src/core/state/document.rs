@@ -41,7 +41,7 @@ pub struct StateIndex {
     pub latest_version: u64,
     /// The version that `GET` returns, or `None` if there is no state or it was deleted.
     pub current: Option<u64>,
-    /// Up to [`VERSIONS`] retained versions, oldest first.
+    /// Up to [`RETAINED_VERSIONS`] retained versions, oldest first.
     pub versions: Vec<Version>,
     /// The lock, if a run holds it.
     pub lock: Option<Lock>,
@@ -182,7 +182,7 @@ impl StateIndex {
         self.versions.iter().find(|version| version.number == number)
     }
 
-    /// Adds a new current version and prunes all but the latest [`VERSIONS`]. Returns the new version number.
+    /// Adds a new current version and prunes all but the latest [`RETAINED_VERSIONS`]. Returns the new version number.
     pub(super) fn push(&mut self, metadata: StateMetadata, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
         self.latest_version += 1;
         let StateMetadata { lineage, serial, size, md5, hash, .. } = metadata;

@@ -155,8 +155,8 @@ fn unsaved_summary(task: &str, unsaved_record: &UnsavedStateRecord, index: &Stat
     }
 }
 
-/// Returns the advice for an unsaved state that conflicts with the stored one. Like [`UnsavedStateRecord::text`], it ends with
-/// the command.
+/// Returns the advice for an unsaved state that conflicts with the stored one. Like
+/// [`UnsavedStateRecord::describe_with_advice`], it ends with the command.
 fn conflict_text(task: &str, unsaved_record: &UnsavedStateRecord) -> String {
     format!(
         "{}, and the stored state has changed since. Import or delete any orphaned resources, then run `{}`. \

@@ -148,7 +148,7 @@ impl StartAttempt {
         self.kind.applies() || self.manual.as_ref().is_some_and(ManualRun::writes_state)
     }
 
-    /// Formats [`Start::tick`] as it is passed to a command.
+    /// Formats [`StartAttempt::tick`] as it is passed to a command.
     pub fn scheduled_time(&self) -> Option<String> {
         self.tick.map(|tick| tick.to_rfc3339_opts(SecondsFormat::Secs, true))
     }

@@ -12,7 +12,7 @@ use crate::message::{EncodedSpawn, Exit, FromGuardian, ResourceLimits, RunKey, S
 
 impl Server {
     pub(super) fn spawn(&mut self, request: EncodedSpawn) -> Result<(), SpawnRejection> {
-        // The later deadline (`ends`) applies to this run only.
+        // The later deadline (`expires_at`) applies to this run only.
         self.lease.extend(request.epoch, request.start_by);
         let is_same_task = |run: &&RunKey| run.task == request.run.task;
         // Include exited runs that are not reported yet. The agent must see the exit before the task's next run starts.

@@ -32,7 +32,7 @@ impl Tracker {
         }
     }
 
-    /// Finds each run's live processes. The `relay` process belongs to no run.
+    /// Finds each run's live processes. The `relay_pid` process belongs to no run.
     pub(super) fn scan(&mut self, runs: &BTreeMap<RunKey, Run>, relay_pid: Option<i32>) -> io::Result<Members> {
         let mut table = tree::read_table()?;
         if let Some(pid) = relay_pid {

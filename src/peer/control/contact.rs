@@ -46,7 +46,7 @@ impl Control {
 }
 
 impl ConnectionInfo {
-    /// Sends a request to the agent at this gossip address, and waits up to `limit` for the response.
+    /// Sends a request to the agent at this gossip address, and waits up to `response_timeout` for the response.
     pub async fn request(
         &self,
         to: SocketAddr,

@@ -35,7 +35,8 @@ pub struct DeathNotifications {
 }
 
 impl DeathNotifications {
-    /// Creates the initial state, with no messages. `name` is the cluster name. For `seed`, see [`Encryptors::new`].
+    /// Creates the initial state, with no messages. `cluster_name` is the cluster name. For `seed`, see
+    /// [`Encryptors::new`].
     pub fn new(
         latest: watch::Sender<DeathNotification>,
         cluster_name: &str,

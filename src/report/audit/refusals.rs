@@ -36,7 +36,7 @@ pub(super) struct RejectionLimiter {
 pub(super) enum LogDecision {
     /// Log a line, with the number of rejections suppressed since the last one.
     Log(u64),
-    /// Only count the rejection. `first` marks the first one in a minute.
+    /// Only count the rejection. `is_first` marks the first one in a minute.
     Suppress { is_first: bool },
 }
 

@@ -209,7 +209,7 @@ fn example() -> String {
 /// Returns the names of the registered metrics, in the order of the files.
 fn registered() -> Vec<String> {
     let sources = [include_str!("groups.rs"), include_str!("scrape.rs"), include_str!("process.rs")].concat();
-    let call = r#"(?:registry\.register|labelled|gauge|encode_descriptor)\(\s*(?:\w+,\s*)?"([a-z_]+)""#;
+    let call = r#"(?:registry\.register|gauge|encode_descriptor)\(\s*(?:\w+,\s*)?"([a-z_]+)""#;
     let call = regex::Regex::new(call).unwrap();
     call.captures_iter(&sources).map(|captures| captures[1].to_owned()).collect()
 }

@@ -69,7 +69,7 @@ pub struct SpanRecord {
     pub name: String,
     /// The start time, in nanoseconds since the Unix epoch.
     pub start: u64,
-    /// The end time, in nanoseconds since the Unix epoch. Never less than `begin`.
+    /// The end time, in nanoseconds since the Unix epoch. Never less than `start`.
     pub end: u64,
     /// The span attributes.
     pub fields: Vec<(&'static str, Field)>,

@@ -66,8 +66,8 @@ impl Index {
         self.logs.iter().find(|log| log.run_prefix == id_prefix(run))
     }
 
-    /// Adds the log of a run that finished at `at`. Returns its slot, or `None` if log retention is disabled, and the
-    /// freed slots.
+    /// Adds the log of a run that finished at `finished_at`. Returns its slot, or `None` if log retention is disabled,
+    /// and the freed slots.
     pub(super) fn allocate_slot(
         &mut self,
         run: RunId,

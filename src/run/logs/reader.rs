@@ -111,7 +111,7 @@ impl LogReader {
         })
     }
 
-    /// Looks up a run. `hint` is its task, if known.
+    /// Looks up a run. `task_hint` is its task, if known.
     pub async fn find(&self, run: RunId, task_hint: Option<&str>) -> Result<Option<Run>, UnreadableValue> {
         let task = match (self.logs.get(run), task_hint) {
             (Some(live_log), _) => live_log.task.clone(),

@@ -99,7 +99,7 @@ pub struct LogChunk {
 }
 
 impl CompressedLog {
-    /// Creates an empty log with a maximum compressed size of `max` bytes.
+    /// Creates an empty log with a maximum compressed size of `max_bytes` bytes.
     pub(super) fn new(max_bytes: usize) -> Self {
         Self { max_bytes, head: Vec::new(), tail: VecDeque::new(), uncompressed: String::new(), len: 0 }
     }
@@ -171,7 +171,7 @@ impl CompressedLog {
         }
     }
 
-    /// Compresses the first `cut` bytes of the uncompressed text into a block.
+    /// Compresses the first `split_at` bytes of the uncompressed text into a block.
     fn flush_block(&mut self, split_at: usize) {
         if split_at == 0 {
             return;
@@ -197,7 +197,7 @@ impl CompressedLog {
         (self.head.last().map_or(0, Block::end), self.tail.front().map_or(uncompressed_start, |block| block.offset))
     }
 
-    /// Reads about `max` bytes from offset `from`, stopping at the omitted range.
+    /// Reads about `max_bytes` bytes from offset `offset`, stopping at the omitted range.
     pub(super) fn read(&self, offset: u64, max_bytes: usize) -> Option<LogChunk> {
         let (head_end, tail_start) = self.omitted_range();
         let start = if (head_end..tail_start).contains(&offset) { tail_start } else { offset.min(self.len) };

@@ -90,8 +90,8 @@ impl LocalModuleReader {
         }
     }
 
-    /// Reads local modules on a blocking thread. With `packs`, also packs the files of modules that may become a new
-    /// revision.
+    /// Reads local modules on a blocking thread. With `should_pack`, also packs the files of modules that may become a
+    /// new revision.
     pub async fn read(self: &Arc<Self>, mut requests: Vec<ModuleScanRequest>, should_pack: bool) -> ModuleScans {
         if requests.is_empty() {
             return ModuleScans::new();
@@ -165,7 +165,7 @@ impl LocalModuleReader {
         }
     }
 
-    /// Hashes a task's local module files. With `packs`, also archives them if they differ from its revision.
+    /// Hashes a task's local module files. With `should_pack`, also archives them if they differ from its revision.
     fn scan_module(&self, request: &ModuleScanRequest, should_pack: bool, cache: &mut ScanCache) -> ModuleScan {
         let mut scan = ModuleScan { paths: request.paths.clone(), ..ModuleScan::default() };
         for (key, path) in &request.paths {

@@ -14,7 +14,8 @@ const HEAD_SIZE: usize = 4096;
 pub struct StateWriters(BTreeMap<String, ([u8; 32], Option<Version>)>);
 
 impl StateWriters {
-    /// Returns the tasks whose state in the local replica was written by a Terraform version newer than `own`.
+    /// Returns the tasks whose state in the local replica was written by a Terraform version newer than
+    /// `local_version`.
     pub async fn newer_than(&mut self, local_version: &Version, replica: &Replica) -> Vec<String> {
         let mut cache = std::mem::take(&mut self.0);
         for (key, index) in replica.list(INDEX_PREFIX).await.unwrap_or_default() {

@@ -62,7 +62,7 @@ impl InputHasher<'_> {
         runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 
-    /// Hashes a module run. `stored` is the last successful run's fingerprint, which may be a legacy hash.
+    /// Hashes a module run. `stored_hash` is the last successful run's fingerprint, which may be a legacy hash.
     async fn hash_module(&self, work: &TerraformWork, stored_hash: Option<Fingerprint>) -> Result<Fingerprint, String> {
         let secrets = self.run.secrets.clone().for_comparison();
         let configured_backend = secrets.settings.backend.as_ref();

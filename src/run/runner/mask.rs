@@ -162,8 +162,8 @@ impl quorate_terraform::run::Redact for Mask {
 }
 
 impl SecretMatcher {
-    /// Returns the offset, at or after `from`, of the longest suffix of `bytes` that could be the start of a secret, or
-    /// the length of `bytes` if there is none.
+    /// Returns the offset, at or after `offset`, of the longest suffix of `bytes` that could be the start of a secret,
+    /// or the length of `bytes` if there is none.
     fn partial_match_start(&self, bytes: &[u8], offset: usize) -> usize {
         let earliest_start = bytes.len().saturating_sub(self.max_pattern_len.saturating_sub(1)).max(offset);
         let is_secret_prefix = |suffix: &[u8]| {

@@ -14,7 +14,8 @@ pub(super) struct OutputTail {
 }
 
 impl OutputTail {
-    /// Appends output. If `lost` bytes were dropped before it, discards the earlier output so that the tail has no gap.
+    /// Appends output. If `lost_bytes` bytes were dropped before it, discards the earlier output so that the tail has
+    /// no gap.
     pub(super) fn push(&mut self, bytes: &[u8], lost_bytes: u64) {
         if lost_bytes > 0 {
             self.bytes.clear();

@@ -266,7 +266,7 @@ pub(super) fn propagate_trace(env: &mut Vec<(OsString, OsString)>, span: &Span) 
     }
 }
 
-/// Ends a process's span, which never includes its output. `good` lists the successful exit codes.
+/// Ends a process's span, which never includes its output. `success_codes` lists the successful exit codes.
 pub(super) fn end_span(span: Span, result: &Result<ProcessResult, AttemptError>, success_codes: &[i32]) {
     match result {
         Ok(ProcessResult { cause: ExitCause::Natural, exit: Exit::Code(code), .. }) => {

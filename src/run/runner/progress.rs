@@ -130,7 +130,7 @@ impl<'a> OutputListener<'a> {
         self.progress.set(self.task, Some(RunProgress { step: self.step.as_str(), done, total }));
     }
 
-    /// Handles a chunk of output. `lost` bytes were dropped before it.
+    /// Handles a chunk of output. `lost_bytes` bytes were dropped before it.
     pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost_bytes: u64) {
         let stream_index = usize::from(stream == Stream::Stderr);
         if lost_bytes > 0 {

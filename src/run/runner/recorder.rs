@@ -30,7 +30,7 @@ impl Recorder {
         Self { live_log, mask, output_kind, streams: Default::default(), has_gap: [false; 2] }
     }
 
-    /// Writes a chunk of output. `lost` bytes were dropped before it.
+    /// Writes a chunk of output. `lost_bytes` bytes were dropped before it.
     pub(super) fn handle(&mut self, stream: Stream, bytes: &[u8], lost_bytes: u64) {
         let Some(live_log) = self.live_log.clone() else { return };
         let stream_index = usize::from(stream == Stream::Stderr);

@@ -13,7 +13,7 @@ use super::mask::Mask;
 pub(super) struct ChangedResources(Mutex<Option<Collector>>);
 
 impl ChangedResources {
-    /// Calls `give` with the collector, creating it if needed.
+    /// Calls `update` with the collector, creating it if needed.
     pub(super) fn with_collector(&self, update: impl FnOnce(&mut Collector)) {
         update(self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default());
     }

@@ -143,8 +143,8 @@ impl PlanReview<'_> {
         blocking(write_file).await
     }
 
-    /// Returns the plan file as stored in its record: either inline or as the manifest of its staged parts. `beside` is
-    /// the size of the rest of the record. Puts the task on hold if the plan exceeds the size limit.
+    /// Returns the plan file as stored in its record: either inline or as the manifest of its staged parts.
+    /// `record_bytes` is the size of the rest of the record. Puts the task on hold if the plan exceeds the size limit.
     async fn stage_plan(&self, record_bytes: usize) -> Result<Vec<u8>, AttemptError> {
         let dir = self.run.dir().to_owned();
         let size = tokio::fs::symlink_metadata(dir.join(PLAN_FILE)).await.map_or(0, |metadata| metadata.len());

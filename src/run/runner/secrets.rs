@@ -144,7 +144,7 @@ impl Environment {
         variables
     }
 
-    /// Builds Terraform's environment. `state` holds the backend's variables.
+    /// Builds Terraform's environment. `backend_env` holds the backend's variables.
     pub(super) fn for_terraform(
         &self,
         secrets: &RunSecrets,

@@ -101,7 +101,7 @@ struct Entry {
 
 impl Standby {
     /// Downloads modules and providers in advance until the agent shuts down, and publishes task readiness to
-    /// `findings`.
+    /// `dependency_checks`.
     pub async fn run(self, dependency_checks: watch::Sender<DependencyChecks>) {
         let mut tasks = BTreeMap::new();
         let mut has_leftovers = false;

@@ -212,7 +212,7 @@ impl StateMigration<'_> {
     }
 
     /// Completes a move after Terraform pushed the state, or after the configured backend turned out to have a newer
-    /// version (`refusal`).
+    /// version (`rejection`).
     pub(super) async fn finish_push(
         &self,
         migration: Migration,

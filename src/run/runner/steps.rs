@@ -68,7 +68,7 @@ impl Steps<'_> {
         result
     }
 
-    /// Runs the steps and returns the outcome and the plan, if any. With `reviewed`, the run pauses for review after
+    /// Runs the steps and returns the outcome and the plan, if any. With `plan_source`, the run pauses for review after
     /// planning.
     pub(super) async fn run(
         &self,

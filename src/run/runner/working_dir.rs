@@ -55,7 +55,7 @@ impl WorkingDir<'_> {
         self.cluster_state.is_some()
     }
 
-    /// Creates the state machine that selects the steps. With `is_copy`, they use a local copy of the state.
+    /// Creates the state machine that selects the steps. With `uses_copy`, they use a local copy of the state.
     pub(super) fn steps(&self, init_needed: bool, uses_copy: bool) -> quorate_terraform::Run {
         let steps = quorate_terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
         let steps = steps.with_redaction(Arc::new(self.run.mask().clone()));
@@ -63,7 +63,7 @@ impl WorkingDir<'_> {
     }
 
     /// Runs one step to completion. Nothing is planned until the directory is verified against the stored revision, and
-    /// a step that read a modified module interrupts the run. `printed` receives the output of a step that prints data.
+    /// a step that read a modified module interrupts the run. `output` receives the output of a step that prints data.
     pub(super) async fn step(
         &self,
         step: quorate_terraform::Step,
@@ -221,8 +221,8 @@ impl WorkingDir<'_> {
     }
 
     /// Runs an operator's command and returns its output. Only the caller gets the output, because it may reveal the
-    /// state and logs are readable with a lower role. `shown` is the command as logged. `workspace` overrides the
-    /// task's workspace.
+    /// state and logs are readable with a lower role. `logged_command` is the command as logged. `workspace` overrides
+    /// the task's workspace.
     pub(super) async fn command(
         &self,
         args: &[&str],
@@ -345,7 +345,7 @@ impl WorkingDir<'_> {
         result.error_if_stopped()
     }
 
-    /// Runs a process whose output is not logged, such as `show -json` (`is_plan`) or `state pull`. `printed` receives
+    /// Runs a process whose output is not logged, such as `show -json` (`is_plan`) or `state pull`. `output` receives
     /// the output. For a large plan it only receives the changes, and the policy program reads the full plan from
     /// [`JSON_FILE`].
     async fn capture_output(

@@ -23,7 +23,7 @@ use super::{Registers, write_error_response};
 /// Age at which staged parts are considered abandoned.
 const STAGED_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Makes a call of any size through a service that only accepts small ones. Content larger than `expand_max` is
+/// Makes a call of any size through a service that only accepts small ones. Content larger than `download_max` is
 /// returned as its manifest.
 pub(super) async fn call(service: &dyn StateService, call: &StateCall, download_max: usize) -> StateResponse {
     let request = match call.request.content().filter(|content| content.len() > PLAIN_MAX) {
@@ -158,7 +158,7 @@ impl<R: Registers> PartStore<'_, R> {
     }
 
     /// Prepares a batch of state writes: replaces large content with its multipart manifest, and deletes parts that
-    /// will no longer be referenced. `staged` holds the parts uploaded with the request.
+    /// will no longer be referenced. `staged_manifest` holds the parts uploaded with the request.
     pub(super) async fn prepare_writes(
         &self,
         writes: &mut Vec<Entry>,

@@ -83,7 +83,7 @@ impl ClusterState {
         self.inner.handler.check_readable(task).await
     }
 
-    /// Handles another agent's request as the leader. With `passes_on`, a follower forwards it to its leader, which
+    /// Handles another agent's request as the leader. With `may_forward`, a follower forwards it to its leader, which
     /// does not forward it again.
     pub async fn handle_peer_request(&self, body: &[u8], may_forward: bool) -> ApiResponse {
         let response = match codec::decode_frame::<StateCall>(body) {
@@ -146,9 +146,9 @@ impl StateService for ForwardableService<'_> {
 }
 
 impl SingleMessageService {
-    /// Handles a call locally or forwards it. With `searches`, tries all members, even those that appear down. An agent
-    /// that is partitioned from the leader, or is stopping after a failed write, does not know the leader, but its runs
-    /// must still save their state.
+    /// Handles a call locally or forwards it. With `try_all_members`, tries all members, even those that appear down.
+    /// An agent that is partitioned from the leader, or is stopping after a failed write, does not know the leader, but
+    /// its runs must still save their state.
     async fn handle_or_forward(&self, call: StateCall, try_all_members: bool) -> StateResponse {
         let local_response = self.handler.handle(call.clone()).await;
         if !matches!(local_response, StateResponse::NoLeader(_)) {

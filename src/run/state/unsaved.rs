@@ -138,7 +138,7 @@ impl UnsavedState {
         delivery
     }
 
-    /// Retries in the background until a leader has decided. `pending` is dropped on the first response.
+    /// Retries in the background until a leader has decided. `delivery_guard` is dropped on the first response.
     pub(crate) fn deliver_later(mut self, mut delivery_guard: Option<PendingDelivery>) {
         runtime::spawn(async move {
             while let delivery @ (Delivery::Postponed | Delivery::NoResponse) = self.deliver().await {

@@ -107,7 +107,7 @@ impl Client {
         reply.content.ok_or_else(|| ConsulError::Query("the response has no content".to_owned()))
     }
 
-    /// Sends a query, and returns the response with its index. Skips parsing if the index equals `known`.
+    /// Sends a query, and returns the response with its index. Skips parsing if the index equals `last_index`.
     pub(crate) async fn query_with_index(
         &self,
         endpoint: &Endpoint,

@@ -115,8 +115,8 @@ fn scope(datacenter: &str, namespace: &str) -> Scope {
     Scope { datacenter: datacenter.to_owned(), namespace: namespace.to_owned() }
 }
 
-/// Returns all endpoints that the queries need, and how to query each. `single_max` is the maximum number of
-/// individually watched services per datacenter and namespace.
+/// Returns all endpoints that the queries need, and how to query each. `individual_watches_max` is the maximum number
+/// of individually watched services per datacenter and namespace.
 pub(super) fn endpoints<'a>(
     queries: &BTreeMap<ConsulQuery, CompiledQuery>,
     individual_watches_max: usize,

@@ -116,7 +116,7 @@ async fn with_timeout<T>(
     timeout(time_limit, check).await.unwrap_or(Err(ConsulError::Timeout(time_limit)))
 }
 
-/// Checks that a datacenter responds within `limit` and has a leader.
+/// Checks that a datacenter responds within `time_limit` and has a leader.
 pub(super) async fn ping(client: &Client, datacenter: &str, time_limit: Duration) -> Result<(), ConsulError> {
     let leader = Endpoint::Leader(datacenter.to_owned());
     let (status, body) = with_timeout(time_limit, client.exchange(client.get(&leader, None), &leader)).await?;

@@ -176,7 +176,7 @@ impl QuerySchedule {
         }
     }
 
-    /// Schedules another request to the endpoint, no earlier than `now` and at least `pause` after the last one
+    /// Schedules another request to the endpoint, no earlier than `now` and at least `min_interval` after the last one
     /// started.
     pub(super) fn request(
         &mut self,

@@ -52,7 +52,7 @@ impl Registrar {
         self.put(&REGISTER_PATH, Some(&body), rng).await
     }
 
-    /// Re-registers the service whenever it is missing from Consul, and calls `registered` after each success. Never
+    /// Re-registers the service whenever it is missing from Consul, and calls `on_registered` after each success. Never
     /// returns.
     pub async fn keep_registered(&self, on_registered: impl Fn()) {
         let mut last_error = None;

@@ -42,7 +42,7 @@ pub trait Lister: Send + Sync {
     fn inherit_health(&self, _health: LastKnownHealth) {}
 }
 
-/// Whether each instance passed when its health was last known, by [`quorate_core::task::Seen::hash_id`].
+/// Whether each instance passed when its health was last known, by [`quorate_core::task::SeenNames::hash_id`].
 pub type LastKnownHealth = BTreeMap<u64, bool>;
 
 /// The result of a poll.

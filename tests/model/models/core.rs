@@ -20,7 +20,7 @@ pub(crate) fn core() -> Config {
     .allow(Kind::Propose, 1)
 }
 
-/// (a) A deeper search without pre-claims (see `Config::bare`).
+/// (a) A deeper search without pre-claims (see `Config::without_pre_claims`).
 pub(crate) fn network() -> Config {
     Config {
         name: "network",

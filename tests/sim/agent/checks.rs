@@ -68,7 +68,7 @@ impl Checks {
         self.must_sync.retain(|(name, _)| name != task);
     }
 
-    /// Records a successful process. `must_count` means that the result is guaranteed to reach a majority.
+    /// Records a successful process. `is_durable` means that the result is guaranteed to reach a majority.
     pub(super) fn note_success(&mut self, start: &StartAttempt, is_durable: bool) {
         if let (true, Some(value)) = (start.kind.applies(), consul_value(start)) {
             self.applied.insert(definition(&start.spec), value);

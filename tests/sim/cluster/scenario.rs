@@ -91,7 +91,7 @@ impl Fault {
 pub(super) struct Scenario {
     pub(super) name: &'static str,
     pub(super) agents: usize,
-    /// The first `founders` agents bootstrap the cluster. The others join when the faults start.
+    /// The first `bootstrap_voters` agents bootstrap the cluster. The others join when the faults start.
     pub(super) bootstrap_voters: usize,
     pub(super) profile: Profile,
     pub(super) mode: LeadershipMode,

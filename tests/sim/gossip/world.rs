@@ -183,7 +183,7 @@ impl World {
         self.agent(observer).membership.member(&id(subject)).map(|member| member.state)
     }
 
-    /// Whether all other running agents see member `about` in `state`.
+    /// Whether all other running agents see member `subject` in `state`.
     pub(super) fn all_see(&self, subject: usize, state: MemberState) -> bool {
         self.agents
             .iter()

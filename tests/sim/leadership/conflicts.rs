@@ -45,7 +45,8 @@ fn an_agent_that_lost_its_disk_is_not_told_to_stop() {
     assert_eq!(told_to_stop(true), 0);
 }
 
-/// Restarts one follower, from a stale copy of its data directory if `rest` is set. Returns the report and stop counts.
+/// Restarts one follower, from a stale copy of its data directory if `use_stale_copy` is set. Returns the report and
+/// stop counts.
 fn put_back(use_stale_copy: bool) -> (u64, u64) {
     let quiet = Scenario { faults: &[], ..Scenario::three() };
     let mut world = World::new(quiet, Rules::default(), 1, false);

@@ -51,7 +51,7 @@ pub(crate) enum Fact<'a> {
     Served { key: &'a str, value: Value, epoch: Epoch },
     /// A leader became active with these registers.
     Active { epoch: Epoch, registers: &'a Registers },
-    /// An active leader's register references a blob. `here` is whether the blob is on the leader's disk.
+    /// An active leader's register references a blob. `on_disk` is whether the blob is on the leader's disk.
     Contents { key: &'a str, epoch: Epoch, on_disk: bool },
     /// The processes whose windows are currently open.
     Windows { open: &'a [(Epoch, ProcessId)] },

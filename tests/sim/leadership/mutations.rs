@@ -4,7 +4,7 @@
 //! invariants must be violated within a bounded number of seeds.
 //!
 //! `WatermarkFirst` is omitted, because disabling it causes an error only after three rare losses in a row.
-//! `leadership::replication::forgetting` tests that history.
+//! `leadership::replication::tombstones` tests that history.
 
 use quorate_core::cluster::leadership::{Rule, Rules};
 

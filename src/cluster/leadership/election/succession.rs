@@ -209,7 +209,7 @@ impl Succession {
         self.withdrawn.get(id).is_some_and(|withdrawal| withdrawal.expires_at.is_none())
     }
 
-    /// Excludes a member from the candidates until `until`, or until it restarts.
+    /// Excludes a member from the candidates until `expires_at`, or until it restarts.
     pub(crate) fn withdraw(&mut self, node: &Node, holder: &Process, expires_at: Option<Duration>) {
         let generation = node.peers.get(&holder.id).map(|peer| peer.generation).unwrap_or_default();
         self.withdrawn.insert(holder.id.clone(), Withdrawal { boot: holder.boot, generation, expires_at });

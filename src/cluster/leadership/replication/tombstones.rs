@@ -7,11 +7,11 @@
 //! 1. Once there are enough tombstones, it records the version H of its latest batch, and rewrites every live register
 //!    with a version up to H, batch by batch. It waits until the rewrites and all batches up to H are committed. Every
 //!    live register now has a version above H on a majority.
-//! 2. It writes `upto = H`. From then on, every register with a version up to H is stale or deleted. Stores no longer
-//!    accept such a register, and a claimant that merges stores treats it as deleted
+//! 2. It writes `obsolete_up_to = H`. From then on, every register with a version up to H is stale or deleted. Stores
+//!    no longer accept such a register, and a claimant that merges stores treats it as deleted
 //!    ([`registers::delete_below_watermark`]).
-//! 3. Once that is committed, it writes `forgotten = H`. A store that accepts this write removes its registers with
-//!    versions up to H in the same transaction.
+//! 3. Once that is committed, it writes `collected_up_to = H`. A store that accepts this write removes its registers
+//!    with versions up to H in the same transaction.
 //!
 //! Nothing is collected in `alive` mode, which has no majorities, so the following proofs do not hold there.
 //!
@@ -26,10 +26,10 @@
 //!
 //! Let *d* be a committed deletion, and let a claimant merge a majority. Either one of those stores has the key at or
 //! above *d*, and the highest version takes precedence as usual. Or the store that is in both majorities has removed
-//! the key, because of a `forgotten` F at or above *d*. Then a register with `upto = F` was committed earlier (step 3),
-//! so the merge finds that register or a newer one. A newer one cannot have a lower watermark, because every later
-//! leader also found the older one (I4), and leaders only raise the watermark. So every write older than *d* is below
-//! that watermark and is treated as deleted.
+//! the key, because of a `collected_up_to` F at or above *d*. Then a register with `obsolete_up_to = F` was committed
+//! earlier (step 3), so the merge finds that register or a newer one. A newer one cannot have a lower watermark,
+//! because every later leader also found the older one (I4), and leaders only raise the watermark. So every write older
+//! than *d* is below that watermark and is treated as deleted.
 //!
 //! Steps 2 and 3 must be separate writes. Otherwise, a store could remove registers that others still have, under a
 //! watermark that no majority stores. A leader that never found this watermark could then give the store an older one.

@@ -19,7 +19,7 @@ pub struct DeployOptions {
     pub commit: Option<String>,
     /// Becomes [`TaskRevision::change_id`].
     pub change_id: Option<String>,
-    /// Becomes [`TaskRevision::sent_code`].
+    /// Becomes [`TaskRevision::uploaded_code_digest`].
     pub sent_code: Option<Digest>,
     /// The task directory of the batch.
     pub directory: Option<TaskDirectory>,

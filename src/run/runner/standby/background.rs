@@ -22,7 +22,7 @@ pub(super) async fn work<T: Send + 'static>(work: impl FnOnce() -> T + Send + 's
     result.await.map_err(io::Error::other)
 }
 
-/// Runs a process to completion. Kills it and its children after `limit`, or when the agent stops.
+/// Runs a process to completion. Kills it and its children after `timeout`, or when the agent stops.
 pub(super) async fn run_process(mut command: Command, timeout: Duration) -> io::Result<Output> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
     let runtime = tokio::runtime::Handle::current();
