@@ -57,10 +57,10 @@ pub enum HandshakeError {
     Mode,
     /// Unencrypted mode: the cluster names differ.
     #[error("the peer has a different cluster name")]
-    ForeignCluster,
+    ClusterMismatch,
     /// Encrypted mode: the keys or cluster names differ, or the message is corrupt.
     #[error("the peer has a different gossip encryption key or cluster name")]
-    BadSeal,
+    DecryptionFailed,
     /// A local cryptographic failure, such as an unavailable random number source.
     #[error("noise: {0}")]
     Noise(String),
@@ -76,8 +76,8 @@ impl HandshakeError {
             Self::Magic => "magic",
             Self::Version(_) => "version",
             Self::Mode => "mode",
-            Self::ForeignCluster => "foreign_cluster",
-            Self::BadSeal => "bad_seal",
+            Self::ClusterMismatch => "foreign_cluster",
+            Self::DecryptionFailed => "bad_seal",
             Self::Noise(_) => "noise",
             Self::Unfinished => "unfinished",
         }
@@ -88,7 +88,7 @@ impl HandshakeError {
 /// [`Handshake::feed`] until [`Handshake::is_finished`]. Then drain the output once more and call
 /// [`Handshake::finish`].
 pub struct Handshake {
-    secret: Secret,
+    secret: KeyState,
     name: String,
     name_hash: [u8; NAME_HASH_LEN],
     initiator: bool,
@@ -98,13 +98,13 @@ pub struct Handshake {
     output: Option<Vec<u8>>,
 }
 
-enum Secret {
+enum KeyState {
     /// There is no key.
     None,
     /// The responder has received nothing yet. The initiator may use any of these keys.
-    AnyOf(Ring),
+    Candidates(Ring),
     /// The key is known.
-    One(Box<HandshakeState>),
+    Selected(Box<HandshakeState>),
 }
 
 impl Handshake {
@@ -120,11 +120,16 @@ impl Handshake {
 
     /// Creates an accepting side that allows any key in the ring.
     pub fn responder_with_keyring(cluster_name: &str, ring: Option<&Ring>) -> Self {
-        let secret = ring.map_or(Secret::None, |ring| Secret::AnyOf(ring.clone()));
+        let secret = ring.map_or(KeyState::None, |ring| KeyState::Candidates(ring.clone()));
         Self::with_secret(cluster_name, secret, false, None)
     }
 
-    fn with_secret(cluster_name: &str, secret: Secret, initiator: bool, key_fingerprint: Option<Fingerprint>) -> Self {
+    fn with_secret(
+        cluster_name: &str,
+        secret: KeyState,
+        initiator: bool,
+        key_fingerprint: Option<Fingerprint>,
+    ) -> Self {
         let (name, name_hash) = (cluster_name.to_owned(), name_hash(cluster_name));
         Self {
             secret,
@@ -147,9 +152,9 @@ impl Handshake {
         let secret = match key {
             Some(key) => {
                 let state = build_noise_state(cluster_name, key, &name_hash(cluster_name), initiator, ephemeral)?;
-                Secret::One(Box::new(state))
+                KeyState::Selected(Box::new(state))
             }
-            None => Secret::None,
+            None => KeyState::None,
         };
         let mut this = Self::with_secret(cluster_name, secret, initiator, key.map(Fingerprint::from_key));
         if initiator {
@@ -196,8 +201,10 @@ impl Handshake {
             return Err(HandshakeError::Unfinished);
         }
         let transport = match self.secret {
-            Secret::One(state) => Some(state.into_transport_mode().map_err(|e| HandshakeError::Noise(e.to_string()))?),
-            Secret::None | Secret::AnyOf(_) => None,
+            KeyState::Selected(state) => {
+                Some(state.into_transport_mode().map_err(|e| HandshakeError::Noise(e.to_string()))?)
+            }
+            KeyState::None | KeyState::Candidates(_) => None,
         };
         Ok(Channel::new(transport, self.input))
     }
@@ -212,7 +219,7 @@ impl Handshake {
     }
 
     fn is_sealed(&self) -> bool {
-        !matches!(self.secret, Secret::None)
+        !matches!(self.secret, KeyState::None)
     }
 
     /// Rejects at the first wrong byte, because a peer with another protocol may send less than a whole hello.
@@ -235,12 +242,15 @@ impl Handshake {
         let mut payload = [0; HANDSHAKE_MAX];
         let mut matching_key = None;
         match &mut self.secret {
-            Secret::One(state) => {
-                return state.read_message(body, &mut payload).map(|_| ()).map_err(|_| HandshakeError::BadSeal);
+            KeyState::Selected(state) => {
+                return state
+                    .read_message(body, &mut payload)
+                    .map(|_| ())
+                    .map_err(|_| HandshakeError::DecryptionFailed);
             }
-            Secret::None if *body == self.name_hash => return Ok(()),
-            Secret::None => return Err(HandshakeError::ForeignCluster),
-            Secret::AnyOf(ring) => {
+            KeyState::None if *body == self.name_hash => return Ok(()),
+            KeyState::None => return Err(HandshakeError::ClusterMismatch),
+            KeyState::Candidates(ring) => {
                 for (fingerprint, key) in ring.fingerprints().zip(ring.keys()) {
                     let mut state = build_noise_state(&self.name, key, &self.name_hash, self.initiator, None)?;
                     if state.read_message(body, &mut payload).is_ok() {
@@ -250,22 +260,22 @@ impl Handshake {
                 }
             }
         }
-        let (fingerprint, state) = matching_key.ok_or(HandshakeError::BadSeal)?;
+        let (fingerprint, state) = matching_key.ok_or(HandshakeError::DecryptionFailed)?;
         self.key_fingerprint = Some(fingerprint);
-        self.secret = Secret::One(Box::new(state));
+        self.secret = KeyState::Selected(Box::new(state));
         Ok(())
     }
 
     fn write_handshake(&mut self) -> Result<(), HandshakeError> {
         let mut message = vec![MAGIC[0], MAGIC[1], VERSION, self.mode()];
         match &mut self.secret {
-            Secret::One(state) => {
+            KeyState::Selected(state) => {
                 let mut buffer = [0; HANDSHAKE_MAX];
                 let size = state.write_message(&[], &mut buffer).map_err(|e| HandshakeError::Noise(e.to_string()))?;
                 message.extend_from_slice(&buffer[..size]);
             }
-            Secret::AnyOf(_) => return Err(HandshakeError::Unfinished),
-            Secret::None => message.extend_from_slice(&self.name_hash),
+            KeyState::Candidates(_) => return Err(HandshakeError::Unfinished),
+            KeyState::None => message.extend_from_slice(&self.name_hash),
         }
         self.output = Some(message);
         Ok(())

@@ -145,7 +145,7 @@ pub enum DropReason {
     /// Not encrypted, but this agent has a key.
     Plain,
     /// A corrupt datagram from a known session, or an unencrypted one that is corrupt or has a different cluster name.
-    BadSeal,
+    DecryptionFailed,
     /// A duplicate, or older than the replay window.
     Replayed,
     /// The kind byte is unknown.
@@ -161,7 +161,7 @@ impl DropReason {
         Self::Version,
         Self::UnknownKey,
         Self::Plain,
-        Self::BadSeal,
+        Self::DecryptionFailed,
         Self::Replayed,
         Self::Kind,
     ];
@@ -175,7 +175,7 @@ impl DropReason {
             Self::Version => "version",
             Self::UnknownKey => "unknown_key",
             Self::Plain => "plain",
-            Self::BadSeal => "bad_seal",
+            Self::DecryptionFailed => "bad_seal",
             Self::Replayed => "replayed",
             Self::Kind => "kind",
         }

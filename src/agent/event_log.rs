@@ -23,7 +23,7 @@ pub(super) fn log(event: &Event) {
         }
         Event::IdentityRenewed { bump } => warn!(bump, "other members marked this agent as down; rejoining"),
         Event::Late { delay: stall_duration } => {
-            warn!(seconds = stall_duration.as_secs_f64(), "this agent was stalled")
+            warn!(seconds = stall_duration.as_secs_f64(), "this agent was stalled");
         }
         Event::Bootstrap { text } => info!("bootstrapping: {text}"),
         Event::Formed { voters } => info!(voters = join_ids(voters), "cluster bootstrapped"),
@@ -34,7 +34,7 @@ pub(super) fn log(event: &Event) {
         Event::Claiming { epoch, reason } => info!(%epoch, reason = reason, why = reason, "claiming leadership"),
         Event::Granted { epoch, voter } => info!(%epoch, member = %voter, by = %voter, "vote received"),
         Event::GrantIssued { epoch, claimant: candidate } => {
-            info!(%epoch, member = %candidate, to = %candidate, "vote granted")
+            info!(%epoch, member = %candidate, to = %candidate, "vote granted");
         }
         Event::ClaimFailed { epoch, reason } => info!(%epoch, reason = reason, why = reason, "claim failed"),
         Event::ClaimAbandoned { epoch, reason } => info!(%epoch, reason = reason, "claim abandoned"),
@@ -61,7 +61,7 @@ pub(super) fn log(event: &Event) {
             warn!("the other agent is unreachable: continuing with the Consul witness's vote");
         }
         Event::SoloModeExited { peer } => {
-            info!(other = %peer, "the other agent caught up: both agents form the quorum again")
+            info!(other = %peer, "the other agent caught up: both agents form the quorum again");
         }
         Event::MemberChanged(_)
         | Event::Committed(_)

@@ -46,7 +46,7 @@ pub(super) struct ResumeArgs {
 /// The `-force` flag for commands that start a run.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Force {
-    /// Run even if the cluster is paused or the task's change window is closed
+    /// Proceed even if the cluster is paused or the task's change window is closed
     #[arg(long)]
     force: bool,
 }

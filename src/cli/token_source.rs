@@ -35,7 +35,7 @@ impl Token {
             (None, None, None) => return Ok(None),
         };
         match Secret::parse(secret.expose()) {
-            Ok(_) => Ok(Some(Self { secret, origin: origin })),
+            Ok(_) => Ok(Some(Self { secret, origin })),
             Err(error) => Err(TokenError::Invalid { from: origin, why: error.to_string() }),
         }
     }

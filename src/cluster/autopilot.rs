@@ -172,7 +172,7 @@ impl Autopilot {
                 return Some("this agent becomes a voter after it has been alive for `settle`".to_owned());
             }
             ReadinessGate::WaitingForPromotion if view.leader.is_some() && view.caught_up => {
-                self.gate = ReadinessGate::Open
+                self.gate = ReadinessGate::Open;
             }
             ReadinessGate::Joining | ReadinessGate::WaitingForPromotion | ReadinessGate::Open => {}
         }

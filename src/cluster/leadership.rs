@@ -173,26 +173,18 @@ impl Leadership {
                 replication.handle_renew(node, election, sender, (epoch, round), committed, now);
             }
             Body::Write { epoch, seq, entries } => {
-                replication.handle_write(
-                    node,
-                    election,
-                    Batch { addr, leader: from.clone(), epoch, seq, entries, is_relayed: false },
-                    now,
-                );
+                let batch = Batch { addr, leader: from.clone(), epoch, seq, entries, is_relayed: false };
+                replication.handle_write(node, election, batch, now);
             }
             Body::Relay { epoch, shard: assignment } => {
-                replication.relay.accept_assignment(node, epoch, assignment, now)
+                replication.relay.accept_assignment(node, epoch, assignment, now);
             }
             Body::RelayedRenew { leader, epoch, committed } if leader.id != node.me.id => {
                 replication.handle_relayed_renew(node, election, &leader, epoch, committed, now);
             }
             Body::RelayedWrite { leader, epoch, seq, entries } if leader.id != node.me.id => {
-                replication.handle_write(
-                    node,
-                    election,
-                    Batch { addr, leader, epoch, seq, entries, is_relayed: true },
-                    now,
-                );
+                let batch = Batch { addr, leader, epoch, seq, entries, is_relayed: true };
+                replication.handle_write(node, election, batch, now);
             }
             Body::Pull { epoch, round, bucket_hashes: peer_index } => {
                 replication.handle_pull(node, election, sender, (epoch, round), &peer_index, now);
@@ -201,13 +193,8 @@ impl Leadership {
                 replication.handle_values(node, election, sender, (epoch, round), (registers, complete), now);
             }
             Body::Found { name, expect, seeds_hash, accepted, acceptances } => {
-                bootstrap.handle_bootstrap(
-                    node,
-                    addr,
-                    from,
-                    BootstrapMessage { name, expect, seeds_hash, accepted, acceptances },
-                    now,
-                );
+                let message = BootstrapMessage { name, expect, seeds_hash, accepted, acceptances };
+                bootstrap.handle_bootstrap(node, addr, from, message, now);
             }
             Body::Formed { proposal } => {
                 bootstrap.handle_formed(node, &mut election.succession, header.cluster, proposal, now);

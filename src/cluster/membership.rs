@@ -267,7 +267,7 @@ impl Membership {
         self.call(|foca, effects| foca.gossip(effects), now.mono);
     }
 
-    /// Replaces the voters. While a voter responds, no other data directory can take its ID.
+    /// Replaces the voters. While a voter responds, no other agent can join with its ID.
     pub fn handle_voters(&mut self, voters: &[Voter]) {
         self.identities.owners.set(voters);
     }

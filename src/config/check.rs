@@ -103,7 +103,7 @@ impl Check {
         }
     }
 
-    /// Adds the findings about this machine. Any error among them fails the check.
+    /// Adds the results of the host preflight checks. Any error among them fails the check.
     #[must_use]
     pub fn with_machine_findings(mut self, machine: Vec<Finding>) -> Self {
         self.ok &= machine.iter().all(|finding| finding.severity != "error");

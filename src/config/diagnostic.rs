@@ -275,7 +275,7 @@ impl miette::Diagnostic for MietteDiagnostic {
 
 /// Gathers findings while a configuration is read.
 #[derive(Debug, Default)]
-pub(super) struct Problems {
+pub(super) struct Diagnostics {
     diagnostics: Vec<Diagnostic>,
     /// Indexes into `diagnostics`, keyed by the offset of the first span.
     by_offset: BTreeMap<Option<usize>, Vec<usize>>,
@@ -284,7 +284,7 @@ pub(super) struct Problems {
     omitted: usize,
 }
 
-impl Problems {
+impl Diagnostics {
     pub(super) fn add(&mut self, mut diagnostic: Diagnostic) {
         let is_error = diagnostic.severity == Severity::Error;
         if is_error && self.is_full() {

@@ -1,6 +1,6 @@
 //! Reads an agent's addresses from configuration files that are meant for another machine and cannot be loaded locally.
 
-use super::diagnostic::Problems;
+use super::diagnostic::Diagnostics;
 use super::raw::RawRoot;
 use super::read::{Read as _, Spanned};
 use super::resolve::address;
@@ -25,7 +25,7 @@ impl Endpoints {
     pub fn read(texts: &[&str], host: Option<&str>) -> Self {
         let mut raw = RawRoot::default();
         for object in texts.iter().flat_map(|text| hcl1::parse(&SourceFile::new("", *text, Format::Hcl))) {
-            raw.merge_from(RawRoot::from_object(&object, "", &mut Problems::default()));
+            raw.merge_from(RawRoot::from_object(&object, "", &mut Diagnostics::default()));
         }
         let ha = value(raw.high_availability).unwrap_or_default();
         let gossip = value(ha.cluster).and_then(|cluster| value(cluster.gossip)).unwrap_or_default();

@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use check::{BlocksSummary, Check, ClusterSummary, Finding, RolloutSummary, Summary, TaskSummary, TerraformBinary};
-use diagnostic::Problems;
+use diagnostic::Diagnostics;
 pub use diagnostic::{Diagnostic, Report, Severity};
 pub use endpoints::Endpoints;
 pub use object_context::ObjectContext;
@@ -84,7 +84,7 @@ fn read(
     overrides: &Overrides,
     config_context: &ConfigContext<'_>,
 ) -> (Result<Settings, Report>, RawRoot) {
-    let mut problems = Problems::default();
+    let mut problems = Diagnostics::default();
     let files = source::collect(sources, config_context.cwd, &mut problems);
     if files.is_empty() && !problems.has_errors() && (overrides.is_empty() || !sources.is_empty()) {
         problems.add(no_files_error(sources));
@@ -104,7 +104,7 @@ pub fn load_text(
     let json = Path::new(name).extension().is_some_and(|extension| extension == "json");
     let format = if json { Format::Json } else { Format::Hcl };
     let file = SourceFile::new(name, text, format);
-    resolve(&[file], overrides, &ConfigContext { env, hostname, cwd }, Problems::default()).0
+    resolve(&[file], overrides, &ConfigContext { env, hostname, cwd }, Diagnostics::default()).0
 }
 
 /// Loads the tasks from configuration files, ignoring errors. An invalid task is missing or incomplete. Returns `None`
@@ -117,12 +117,12 @@ pub fn load_tasks(
     cwd: &Path,
 ) -> Option<Vec<quorate_core::definition::TaskSpec>> {
     let config_context = ConfigContext { env, hostname, cwd };
-    let mut ignored_problems = Problems::default();
+    let mut ignored_problems = Diagnostics::default();
     let files = source::collect(sources, cwd, &mut ignored_problems);
     if files.is_empty() {
         return None;
     }
-    let (loaded, raw) = resolve(&files, overrides, &config_context, Problems::default());
+    let (loaded, raw) = resolve(&files, overrides, &config_context, Diagnostics::default());
     let settings = loaded.ok().or_else(|| resolve::settings(&raw, &config_context, &mut ignored_problems));
     Some(settings.map(|settings| settings.tasks).unwrap_or_default())
 }
@@ -155,7 +155,7 @@ fn resolve(
     files: &[Arc<SourceFile>],
     overrides: &Overrides,
     config_context: &ConfigContext<'_>,
-    mut problems: Problems,
+    mut problems: Diagnostics,
 ) -> (Result<Settings, Report>, RawRoot) {
     let mut raw = RawRoot::default();
     let mut env_names = EnvNames::default();

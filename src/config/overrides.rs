@@ -2,7 +2,7 @@
 //!
 //! The flags are converted to a virtual file named "command line", so they get the same validation and diagnostics.
 
-use super::diagnostic::Problems;
+use super::diagnostic::Diagnostics;
 use super::raw::RawRoot;
 use super::span::{SourceFile, Span};
 use super::tree::{Entry, Kind, Object, Value};
@@ -47,7 +47,7 @@ impl Overrides {
     }
 
     /// Parses the flags as if they were the last configuration file.
-    pub(super) fn to_raw(&self, problems: &mut Problems) -> RawRoot {
+    pub(super) fn to_raw(&self, problems: &mut Diagnostics) -> RawRoot {
         let expect = self.expect.map(|expect| expect.to_string());
         let root_flags = [
             ("id", "-id", &self.id),

@@ -12,7 +12,7 @@ pub(super) mod task;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::diagnostic::Problems;
+use super::diagnostic::Diagnostics;
 use super::read::{Labeled, Read, Repeated, Spanned, raw};
 use super::tree::{Kind, Value};
 
@@ -137,7 +137,7 @@ raw! {
 pub(super) struct RawRequirement(pub(super) RawRequiredProvider);
 
 impl Read for RawRequirement {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let Kind::Text(version) = &value.kind else {
             return RawRequiredProvider::read(value, path, problems).map(Self);
         };

@@ -11,7 +11,7 @@ mod scalar;
 pub(super) use collections::Repeated;
 pub(super) use labeled::Labeled;
 
-use super::diagnostic::{Diagnostic, Problems};
+use super::diagnostic::{Diagnostic, Diagnostics};
 use super::span::{Format, Span};
 use super::tree::{Entry, Kind, Object, Value};
 
@@ -31,7 +31,7 @@ pub(super) trait Read: Sized {
     const TAKES_LISTS: bool = false;
 
     /// Reads one value. `path` is its name in messages (`task.buffer_period`). Returns `None` after reporting an error.
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self>;
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self>;
 
     /// Merges in the same key's value from a later configuration file.
     fn merge_from(&mut self, other: Self) {
@@ -39,7 +39,7 @@ pub(super) trait Read: Sized {
     }
 
     /// Reads all entries of one key. Most keys may occur only once.
-    fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
+    fn collect(entries: &[&Entry], path: &str, problems: &mut Diagnostics) -> Option<Spanned<Self>> {
         let (first, duplicates) = entries.split_first()?;
         if let Some(duplicate) = duplicates.first() {
             let name = path.rsplit('.').next().unwrap_or(path);
@@ -65,7 +65,7 @@ pub(super) fn report_type_mismatch<T>(
     path: &str,
     expected: &str,
     help: Option<&str>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<T> {
     let name = path.rsplit('.').next().unwrap_or(path);
     let found = value.type_name();
@@ -80,7 +80,7 @@ pub(super) fn report_type_mismatch<T>(
 
 /// Warns about a CTS-style implicit type conversion, which `meaning` describes. Command-line values are always strings,
 /// so they produce no warning.
-fn warn_converted(value: &Value, path: &str, expected: &str, meaning: &str, help: &str, problems: &mut Problems) {
+fn warn_converted(value: &Value, path: &str, expected: &str, meaning: &str, help: &str, problems: &mut Diagnostics) {
     if value.span.file.format == Format::Plain {
         return;
     }
@@ -90,7 +90,7 @@ fn warn_converted(value: &Value, path: &str, expected: &str, meaning: &str, help
 }
 
 /// Unwraps a one-item list with a warning. Returns any other value unchanged.
-fn unwrap_single_item<'a>(value: &'a Value, path: &str, expected: &str, problems: &mut Problems) -> &'a Value {
+fn unwrap_single_item<'a>(value: &'a Value, path: &str, expected: &str, problems: &mut Diagnostics) -> &'a Value {
     let Kind::List(items) = &value.kind else { return value };
     let [item] = items.as_slice() else { return value };
     if !matches!(item.kind, Kind::List(_) | Kind::Object(_)) {
@@ -103,7 +103,7 @@ fn unwrap_single_item<'a>(value: &'a Value, path: &str, expected: &str, problems
 impl Read for Value {
     const TAKES_LISTS: bool = true;
 
-    fn read(value: &Value, _: &str, _: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, _: &str, _: &mut Diagnostics) -> Option<Self> {
         Some(value.clone())
     }
 }
@@ -120,7 +120,7 @@ fn unwrap_single_kind(value: &Value) -> &Kind {
 }
 
 /// Returns a block's body, or reports an error.
-pub(super) fn object<'a>(value: &'a Value, path: &str, problems: &mut Problems) -> Option<&'a Object> {
+pub(super) fn object<'a>(value: &'a Value, path: &str, problems: &mut Diagnostics) -> Option<&'a Object> {
     let Kind::Object(object) = unwrap_single_kind(value) else {
         return report_type_mismatch(value, path, "a block", None, problems);
     };
@@ -144,7 +144,7 @@ pub(super) fn field<T: Read>(
     object: &Object,
     key: &str,
     path: &str,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> (Option<Spanned<T>>, bool) {
     let is_not_null = |entry: &&Entry| !matches!(entry.value.kind, Kind::Null);
     let mut entries: Vec<&Entry> =
@@ -166,7 +166,7 @@ pub(super) fn field<T: Read>(
 }
 
 /// Rejects unknown keys.
-pub(super) fn reject_unknown_keys(object: &Object, keys: &[&str], path: &str, problems: &mut Problems) {
+pub(super) fn reject_unknown_keys(object: &Object, keys: &[&str], path: &str, problems: &mut Diagnostics) {
     for entry in &object.entries {
         if !problems.is_full() && !keys.iter().any(|key| key.eq_ignore_ascii_case(&entry.key)) {
             problems.add(unknown_key_error(entry, keys, path));
@@ -220,7 +220,7 @@ macro_rules! raw {
             fn read(
                 value: &$crate::tree::Value,
                 path: &str,
-                problems: &mut $crate::diagnostic::Problems,
+                problems: &mut $crate::diagnostic::Diagnostics,
             ) -> Option<Self> {
                 let object = $crate::read::object(value, path, problems)?;
                 Some(Self::from_object(object, path, problems))
@@ -245,7 +245,7 @@ macro_rules! raw {
             pub(crate) fn from_object(
                 object: &$crate::tree::Object,
                 path: &str,
-                problems: &mut $crate::diagnostic::Problems,
+                problems: &mut $crate::diagnostic::Diagnostics,
             ) -> Self {
                 let mut raw = Self::default();
                 $crate::read::reject_unknown_keys(object, &[$($key),*], path, problems);

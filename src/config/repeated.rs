@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use super::diagnostic::{Diagnostic, Problems};
+use super::diagnostic::{Diagnostic, Diagnostics};
 use super::span::Format;
 use super::tree::{Entry, Kind, Object, Value};
 
 /// Keeps only the last entry of each repeated key.
-pub(super) fn deduplicate(object: &mut Object, problems: &mut Problems) {
+pub(super) fn deduplicate(object: &mut Object, problems: &mut Diagnostics) {
     let entries = std::mem::take(&mut object.entries);
     let mut last_index_by_key: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| is_replaceable(entry)) {
@@ -33,7 +33,7 @@ pub(super) fn deduplicate(object: &mut Object, problems: &mut Problems) {
     }
 }
 
-fn deduplicate_nested(value: &mut Value, problems: &mut Problems) {
+fn deduplicate_nested(value: &mut Value, problems: &mut Diagnostics) {
     match &mut value.kind {
         Kind::Object(object) => deduplicate(object, problems),
         Kind::List(items) => items.iter_mut().for_each(|item| deduplicate_nested(item, problems)),

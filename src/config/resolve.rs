@@ -50,7 +50,7 @@ use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
 pub(super) use task::{default_grace_and_timeout, resolve_task as one_task};
 
-use super::diagnostic::{Diagnostic, Problems};
+use super::diagnostic::{Diagnostic, Diagnostics};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, closest_match};
@@ -83,7 +83,11 @@ impl ConfigContext<'_> {
 }
 
 /// Resolves the whole configuration. `None` only after an error was added.
-pub(super) fn settings(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
+pub(super) fn settings(
+    raw: &RawRoot,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Option<Settings> {
     ineffective::report(raw, problems);
     service::check_blocks(raw, problems);
     let http_tls = api_tls::api_tls(raw, config_context, problems);
@@ -181,7 +185,7 @@ fn non_empty(raw: Option<&Spanned<String>>) -> Option<&Spanned<String>> {
     raw.filter(|raw| !raw.value.is_empty())
 }
 
-fn max_parallel(raw: &RawRoot, problems: &mut Problems) -> u16 {
+fn max_parallel(raw: &RawRoot, problems: &mut Diagnostics) -> u16 {
     let Some(configured) = &raw.max_parallel else { return MAX_PARALLEL };
     if configured.value == 0 {
         let diagnostic =
@@ -191,7 +195,7 @@ fn max_parallel(raw: &RawRoot, problems: &mut Problems) -> u16 {
     configured.value
 }
 
-fn id(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<MemberId> {
+fn id(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<MemberId> {
     let default = default_id(config_context.hostname);
     let text = raw.id.as_ref().map_or(&default, |id| &id.value);
     match MemberId::new(text.as_str()) {
@@ -219,7 +223,7 @@ fn default_id(hostname: &str) -> String {
     format!("{prefix}-{}", &hash.as_str()[..8])
 }
 
-fn log(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> LogSettings {
+fn log(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> LogSettings {
     let levels = [
         ("TRACE", LogLevel::Trace),
         ("DEBUG", LogLevel::Debug),
@@ -242,7 +246,7 @@ fn parse_choice<T: Copy>(
     name: &str,
     choices: &[(&str, T)],
     default: T,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> T {
     let Some(raw) = raw else { return default };
     if let Some((_, value)) = choices.iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(&raw.value)) {

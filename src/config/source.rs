@@ -11,7 +11,7 @@ use std::sync::Arc;
 use quorate_base::text_file::{self, ReadError};
 use quorate_cluster::collections::Sort as _;
 
-use super::diagnostic::{Diagnostic, Problems};
+use super::diagnostic::{Diagnostic, Diagnostics};
 use super::read::Spanned;
 use super::span::{Format, SourceFile};
 
@@ -19,7 +19,7 @@ use super::span::{Format, SourceFile};
 pub(super) const FILE_SIZE_MAX: u64 = 4 << 20;
 
 /// Reads all sources in order. A source that cannot be read adds a problem; the others are still returned.
-pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) -> Vec<Arc<SourceFile>> {
+pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Diagnostics) -> Vec<Arc<SourceFile>> {
     collect_where(paths, cwd, |_| true, problems)
 }
 
@@ -28,7 +28,7 @@ pub(super) fn collect_where(
     paths: &[PathBuf],
     cwd: &Path,
     should_include: fn(&Path) -> bool,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Vec<Arc<SourceFile>> {
     let mut files = Vec::new();
     for path in paths {
@@ -50,7 +50,7 @@ pub(super) fn collect_where(
 }
 
 /// Reads standard input, as JSON if it starts with a brace and as HCL otherwise.
-pub(super) fn standard_input(problems: &mut Problems) -> Vec<Arc<SourceFile>> {
+pub(super) fn standard_input(problems: &mut Diagnostics) -> Vec<Arc<SourceFile>> {
     const NAME: &str = "standard input";
     match text_file::read_stream(std::io::stdin().lock(), FILE_SIZE_MAX) {
         Ok(text) => {
@@ -69,7 +69,7 @@ fn read_directory(
     full_path: &Path,
     should_include: fn(&Path) -> bool,
     files: &mut Vec<Arc<SourceFile>>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let names: Result<Vec<_>, _> =
         fs::read_dir(full_path).and_then(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())).collect());
@@ -102,7 +102,7 @@ fn read_directory(
     }
 }
 
-fn read_explicit_file(path: &Path, full_path: &Path, problems: &mut Problems) -> Option<Arc<SourceFile>> {
+fn read_explicit_file(path: &Path, full_path: &Path, problems: &mut Diagnostics) -> Option<Arc<SourceFile>> {
     let Some(format) = format(&path.to_string_lossy().to_ascii_lowercase()) else {
         problems
             .add(skipped_warning(path, "its name ends in neither .hcl nor .json").help("rename it, or do not pass it"));
@@ -134,9 +134,9 @@ pub(super) fn read_referenced_file(
     file: &Spanned<String>,
     full_path: &Path,
     help: &str,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<String> {
-    let mut read_problems = Problems::default();
+    let mut read_problems = Diagnostics::default();
     let text = read_text(Path::new(&file.value), full_path, &mut read_problems);
     for problem in read_problems.into_sorted() {
         let help = problem.help.clone().unwrap_or_else(|| help.to_owned());
@@ -146,7 +146,7 @@ pub(super) fn read_referenced_file(
 }
 
 /// Reads a text file of limited size. Returns `None` after reporting an error.
-pub(super) fn read_text(path: &Path, full_path: &Path, problems: &mut Problems) -> Option<String> {
+pub(super) fn read_text(path: &Path, full_path: &Path, problems: &mut Diagnostics) -> Option<String> {
     match text_file::read(full_path, FILE_SIZE_MAX) {
         // Lines that end in a carriage return alone would be one line, and the first comment would hide all others.
         Ok(text) if text.contains('\r') && !text.trim_end().contains('\n') => {

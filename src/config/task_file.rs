@@ -11,7 +11,7 @@ use quorate_core::definition::TaskSpec;
 use regex::bytes::Regex;
 use serde_json::{Value, json};
 
-use super::diagnostic::Problems;
+use super::diagnostic::Diagnostics;
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::RawTask;
@@ -56,7 +56,7 @@ pub enum TaskFileError {
 
 /// Reads a file with exactly one task. Relative paths are resolved against `cwd`.
 pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, TaskFileError> {
-    let mut problems = Problems::default();
+    let mut problems = Diagnostics::default();
     let files = if path == "-" {
         source::standard_input(&mut problems)
     } else {
@@ -72,14 +72,14 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, TaskFileError> {
 
 /// Reads every task in a directory, without recursion. The error covers all invalid files.
 pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, TaskFileError> {
-    let mut problems = Problems::default();
+    let mut problems = Diagnostics::default();
     let files =
         source::collect_where(&[path.to_owned()], cwd, |file| !is_dotfile(file) || defines_task(file), &mut problems);
     let mut pending_warnings = warnings(problems).map_err(TaskFileError::Invalid)?;
     let mut tasks: Vec<TaskFile> = Vec::new();
     let mut errors = Vec::new();
     for file in files.iter().filter(|file| !TERRAFORM_SUFFIXES.iter().any(|suffix| file.name.ends_with(suffix))) {
-        let (raw, file_warnings) = match parse_tasks(std::slice::from_ref(file), Problems::default()) {
+        let (raw, file_warnings) = match parse_tasks(std::slice::from_ref(file), Diagnostics::default()) {
             Ok(parsed) => parsed,
             Err(error) => {
                 errors.push(error);
@@ -122,7 +122,7 @@ fn defines_task(path: &Path) -> bool {
     if !path.is_file() {
         return false;
     }
-    let files = source::collect(&[path.to_owned()], Path::new(""), &mut Problems::default());
+    let files = source::collect(&[path.to_owned()], Path::new(""), &mut Diagnostics::default());
     if let Some(Ok(object)) = files.first().map(parse) {
         return object.entries.iter().any(|entry| entry.key.eq_ignore_ascii_case("task"));
     }
@@ -138,7 +138,7 @@ fn blocks(raw: &RawRoot) -> &[Spanned<RawTask>] {
 }
 
 /// Parses task files. Returns their content and all warnings, including those already in `problems`.
-fn parse_tasks(files: &[Arc<SourceFile>], mut problems: Problems) -> Result<(RawRoot, Vec<Diagnostic>), String> {
+fn parse_tasks(files: &[Arc<SourceFile>], mut problems: Diagnostics) -> Result<(RawRoot, Vec<Diagnostic>), String> {
     let mut raw = RawRoot::default();
     for file in files {
         match parse(file) {
@@ -182,7 +182,7 @@ fn resolve(
     };
     let env = BTreeMap::new();
     let config_context = ConfigContext { env: &env, hostname: "", cwd };
-    let mut problems = Problems::default();
+    let mut problems = Diagnostics::default();
     let spec = one_task(block, &RawRoot::default(), &context, &config_context, &mut problems);
     // The server checks the rest (the path of the module, the providers).
     diagnostics.extend(warnings(problems)?.into_iter().filter(|finding| finding.is_coercion));
@@ -207,7 +207,7 @@ fn parse(file: &Arc<SourceFile>) -> Result<super::tree::Object, Diagnostic> {
 }
 
 /// Returns the warnings, or the rendered report if there are errors.
-fn warnings(problems: Problems) -> Result<Vec<Diagnostic>, String> {
+fn warnings(problems: Diagnostics) -> Result<Vec<Diagnostic>, String> {
     if !problems.has_errors() {
         return Ok(problems.into_sorted());
     }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 pub use show::to_object;
 pub(super) use show::to_unredacted_object;
 
-use super::diagnostic::{Problems, Severity};
+use super::diagnostic::{Diagnostics, Severity};
 use super::json;
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
@@ -112,7 +112,7 @@ pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, 
 fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<TaskSpec, String> {
     let file = SourceFile::new("task", task.to_string(), Format::Json);
     let object = json::parse(&file).map_err(|problem| problem.message)?;
-    let mut problems = Problems::default();
+    let mut problems = Diagnostics::default();
     let span = Span::new(&file, 0..0);
     let value = RawTask::from_object(&object, "task", &mut problems);
     let block = Spanned { value, span: span.clone(), key: span };

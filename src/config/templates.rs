@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quorate_cluster::collections::Collect as _;
 use quorate_terraform::template::{is_template, is_template_variable, looks_like_template, variables};
 
-use super::diagnostic::{Diagnostic, Problems};
+use super::diagnostic::{Diagnostic, Diagnostics};
 use super::settings::EnvNames;
 use super::tree::{Kind, Object, Value};
 
@@ -36,11 +36,11 @@ const RUN_TEMPLATE_KEYS: [&[&str]; 8] = [
 ];
 
 /// Rejects misplaced templates, and adds the environment variables that the others read to `names`.
-pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Problems) {
+pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Diagnostics) {
     check_object(file, &mut Vec::new(), names, problems);
 }
 
-fn check_object<'a>(object: &'a Object, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Problems) {
+fn check_object<'a>(object: &'a Object, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Diagnostics) {
     for entry in &object.entries {
         path.push(&entry.key);
         check_value(&entry.value, path, names, problems);
@@ -48,7 +48,7 @@ fn check_object<'a>(object: &'a Object, path: &mut Vec<&'a str>, names: &mut Env
     }
 }
 
-fn check_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Problems) {
+fn check_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, names: &mut EnvNames, problems: &mut Diagnostics) {
     match &node.kind {
         Kind::Text(text) if is_template(text) => check_template(text, node, path, names, problems),
         Kind::List(items) => items.iter().for_each(|item| check_value(item, path, names, problems)),
@@ -58,7 +58,7 @@ fn check_value<'a>(node: &'a Value, path: &mut Vec<&'a str>, names: &mut EnvName
 }
 
 /// Records the environment variables that a template reads, or rejects it if its key does not allow templates.
-fn check_template(text: &str, node: &Value, path: &[&str], names: &mut EnvNames, problems: &mut Problems) {
+fn check_template(text: &str, node: &Value, path: &[&str], names: &mut EnvNames, problems: &mut Diagnostics) {
     let has_prefix = |prefix: &&[&str]| {
         path.len() >= prefix.len()
             && path

@@ -690,7 +690,7 @@ impl Coordinator {
             }
             DeferredAction::Output(output) => state.emit(output),
             DeferredAction::Response { id, fallback_error, .. } => {
-                state.emit(Output::Response(id, Err(fallback_error)))
+                state.emit(Output::Response(id, Err(fallback_error)));
             }
             DeferredAction::Reply(id, _) | DeferredAction::StartJournaled(id, _) => {
                 state.emit(Output::Reply(id, Reply::NotLeader));

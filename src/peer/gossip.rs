@@ -229,7 +229,7 @@ impl Core {
                 self.cluster.handle_blob(hash, now);
             }
             Command::BlobFailed { hash, from, is_missing } => {
-                self.cluster.handle_blob_failed(hash, from, is_missing, now)
+                self.cluster.handle_blob_failed(hash, from, is_missing, now);
             }
             Command::WitnessResponse { id, response } => self.cluster.handle_tiebreaker(id, response, now),
             Command::DiskFull(reason) => self.cluster.handle_disk_full(&reason, now),
@@ -273,7 +273,7 @@ impl Core {
                 }
                 Output::Event(Event::Committed(id)) => pending.handle_outcome(id, Ok(())),
                 Output::Event(Event::OutcomeUnknown(id)) => {
-                    pending.handle_outcome(id, Err(ProposeError::OutcomeUnknown))
+                    pending.handle_outcome(id, Err(ProposeError::OutcomeUnknown));
                 }
                 Output::Event(Event::LeaseGained(lease)) => {
                     // The coordinator must start with the view of this leadership term.

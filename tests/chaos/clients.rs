@@ -53,7 +53,7 @@ impl Ledger {
             match (state.exists, listed_tasks.get(name)) {
                 (Certainty::Yes, None) => self.violations.push(format!("{name} was acknowledged and is gone")),
                 (Certainty::No, Some(_)) => {
-                    self.violations.push(format!("{name} was deleted or refused, and is there"))
+                    self.violations.push(format!("{name} was deleted or refused, and is there"));
                 }
                 (Certainty::Yes, Some(true)) if state.disabled == Certainty::Yes => {
                     self.violations.push(format!("{name} was disabled and is enabled"));

@@ -392,7 +392,7 @@ impl Host {
                 }
             }
             Body::Claim { epoch, .. } | Body::Ack { epoch, .. } => {
-                self.acknowledged_epoch = self.acknowledged_epoch.max(*epoch)
+                self.acknowledged_epoch = self.acknowledged_epoch.max(*epoch);
             }
             _ => {}
         }

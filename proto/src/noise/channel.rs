@@ -21,7 +21,7 @@ pub enum FrameError {
     Empty,
     /// A record failed to decrypt: it is corrupt, reordered, or not from the authenticated peer.
     #[error("a record that cannot be decrypted")]
-    BadSeal,
+    DecryptionFailed,
 }
 
 impl FrameError {
@@ -30,7 +30,7 @@ impl FrameError {
         match self {
             Self::TooLarge(_) => "too_large",
             Self::Empty => "empty",
-            Self::BadSeal => "bad_seal",
+            Self::DecryptionFailed => "bad_seal",
         }
     }
 }
@@ -66,7 +66,7 @@ impl Channel {
         let mut wire = Vec::with_capacity(stream.len() + stream.len().div_ceil(chunk_size) * (2 + TAG_LEN));
         let mut record = vec![0; stream.len().min(chunk_size) + TAG_LEN];
         for part in stream.chunks(chunk_size) {
-            let size = transport.write_message(part, &mut record).map_err(|_| FrameError::BadSeal)?;
+            let size = transport.write_message(part, &mut record).map_err(|_| FrameError::DecryptionFailed)?;
             let length = u16::try_from(size).map_err(|_| FrameError::TooLarge(size))?;
             wire.extend_from_slice(&length.to_be_bytes());
             wire.extend_from_slice(&record[..size]);
@@ -112,7 +112,7 @@ impl Channel {
             }
             let start = self.decrypted.len();
             self.decrypted.resize(start + record.len() - TAG_LEN, 0);
-            transport.read_message(&record, &mut self.decrypted[start..]).map_err(|_| FrameError::BadSeal)?;
+            transport.read_message(&record, &mut self.decrypted[start..]).map_err(|_| FrameError::DecryptionFailed)?;
         }
     }
 }

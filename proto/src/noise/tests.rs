@@ -74,9 +74,9 @@ fn peers_of_another_cluster_key_mode_or_version_are_refused() {
         let mut b = Handshake::responder(b.0, b.1.as_ref()).unwrap();
         assert_eq!(connect(&mut a, &mut b), Err(reason));
     };
-    check(("edge", None), ("core", None), HandshakeError::ForeignCluster);
-    check(("edge", Some(key(1))), ("core", Some(key(1))), HandshakeError::BadSeal);
-    check(("edge", Some(key(1))), ("edge", Some(key(2))), HandshakeError::BadSeal);
+    check(("edge", None), ("core", None), HandshakeError::ClusterMismatch);
+    check(("edge", Some(key(1))), ("core", Some(key(1))), HandshakeError::DecryptionFailed);
+    check(("edge", Some(key(1))), ("edge", Some(key(2))), HandshakeError::DecryptionFailed);
     check(("edge", Some(key(1))), ("edge", None), HandshakeError::Mode);
     check(("edge", None), ("edge", Some(key(1))), HandshakeError::Mode);
 
@@ -105,7 +105,7 @@ fn a_recorded_first_message_gets_no_frame_through() {
     let mut repeated = Handshake::responder("edge", Some(&key)).unwrap();
     repeated.feed(&[first, frame].concat()).unwrap();
     assert!(repeated.poll_output().is_some());
-    assert_eq!(repeated.finish().unwrap().next_frame(), Err(FrameError::BadSeal));
+    assert_eq!(repeated.finish().unwrap().next_frame(), Err(FrameError::DecryptionFailed));
 }
 
 #[test]
@@ -137,13 +137,13 @@ fn changed_reordered_repeated_and_empty_records_break_the_stream() {
             wire[5] ^= 1;
             wire
         },
-        FrameError::BadSeal,
+        FrameError::DecryptionFailed,
     );
     check(
         &|a| [a.seal_frame(b"1"), a.seal_frame(b"2")].map(Result::unwrap).iter().rev().flatten().copied().collect(),
-        FrameError::BadSeal,
+        FrameError::DecryptionFailed,
     );
-    check(&|a| a.seal_frame(b"1").unwrap().repeat(2), FrameError::BadSeal);
+    check(&|a| a.seal_frame(b"1").unwrap().repeat(2), FrameError::DecryptionFailed);
     check(&|_| vec![0; 2], FrameError::Empty);
 }
 
@@ -213,7 +213,7 @@ fn a_responder_with_several_keys_finds_the_one_of_the_initiator() {
     let mut a = Handshake::initiator("edge", Some(&key(4))).unwrap();
     assert_eq!(
         connect(&mut a, &mut Handshake::responder_with_keyring("edge", Some(&ring))),
-        Err(HandshakeError::BadSeal)
+        Err(HandshakeError::DecryptionFailed)
     );
     let mut a = Handshake::initiator("edge", None).unwrap();
     assert_eq!(connect(&mut a, &mut Handshake::responder_with_keyring("edge", Some(&ring))), Err(HandshakeError::Mode));

@@ -167,7 +167,7 @@ impl Secret {
                 let mut plaintext = body.to_vec();
                 cipher
                     .decrypt_in_place_detached(&nonce, &aad, &mut plaintext, Tag::from_slice(trailer))
-                    .map_err(|_| DropReason::BadSeal)?;
+                    .map_err(|_| DropReason::DecryptionFailed)?;
                 Ok(plaintext)
             }
             Self::Plain { checksum_key } => {
@@ -177,7 +177,7 @@ impl Secret {
                 if checksum.as_bytes()[..CHECKSUM_LEN] == *trailer {
                     Ok(body.to_vec())
                 } else {
-                    Err(DropReason::BadSeal)
+                    Err(DropReason::DecryptionFailed)
                 }
             }
         }

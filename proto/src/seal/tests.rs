@@ -94,7 +94,7 @@ fn foreign_datagrams_are_refused_with_a_reason() {
     check(&changed(3, 2), DropReason::UnknownKey);
 
     assert_eq!(Decryptor::new("edge", None).decrypt(&good), Err(DropReason::UnknownKey));
-    assert_eq!(Decryptor::new("core", None).decrypt(&sealed("edge", None, b"x")), Err(DropReason::BadSeal));
+    assert_eq!(Decryptor::new("core", None).decrypt(&sealed("edge", None, b"x")), Err(DropReason::DecryptionFailed));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_datagram_is_accepted_once_and_a_forged_one_uses_up_nothing() {
     forged[30] ^= 1;
     assert_eq!(decryptor.decrypt(&forged), Err(DropReason::UnknownKey), "nothing of this session was heard yet");
     assert!(decryptor.decrypt(&datagram).is_ok());
-    assert_eq!(decryptor.decrypt(&forged), Err(DropReason::BadSeal));
+    assert_eq!(decryptor.decrypt(&forged), Err(DropReason::DecryptionFailed));
     assert_eq!(decryptor.decrypt(&datagram), Err(DropReason::Replayed));
 }
 

@@ -324,7 +324,7 @@ impl EventLoop {
         let coordinator = &mut self.coordinator;
         match completion {
             Completion::Recovered(epoch, recovered) => {
-                coordinator.handle_recovered_data(epoch, recovered.map(|recovered| *recovered), time())
+                coordinator.handle_recovered_data(epoch, recovered.map(|recovered| *recovered), time());
             }
             Completion::Written(epoch, outcome) => coordinator.handle_write_outcome(epoch, outcome, time()),
             Completion::RunEnded(run, outcome) => {
@@ -335,7 +335,7 @@ impl EventLoop {
                 }
             }
             Completion::NotAssigned { run, attempt, reason } => {
-                coordinator.handle_assign_failed(run, attempt, reason, time())
+                coordinator.handle_assign_failed(run, attempt, reason, time());
             }
             Completion::StatesRead(epoch, states) => coordinator.handle_states(epoch, &states, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
@@ -457,7 +457,7 @@ impl EventLoop {
                     self.spawn(async move { Some(Completion::Written(epoch, outcome.await)) });
                 }
                 Output::RequestRemoval(leader) => {
-                    self.peer.control.request_removal(leader, self.local_id.clone()).await
+                    self.peer.control.request_removal(leader, self.local_id.clone()).await;
                 }
                 Output::Finished(Ok(())) => self.coordinator.stop(time()),
                 Output::Finished(Err(reason)) => exit_reason = Some(ExitReason::Failed(reason.to_string())),

@@ -90,7 +90,7 @@ impl Revisions {
         match module_read {
             ModuleRead::Modules(scans) => coordinator.handle_modules_read(&scans, time),
             ModuleRead::LastUsed(task, last_used) => {
-                coordinator.handle_last_used_module(&task, last_used.0, last_used.1, time)
+                coordinator.handle_last_used_module(&task, last_used.0, last_used.1, time);
             }
             ModuleRead::ForRun { from, run, scan, reply } => {
                 match coordinator.assign_revision(&from, run, scan, time) {
@@ -98,7 +98,7 @@ impl Revisions {
                         self.send_content(serde_json::to_vec(&assignment).ok(), revision, reply);
                     }
                     Ok((assignment, _)) => {
-                        drop(reply.send(Reply::Revision(serde_json::to_vec(&assignment).ok(), None)))
+                        drop(reply.send(Reply::Revision(serde_json::to_vec(&assignment).ok(), None)));
                     }
                     Err(rejection) => drop(reply.send(rejection)),
                 }

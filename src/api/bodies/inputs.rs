@@ -21,7 +21,7 @@ pub struct InputsBody {
     pub missing: Vec<String>,
 }
 
-/// The value is always a string. Released schemas reference `RequestId` here, so that name stays for generated clients.
+/// The value is always a string. The `RequestId` reference is kept for compatibility with generated clients.
 #[cfg(test)]
 fn request_id(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({"anyOf": [{"type": "string"}, generator.subschema_for::<super::RequestId>()]})

@@ -45,7 +45,7 @@ pub(crate) async fn move_to(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
     match current {
         Some((summary, content)) => states.move_in_cluster(&summary, &content, &to).await?,
         None if target_exists => {
-            drop(manual::run(context, call, &to, ManualRun::MoveState { from: from.into() }).await?)
+            drop(manual::run(context, call, &to, ManualRun::MoveState { from: from.into() }).await?);
         }
         None => {
             return Err(ApiError::not_found(format!(

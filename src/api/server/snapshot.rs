@@ -132,7 +132,7 @@ impl Transfer {
         while clock::now().mono < deadline {
             match self.send_request(Step::Outcome(id, epoch), Vec::new()).await {
                 Err(rejection) if is_leader_unavailable(&rejection) => {
-                    tokio::time::sleep(limits::STREAM_POLL_MIN).await
+                    tokio::time::sleep(limits::STREAM_POLL_MIN).await;
                 }
                 result => return result,
             }

@@ -44,7 +44,7 @@ pub(super) async fn until_done(context: &ApiContext, operation: &Operation, requ
             // A new leader may never have seen an instance that the previous leader removed.
             Ok(body) => last_body = WaitBody { seen: body.seen.max(last_body.seen), ..body },
             Err(_) if matches!(poll_response.response.status, 503 | 504) => {
-                last_body.unanswered = message(&poll_response.response.body)
+                last_body.unanswered = message(&poll_response.response.body);
             }
             Err(_) => return poll_response,
         }

@@ -34,7 +34,7 @@ pub(super) struct Agents {
 impl Agents {
     /// Creates the list, which must not be empty.
     pub(super) fn new(connections: Vec<Connection>) -> Self {
-        Self { connections: connections, current: AtomicUsize::new(0) }
+        Self { connections, current: AtomicUsize::new(0) }
     }
 
     pub(super) fn count(&self) -> usize {

@@ -30,8 +30,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// Lowest epoch (election number) for the restored cluster. Only needed if a clock was wrong during this or an
-    /// earlier restore: set it above the highest QUORATE_EPOCH that your devices have seen, so they accept new runs
+    /// Lowest epoch (election number) for the restored cluster. A restore derives the epoch from the system clock. If
+    /// the clock is wrong, or was during an earlier restore, set this above the highest QUORATE_EPOCH that your devices
+    /// have seen, so they accept new runs
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

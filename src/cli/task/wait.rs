@@ -77,7 +77,7 @@ fn poll_until_done(args: &WaitArgs) -> Result<WaitBody, ClientError> {
             // The very first connection was refused, so the address is probably wrong.
             Err(error) if error.is_connection_refused() && printed_lines.is_empty() => return Err(error),
             Err(error) if error.is_transient() => {
-                last_body.unanswered = error.to_string().lines().next().map(str::to_owned)
+                last_body.unanswered = error.to_string().lines().next().map(str::to_owned);
             }
             Err(error) => return Err(error),
         }

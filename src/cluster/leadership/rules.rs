@@ -102,7 +102,7 @@ const NEAR_LEARNERS: usize = 8;
 pub struct Rules {
     /// One bit for each rule.
     #[cfg(feature = "testing")]
-    disabled_rules: u64,
+    disabled: u64,
     /// Whether to use small limits: few tombstones are retained, and batches have one key each.
     #[cfg(feature = "testing")]
     small_limits: bool,
@@ -125,7 +125,7 @@ impl Rules {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn and_without(self, rule: Rule) -> Self {
-        Self { disabled_rules: self.disabled_rules | (1 << rule as u32), ..self }
+        Self { disabled: self.disabled | (1 << rule as u32), ..self }
     }
 
     /// Uses small limits, so that tombstones are collected early, a recovery takes many batches, and catching up takes
@@ -192,7 +192,7 @@ impl Rules {
     /// Whether the rule is enforced. Always `true` in production builds.
     pub(crate) fn enforces(self, rule: Rule) -> bool {
         #[cfg(feature = "testing")]
-        return self.disabled_rules & (1 << rule as u32) == 0;
+        return self.disabled & (1 << rule as u32) == 0;
         #[cfg(not(feature = "testing"))]
         {
             let _: (Self, Rule) = (self, rule);

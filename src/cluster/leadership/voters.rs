@@ -41,7 +41,7 @@ impl VoterChanges {
         if voters.len() == 1 {
             return Err("the last voter cannot leave: stop it instead");
         }
-        let is_possible_successor = |voter: &&Voter| voter.id != *id && witness::may_ever_lead(node, &voter.id);
+        let is_possible_successor = |voter: &&Voter| voter.id != *id && witness::is_leader_capable(node, &voter.id);
         if !voters.iter().any(|voter| is_possible_successor(&voter)) {
             return Err("the last voter that can lead cannot leave, because the others are witnesses: stop it instead");
         }

@@ -50,7 +50,7 @@ fn is_witness(node: &Node, id: &MemberId) -> bool {
 }
 
 /// Whether this member's role allows it to become the leader.
-pub(crate) fn may_ever_lead(node: &Node, id: &MemberId) -> bool {
+pub(crate) fn is_leader_capable(node: &Node, id: &MemberId) -> bool {
     !is_witness(node, id) || !node.enforces(Rule::WitnessNeverLeads)
 }
 

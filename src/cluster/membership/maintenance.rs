@@ -89,7 +89,7 @@ pub(super) struct Rounds {
     /// Members that failed this agent's probes. Cleared when there are no suspects.
     pub(super) suspected: BTreeSet<u128>,
     rejoin_backoff: Duration,
-    burst_idle_rounds: u8,
+    burst_idle_count: u8,
     burst_max_members: usize,
     reseed_cursor: usize,
 }
@@ -114,7 +114,7 @@ impl Membership {
         self.timers.cancel(MaintenanceTimer::Rejoin);
         self.timers.set(MaintenanceTimer::ProbeWatchdog, now + self.settings.timing.probe_period);
         if self.settings.rules.enforces(Rule::Burst) {
-            self.maintenance.rounds.burst_idle_rounds = 0;
+            self.maintenance.rounds.burst_idle_count = 0;
             self.maintenance.rounds.burst_max_members = 0;
             self.timers.set(MaintenanceTimer::Burst, now + BURST_INTERVAL.0);
         }
@@ -235,11 +235,11 @@ impl Membership {
         let members = self.swim.foca.num_members();
         if members > self.maintenance.rounds.burst_max_members {
             self.maintenance.rounds.burst_max_members = members;
-            self.maintenance.rounds.burst_idle_rounds = 0;
+            self.maintenance.rounds.burst_idle_count = 0;
         } else {
-            self.maintenance.rounds.burst_idle_rounds += 1;
+            self.maintenance.rounds.burst_idle_count += 1;
         }
-        if self.maintenance.rounds.burst_idle_rounds < BURST_IDLE_ROUNDS {
+        if self.maintenance.rounds.burst_idle_count < BURST_IDLE_ROUNDS {
             let targets = self.random_live_peers(BURST_TARGETS);
             self.announce(targets, now);
             let at = now + self.maintenance.random_duration(BURST_INTERVAL.0, BURST_INTERVAL.1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::RawBuffer;
-use crate::diagnostic::Problems;
+use crate::diagnostic::Diagnostics;
 use crate::read::{Labeled, Read, Repeated, Spanned, raw};
 use crate::tree::{Kind, Value};
 
@@ -13,7 +13,7 @@ use crate::tree::{Kind, Value};
 pub(crate) struct Literal(pub(crate) String);
 
 impl Read for Literal {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         match value.kind {
             Kind::Bool(flag) => Some(Self(flag.to_string())),
             _ => String::read(value, path, problems).map(Self),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Read, Spanned, report_type_mismatch, spanned, warn_converted};
-use crate::diagnostic::Problems;
+use crate::diagnostic::Diagnostics;
 use crate::tree::{Entry, Kind, Value};
 
 /// Reads a list, treating a single value as a one-item list. Later files replace the whole list.
 impl<T: Read> Read for Vec<Spanned<T>> {
     const TAKES_LISTS: bool = true;
 
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let items = match &value.kind {
             Kind::List(items) => items.as_slice(),
             Kind::Object(_) => std::slice::from_ref(value),
@@ -41,7 +41,7 @@ impl<T: Read> Read for Vec<Spanned<T>> {
 impl<T: Read> Read for BTreeMap<String, Spanned<T>> {
     const TAKES_LISTS: bool = true;
 
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         match &value.kind {
             Kind::Object(object) => {
                 let mut map = Self::new();
@@ -70,7 +70,7 @@ impl<T: Read> Read for BTreeMap<String, Spanned<T>> {
         self.extend(other);
     }
 
-    fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
+    fn collect(entries: &[&Entry], path: &str, problems: &mut Diagnostics) -> Option<Spanned<Self>> {
         let (first, other_entries) = entries.split_first()?;
         let mut map = Self::read(&first.value, path, problems)?;
         other_entries
@@ -88,7 +88,7 @@ pub(crate) struct Repeated<T>(pub(crate) Vec<Spanned<T>>);
 impl<T: Read> Read for Repeated<T> {
     const TAKES_LISTS: bool = true;
 
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         Vec::read(value, path, problems).map(Self)
     }
 
@@ -96,7 +96,7 @@ impl<T: Read> Read for Repeated<T> {
         self.0.extend(other.0);
     }
 
-    fn collect(entries: &[&Entry], path: &str, problems: &mut Problems) -> Option<Spanned<Self>> {
+    fn collect(entries: &[&Entry], path: &str, problems: &mut Diagnostics) -> Option<Spanned<Self>> {
         let first = entries.first()?;
         let mut blocks = Vec::new();
         for entry in entries {

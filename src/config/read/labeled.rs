@@ -1,7 +1,7 @@
 //! Blocks with a label: `driver "terraform" { .. }`.
 
 use super::{Read, report_type_mismatch, unwrap_single_kind};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::span::Format;
 use crate::tree::{Entry, Kind, Value};
 
@@ -10,7 +10,7 @@ use crate::tree::{Entry, Kind, Value};
 pub(crate) struct Labeled(pub(crate) Vec<Entry>);
 
 impl Read for Labeled {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let name = path.rsplit('.').next().unwrap_or(path);
         let Kind::Object(object) = unwrap_single_kind(value) else {
             return report_type_mismatch(value, path, "a block with a label", None, problems);

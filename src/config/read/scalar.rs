@@ -7,11 +7,11 @@ use std::time::Duration;
 use quorate_core::definition::duration::{self, DurationError};
 
 use super::{Read, report_type_mismatch, unwrap_single_item, warn_converted};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::tree::{Kind, Value};
 
 impl Read for String {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let value = unwrap_single_item(value, path, "a string", problems);
         match &value.kind {
             Kind::Text(text) => Some(text.clone()),
@@ -41,7 +41,7 @@ fn format_number(text: &str) -> String {
 }
 
 impl Read for bool {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let expected = "true or false";
         let value = unwrap_single_item(value, path, expected, problems);
         let flag = match &value.kind {
@@ -65,7 +65,7 @@ fn integer<T: TryFrom<i64> + ToString + Copy>(
     value: &Value,
     path: &str,
     max: &str,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<T> {
     let expected = format!("a whole number from 0 to {max}");
     let value = unwrap_single_item(value, path, &expected, problems);
@@ -110,7 +110,7 @@ fn parse_go_integer(text: &str) -> Option<i64> {
 macro_rules! integers {
     ($($name:ty),*) => {$(
         impl Read for $name {
-            fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+            fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
                 integer(value, path, &<$name>::MAX.to_string(), problems)
             }
         }
@@ -120,7 +120,7 @@ macro_rules! integers {
 integers!(u8, u16, u32);
 
 impl Read for Duration {
-    fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {
+    fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         let name = path.rsplit('.').next().unwrap_or(path);
         let value = unwrap_single_item(value, path, "a duration", problems);
         let nanos = match &value.kind {

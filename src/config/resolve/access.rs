@@ -12,7 +12,7 @@ use quorate_core::access::{
 
 use super::http_addr::SOCKET_PATH_MAX;
 use super::parse_choice;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::access::{RawAccess, RawByCertificate};
 use crate::read::{Spanned, closest_match};
@@ -22,7 +22,7 @@ pub(super) fn access(
     raw: &RawRoot,
     tls: Option<&Tls>,
     data_dir: &Path,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<AccessRules> {
     let block = raw.access.as_ref()?;
     let access = &block.value;
@@ -48,7 +48,7 @@ pub(super) fn access(
 }
 
 /// Resolves `open`, the API paths that need no authentication.
-fn open_paths(access: &RawAccess, problems: &mut Problems) -> std::collections::BTreeSet<String> {
+fn open_paths(access: &RawAccess, problems: &mut Diagnostics) -> std::collections::BTreeSet<String> {
     let Some(open) = &access.open else { return AccessRules::default().open };
     for path in &open.value {
         if OPENABLE_PATHS.contains(&path.value.as_str()) {
@@ -65,7 +65,7 @@ fn open_paths(access: &RawAccess, problems: &mut Problems) -> std::collections::
 fn certificates(
     rules: &Spanned<BTreeMap<String, Spanned<RawByCertificate>>>,
     tls: Option<&Tls>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Vec<CertificateRule> {
     if tls.is_none_or(|tls| tls.client_cas.is_none()) {
         let message = "`by_certificate` has no effect: client certificates are not requested";
@@ -100,7 +100,7 @@ fn certificates(
     resolved
 }
 
-fn tasks(rule: &RawByCertificate, problems: &mut Problems) -> Vec<String> {
+fn tasks(rule: &RawByCertificate, problems: &mut Diagnostics) -> Vec<String> {
     let Some(tasks) = &rule.tasks else { return Vec::new() };
     if tasks.value.is_empty() || tasks.value.len() > PATTERNS_MAX {
         let message = format!("`tasks` has {} patterns, expected 1 to {PATTERNS_MAX}", tasks.value.len());
@@ -122,7 +122,7 @@ pub(super) fn check_unauthenticated_access(
     addr: &Addr,
     tls: Option<&Tls>,
     rules: Option<&AccessRules>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> bool {
     let Some(addr) = addr.tcp().filter(|addr| !addr.ip().to_canonical().is_loopback()) else { return false };
     let Some(http_addr) = &raw.http_addr else { return false };

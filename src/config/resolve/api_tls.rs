@@ -4,12 +4,12 @@ use quorate_base::tls::CaSource;
 use quorate_base::tls::server::{Tls, TlsError};
 
 use super::{ConfigContext, non_empty};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::{RawApiTls, RawRoot};
 use crate::read::Spanned;
 
 /// Resolves the API's `tls` block, and validates its files. Returns `None` for plain HTTP, or after reporting an error.
-pub(super) fn api_tls(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Tls> {
+pub(super) fn api_tls(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<Tls> {
     let block = raw.tls.as_ref()?;
     let tls = &block.value;
     let verify = tls.verify_incoming.as_ref().filter(|verify| verify.value);
@@ -48,7 +48,11 @@ pub(super) fn api_tls(raw: &RawRoot, config_context: &ConfigContext<'_>, problem
     Some(settings)
 }
 
-fn resolve_ca_source(tls: &RawApiTls, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<CaSource> {
+fn resolve_ca_source(
+    tls: &RawApiTls,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Option<CaSource> {
     match (non_empty(tls.ca_cert.as_ref()), non_empty(tls.ca_path.as_ref())) {
         (Some(file), directory) => {
             if let Some(directory) = directory {

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use quorate_base::text_file::key_lines;
 
 use super::{ConfigContext, seal};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::cluster::RawAtRest;
 use crate::read::Spanned;
 use crate::settings::{AtRest, ClusterKey};
@@ -18,7 +18,7 @@ pub(super) fn at_rest(
     raw: &Spanned<RawAtRest>,
     gossip_keys: &[ClusterKey],
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<AtRest> {
     let encrypts = raw.value.enabled.as_ref().is_none_or(|enabled| enabled.value);
     if let Some(file) = &raw.value.key_file {
@@ -38,7 +38,7 @@ fn from_file(
     file: &Spanned<String>,
     encrypts: bool,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<AtRest> {
     let text = seal::key_file(file, config_context, problems)?;
     let mut keys = Vec::new();

@@ -3,7 +3,7 @@
 use quorate_report::audit::{FileSettings, Settings};
 
 use super::ConfigContext;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawAudit;
 use crate::read::Spanned;
 
@@ -18,7 +18,7 @@ const DEFAULT_ROTATE_MAX_FILES: u16 = 10;
 pub(super) fn audit(
     raw: Option<&Spanned<RawAudit>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Settings> {
     let block = raw?;
     let raw = &block.value;
@@ -56,7 +56,7 @@ pub(super) fn audit(
 }
 
 /// Returns the rotation size, or `None` (configured as 0) if the file is rotated externally.
-fn rotate_bytes(raw: &RawAudit, problems: &mut Problems) -> Option<u64> {
+fn rotate_bytes(raw: &RawAudit, problems: &mut Diagnostics) -> Option<u64> {
     let Some(configured) = &raw.rotate_bytes else { return Some(DEFAULT_ROTATE_BYTES) };
     let bytes = u64::from(configured.value);
     if bytes != 0 && bytes < ROTATE_BYTES_MIN {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_core::definition::spec::{Buffer, Condition, GlobalDefault};
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawBuffer;
 use crate::read::Spanned;
 
@@ -13,7 +13,7 @@ const DEFAULT_BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Durati
 
 /// Resolves the top-level `buffer_period`. If only `min` is set, `max` is four times `min`, as CTS documents. (CTS
 /// itself keeps 20 s because of a merge bug.)
-pub(super) fn global(raw: Option<&Spanned<RawBuffer>>, problems: &mut Problems) -> Option<Buffer> {
+pub(super) fn global(raw: Option<&Spanned<RawBuffer>>, problems: &mut Diagnostics) -> Option<Buffer> {
     let Some(raw) = raw else { return Some(DEFAULT_BUFFER) };
     let bounds = &raw.value;
     let is_enabled = bounds.enabled.as_ref().is_none_or(|it| it.value);
@@ -30,7 +30,7 @@ pub(super) fn task(
     raw: Option<&Spanned<RawBuffer>>,
     global: Option<Buffer>,
     condition: &Condition,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Buffer> {
     let is_disabled = raw.is_some_and(|raw| raw.value.enabled.as_ref().is_some_and(|it| !it.value));
     if let Condition::Schedule { .. } = condition {
@@ -68,7 +68,7 @@ pub(crate) fn api(enabled: Option<bool>, min: Option<Duration>, max: Option<Dura
 }
 
 /// Raises `max` to at least `min`, with a warning if both were set explicitly.
-fn clamp_max(bounds: &RawBuffer, min: Duration, max: Duration, problems: &mut Problems) -> Buffer {
+fn clamp_max(bounds: &RawBuffer, min: Duration, max: Duration, problems: &mut Diagnostics) -> Buffer {
     if let (true, Some(raw_min), Some(raw_max)) = (max < min, &bounds.min, &bounds.max) {
         let warning = Diagnostic::warning("`max` in `buffer_period` is below `min`: `min` is used for both");
         problems.add(warning.at(&raw_max.span, "raised to `min`").at(&raw_min.span, "`min`"));

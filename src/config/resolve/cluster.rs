@@ -10,7 +10,7 @@ use quorate_cluster::version::{NEWEST, OLDEST};
 
 use super::seal::{GossipEncryption, gossip_encryption};
 use super::{ConfigContext, address, at_rest, parse_choice, timing, witness};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
 use crate::read::{Read, Spanned};
@@ -31,7 +31,7 @@ const KEY_FLAG_HELP: &str = "run `quorate keygen > key` once, copy that file to 
 pub(super) fn high_availability(
     raw: &RawRoot,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<HighAvailability> {
     let block = raw.high_availability.as_ref()?;
     let (default_cluster, default_gossip) = (RawCluster::default(), RawGossip::default());
@@ -117,7 +117,7 @@ pub(super) fn high_availability(
     })
 }
 
-fn name(cluster: &RawCluster, problems: &mut Problems) -> String {
+fn name(cluster: &RawCluster, problems: &mut Diagnostics) -> String {
     let Some(name) = &cluster.name else { return CLUSTER_NAME.to_owned() };
     let is_valid = |c: char| !c.is_control() && !c.is_whitespace();
     if name.value.is_empty() || name.value.len() > NAME_MAX || !name.value.chars().all(is_valid) {
@@ -128,7 +128,7 @@ fn name(cluster: &RawCluster, problems: &mut Problems) -> String {
 }
 
 /// The highest cluster version that this agent accepts.
-fn version(cluster: &RawCluster, problems: &mut Problems) -> u8 {
+fn version(cluster: &RawCluster, problems: &mut Diagnostics) -> u8 {
     let Some(version) = &cluster.version else { return NEWEST };
     if !(OLDEST..=NEWEST).contains(&version.value) {
         let message = format!("cluster `version` must be {OLDEST} to {NEWEST}");
@@ -139,7 +139,7 @@ fn version(cluster: &RawCluster, problems: &mut Problems) -> u8 {
 }
 
 /// Validates CTS Enterprise's `storage` block, and warns that it has no effect.
-fn warn_unused_storage(cluster: &RawCluster, problems: &mut Problems) {
+fn warn_unused_storage(cluster: &RawCluster, problems: &mut Diagnostics) {
     for entry in cluster.storage.iter().flat_map(|storage| &storage.value.0) {
         if entry.key != "consul" {
             let message = format!("unknown storage {:?}", entry.key);
@@ -155,7 +155,7 @@ fn warn_unused_storage(cluster: &RawCluster, problems: &mut Problems) {
     }
 }
 
-fn instance_address(block: &RawHighAvailability, problems: &mut Problems) -> String {
+fn instance_address(block: &RawHighAvailability, problems: &mut Diagnostics) -> String {
     let address = block.instance.as_ref().and_then(|instance| instance.value.address.as_ref());
     let Some(address) = address else { return String::new() };
     if address.value.contains("://") || address.value.contains(char::is_whitespace) {
@@ -172,7 +172,7 @@ fn bind(
     block_span: &Span,
     encryption: &GossipEncryption,
     seeds: &[(String, Span)],
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> SocketAddr {
     let allows_remote = !matches!(encryption, GossipEncryption::Missing);
     let wildcard_ip = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -213,7 +213,7 @@ fn bind(
 }
 
 /// Rejects remote seeds if gossip is bound to a loopback address, because the agent would wait for them forever.
-fn reject_unreachable_seeds(bind: SocketAddr, seeds: &[(String, Span)], problems: &mut Problems) {
+fn reject_unreachable_seeds(bind: SocketAddr, seeds: &[(String, Span)], problems: &mut Diagnostics) {
     let is_remote = |seed: &str| seed.parse::<SocketAddr>().is_ok_and(|addr| !addr.ip().is_loopback());
     let Some((seed, span)) = seeds.iter().find(|(seed, _)| bind.ip().is_loopback() && is_remote(seed)) else { return };
     problems.add(
@@ -233,7 +233,7 @@ fn is_flag(span: &Span) -> bool {
     span.file.format == Format::Plain
 }
 
-fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> Option<SocketAddr> {
+fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Diagnostics) -> Option<SocketAddr> {
     let default_addr = (!bind.ip().is_unspecified()).then_some(bind);
     let Some(text) = &gossip.advertise else { return default_addr };
     let reason = match address::socket(&text.value, IpAddr::V4(Ipv4Addr::UNSPECIFIED), bind.port()) {
@@ -257,7 +257,7 @@ fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> O
 }
 
 /// Returns the addresses in `contacts` (additional members to join through) that are not also in `join`, sorted.
-fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, problems: &mut Problems) -> Vec<String> {
+fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, problems: &mut Diagnostics) -> Vec<String> {
     let contacts = addresses("contacts", gossip.contacts.as_ref(), problems);
     reject_unreachable_seeds(bind, &contacts, problems);
     if let Some((_, span)) = contacts.first().filter(|_| seeds.is_empty()) {
@@ -269,7 +269,11 @@ fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, prob
     non_seeds.collect_set().into_iter().collect()
 }
 
-fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: &mut Problems) -> Vec<(String, Span)> {
+fn addresses(
+    key: &str,
+    list: Option<&Spanned<Vec<Spanned<String>>>>,
+    problems: &mut Diagnostics,
+) -> Vec<(String, Span)> {
     let mut seeds = Vec::new();
     for seed in list.iter().flat_map(|list| &list.value) {
         match address::seed(&seed.value, GOSSIP_PORT) {
@@ -292,7 +296,7 @@ fn expect(
     bind: SocketAddr,
     advertise: Option<SocketAddr>,
     has_witness: bool,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> u16 {
     let mut local_addrs: Vec<String> =
         [Some(bind), advertise].into_iter().flatten().map(|addr| addr.to_string()).collect();

@@ -4,7 +4,7 @@ use quorate_core::definition::spec::{Condition, ModuleInput};
 
 use super::query::{self, QueryUse};
 use super::schedule::schedule;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawMembers, RawSchedule, RawTask};
 use crate::read::{Labeled, Read, Repeated, Spanned, closest_match, object, reject_unknown_keys};
 use crate::span::Span;
@@ -16,7 +16,7 @@ const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];
 /// Whether the task has a schedule with its own time zone. [`condition`] reports any errors in the schedule.
 pub(super) fn has_own_timezone(task: &RawTask) -> bool {
     let schedules = entries(task.condition.as_ref()).into_iter().filter(|entry| entry.key == "schedule");
-    let mut schedules = schedules.filter_map(|entry| RawSchedule::read(&entry.value, "", &mut Problems::default()));
+    let mut schedules = schedules.filter_map(|entry| RawSchedule::read(&entry.value, "", &mut Diagnostics::default()));
     schedules.any(|schedule| super::non_empty(schedule.timezone.as_ref()).is_some())
 }
 
@@ -24,7 +24,7 @@ pub(super) fn has_own_timezone(task: &RawTask) -> bool {
 pub(super) fn condition(
     task: &RawTask,
     default_zone: Option<&str>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> (Condition, Option<Span>) {
     let entries = entries(task.condition.as_ref());
     let Some(first) = entries.first() else {
@@ -46,7 +46,7 @@ pub(super) fn condition(
 }
 
 /// Rejects a schedule combined with another condition, and too many conditions.
-fn check_combination(entries: &[&Entry], problems: &mut Problems) {
+fn check_combination(entries: &[&Entry], problems: &mut Diagnostics) {
     if let Some(position) = entries.iter().position(|entry| entry.key == "schedule")
         && let Some(other) = entries.get(usize::from(position == 0))
     {
@@ -69,7 +69,7 @@ fn check_combination(entries: &[&Entry], problems: &mut Problems) {
 }
 
 /// Resolves one `condition` block. Returns [`Condition::None`] after reporting an error.
-fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Condition {
+fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Diagnostics) -> Condition {
     let (value, path) = (&entry.value, format!("condition.{}", entry.key));
     match entry.key.as_str() {
         "schedule" => schedule(entry, default_zone, problems),
@@ -97,7 +97,7 @@ fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> 
 }
 
 /// The module inputs of the task, in the order of the file.
-pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Problems) -> Vec<ModuleInput> {
+pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Diagnostics) -> Vec<ModuleInput> {
     if let Some(source_input) = &task.source_input {
         let message = "`source_input` is the old name of `module_input`";
         let warning = Diagnostic::deprecated(message).at(&source_input.key, "deprecated since CTS 0.5");

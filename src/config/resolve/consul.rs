@@ -7,7 +7,7 @@ use quorate_source::vault;
 
 use super::query::text;
 use super::{ConfigContext, non_empty, secret};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::consul::{RawClientTls, RawConsul, RawRegistration, RawTransport, RawVault};
 use crate::read::Spanned;
 
@@ -36,7 +36,7 @@ fn env_bool(name: &str, config_context: &ConfigContext<'_>) -> Option<bool> {
 pub(super) fn consul(
     raw: Option<&Spanned<RawConsul>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Settings {
     let empty_block = RawConsul::default();
     let raw = raw.map_or(&empty_block, |raw| &raw.value);
@@ -68,7 +68,7 @@ pub(super) fn consul(
     }
 }
 
-fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Problems) -> String {
+fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> String {
     let token = match &raw.token {
         Some(token) => secret::render(token, ("consul", "token"), true, config_context, problems),
         None => or_env(None, &["CONSUL_TOKEN", "CONSUL_HTTP_TOKEN"], config_context),
@@ -84,7 +84,7 @@ fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Pro
     }
 }
 
-fn auth(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<(String, String)> {
+fn auth(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<(String, String)> {
     let Some(auth) = raw.auth.as_ref().map(|auth| &auth.value) else {
         let (user, password) = env("CONSUL_HTTP_AUTH", config_context)?.split_once(':')?;
         return Some((user.to_owned(), password.to_owned()));
@@ -141,7 +141,7 @@ fn transport(raw: Option<&RawTransport>) -> Transport {
     }
 }
 
-fn registration(raw: Option<&RawRegistration>, problems: &mut Problems) -> Option<Registration> {
+fn registration(raw: Option<&RawRegistration>, problems: &mut Diagnostics) -> Option<Registration> {
     let default = Registration::default();
     let Some(raw) = raw else { return Some(default) };
     let check = raw.default_check.as_ref().map(|check| &check.value);
@@ -165,7 +165,7 @@ fn registration(raw: Option<&RawRegistration>, problems: &mut Problems) -> Optio
 pub(super) fn vault(
     block: Option<&Spanned<RawVault>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<vault::Settings> {
     let empty_block = RawVault::default();
     let raw = block.map_or(&empty_block, |raw| &raw.value);

@@ -10,7 +10,7 @@ use quorate_terraform::{Backend, RequiredProvider, Settings};
 use serde_json::{Map, Value as Json};
 
 use super::{ConfigContext, non_empty};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::{RawRoot, RawTerraformDriver};
 use crate::read::{Labeled, Read, Spanned, closest_match};
 use crate::span::Span;
@@ -22,7 +22,7 @@ const BACKENDS: [&str; 10] = ["azurerm", "consul", "cos", "gcs", "http", "kubern
 const VERSION_MIN: (u32, u32, u32) = (0, 13, 0);
 
 /// Resolves the `driver` block. Providers are resolved separately.
-pub(super) fn terraform(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Settings {
+pub(super) fn terraform(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Settings {
     let mut settings = Settings::default();
     for entry in raw.driver.iter().flat_map(|driver| &driver.value.0) {
         match entry.key.as_str() {
@@ -49,7 +49,11 @@ pub(super) fn terraform(raw: &RawRoot, config_context: &ConfigContext<'_>, probl
     settings
 }
 
-fn driver_settings(raw: &RawTerraformDriver, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Settings {
+fn driver_settings(
+    raw: &RawTerraformDriver,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Settings {
     let version = non_empty(raw.version.as_ref());
     if let Some(version) = version {
         check_version(version, problems);
@@ -78,7 +82,7 @@ fn driver_settings(raw: &RawTerraformDriver, config_context: &ConfigContext<'_>,
     }
 }
 
-fn checksum(raw: &Spanned<String>, problems: &mut Problems) -> String {
+fn checksum(raw: &Spanned<String>, problems: &mut Diagnostics) -> String {
     let sum = raw.value.trim_start_matches("sha256:").to_ascii_lowercase();
     if sum.len() != 64 || !sum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         let diagnostic = Diagnostic::error("an entry in `checksums` is not a SHA-256 hash")
@@ -107,7 +111,7 @@ fn parse_version(version: &str) -> Option<(u32, u32, u32)> {
     parts.next().is_none().then_some(parsed)
 }
 
-fn check_version(version: &Spanned<String>, problems: &mut Problems) {
+fn check_version(version: &Spanned<String>, problems: &mut Diagnostics) {
     let text = &version.value;
     match parse_version(text) {
         None => problems.add(
@@ -122,7 +126,7 @@ fn check_version(version: &Spanned<String>, problems: &mut Problems) {
     }
 }
 
-fn backend(labels: &Labeled, version: Option<&Spanned<String>>, problems: &mut Problems) -> Option<Backend> {
+fn backend(labels: &Labeled, version: Option<&Spanned<String>>, problems: &mut Diagnostics) -> Option<Backend> {
     let (first, extra) = labels.0.split_first()?;
     if let Some(second) = extra.first() {
         let message = "only one 'backend' can be configured";
@@ -158,7 +162,7 @@ pub(super) fn check_state_backend(
     settings: &Settings,
     tasks: &[TaskSpec],
     mode: Option<LeadershipMode>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let span = backend_span(raw);
     let has_module_tasks = || tasks.iter().any(|task| matches!(task.work, Work::Terraform(_)));

@@ -8,7 +8,7 @@ use quorate_core::definition::spec::{Executor, Executors, RunOn};
 use quorate_proto::MemberId;
 
 use super::parse_choice;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::task::RawRunOn;
 use crate::read::Spanned;
@@ -21,7 +21,7 @@ const LABELS_MAX: usize = 32;
 const LABEL_MAX: usize = 63;
 
 /// Resolves `executors`. `mode` is the leadership mode, or `None` for a single agent.
-pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &mut Problems) -> Executors {
+pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &mut Diagnostics) -> Executors {
     let cluster = raw.high_availability.as_ref().and_then(|block| block.value.cluster.as_ref());
     let configured = cluster.and_then(|cluster| cluster.value.executors.as_ref());
     let choices = [("leader", Executors::Leader), ("members", Executors::Members)];
@@ -40,7 +40,7 @@ pub(super) fn executors(raw: &RawRoot, mode: Option<LeadershipMode>, problems: &
 }
 
 /// Resolves this agent's executor settings. `capacity` defaults to `max_parallel`, capped at the guardian's maximum.
-pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Problems) -> Executor {
+pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Diagnostics) -> Executor {
     let capacity = raw.capacity.as_ref().map_or(max_parallel.min(CAPACITY_MAX), |it| it.value);
     if let Some(configured) = raw.capacity.as_ref().filter(|configured| !(1..=CAPACITY_MAX).contains(&configured.value))
     {
@@ -64,7 +64,7 @@ pub(super) fn executor(raw: &RawRoot, max_parallel: u16, problems: &mut Problems
 }
 
 /// Resolves a task's `run_on` block, which selects the members that may run it.
-pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Problems) -> RunOn {
+pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Diagnostics) -> RunOn {
     let Some(raw) = raw else { return RunOn::default() };
     let RawRunOn { labels: required_labels, ids, spread, .. } = &raw.value;
     if let Some(empty) = required_labels.as_ref().filter(|required_labels| required_labels.value.is_empty()) {
@@ -102,7 +102,7 @@ pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Problems) -
 }
 
 /// Warns about keys that have no effect without delegation.
-pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &mut Problems) {
+pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &mut Diagnostics) {
     if executors == Executors::Members {
         return;
     }
@@ -121,7 +121,7 @@ pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &m
     }
 }
 
-fn labels(raw: &BTreeMap<String, Spanned<String>>, problems: &mut Problems) -> BTreeMap<String, String> {
+fn labels(raw: &BTreeMap<String, Spanned<String>>, problems: &mut Diagnostics) -> BTreeMap<String, String> {
     let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/' | ':' | '@' | '+');
     let is_valid = |text: &str| (1..=LABEL_MAX).contains(&text.len()) && text.chars().all(is_allowed_char);
     let expected = format!("expected 1 to {LABEL_MAX} characters from A-Z a-z 0-9 . _ - / : @ +");

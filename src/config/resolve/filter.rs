@@ -2,11 +2,11 @@
 
 use quorate_source::filter::{Filter, check_grammar};
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::read::Spanned;
 
 /// Warns about a filter that Consul cannot parse. This is not an error, because a newer Consul may accept it.
-pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Problems) {
+pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Diagnostics) {
     let Some(filter) = filter.filter(|filter| !filter.value.is_empty()) else { return };
     if let Err(error) = check_grammar(&filter.value) {
         let warning = Diagnostic::warning("Consul will reject this `filter`, so the task cannot run");
@@ -17,7 +17,7 @@ pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Problems) {
 }
 
 /// Warns about a Consul filter that selects different instances with `regexp` than with `names`.
-pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut Problems) {
+pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut Diagnostics) {
     if let Some(filter) = filter.filter(|filter| filter.value.contains("Checks.Status")) {
         let message = "with `regexp`, this `filter` sees only passing instances, as in CTS; with `names` it would see \
                        those with warning and critical checks too";
@@ -28,7 +28,7 @@ pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut
 }
 
 /// Rejects a filter that the agent cannot evaluate on an inventory's instances.
-pub(super) fn check_for_inventory(filter: Option<&Spanned<String>>, problems: &mut Problems) {
+pub(super) fn check_for_inventory(filter: Option<&Spanned<String>>, problems: &mut Diagnostics) {
     let Some(filter) = super::non_empty(filter) else { return };
     let diagnostic = match Filter::compile(&filter.value).map(|compiled| compiled.warning()) {
         Ok(None) => return,

@@ -6,7 +6,7 @@ use quorate_base::listener::Addr;
 use quorate_base::tls::server::Tls;
 
 use super::{ConfigContext, address};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::read::Spanned;
 use crate::settings::{HTTP_ADDR, HTTP_PORT};
@@ -20,7 +20,7 @@ pub(super) fn http_addr(
     raw: &RawRoot,
     tls: Option<&Tls>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Addr {
     let port = raw.port.as_ref().map_or(HTTP_PORT, |port| port.value);
     let Some(text) = &raw.http_addr else { return SocketAddr::new(HTTP_ADDR.ip(), port).into() };
@@ -58,7 +58,7 @@ fn unix_socket(
     text: &Spanned<String>,
     tls: Option<&Tls>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Addr {
     let absolute = config_context.path(path);
     let length = absolute.as_os_str().len();

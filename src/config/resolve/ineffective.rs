@@ -1,10 +1,10 @@
 //! Warnings about blocks that are accepted but have no effect.
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 
 /// Reports each setting that has no effect.
-pub(super) fn report(raw: &RawRoot, problems: &mut Problems) {
+pub(super) fn report(raw: &RawRoot, problems: &mut Diagnostics) {
     if let Some(client) = raw.client_type.as_ref().filter(|client| !client.value.is_empty()) {
         let warning = Diagnostic::warning("`client_type` has no effect");
         problems.add(warning.at(&client.key, "a CTS development option"));

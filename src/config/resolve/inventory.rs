@@ -10,7 +10,7 @@ use quorate_core::definition::{InventoryQuery, Selector, duration};
 use quorate_source::inventory::settings::{Kind, Settings};
 
 use super::{ConfigContext, run_options, work};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::inventory::RawInventory;
 use crate::raw::task::{RawServices, RawTask};
@@ -29,7 +29,11 @@ pub(super) fn entries(raw: &RawRoot) -> impl Iterator<Item = &Entry> {
     raw.inventory.iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0)
 }
 
-pub(super) fn inventories(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Vec<Settings> {
+pub(super) fn inventories(
+    raw: &RawRoot,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Vec<Settings> {
     let mut resolved: Vec<Settings> = Vec::new();
     for entry in entries(raw) {
         if resolved.iter().any(|other| other.name == entry.key) {
@@ -41,7 +45,11 @@ pub(super) fn inventories(raw: &RawRoot, config_context: &ConfigContext<'_>, pro
     resolved
 }
 
-fn resolve_inventory(entry: &Entry, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
+fn resolve_inventory(
+    entry: &Entry,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Option<Settings> {
     let name = entry.key.clone();
     let raw = RawInventory::read(&entry.value, &format!("inventory.{name}"), problems)?;
     if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
@@ -77,7 +85,7 @@ fn kind(
     entry: &Entry,
     raw: &RawInventory,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Kind> {
     let kinds = [
         raw.command.as_ref().map(|it| (&it.key, Kind::Program(work::argv(&it.value, config_context, problems)))),
@@ -104,7 +112,7 @@ fn kind(
 }
 
 /// Resolves a `services` block that queries an inventory, by either `names` or `regexp`.
-pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems: &mut Problems) -> Services {
+pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems: &mut Diagnostics) -> Services {
     for (key, value, selector) in
         [("datacenter", &raw.datacenter, "Node.Datacenter"), ("namespace", &raw.namespace, "Service.Namespace")]
     {
@@ -124,13 +132,13 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
 }
 
 /// Rejects a task that references an undefined inventory.
-pub(super) fn check_names(task: &RawTask, defined_names: &[String], problems: &mut Problems) {
+pub(super) fn check_names(task: &RawTask, defined_names: &[String], problems: &mut Diagnostics) {
     let blocks = [&task.condition, &task.module_input, &task.source_input].into_iter().flatten();
     let entries = blocks.flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0);
     // Errors in these blocks are reported when they are resolved.
     let references = entries
         .filter(|entry| entry.key == "services")
-        .filter_map(|entry| RawServices::read(&entry.value, "", &mut Problems::default())?.inventory);
+        .filter_map(|entry| RawServices::read(&entry.value, "", &mut Diagnostics::default())?.inventory);
     for name in references.filter(|name| !defined_names.contains(&name.value)) {
         let defined_names: Vec<&str> = defined_names.iter().map(String::as_str).collect();
         let help = match closest_match(&name.value, &defined_names) {

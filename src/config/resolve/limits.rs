@@ -2,12 +2,12 @@
 
 use quorate_base::listener::Limits;
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawLimits;
 use crate::read::Spanned;
 
 /// Resolves the API's `limits` block, with defaults for missing keys.
-pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) -> Limits {
+pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Diagnostics) -> Limits {
     let default = Limits::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return default };
     let mut resolve_limit = |configured: Option<&Spanned<u16>>, name: &str, default: usize| {

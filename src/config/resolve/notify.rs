@@ -7,7 +7,7 @@ use quorate_report::notify::{Format, Kind, Settings, Transport};
 
 use super::ConfigContext;
 use super::secret;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawNotify;
 use crate::read::{Labeled, Read, Repeated, Spanned, closest_match};
 use crate::tree::Entry;
@@ -21,7 +21,7 @@ const TIMEOUT_MAX: Duration = Duration::from_mins(5);
 pub(super) fn notify(
     raw: Option<&Spanned<Repeated<Labeled>>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Vec<Settings> {
     let entries = raw.iter().flat_map(|repeated| &repeated.value.0).flat_map(|block| &block.value.0);
     let mut receivers: Vec<Settings> = Vec::new();
@@ -37,7 +37,7 @@ pub(super) fn notify(
     receivers
 }
 
-fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
+fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<Settings> {
     let raw = RawNotify::read(&entry.value, &format!("notify.{}", entry.key), problems)?;
     let name = entry.key.clone();
     let is_valid =
@@ -77,7 +77,7 @@ fn resolve_receiver(entry: &Entry, config_context: &ConfigContext<'_>, problems:
 }
 
 /// Resolves `on`, the notification types. The default is everything that needs attention.
-fn kinds(entry: &Entry, raw: &RawNotify, problems: &mut Problems) -> BTreeSet<Kind> {
+fn kinds(entry: &Entry, raw: &RawNotify, problems: &mut Diagnostics) -> BTreeSet<Kind> {
     let Some(on) = &raw.on else {
         return [Kind::Failure, Kind::Recovery, Kind::Approval, Kind::Drift, Kind::Hold, Kind::OutOfSync, Kind::InSync]
             .into();
@@ -105,7 +105,7 @@ fn webhook_transport(
     raw: &RawNotify,
     webhook: &Spanned<String>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Transport> {
     let url = secret::render(webhook, ("notify", "webhook"), false, config_context, problems);
     let parsed =

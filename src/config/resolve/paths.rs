@@ -9,7 +9,7 @@ use quorate_terraform::directory::real_path;
 use quorate_terraform::workspace::is_generated_name;
 
 use super::ConfigContext;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::task::RawTask;
 use crate::read::Spanned;
@@ -20,7 +20,7 @@ const OVERLAP_HELP: &str =
     "give each task its own directory, for example working_dir = \"sync-tasks\" at the top level";
 
 /// Checks the paths that the agent creates. A path that it only reads fails when it is read.
-pub(super) fn check_created_paths(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Problems) {
+pub(super) fn check_created_paths(raw: &RawRoot, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) {
     let audit = raw.audit.as_ref().and_then(|audit| audit.value.file.as_ref());
     let mut paths =
         vec![("data_dir", raw.data_dir.as_ref()), ("working_dir", raw.working_dir.as_ref()), ("file", audit)];
@@ -31,7 +31,7 @@ pub(super) fn check_created_paths(raw: &RawRoot, config_context: &ConfigContext<
 }
 
 /// Warns about a path with `~` or `$HOME`, which is used literally.
-fn warn_unexpanded(key: &str, path: &Spanned<String>, config_context: &ConfigContext<'_>, problems: &mut Problems) {
+fn warn_unexpanded(key: &str, path: &Spanned<String>, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) {
     let text = &path.value;
     if text.trim() != text {
         let warning = Diagnostic::warning(format!("`{key}` {text:?} starts or ends with whitespace"));
@@ -57,7 +57,7 @@ pub(super) fn check_overlaps(
     specs: &[TaskSpec],
     data_dir: &Path,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let mut directories: BTreeMap<PathBuf, Owner<'_>> = BTreeMap::new();
     let data_dir = real_path(data_dir);
@@ -81,7 +81,7 @@ pub(crate) fn check_task_overlaps(
     block: &Spanned<RawTask>,
     spec: &TaskSpec,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let directories = BTreeMap::from([(real_path(&spec.working_dir), Owner::new(block, spec))]);
     check_source_overlaps(block, spec, &directories, config_context, problems);
@@ -105,7 +105,7 @@ impl<'a> Owner<'a> {
     }
 }
 
-fn check_data_dir_overlap(owner: &Owner<'_>, dir: &Path, data_dir: &Path, problems: &mut Problems) {
+fn check_data_dir_overlap(owner: &Owner<'_>, dir: &Path, data_dir: &Path, problems: &mut Diagnostics) {
     let message = || format!("the directory of task {:?}, {}, overlaps `data_dir`", owner.spec.name, dir.display());
     // `run_as` makes the run's user the owner of the whole directory, and the store deletes unknown files in `blobs`.
     let diagnostic = match data_dir.starts_with(dir) {
@@ -118,7 +118,7 @@ fn check_data_dir_overlap(owner: &Owner<'_>, dir: &Path, data_dir: &Path, proble
 }
 
 /// Warns about two tasks that use the same working directory.
-fn warn_shared_directory(first: &Owner<'_>, second: &Owner<'_>, dir: &Path, problems: &mut Problems) {
+fn warn_shared_directory(first: &Owner<'_>, second: &Owner<'_>, dir: &Path, problems: &mut Diagnostics) {
     let (first_name, second_name) = (&first.spec.name, &second.spec.name);
     let effect = match (first.generates_files(), second.generates_files()) {
         (true, true) => "run one at a time, because both generate files in",
@@ -136,7 +136,7 @@ fn check_source_overlaps(
     spec: &TaskSpec,
     directories: &BTreeMap<PathBuf, Owner<'_>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let Work::Terraform(work) = &spec.work else { return };
     let generating_task = |dir: &Path| directories.get(dir).filter(|owner| owner.generates_files());

@@ -6,7 +6,7 @@ use quorate_core::definition::Query;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawPolicy, RawTask};
 use crate::read::Spanned;
 
@@ -16,7 +16,7 @@ const RETRIES_MAX: u32 = 100;
 const DEFAULT_PARK_BACKOFF: (Duration, Duration) = (Duration::from_mins(1), Duration::from_hours(1));
 
 /// Resolves `policy`. By default, a task retries as in CTS and is never suspended (parked) after repeated failures.
-pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Problems) -> (Retry, Option<Park>) {
+pub(super) fn policy(raw: Option<&Spanned<RawPolicy>>, problems: &mut Diagnostics) -> (Retry, Option<Park>) {
     let default = Retry::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return (default, None) };
     let retries = raw.retries.as_ref().map_or(default.retries, |it| it.value);
@@ -60,7 +60,7 @@ pub(super) fn retry_later(
     raw: Option<&Spanned<RawPolicy>>,
     condition: &Condition,
     work: &Work,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> RetryLater {
     let default = RetryLater::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return default };
@@ -86,7 +86,7 @@ fn backoff_range(
     (base_name, base): (&str, Option<&Spanned<Duration>>),
     (cap_name, cap): (&str, Option<&Spanned<Duration>>),
     default: (Duration, Duration),
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> (Duration, Duration) {
     let initial = base.map_or_else(|| cap.map_or(default.0, |cap| default.0.min(cap.value)), |base| base.value);
     let max = cap.map_or(default.1.max(initial), |cap| cap.value);
@@ -102,7 +102,7 @@ fn backoff_range(
 }
 
 /// Resolves a task's limits on instance loss: `min_instances` and `max_change_percent`.
-pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Problems) -> Guards {
+pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Diagnostics) -> Guards {
     let percent = task.max_change_percent.as_ref();
     if let Some(configured) = percent.filter(|configured| !(1..=100).contains(&configured.value)) {
         let diagnostic = Diagnostic::error("`max_change_percent` must be a number from 1 to 100");
@@ -124,7 +124,7 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Problems)
 }
 
 /// Validates a task-level or top-level `warn_behind`.
-pub(super) fn warn_behind(raw: Option<&Spanned<Duration>>, problems: &mut Problems) -> Option<Duration> {
+pub(super) fn warn_behind(raw: Option<&Spanned<Duration>>, problems: &mut Diagnostics) -> Option<Duration> {
     let raw = raw?;
     if raw.value.is_zero() {
         let diagnostic = Diagnostic::error("`warn_behind` must be more than zero")

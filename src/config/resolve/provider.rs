@@ -8,13 +8,13 @@ use quorate_terraform::template::{Lookup, is_template_variable, template_lookups
 use quorate_terraform::{Provider, Settings};
 use serde_json::{Map, Value as Json};
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::span::Span;
 use crate::tree::{Entry, Kind, Object, Value};
 
 /// Returns all provider instances, in configuration order.
-pub(super) fn providers(raw: &RawRoot, problems: &mut Problems) -> Vec<Provider> {
+pub(super) fn providers(raw: &RawRoot, problems: &mut Diagnostics) -> Vec<Provider> {
     let mut resolved: Vec<(Provider, Span)> = Vec::new();
     for block in raw.terraform_provider.iter().flat_map(|blocks| &blocks.value.0) {
         let Some((label, provider)) = provider(&block.value, &block.key, problems) else { continue };
@@ -30,7 +30,7 @@ pub(super) fn providers(raw: &RawRoot, problems: &mut Problems) -> Vec<Provider>
 
 /// Checks that at most one task uses a provider with `auto_commit`, as in CTS. Otherwise, a commit could include
 /// another task's partial changes.
-pub(super) fn check_auto_commit(terraform: &Settings, tasks: &[TaskSpec], problems: &mut Problems) {
+pub(super) fn check_auto_commit(terraform: &Settings, tasks: &[TaskSpec], problems: &mut Diagnostics) {
     let has_auto_commit = |provider: &&Provider| provider.flag("auto_commit");
     for id in terraform.providers.iter().filter(has_auto_commit).map(Provider::id) {
         let uses_provider =
@@ -44,7 +44,7 @@ pub(super) fn check_auto_commit(terraform: &Settings, tasks: &[TaskSpec], proble
     }
 }
 
-fn provider(block: &Value, key: &Span, problems: &mut Problems) -> Option<(Span, Provider)> {
+fn provider(block: &Value, key: &Span, problems: &mut Diagnostics) -> Option<(Span, Provider)> {
     let label_error = |message: &str, span: &Span| {
         let diagnostic = Diagnostic::error(message).at(span, "a provider has one label, its name");
         diagnostic.help("write `terraform_provider \"aws\" { .. }`")
@@ -87,7 +87,7 @@ fn provider(block: &Value, key: &Span, problems: &mut Problems) -> Option<(Span,
     Some((key_span.clone(), provider))
 }
 
-fn task_env(env: &Object, variables: &mut BTreeMap<String, String>, problems: &mut Problems) {
+fn task_env(env: &Object, variables: &mut BTreeMap<String, String>, problems: &mut Diagnostics) {
     for entry in &env.entries {
         let Kind::Text(text) = &entry.value.kind else {
             let diagnostic = Diagnostic::error("unexpected task_env block format");

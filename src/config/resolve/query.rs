@@ -7,7 +7,7 @@ use quorate_core::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery,
 use quorate_core::definition::spec::{NamedService, Services};
 
 use super::filter;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawCatalogServices, RawConsulKv, RawServices};
 use crate::read::{Read, Spanned};
 use crate::span::Span;
@@ -42,7 +42,7 @@ pub(super) fn map(raw: Option<&Spanned<BTreeMap<String, Spanned<String>>>>) -> B
 }
 
 /// Resolves a `services` block. Returns the query, and whether its result is passed to the module.
-pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) -> Option<(Services, bool)> {
+pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostics) -> Option<(Services, bool)> {
     let path = format!("{}.services", usage.block_name());
     let raw = RawServices::read(&entry.value, &path, problems)?;
     let use_as_input =
@@ -112,7 +112,7 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Problems) 
 }
 
 /// Resolves a `catalog-services` condition. Returns the query, and whether its result is passed to the module.
-pub(super) fn catalog(entry: &Entry, problems: &mut Problems) -> Option<(CatalogQuery, bool)> {
+pub(super) fn catalog(entry: &Entry, problems: &mut Diagnostics) -> Option<(CatalogQuery, bool)> {
     let raw = RawCatalogServices::read(&entry.value, "condition.catalog-services", problems)?;
     let use_as_input = resolve_use_as_input(
         QueryUse::Condition,
@@ -139,7 +139,7 @@ pub(super) fn catalog(entry: &Entry, problems: &mut Problems) -> Option<(Catalog
 }
 
 /// Resolves a `consul-kv` block. Returns the query, and whether its result is passed to the module.
-pub(super) fn kv(entry: &Entry, usage: QueryUse, problems: &mut Problems) -> Option<(KvQuery, bool)> {
+pub(super) fn kv(entry: &Entry, usage: QueryUse, problems: &mut Diagnostics) -> Option<(KvQuery, bool)> {
     let block_name = usage.block_name();
     let raw = RawConsulKv::read(&entry.value, &format!("{block_name}.consul-kv"), problems)?;
     let use_as_input =
@@ -169,7 +169,7 @@ fn resolve_use_as_input(
     usage: QueryUse,
     current_key: Option<&Spanned<bool>>,
     deprecated_key: Option<&Spanned<bool>>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> bool {
     if usage == QueryUse::Input {
         for (name, raw) in [("use_as_module_input", current_key), ("source_includes_var", deprecated_key)] {
@@ -189,7 +189,7 @@ fn resolve_use_as_input(
 }
 
 /// Checks a regular expression.
-fn check_regexp(regexp: &Spanned<String>, problems: &mut Problems) {
+fn check_regexp(regexp: &Spanned<String>, problems: &mut Diagnostics) {
     if let Err(error) = quorate_source::regexp::compile(&regexp.value) {
         let message = format!("failed to compile regexp {:?}: {error}", regexp.value);
         let diagnostic = Diagnostic::error(message).at(&regexp.span, "not a regular expression");

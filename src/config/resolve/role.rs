@@ -4,7 +4,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
 use super::parse_choice;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::settings::{Reporting, Settings, Sources};
 use crate::span::Span;
@@ -12,7 +12,7 @@ use crate::span::Span;
 const ROLES: [(&str, AgentRole); 2] = [("agent", AgentRole::Agent), ("witness", AgentRole::Witness)];
 
 /// The role of an agent in a cluster.
-pub(super) fn role(raw: &RawRoot, mode: LeadershipMode, problems: &mut Problems) -> AgentRole {
+pub(super) fn role(raw: &RawRoot, mode: LeadershipMode, problems: &mut Diagnostics) -> AgentRole {
     let role = parse_choice(raw.role.as_ref(), "role", &ROLES, AgentRole::Agent, problems);
     if let (AgentRole::Witness, LeadershipMode::Alive, Some(configured)) = (role, mode, &raw.role) {
         problems.add(
@@ -25,7 +25,7 @@ pub(super) fn role(raw: &RawRoot, mode: LeadershipMode, problems: &mut Problems)
 }
 
 /// Rejects a witness without a cluster.
-pub(super) fn reject_witness_without_cluster(raw: &RawRoot, problems: &mut Problems) {
+pub(super) fn reject_witness_without_cluster(raw: &RawRoot, problems: &mut Diagnostics) {
     let (Some(configured), None) = (&raw.role, &raw.high_availability) else { return };
     if parse_choice(Some(configured), "role", &ROLES, AgentRole::Agent, problems) == AgentRole::Witness {
         let message = "a witness needs a cluster to vote in";
@@ -38,7 +38,7 @@ pub(super) fn reject_witness_without_cluster(raw: &RawRoot, problems: &mut Probl
 
 /// Removes what a witness does not use, with a warning. One file may serve all agents, with `-role witness` for one of
 /// them.
-pub(super) fn strip_for_witness(raw: &RawRoot, settings: Settings, problems: &mut Problems) -> Settings {
+pub(super) fn strip_for_witness(raw: &RawRoot, settings: Settings, problems: &mut Diagnostics) -> Settings {
     if settings.role() != AgentRole::Witness {
         return settings;
     }
@@ -67,7 +67,7 @@ pub(super) fn strip_for_witness(raw: &RawRoot, settings: Settings, problems: &mu
 }
 
 /// Rejects a witness as the only bootstrapping agent, because it never becomes the leader.
-fn reject_lone_witness(settings: &Settings, role_span: Option<&Span>, problems: &mut Problems) {
+fn reject_lone_witness(settings: &Settings, role_span: Option<&Span>, problems: &mut Diagnostics) {
     let Some(ha) = &settings.cluster else { return };
     // A missing `expect` may already be reported.
     if ha.cluster.expect > 1 || problems.has_errors() {

@@ -11,7 +11,7 @@ use quorate_core::rollout::chain::{ChainError, Chains, has_instances};
 use quorate_core::rollout::{RolloutBlocks, Target, Window};
 
 use super::{ConfigContext, schedule};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
 use crate::read::{Labeled, Read as _, Repeated, Spanned, closest_match};
@@ -25,7 +25,7 @@ const DURATION_MIN: std::time::Duration = std::time::Duration::from_secs(1);
 type Names = Spanned<Vec<Spanned<String>>>;
 
 /// Resolves all `target` and `window` blocks. `default_zone` is the top-level `timezone`.
-pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut Problems) -> RolloutBlocks {
+pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut Diagnostics) -> RolloutBlocks {
     let mut blocks = RolloutBlocks::default();
     for (name, entry) in by_name("target", raw.target.as_ref(), problems) {
         blocks.targets.extend(target(entry, problems).map(|target| (name.to_owned(), target)));
@@ -37,7 +37,7 @@ pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut P
 }
 
 /// Resolves a task's targets, windows, dependencies and parallelism.
-pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Rollout {
+pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> Rollout {
     if let Some(setting) = task.parallelism.as_ref().filter(|it| it.value == 0) {
         let diagnostic =
             Diagnostic::error("`parallelism` must be 1 or more").at(&setting.span, "nothing could be applied");
@@ -63,7 +63,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Roll
 }
 
 /// Resolves `module_input "outputs"`, which passes other tasks' Terraform outputs to this task.
-pub(super) fn outputs_input(entry: &Entry, problems: &mut Problems) -> Option<ModuleInput> {
+pub(super) fn outputs_input(entry: &Entry, problems: &mut Diagnostics) -> Option<ModuleInput> {
     let raw = RawOutputs::read(&entry.value, "module_input.outputs", problems)?;
     let tasks = names(raw.tasks.as_ref());
     if tasks.is_empty() && raw.invalid_keys.is_empty() {
@@ -74,7 +74,7 @@ pub(super) fn outputs_input(entry: &Entry, problems: &mut Problems) -> Option<Mo
 }
 
 /// Validates the targets, windows and tasks that the configured tasks reference.
-pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &RolloutBlocks, problems: &mut Problems) {
+pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &RolloutBlocks, problems: &mut Diagnostics) {
     let chains = Chains::new(tasks);
     for (block, spec) in raw.task.iter().flat_map(|tasks| &tasks.value.0).zip(tasks) {
         let task = &block.value;
@@ -133,7 +133,11 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
 }
 
 /// Warns about `TF_CLI_ARGS` variables in the agent's environment, which runs do not inherit.
-pub(super) fn warn_ignored_cli_args(tasks: &[TaskSpec], config_context: &ConfigContext<'_>, problems: &mut Problems) {
+pub(super) fn warn_ignored_cli_args(
+    tasks: &[TaskSpec],
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) {
     let has_modules = tasks.iter().any(|task| task.module().is_some());
     for name in config_context.env.keys().filter(|name| has_modules && name.starts_with("TF_CLI_ARGS")) {
         let warning = Diagnostic::warning(format!("{name} in the agent's environment is not passed to Terraform"));
@@ -141,7 +145,7 @@ pub(super) fn warn_ignored_cli_args(tasks: &[TaskSpec], config_context: &ConfigC
     }
 }
 
-fn target(entry: &Entry, problems: &mut Problems) -> Option<Target> {
+fn target(entry: &Entry, problems: &mut Diagnostics) -> Option<Target> {
     let raw = RawTarget::read(&entry.value, &format!("target.{}", entry.key), problems)?;
     if let Some(setting) = raw.max_parallel.as_ref().filter(|it| it.value == 0) {
         let diagnostic = Diagnostic::error("a target's `max_parallel` must be 1 or more");
@@ -151,7 +155,7 @@ fn target(entry: &Entry, problems: &mut Problems) -> Option<Target> {
     Some(Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval })
 }
 
-fn window(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Option<Window> {
+fn window(entry: &Entry, default_zone: Option<&str>, problems: &mut Diagnostics) -> Option<Window> {
     let raw = RawWindow::read(&entry.value, &format!("window.{}", entry.key), problems)?;
     let has_zone = super::non_empty(raw.timezone.as_ref()).is_some() || default_zone.is_some();
     for (key, is_set, example) in [
@@ -182,7 +186,7 @@ fn entries(blocks: Option<&Spanned<Repeated<Labeled>>>) -> impl Iterator<Item = 
 fn by_name<'a>(
     kind: &str,
     blocks: Option<&'a Spanned<Repeated<Labeled>>>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> BTreeMap<&'a str, &'a Entry> {
     let mut entries_by_name = BTreeMap::new();
     for entry in entries(blocks) {
@@ -207,7 +211,7 @@ fn check_defined(
     kind: &str,
     names: Option<&Names>,
     blocks: Option<&Spanned<Repeated<Labeled>>>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let Some(names) = names else { return };
     let defined_names: Vec<&str> = entries(blocks).map(|entry| entry.key.as_str()).collect();

@@ -12,7 +12,7 @@ use quorate_core::definition::spec::{
 use quorate_terraform::template::is_template_variable;
 
 use super::executors;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::{RawLimits, RawRunEnv, RawTask};
 use crate::read::{Spanned, closest_match};
 use crate::span::Span;
@@ -26,7 +26,7 @@ const DRIFT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const RESERVED_VARIABLES: [&str; 4] = ["QUORATE_RUN_ID", "QUORATE_TASK", "QUORATE_EPOCH", "QUORATE_INPUT"];
 
 /// Resolves a task's run options. `work` is the task's module or command.
-pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunOptions {
+pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> RunOptions {
     RunOptions {
         env: run_env(task.run_env.as_ref(), problems),
         run_as: task.run_as.as_ref().and_then(|raw| run_as(raw, problems)),
@@ -47,7 +47,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
 
 /// Whether `policy.lost_apply` blocks the task after a machine fails during an apply. The key is valid only for a
 /// module, because a command has no Terraform state.
-fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Problems) -> bool {
+fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> bool {
     let Some(raw) = task.policy.as_ref().and_then(|policy| policy.value.lost_apply.as_ref()) else { return false };
     if let Work::Command { .. } = work {
         let message = "`lost_apply` needs a task with a `module`: a command has no state";
@@ -62,7 +62,7 @@ fn holds_lost_apply(task: &RawTask, work: &Work, problems: &mut Problems) -> boo
 }
 
 /// Resolves a task's `drift` block, which is valid only for a module.
-fn drift(task: &RawTask, work: &Work, problems: &mut Problems) -> Option<Drift> {
+fn drift(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> Option<Drift> {
     let raw = task.drift.as_ref()?;
     if let Work::Command { .. } = work {
         let message = "`drift` needs a task with a `module`: a command cannot report what it would change";
@@ -94,7 +94,7 @@ fn drift(task: &RawTask, work: &Work, problems: &mut Problems) -> Option<Drift> 
 }
 
 /// Resolves `approval` and `policy.command`. Only a module has a plan.
-fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> ReviewSettings {
+fn review(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> ReviewSettings {
     let command = task.policy.as_ref().and_then(|policy| policy.value.command.as_ref());
     if let Work::Command { .. } = work {
         for (name, key) in
@@ -126,7 +126,7 @@ fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> ReviewSetting
 }
 
 /// Resolves a task-level or top-level `run_env`.
-pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems) -> Option<RunEnv> {
+pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Diagnostics) -> Option<RunEnv> {
     let raw = &raw?.value;
     let inherit = raw.inherit.as_ref().and_then(|inherit| match inherit.value.as_str() {
         "all" => Some(Inherit::All),
@@ -174,7 +174,7 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
 }
 
 /// Reads `user` or `user:group`, as names or numbers.
-pub(super) fn run_as(raw: &Spanned<String>, problems: &mut Problems) -> Option<RunAs> {
+pub(super) fn run_as(raw: &Spanned<String>, problems: &mut Diagnostics) -> Option<RunAs> {
     let (user, group) =
         raw.value.split_once(':').map_or((raw.value.as_str(), None), |(user, group)| (user, Some(group)));
     let is_valid =
@@ -188,7 +188,7 @@ pub(super) fn run_as(raw: &Spanned<String>, problems: &mut Problems) -> Option<R
     Some(RunAs { user: user.to_owned(), group: group.map(ToOwned::to_owned) })
 }
 
-pub(super) fn limits(raw: &RawLimits, problems: &mut Problems) -> Limits {
+pub(super) fn limits(raw: &RawLimits, problems: &mut Diagnostics) -> Limits {
     let mut limits = Limits { memory: None, cpu_percent: None, pids: raw.pids.as_ref().map(|it| it.value) };
     if let Some(memory) = &raw.memory {
         match text(&memory.value).as_deref().and_then(parse_byte_size) {
@@ -219,7 +219,7 @@ pub(super) fn limits(raw: &RawLimits, problems: &mut Problems) -> Limits {
     limits
 }
 
-fn report_invalid(key: &str, span: &Span, expected: &str, problems: &mut Problems) {
+fn report_invalid(key: &str, span: &Span, expected: &str, problems: &mut Diagnostics) {
     problems.add(Diagnostic::error(format!("`{key}` must be {expected}")).at(span, "invalid value"));
 }
 
@@ -256,7 +256,7 @@ fn parse_cpu_percent(text: &str) -> Option<u32> {
 }
 
 /// Returns the names of the variables to redact. Variables whose value is a template are always included.
-fn sensitive_variable_names(task: &RawTask, work: &Work, problems: &mut Problems) -> BTreeSet<String> {
+fn sensitive_variable_names(task: &RawTask, work: &Work, problems: &mut Diagnostics) -> BTreeSet<String> {
     let Work::Terraform(work) = work else {
         if let Some(key) = task.sensitive_variables.as_ref().map(|it| &it.key) {
             let message = "`sensitive_variables` has no effect on a task with a `command`";

@@ -3,7 +3,7 @@
 use quorate_core::task::LogLimits;
 
 use super::run_options::{parse_byte_size, text};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRuns;
 use crate::read::Spanned;
 
@@ -15,7 +15,7 @@ const SIZE_MIN: usize = 4 << 10;
 const SIZE_MAX: usize = 8 << 20;
 
 /// Resolves the `runs` block (log retention), with defaults for missing keys.
-pub(super) fn runs(raw: Option<&Spanned<RawRuns>>, problems: &mut Problems) -> LogLimits {
+pub(super) fn runs(raw: Option<&Spanned<RawRuns>>, problems: &mut Diagnostics) -> LogLimits {
     let mut bounds = LogLimits::default();
     let Some(raw) = raw.map(|raw| &raw.value) else { return bounds };
     if let Some(keep) = &raw.keep {

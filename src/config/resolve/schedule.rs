@@ -7,14 +7,14 @@ use quorate_core::definition::cron::{Cron, CronError, Zone, convert_seconds_firs
 use quorate_core::definition::spec::Condition;
 
 use super::non_empty;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawSchedule;
 use crate::read::{Read as _, Spanned, closest_match};
 use crate::span::Span;
 use crate::tree::Entry;
 
 /// Resolves a schedule condition. `default_zone` is the top-level `timezone`.
-pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Condition {
+pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut Diagnostics) -> Condition {
     let raw = RawSchedule::read(&entry.value, "condition.schedule", problems).unwrap_or_default();
     let timezone = timezone(raw.timezone.as_ref(), problems).or(default_zone.map(ToOwned::to_owned));
     let Some(cron) = raw.cron else {
@@ -30,7 +30,7 @@ pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut
 }
 
 /// Reads a schedule, and warns if it may not mean what its author wants.
-pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Problems) -> Option<Cron> {
+pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Diagnostics) -> Option<Cron> {
     let schedule =
         Cron::in_zone(&cron.value, zone).inspect_err(|error| problems.add(cron_diagnostic(cron, error))).ok()?;
     for lint in schedule_warnings(&schedule, &clock::wall()) {
@@ -41,7 +41,7 @@ pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Pr
 }
 
 /// Returns the canonical IANA name of the configured time zone, if any.
-pub(super) fn timezone(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<String> {
+pub(super) fn timezone(raw: Option<&Spanned<String>>, problems: &mut Diagnostics) -> Option<String> {
     let raw = non_empty(raw)?;
     let zone = Zone::from_name(&raw.value);
     if zone.is_none() {

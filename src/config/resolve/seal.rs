@@ -10,7 +10,7 @@ use quorate_base::text_file::key_lines;
 use quorate_proto::seal::RING_MAX;
 
 use super::{ConfigContext, secret};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::cluster::RawGossip;
 use crate::read::Spanned;
 use crate::settings::ClusterKey;
@@ -33,7 +33,7 @@ pub(super) enum GossipEncryption {
 pub(super) fn gossip_encryption(
     gossip: &RawGossip,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> GossipEncryption {
     let (key_text, span, source_name) = match (&gossip.encrypt, &gossip.encrypt_file) {
         (Some(encrypt), Some(file)) if encrypt.span.file == file.span.file => {
@@ -98,7 +98,7 @@ pub(super) fn gossip_encryption(
 pub(super) fn key_file(
     file: &Spanned<String>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<String> {
     let help = if looks_like_secret(&file.value) {
         "write the key into a file, and specify its path here".to_owned()
@@ -119,7 +119,7 @@ fn decode_key(key_text: &str) -> Result<ClusterKey, String> {
     }
 }
 
-fn report_invalid_key(problems: &mut Problems, span: &Span, reason: &str) -> GossipEncryption {
+fn report_invalid_key(problems: &mut Diagnostics, span: &Span, reason: &str) -> GossipEncryption {
     problems.add(
         Diagnostic::error("the gossip encryption key must be 32 bytes in base64")
             .at(span, reason)

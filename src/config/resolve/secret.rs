@@ -3,7 +3,7 @@
 use quorate_terraform::template::{Lookup, TextLocation, is_template, lookups, render_local};
 
 use super::ConfigContext;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::read::Spanned;
 
 /// Renders a secret's file and environment templates. Vault lookups are allowed only if `with_vault` is set; such a
@@ -13,7 +13,7 @@ pub(super) fn render(
     (block, key): (&str, &str),
     with_vault: bool,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> String {
     if !is_template(&raw.value) {
         return raw.value.clone();

@@ -5,7 +5,7 @@ use quorate_core::definition::spec::{Condition, ModuleInput, NamedService, Servi
 
 use super::filter;
 use super::query::{map, text};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
 use crate::raw::consul::RawService;
 use crate::raw::task::RawTask;
@@ -13,7 +13,7 @@ use crate::read::Spanned;
 use crate::span::Span;
 
 /// Checks the `service` blocks: each needs a name and a unique ID.
-pub(super) fn check_blocks(raw: &RawRoot, problems: &mut Problems) {
+pub(super) fn check_blocks(raw: &RawRoot, problems: &mut Diagnostics) {
     if let Some(service) = &raw.service {
         let warning = Diagnostic::deprecated("`service` blocks are deprecated").at(&service.key, "since CTS 0.5");
         problems.add(warning.help("give the task one `condition \"services\"` block for each datacenter or filter"));
@@ -43,7 +43,7 @@ pub(super) fn apply_services_list(
     raw: &RawRoot,
     condition: &mut Condition,
     inputs: &mut Vec<ModuleInput>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let Some(list) = task.services.as_ref().filter(|list| !list.value.is_empty()) else { return };
     let warning = Diagnostic::deprecated("`services` in a task is deprecated").at(&list.key, "since CTS 0.5");

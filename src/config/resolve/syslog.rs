@@ -2,7 +2,7 @@
 
 use super::{ConfigContext, non_empty, parse_choice};
 use crate::Syslog;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawSyslog;
 use crate::read::Spanned;
 
@@ -40,7 +40,7 @@ const NAME_MAX: usize = 32;
 pub(super) fn syslog(
     raw: Option<&Spanned<RawSyslog>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Syslog> {
     let raw = &raw?.value;
     let has_settings = [&raw.facility, &raw.name, &raw.path].into_iter().any(|raw| non_empty(raw.as_ref()).is_some());

@@ -10,7 +10,7 @@ use quorate_core::definition::spec::{
 use quorate_terraform::template::looks_like_template;
 
 use super::{ConfigContext, buffer, condition, policy, run_options, service, work};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::object_context::ObjectContext;
 use crate::raw::RawRoot;
 use crate::raw::task::RawTask;
@@ -36,7 +36,7 @@ pub(super) fn tasks(
     raw: &RawRoot,
     context: &ObjectContext,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Vec<TaskSpec> {
     let mut specs = Vec::new();
     let mut names: BTreeMap<String, &Span> = BTreeMap::new();
@@ -63,7 +63,7 @@ pub(crate) fn resolve_task(
     raw: &RawRoot,
     context: &ObjectContext,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> TaskSpec {
     let task = &block.value;
     reject_terraform_cloud_keys(task, problems);
@@ -130,7 +130,7 @@ pub(crate) fn default_grace_and_timeout(work: &Work) -> (Duration, Duration) {
     }
 }
 
-fn name(block: &Spanned<RawTask>, problems: &mut Problems) -> String {
+fn name(block: &Spanned<RawTask>, problems: &mut Diagnostics) -> String {
     let Some(name) = &block.value.name else {
         if !block.value.invalid_keys.contains(&"name") {
             let diagnostic = Diagnostic::error("a task needs a `name`").at(&block.key, "no `name` in this task");
@@ -152,7 +152,7 @@ fn name(block: &Spanned<RawTask>, problems: &mut Problems) -> String {
     text.clone()
 }
 
-fn reject_terraform_cloud_keys(task: &RawTask, problems: &mut Problems) {
+fn reject_terraform_cloud_keys(task: &RawTask, problems: &mut Diagnostics) {
     for (name, key) in [
         ("terraform_version", task.terraform_version.as_ref().map(|it| &it.key)),
         ("terraform_cloud_workspace", task.terraform_cloud_workspace.as_ref().map(|it| &it.key)),
@@ -165,7 +165,7 @@ fn reject_terraform_cloud_keys(task: &RawTask, problems: &mut Problems) {
 }
 
 /// Rejects templates in keys where they would silently be used as literal strings.
-fn reject_templates(task: &RawTask, problems: &mut Problems) {
+fn reject_templates(task: &RawTask, problems: &mut Diagnostics) {
     let texts = [&task.name, &task.description, &task.module, &task.version, &task.working_dir];
     for text in texts.into_iter().flatten().filter(|text| looks_like_template(&text.value)) {
         problems.add(

@@ -9,7 +9,7 @@ use quorate_report::telemetry::{Settings, TIMEOUT};
 
 use super::ConfigContext;
 use super::secret;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::{RawOtlp, RawTelemetry};
 use crate::read::Spanned;
 
@@ -35,7 +35,7 @@ fn otlp_env<'a>(name: &str, config_context: &ConfigContext<'a>) -> Option<&'a st
 pub(super) fn telemetry(
     raw: Option<&Spanned<RawTelemetry>>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Option<Settings> {
     let block = raw.and_then(|raw| raw.value.otlp.as_ref());
     let default = RawOtlp::default();
@@ -78,7 +78,7 @@ pub(super) fn telemetry(
 
 /// Returns the full endpoint URL. As in the OTLP specification, the trace-specific variable is used as is, and the
 /// traces path is appended to the generic one. It is also appended to the block's `endpoint` unless already present.
-fn endpoint(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Option<String> {
+fn endpoint(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<String> {
     let with_traces_path = |base: &str| {
         let base = base.trim_end_matches('/');
         if base.ends_with(TRACES_PATH) { base.to_owned() } else { format!("{base}{TRACES_PATH}") }
@@ -110,7 +110,7 @@ fn endpoint(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Pr
     None
 }
 
-fn warn_unsupported_protocol(config_context: &ConfigContext<'_>, problems: &mut Problems) {
+fn warn_unsupported_protocol(config_context: &ConfigContext<'_>, problems: &mut Diagnostics) {
     if let Some(other) = otlp_env("PROTOCOL", config_context).filter(|protocol| *protocol != "http/protobuf") {
         let warning = Diagnostic::warning(format!("OTEL_EXPORTER_OTLP_PROTOCOL is {other:?}: traces are sent by HTTP"));
         problems.add(warning.help("the only supported protocol is \"http/protobuf\", usually on port 4318"));
@@ -118,7 +118,11 @@ fn warn_unsupported_protocol(config_context: &ConfigContext<'_>, problems: &mut 
 }
 
 /// Merges the headers from the environment and the block, which takes precedence. Names are case-insensitive.
-fn headers(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Vec<(String, SecretString)> {
+fn headers(
+    raw: &RawOtlp,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Vec<(String, SecretString)> {
     let mut merged: BTreeMap<String, String> = BTreeMap::new();
     for (key, value) in parse_pairs(otlp_env("HEADERS", config_context).unwrap_or_default()) {
         merged.insert(key.to_ascii_lowercase(), value);
@@ -136,7 +140,7 @@ fn headers(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Pro
     merged.into_iter().map(|(name, value)| (name, value.into())).collect()
 }
 
-fn timeout(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Duration {
+fn timeout(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Duration {
     let Some(configured) = &raw.timeout else {
         let millis =
             otlp_env("TIMEOUT", config_context).and_then(|text| text.parse().ok()).filter(|millis| *millis > 0);

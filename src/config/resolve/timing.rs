@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_cluster::settings::{GossipTiming, LeaseTiming, Profile, Timing};
 use quorate_core::definition::duration::show;
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::cluster::{RawGossip, RawTiming};
 use crate::read::Spanned;
 use crate::span::Span;
@@ -20,7 +20,7 @@ const RTT_MIN: Duration = Duration::from_millis(10);
 const TRANSMISSIONS_MIN: u8 = 10;
 
 /// Resolves the timers in `gossip`. All violated constraints are explained in a single error.
-pub(super) fn timing(gossip: &RawGossip, profile: Profile, block_span: &Span, problems: &mut Problems) -> Timing {
+pub(super) fn timing(gossip: &RawGossip, profile: Profile, block_span: &Span, problems: &mut Diagnostics) -> Timing {
     let empty_block = RawTiming::default();
     let raw = gossip.timing.as_ref().map_or(&empty_block, |timing| &timing.value);
     let base = profile.timing();

@@ -12,7 +12,7 @@ use quorate_terraform::literal;
 use quorate_terraform::template::{is_template_variable, template_lookups};
 
 use super::ConfigContext;
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::json;
 use crate::raw::RawRoot;
 use crate::raw::task::RawTask;
@@ -25,7 +25,7 @@ use crate::tree::{Kind, Value};
 pub(super) fn variables(
     task: &RawTask,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     for file in task.variable_files.iter().flat_map(|files| &files.value) {
@@ -86,9 +86,9 @@ struct Variable {
 fn from_file(
     file: &Spanned<String>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> BTreeMap<String, String> {
-    let mut read_problems = Problems::default();
+    let mut read_problems = Diagnostics::default();
     let Some(text) = read_text(Path::new(&file.value), &config_context.path(&file.value), &mut read_problems) else {
         let reason = read_problems.into_sorted().first().map_or_else(String::new, |it| it.message.clone());
         let diagnostic = Diagnostic::error(reason).at(&file.span, "listed in `variable_files`");

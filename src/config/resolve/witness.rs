@@ -4,7 +4,7 @@ use quorate_cluster::Settings;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::cluster::{RawCluster, RawWitness};
 use crate::read::Read;
 use crate::span::Span;
@@ -13,7 +13,7 @@ use crate::span::Span;
 const PATH_MAX: usize = 512;
 
 /// Returns the path of the witness key, or `None` if there is no Consul witness.
-pub(super) fn witness(cluster: &RawCluster, settings: &Settings, problems: &mut Problems) -> Option<String> {
+pub(super) fn witness(cluster: &RawCluster, settings: &Settings, problems: &mut Diagnostics) -> Option<String> {
     let entries = &cluster.witness.as_ref()?.value.0;
     for entry in entries.iter().filter(|entry| entry.key != "consul") {
         let message = format!("unknown witness {:?}", entry.key);
@@ -33,7 +33,7 @@ pub(super) fn witness(cluster: &RawCluster, settings: &Settings, problems: &mut 
     Some(text.clone())
 }
 
-fn check(settings: &Settings, span: &Span, problems: &mut Problems) {
+fn check(settings: &Settings, span: &Span, problems: &mut Diagnostics) {
     let mut reject = |message: &str, help: &str| {
         problems.add(Diagnostic::error(message).at(span, "this witness").help(help));
     };

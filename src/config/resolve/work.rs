@@ -3,7 +3,7 @@
 use quorate_core::definition::spec::{TerraformWork, Work};
 
 use super::{ConfigContext, non_empty, variables};
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawTask;
 use crate::read::{Spanned, closest_match};
 use crate::span::Span;
@@ -14,7 +14,7 @@ pub(super) fn work(
     block: &Spanned<RawTask>,
     terraform: &quorate_terraform::Settings,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Work {
     let task = &block.value;
     if let Some(source) = &task.source {
@@ -52,7 +52,7 @@ pub(super) fn work(
     })
 }
 
-pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Vec<String> {
+pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Vec<String> {
     let items = match &command.kind {
         Kind::List(items) => items,
         Kind::Text(text) => {
@@ -106,7 +106,7 @@ pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems
 }
 
 /// Resolves a local module path against the current directory, as in CTS. Terraform resolves all other sources.
-fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems: &mut Problems) -> String {
+fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> String {
     let text = &module.value;
     if text.is_empty() {
         problems.add(Diagnostic::error("module for the task is required").at(&module.span, "an empty string"));
@@ -138,7 +138,7 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
 fn check_providers<'a>(
     task_providers: impl Iterator<Item = &'a Spanned<String>>,
     terraform: &quorate_terraform::Settings,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) {
     let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
@@ -162,7 +162,7 @@ fn check_providers<'a>(
     }
 }
 
-fn warn_module_only_keys(task: &RawTask, problems: &mut Problems) {
+fn warn_module_only_keys(task: &RawTask, problems: &mut Diagnostics) {
     let keys = [
         ("version", task.version.as_ref().map(|it| &it.key)),
         ("providers", task.providers.as_ref().map(|it| &it.key)),

@@ -311,7 +311,7 @@ fn diff_changes(changes: &[RegistryChange], state: &State) -> ReloadDiff {
         match before.desired() {
             None => diff.added.push(name.clone()),
             Some(old_revision) if old_revision.number != new_revision.number || scheduled_spec != Some(spec) => {
-                diff.changed.push(name.clone())
+                diff.changed.push(name.clone());
             }
             Some(_) => continue,
         }

@@ -101,7 +101,7 @@ impl Server {
         let finished = run.finish(clock::now());
         match failure {
             Some(reason) => {
-                self.agent.send(&FromGuardian::Rejected { run: key, reason: SpawnRejection::System(reason) })
+                self.agent.send(&FromGuardian::Rejected { run: key, reason: SpawnRejection::System(reason) });
             }
             None => drop(self.finished.insert(key, finished)),
         }

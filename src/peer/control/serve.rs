@@ -92,7 +92,7 @@ impl Control {
                 drop(responses.try_send(Frame::Response(request_id, response)));
             }
             Frame::Request(request_id, request) => {
-                self.dispatch(request_id, request.into_request(), responses, open_requests).await
+                self.dispatch(request_id, request.into_request(), responses, open_requests).await;
             }
             Frame::Forward(request_id, request) => self.dispatch(request_id, request, responses, open_requests).await,
             Frame::Abandon(request_id) => drop(open_requests.remove(&request_id)),

@@ -141,7 +141,7 @@ impl Launcher {
         let result = loop {
             match events.recv().await {
                 Some(GuardianEvent::Output { stream: Stream::Stderr, bytes, dropped_bytes: lost_bytes, .. }) => {
-                    stderr.push(&bytes, lost_bytes)
+                    stderr.push(&bytes, lost_bytes);
                 }
                 Some(GuardianEvent::Output { bytes, .. }) if stdout.len() + bytes.len() > BYTES_MAX => {
                     return Err(PollError::OutputTooLarge);

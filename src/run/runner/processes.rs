@@ -274,7 +274,7 @@ pub(super) fn end_span(span: Span, result: &Result<ProcessResult, AttemptError>,
             span.end_with(error.as_deref(), Some(*code));
         }
         Ok(ProcessResult { cause: ExitCause::Natural, exit, .. }) => {
-            span.end(Some(&format!("process failed with {exit}")))
+            span.end(Some(&format!("process failed with {exit}")));
         }
         Ok(ProcessResult { cause, .. }) => span.end(Some(&cause.to_string())),
         Err(AttemptError::Failed(_)) => span.end(Some("process failed")),

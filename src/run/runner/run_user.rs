@@ -121,7 +121,7 @@ impl RunUser {
                     self.chown_all(entry_fd.as_fd(), agent_uid, depth + 1, remaining)?;
                 }
                 rustix::fs::FileType::RegularFile if owned_by_agent && stat.st_nlink == 1 => {
-                    self.chown_one(entry_fd.as_fd())?
+                    self.chown_one(entry_fd.as_fd())?;
                 }
                 _ => {}
             }

@@ -96,7 +96,7 @@ impl Steps<'_> {
                     run.sleep(delay).await?;
                 }
                 Action::Review => {
-                    pending_approval = self.review_plan(&mut steps, std::mem::take(&mut json), plan_source).await?
+                    pending_approval = self.review_plan(&mut steps, std::mem::take(&mut json), plan_source).await?;
                 }
                 Action::Exec(step) => {
                     if !step.kind.is_setup() {

@@ -56,8 +56,8 @@ impl BlobFile {
             // An agent verifies its blobs at startup, but these have not been verified.
             return blobs.read(hash, len).map(|_| Self { path, hash, is_link: false });
         }
-        // Links left by a crash are removed at the next startup. Without hard link support, the only risk is a failed
-        // snapshot.
+        // Links left by a crash are removed at the next startup. If linking fails, the original file is used, and
+        // deleting it concurrently fails the snapshot.
         let link = path.with_extension(format!("{}.snapshot", uuid::Uuid::new_v4().simple()));
         let is_link = fs::hard_link(&path, &link).is_ok();
         Ok(Self { path: if is_link { link } else { path }, hash, is_link })

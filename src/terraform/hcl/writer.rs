@@ -184,7 +184,7 @@ pub fn quote(text: &str) -> String {
                 }
             }
             c if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
-                push_unicode_escape(&mut out, c)
+                push_unicode_escape(&mut out, c);
             }
             c => out.push(c),
         }

@@ -168,10 +168,10 @@ impl<'a> Scanner<'a> {
             [b'\\', ..] => return 2,
             [b'"', ..] => self.stack.push(Construct::Quotes),
             [b'{', ..] => {
-                self.stack.push(Construct::Braces(text_before.rsplit(['\n', '{']).next().unwrap_or_default().trim()))
+                self.stack.push(Construct::Braces(text_before.rsplit(['\n', '{']).next().unwrap_or_default().trim()));
             }
             [b'(', ..] => {
-                self.stack.push(Construct::Call(text_before.rsplit(is_word_boundary).next().unwrap_or_default()))
+                self.stack.push(Construct::Call(text_before.rsplit(is_word_boundary).next().unwrap_or_default()));
             }
             [b'}' | b')', ..] => drop(self.stack.pop()),
             _ => {

@@ -115,7 +115,7 @@ pub(super) fn calls(nodes: &[Node]) -> Vec<&Call> {
                 all_calls.extend(calls(else_nodes));
             }
             Node::Range(source, body, else_nodes) => {
-                all_calls.extend([source.calls(), calls(body), calls(else_nodes)].concat())
+                all_calls.extend([source.calls(), calls(body), calls(else_nodes)].concat());
             }
             Node::Text(_) | Node::Break | Node::Continue => {}
         }

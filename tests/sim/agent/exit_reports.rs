@@ -48,7 +48,7 @@ impl World {
         };
         self.call_leader(life, leader, call, Box::new(then));
         self.deliver_after(life, SimTime::try_from(REPORT_INTERVAL.as_micros()).unwrap(), move |world| {
-            world.report_exits(life)
+            world.report_exits(life);
         });
     }
 }

@@ -217,9 +217,9 @@ impl World {
             world.spawn_with_revision(life, run);
         };
         if assignment.is_persisted {
-            self.call_for_run(life, run, call, Box::new(then))
+            self.call_for_run(life, run, call, Box::new(then));
         } else {
-            then(self, Some(Reply::Done))
+            then(self, Some(Reply::Done));
         }
     }
 

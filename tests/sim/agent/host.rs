@@ -340,7 +340,7 @@ impl World {
             let delay = self.rng.range(0, 400);
             match finished {
                 FinishedOperation::Write(then, outcome) => {
-                    self.deliver_after(life, delay, move |world| then(world, outcome))
+                    self.deliver_after(life, delay, move |world| then(world, outcome));
                 }
                 FinishedOperation::Read(then, registers) => {
                     let values =
@@ -471,7 +471,7 @@ impl World {
                 world.with_coordinator(life, |it, time| it.handle_event(&event, time));
             }),
             event => self.send_to_thread(life, LOOP, move |world| {
-                world.with_coordinator(life, |it, time| it.handle_event(&event, time))
+                world.with_coordinator(life, |it, time| it.handle_event(&event, time));
             }),
         }
     }
@@ -710,7 +710,7 @@ impl World {
             Output::Assign(start, member) => self.assign(life, *start, &member),
             Output::Cancel { run, cancelled_by, .. } => self.cancel(life, run, cancelled_by),
             Output::CancelRemote { member, run, cancelled_by, .. } => {
-                self.cancel_on_member(life, &member, run, cancelled_by)
+                self.cancel_on_member(life, &member, run, cancelled_by);
             }
             Output::StopRuns { epoch, .. } => {
                 process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);

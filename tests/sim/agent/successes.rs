@@ -38,7 +38,7 @@ impl World {
     pub(super) fn record_exit(&mut self, run: RunId, has_succeeded: bool, lease_remaining: Duration) {
         match self.successes.get_mut(&run).filter(|_| has_succeeded) {
             Some(success) => {
-                success.expires_at = Some(self.now + SimTime::try_from(lease_remaining.as_micros()).unwrap())
+                success.expires_at = Some(self.now + SimTime::try_from(lease_remaining.as_micros()).unwrap());
             }
             None => drop(self.successes.remove(&run)),
         }

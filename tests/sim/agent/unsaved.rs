@@ -211,7 +211,7 @@ impl World {
         };
         let time_out = answer.clone();
         self.deliver_after(life, REQUEST_TIMEOUT, move |world| {
-            time_out(world, StateResponse::Unknown("no answer".to_owned()))
+            time_out(world, StateResponse::Unknown("no answer".to_owned()));
         });
         let Some(leader) = self.leader() else { return };
         let reply = move |world: &mut Self, result| world.send(leader.host, life, move |world| answer(world, result));

@@ -41,7 +41,7 @@ impl World {
             let (response, delay) =
                 (response.unwrap_or(WitnessResponse::Failed("no answer".to_owned())), world.witness_delay());
             world.deliver_after(life, delay, move |it| {
-                it.with_cluster(life, |it, now| it.handle_tiebreaker(id, response, now))
+                it.with_cluster(life, |it, now| it.handle_tiebreaker(id, response, now));
             });
         });
     }

@@ -155,7 +155,7 @@ impl World {
     pub(super) fn handle_input(&mut self, host: usize, input: Input) {
         match input {
             Input::Datagram(from, bytes) => {
-                self.with_cluster(host, |cluster, now| handle_datagram(cluster, from, &bytes, now))
+                self.with_cluster(host, |cluster, now| handle_datagram(cluster, from, &bytes, now));
             }
             Input::Frame(from, bytes) => self.with_cluster(host, |cluster, now| {
                 cluster.handle_control(from, &bytes, now).unwrap();

@@ -312,10 +312,10 @@ impl World {
             SimEvent::NextFault => self.next_fault(),
             SimEvent::LocalBlobStored { host, life, key, value } => self.propose_stored_blob(host, life, &key, value),
             SimEvent::BlobRequest { requester, life, host, hash } => {
-                self.handle_blob_request(requester, life, host, hash)
+                self.handle_blob_request(requester, life, host, hash);
             }
             SimEvent::BlobResponse { host, life, responder, hash, found } => {
-                self.handle_blob_response(host, life, responder, hash, found)
+                self.handle_blob_response(host, life, responder, hash, found);
             }
             SimEvent::FetchedBlobStored { host, life, hash } => self.persist_fetched_blob(host, life, hash),
             SimEvent::SpaceFreed { host } => self.free_disk_space(host),

@@ -44,7 +44,7 @@ struct Verdict {
 }
 
 enum Progress {
-    InProgress,
+    Pending,
     /// A provisional verdict, which becomes final unless the task makes progress soon.
     Stalled(Verdict),
     Done(Verdict),
@@ -61,7 +61,7 @@ pub(super) fn recover_outcome(workflow: &ChangeWorkflow<'_>) -> Option<Report> {
             observation.revisions.iter().rfind(|it| it.change_id.as_ref() == Some(&workflow.flags.change_id));
         if let Some((revision, task)) = submitted_revision.zip(observation.task.as_ref()) {
             match assess_progress(revision, task, &observation.runs) {
-                Progress::InProgress => stalled_polls = 0,
+                Progress::Pending => stalled_polls = 0,
                 Progress::Stalled(_) if stalled_polls < STALLED_POLLS_MAX => stalled_polls += 1,
                 Progress::Stalled(verdict) | Progress::Done(verdict) => {
                     return Some(rebuild_report(workflow.change, revision, task, verdict));
@@ -124,7 +124,7 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
                 Progress::Done(waiting(&format!("the plan is awaiting approval: quorate task approve {name}")))
             }
             Some(outcome) => failed(run.error.as_deref().unwrap_or(outcome)),
-            None => Progress::InProgress,
+            None => Progress::Pending,
         };
     }
     if revision.status == "replaced" {
@@ -144,7 +144,7 @@ fn assess_progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[Ru
         }
         ("idle" | "waiting", Some(obstacle)) => blocked(&obstacle.text),
         ("idle", None) => blocked(&format!("no run has applied it: quorate task show {name}")),
-        _ => Progress::InProgress,
+        _ => Progress::Pending,
     }
 }
 

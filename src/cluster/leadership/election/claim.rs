@@ -302,7 +302,7 @@ impl Claiming {
                 return false;
             }
             Some(first_bucket) => {
-                response.pending_page = Some(PullPage { round: node.outputs.next_round(), first_bucket, ..page })
+                response.pending_page = Some(PullPage { round: node.outputs.next_round(), first_bucket, ..page });
             }
             None => {
                 registers::merge(&mut self.merged, page.received);

@@ -129,7 +129,7 @@ impl Succession {
     /// Returns the earliest time at which this agent may claim leadership, or `None` if waiting alone will not allow
     /// it.
     pub(crate) fn earliest_attempt(&self, node: &Node) -> Option<Duration> {
-        let may_lead = witness::may_ever_lead(node, &node.me.id) && !version::is_too_old(node, &node.me.id);
+        let may_lead = witness::is_leader_capable(node, &node.me.id) && !version::is_too_old(node, &node.me.id);
         if !node.is_formed() || !node.is_voter() || self.retired || node.disk.is_full() || !may_lead {
             return None;
         }
@@ -296,7 +296,7 @@ impl Succession {
 fn candidates_except(node: &Node, is_excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
     let last_holder = node.acceptor.holder().map(|p| &p.id);
     let is_candidate = |id: &MemberId| {
-        if is_excluded(id) || !witness::may_ever_lead(node, id) || version::is_too_old(node, id) {
+        if is_excluded(id) || !witness::is_leader_capable(node, id) || version::is_too_old(node, id) {
             return false;
         }
         if *id == node.me.id {

@@ -101,7 +101,7 @@ impl Selection<'_> {
         let (_, current) = self.node.acceptor.voters()?;
         let me = current.0.iter().find(|v| v.id == self.node.me.id && v.instance == self.node.me.instance)?;
         let mut ready = self.ready_learners(current, now);
-        ready.retain(|learner| witness::may_ever_lead(self.node, &learner.id));
+        ready.retain(|learner| witness::is_leader_capable(self.node, &learner.id));
         let Some(other) = current.0.iter().find(|v| v.id != self.node.me.id) else {
             let mut pair = vec![me.clone(), ready.first()?.clone()];
             pair.order();
@@ -326,16 +326,16 @@ impl Selection<'_> {
 /// Returns the non-witness voter with the lowest ID, even if it is down or ineligible.
 pub(crate) fn lowest_voter(node: &Node) -> Option<&Voter> {
     let (_, voters) = node.acceptor.voters()?;
-    voters.0.iter().filter(|voter| witness::may_ever_lead(node, &voter.id)).min()
+    voters.0.iter().filter(|voter| witness::is_leader_capable(node, &voter.id)).min()
 }
 
-/// Returns the live learners with lower IDs than every non-witness voter, lowest first. Excludes earlier releases,
+/// Returns the live learners with lower IDs than every non-witness voter, lowest first. Excludes older agents,
 /// which would not finish the voter swap.
 pub(crate) fn lower_id_learners(node: &Node) -> impl Iterator<Item = &MemberId> {
     let lowest = lowest_voter(node);
     let lower_ids = node.peers.iter().take_while(move |(id, _)| lowest.is_some_and(|voter| **id < voter.id));
     let live = lower_ids.filter(|(_, peer)| peer.state == MemberState::Alive && peer.has_autopilot());
-    live.map(|(id, _)| id).filter(|id| witness::may_ever_lead(node, id))
+    live.map(|(id, _)| id).filter(|id| witness::is_leader_capable(node, id))
 }
 
 /// Returns the desired voter set size, which is odd. A set grows only when two learners are ready, or to make its size

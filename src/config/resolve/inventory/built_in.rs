@@ -5,7 +5,7 @@ use quorate_core::definition::spec::{Inherit, RunEnv};
 use quorate_source::inventory::parse_address;
 use quorate_source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIABLE, Tls};
 
-use crate::diagnostic::{Diagnostic, Problems};
+use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
 use crate::read::Spanned;
 use crate::resolve::{ConfigContext, non_empty, parse_choice};
@@ -22,7 +22,7 @@ pub(super) fn environment(raw: &RawInventory, mut env: RunEnv) -> RunEnv {
     env
 }
 
-pub(super) fn nomad(raw: &RawNomad, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Nomad {
+pub(super) fn nomad(raw: &RawNomad, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Nomad {
     Nomad {
         address: address(raw.address.as_ref(), problems),
         namespace: namespace(raw.namespace.as_ref(), problems),
@@ -34,7 +34,7 @@ pub(super) fn nomad(raw: &RawNomad, config_context: &ConfigContext<'_>, problems
 pub(super) fn kubernetes(
     raw: &RawKubernetes,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> Kubernetes {
     let lists_nodes = raw.node_port.as_ref().is_some_and(|it| it.value);
     if !lists_nodes && let Some(kind) = &raw.node_address {
@@ -62,7 +62,7 @@ pub(super) fn kubernetes(
 pub(super) fn http_sd(
     block: &Spanned<RawHttpSd>,
     config_context: &ConfigContext<'_>,
-    problems: &mut Problems,
+    problems: &mut Diagnostics,
 ) -> HttpSd {
     let raw = &block.value;
     let url = address(raw.url.as_ref(), problems);
@@ -95,7 +95,7 @@ fn text(raw: Option<&Spanned<String>>) -> Option<String> {
     non_empty(raw).map(|raw| raw.value.clone())
 }
 
-fn address(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<SecretString> {
+fn address(raw: Option<&Spanned<String>>, problems: &mut Diagnostics) -> Option<SecretString> {
     let raw = non_empty(raw)?;
     if let Err(error) = parse_address(&raw.value) {
         problems.add(Diagnostic::error(error.to_string()).at(&raw.span, "expected https://HOST:PORT"));
@@ -103,7 +103,7 @@ fn address(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<Sec
     Some(raw.value.as_str().into())
 }
 
-fn namespace(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<String> {
+fn namespace(raw: Option<&Spanned<String>>, problems: &mut Diagnostics) -> Option<String> {
     let raw = raw?;
     if raw.value.is_empty() || !raw.value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
         let diagnostic = Diagnostic::error(format!("{:?} is not a single namespace name", raw.value));
@@ -114,7 +114,7 @@ fn namespace(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<S
     Some(raw.value.clone())
 }
 
-fn tls(block: Option<&Spanned<RawTls>>, config_context: &ConfigContext<'_>, problems: &mut Problems) -> Tls {
+fn tls(block: Option<&Spanned<RawTls>>, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Tls {
     let Some(block) = block else { return Tls::default() };
     let raw = &block.value;
     let path = |raw: &Option<Spanned<String>>| text(raw.as_ref()).map(|file| config_context.path(&file));

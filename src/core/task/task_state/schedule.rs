@@ -120,7 +120,7 @@ impl Schedule {
     }
 }
 
-/// Returns the latest start time of a scheduled run, by its leader's clock. Times that are hours in the future are
+/// Returns when the last scheduled run started, by its leader's clock. Times that are hours in the future are
 /// ignored as clock errors.
 fn latest_scheduled_start(history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
     let scheduled_events = history.saved().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));

@@ -64,7 +64,7 @@ impl AttemptCompletion<'_> {
             outcome if self.task_state.regular_run().is_none() => self.finish_one_off(outcome),
             outcome if replaced == Some(ReplacedByReload::Task) => self.finish_for_deleted_task(&outcome),
             Outcome::Cancelled(cancel_message) => {
-                abort_run(self.task_state, RunResult::Cancelled, &cancel_message, self.outbox, self.at)
+                abort_run(self.task_state, RunResult::Cancelled, &cancel_message, self.outbox, self.at);
             }
             outcome if is_drift_check => self.finish_drift_check(outcome),
             Outcome::Success | Outcome::Drifted(_) => {

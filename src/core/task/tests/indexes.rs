@@ -57,7 +57,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         13 => drop(tasks.requests().cancel(&task, "me", at)),
         14 => tasks.obstacles().set_pause(b.is_multiple_of(4).then(pause)),
         15 if b.is_multiple_of(4) => {
-            tasks.obstacles().set_obstacle(&task, ObstacleKind::RenameCheck.self_clearing(why()))
+            tasks.obstacles().set_obstacle(&task, ObstacleKind::RenameCheck.self_clearing(why()));
         }
         15 => tasks.obstacles().clear_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {

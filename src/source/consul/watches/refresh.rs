@@ -14,7 +14,7 @@ use super::{ConfirmationPeriod, Output, Watches};
 pub(super) struct Refresh {
     /// The request time on the caller's clock, which is returned to the caller.
     requested_at: Duration,
-    started_at: Duration,
+    start_time: Duration,
     /// When all of the query's endpoints had responded again.
     reread_at: Option<Duration>,
 }
@@ -23,7 +23,7 @@ impl Watches {
     /// Rereads these queries. A refresh in progress continues, so that later ones cannot starve it.
     pub(in crate::consul) fn refresh(&mut self, queries: BTreeSet<ConsulQuery>, requested_at: Duration, now: Duration) {
         for query in queries {
-            self.queries.refreshes.entry(query).or_insert(Refresh { requested_at, started_at: now, reread_at: None });
+            self.queries.refreshes.entry(query).or_insert(Refresh { requested_at, start_time: now, reread_at: None });
         }
         self.handle_timeout(now);
     }
@@ -31,7 +31,7 @@ impl Watches {
     /// Schedules the missing requests, and reports completed refreshes.
     pub(super) fn advance_refreshes(&mut self, now: Duration) {
         for (query, mut refresh) in std::mem::take(&mut self.queries.refreshes) {
-            let period = ConfirmationPeriod { since: refresh.started_at, until: refresh.started_at };
+            let period = ConfirmationPeriod { since: refresh.start_time, until: refresh.start_time };
             if refresh.reread_at.is_none() && self.is_confirmed(&query, &self.sources(&query), period, now) {
                 refresh.reread_at = Some(now);
             }

@@ -95,7 +95,7 @@ impl Objects {
     }
 
     fn add_pods(&self, collector: &mut InstanceCollector<'_>) {
-        let no_port = [Port::default()];
+        let no_port = [PortSpec::default()];
         let services_with_ports = self.services_with_implied_ports();
         for slice in self.slices.values() {
             let Some(service) = slice.service() else { continue };
@@ -139,7 +139,7 @@ impl Objects {
             }
         }
         for (service, Service { spec, .. }) in &self.services {
-            let ports: Vec<&Port> = spec.ports.iter().filter(|port| port.node_port != 0).collect();
+            let ports: Vec<&PortSpec> = spec.ports.iter().filter(|port| port.node_port != 0).collect();
             if ports.is_empty() {
                 collector.skip(format!("service {service}"), "it has no node port".to_owned());
                 continue;
@@ -211,7 +211,7 @@ struct InstanceCollector<'a> {
 }
 
 impl InstanceCollector<'_> {
-    fn add(&mut self, backend: &Backend<'_>, port: &Port, number: u16) {
+    fn add(&mut self, backend: &Backend<'_>, port: &PortSpec, number: u16) {
         if self.port_name.is_some_and(|port_name| port_name != port.name) {
             self.services_with_other_ports.insert(backend.service.to_owned());
             return;
@@ -276,7 +276,7 @@ struct Metadata {
 pub(super) struct Slice {
     metadata: Metadata,
     #[serde(default, deserialize_with = "nullable")]
-    ports: Vec<Port>,
+    ports: Vec<PortSpec>,
     #[serde(default, deserialize_with = "nullable")]
     endpoints: Vec<Endpoint>,
 }
@@ -305,7 +305,7 @@ impl Slice {
 /// A port of a slice or a service. A missing number is 0.
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Port {
+struct PortSpec {
     #[serde(deserialize_with = "nullable")]
     name: String,
     #[serde(rename = "port", deserialize_with = "port_number")]
@@ -365,7 +365,7 @@ pub(super) struct Service {
 #[serde(default, rename_all = "camelCase")]
 struct ServiceSpec {
     #[serde(deserialize_with = "nullable")]
-    ports: Vec<Port>,
+    ports: Vec<PortSpec>,
     external_traffic_policy: String,
     ip_families: Vec<String>,
 }
