@@ -55,7 +55,7 @@ pub enum ConsulError {
     },
     /// The response is ignored, because ACLs may have filtered out entries.
     #[error(
-        "Consul may be hiding data from this agent, because {} is missing {missing}; {}",
+        "Consul ACLs may be filtering results for this agent, because {} is missing {missing}; {}",
         if *.has_token { "its token" } else { "it has no token, and the anonymous token" },
         if *.has_token { "add that to the token's policy, or see `quorate task accept-hidden -help`" } else { "set `token` in `consul`, or CONSUL_HTTP_TOKEN" }
     )]
@@ -66,14 +66,14 @@ pub enum ConsulError {
         has_token: bool,
     },
     /// The response shrank as if permissions were revoked, and Consul may not report the revocation yet.
-    #[error("Consul may have started hiding data from this agent; waiting for its ACL cache to expire")]
+    #[error("Consul ACLs may have started filtering results for this agent; waiting for the ACL cache to expire")]
     AclFilteringSuspected,
     /// The token's permissions could not be checked.
     #[error("ignoring an empty or smaller response, because POST /v1/internal/acl/authorize failed: {0}")]
     PermissionCheck(Box<ConsulError>),
     /// The permission check is blocked, and there is no other evidence of the permissions.
     #[error(
-        "Consul may be hiding data from this agent: cannot verify {rights}, because POST \
+        "Consul ACLs may be filtering results for this agent: cannot verify {rights}, because POST \
          /v1/internal/acl/authorize was rejected: {refusal}; allow that request, or see `quorate task \
          accept-hidden -help`"
     )]
