@@ -36,8 +36,9 @@ pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
 pub const PREVIOUS_VOTERS_KEY: &str = "access/former-voters";
 
-/// The maximum number of keys, including tombstones. That many use about 10 MB of memory.
-const KEYS_MAX: usize = 100_000;
+/// The maximum number of keys, including tombstones. It has room for 20,000 command tasks and their logs. A new leader
+/// compares all keys within one lease, so test a failover before raising it.
+const KEYS_MAX: usize = 150_000;
 /// See [`transfer_time`]. This is about 0.5 MiB a second, far below the throughput of an idle machine.
 const TRANSFER_PER_64_KIB: Duration = Duration::from_millis(120);
 /// See [`comparison_time`]. An idle core needs a fraction of this time.
@@ -256,4 +257,20 @@ pub(crate) fn batches(registers: Registers, batch_bytes: usize) -> Vec<Vec<Put>>
     }
     batches.push(batch);
     batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_store_rejects_only_new_keys() {
+        let put = |key: &str| [Put { key: key.to_owned(), value: None }];
+        let tombstone = (WriteVersion::default(), None);
+        let mut registers: Registers = (1..KEYS_MAX).map(|key| (key.to_string(), tombstone.clone())).collect();
+        assert_eq!(check_keys(&registers, &put("last")), Ok(()));
+        registers.insert("last".to_owned(), tombstone);
+        assert_eq!(check_keys(&registers, &put("last")), Ok(()));
+        assert!(check_keys(&registers, &put("extra")).is_err());
+    }
 }
