@@ -276,7 +276,7 @@ impl miette::Diagnostic for MietteDiagnostic {
 /// Gathers findings while a configuration is read.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
-    diagnostics: Vec<Diagnostic>,
+    entries: Vec<Diagnostic>,
     /// Indexes into `diagnostics`, keyed by the offset of the first span.
     by_offset: BTreeMap<Option<usize>, Vec<usize>>,
     errors: usize,
@@ -290,7 +290,7 @@ impl Diagnostics {
         if is_error && self.is_full() {
             return;
         }
-        if !is_error && self.diagnostics.len() - self.errors >= WARNINGS_MAX {
+        if !is_error && self.entries.len() - self.errors >= WARNINGS_MAX {
             self.omitted += 1;
             return;
         }
@@ -298,9 +298,9 @@ impl Diagnostics {
         // Two rules may report the same error with the same message.
         let same_offset =
             self.by_offset.entry(diagnostic.labels.first().map(|(span, _)| span.range.start)).or_default();
-        if !same_offset.iter().any(|index| self.diagnostics[*index] == diagnostic) {
-            same_offset.push(self.diagnostics.len());
-            self.diagnostics.push(diagnostic);
+        if !same_offset.iter().any(|index| self.entries[*index] == diagnostic) {
+            same_offset.push(self.entries.len());
+            self.entries.push(diagnostic);
             self.errors += usize::from(is_error);
         }
     }
@@ -316,14 +316,14 @@ impl Diagnostics {
 
     /// Returns all diagnostics, sorted by severity and then by location.
     pub(super) fn into_sorted(mut self) -> Vec<Diagnostic> {
-        self.diagnostics.order_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        self.entries.order_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         if self.is_full() {
-            self.diagnostics.push(Diagnostic::note(format!("only the first {ERRORS_MAX} errors are reported")));
+            self.entries.push(Diagnostic::note(format!("only the first {ERRORS_MAX} errors are reported")));
         }
         if self.omitted > 0 {
-            self.diagnostics.push(Diagnostic::note(format!("{} more warnings and notes are omitted", self.omitted)));
+            self.entries.push(Diagnostic::note(format!("{} more warnings and notes are omitted", self.omitted)));
         }
-        self.diagnostics
+        self.entries
     }
 }
 

@@ -135,7 +135,7 @@ impl TrackedStream {
         if self.head.bytes > limits::HEAD_BYTES { Err(()) } else { Ok(()) }
     }
 
-    /// Records an I/O error. A timeout means that the kernel dropped the connection (see [`set_keepalive`]).
+    /// Records an I/O error. A timeout means that the kernel dropped the connection (see `set_keepalive`).
     fn record_error(&self, error: &io::Error) {
         if error.kind() == io::ErrorKind::TimedOut {
             self.table_entry.table.borrow_mut().mark_timed_out(self.table_entry.id);

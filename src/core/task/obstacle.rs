@@ -127,7 +127,7 @@ pub enum Waiver {
     None,
     /// Any run request bypasses the obstacle.
     Request,
-    /// A request accepts the instances that were lost up to that time: see [`AcceptedLoss`](super::Accepted).
+    /// A request accepts the instances that were lost up to that time: see [`AcceptedLoss`](super::AcceptedLoss).
     AcceptLoss,
     /// `-force` bypasses the obstacle, if it existed at the time of the request.
     Force,

@@ -1,6 +1,6 @@
 //! Tracks when a task went out of sync, and which warnings were sent.
 //!
-//! [`AppliedState`](super::Applied) decides whether the task is out of sync. The times are persisted, so every leader
+//! [`AppliedState`](super::AppliedState) decides whether the task is out of sync. The times are persisted, so every leader
 //! reports the same.
 
 use std::collections::BTreeSet;

@@ -19,7 +19,7 @@ const RENEW_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The retry interval for revoking a lease while Vault is unavailable.
 const REVOKE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Holds a lease. Dropping it revokes the lease in the background; [`Client::revoke`] waits for that.
+/// Holds a lease. Dropping it revokes the lease in the background; `revoke` waits for that.
 #[derive(Debug)]
 pub struct Lease {
     _release: DropGuard,
