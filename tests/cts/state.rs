@@ -229,6 +229,25 @@ fn the_state_of_a_renamed_task_comes_from_its_earlier_backend_as_the_error_says(
 }
 
 #[test]
+fn a_listed_state_that_was_locked_but_never_written_can_be_deleted() {
+    let consul = Consul::start();
+    consul.register("api", "api-1", "10.0.0.1");
+    let sandbox = CtsSandbox::new(&consul);
+    sandbox.module("invalid", "variable \"services\" {}\nresource \"terraform_data\" \"it\" { unknown = 1 }\n");
+    let agent = sandbox.serve(&cluster(&task("edge", "invalid", SERVICES)));
+    until("a run fails", || !agent.events("edge").is_empty());
+    assert_eq!(agent.enable("edge", false, "").0, 200);
+    assert_eq!(agent.get("cluster/state")["states"][0]["task"], "edge");
+    assert!(agent.get("cluster/state/edge/history")["state"]["current"].is_null());
+
+    let address = format!("-http-addr=http://127.0.0.1:{}", sandbox.port);
+    let delete = || sandbox.command(&["state", "delete", "-auto-approve", &address, "edge"]).status().unwrap();
+    until("the state is deleted", || delete().success());
+    assert_eq!(agent.get("cluster/state")["states"], json!([]));
+    assert!(!delete().success());
+}
+
+#[test]
 fn the_state_that_cts_has_left_is_imported_once() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
