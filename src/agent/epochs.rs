@@ -82,7 +82,7 @@ pub async fn load_all(replica: &Replica) -> Vec<PastLeader> {
         .iter()
         .filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.into_past_leader());
     let mut stored: Vec<PastLeader> = stored.collect();
-    stored.order_by_key(|term| term.epoch);
+    stored.stable_sort_by_key(|term| term.epoch);
     stored
 }
 
@@ -167,7 +167,7 @@ pub fn merge_terms(stored: Vec<PastLeader>, observed_terms: &[PastLeader]) -> Ve
             None => merged.push(term.clone()),
         }
     }
-    merged.order_by_key(|term| (term.epoch, term.started_at));
+    merged.stable_sort_by_key(|term| (term.epoch, term.started_at));
     merged
 }
 

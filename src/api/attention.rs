@@ -81,13 +81,13 @@ fn sort_and_group(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
             .push(problem);
     }
     let mut groups: Vec<_> = groups.into_values().collect();
-    groups.order_by_key(|group| {
+    groups.stable_sort_by_key(|group| {
         let first = &group[0];
         (first.severity, first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
     });
     let mut sorted = Vec::new();
     for (group_index, mut group) in groups.into_iter().enumerate() {
-        group.order_by(|a, b| a.since.cmp(&b.since));
+        group.stable_sort_by(|a, b| a.since.cmp(&b.since));
         sorted.extend(group.into_iter().map(|problem| ProblemBody { group: group_index, ..problem }));
     }
     sorted

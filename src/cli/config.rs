@@ -78,8 +78,9 @@ fn check(args: &CheckArgs) -> ExitCode {
         problems.extend(preflight::secret_argument_warnings(settings));
         problems.extend(id_warning.map(StartProblem::warning));
         let inventory_findings = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
-        check = check
-            .with_machine_findings(problems.into_iter().map(StartProblem::finding).chain(inventory_findings).collect());
+        check = check.with_preflight_results(
+            problems.into_iter().map(StartProblem::finding).chain(inventory_findings).collect(),
+        );
     }
     check.terraform = check.settings.as_ref().and_then(|settings| find_terraform(settings, &environment));
     let is_terraform_missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);

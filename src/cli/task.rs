@@ -115,7 +115,7 @@ pub(super) enum TaskCommand {
     /// Upgrade a task's module and providers within their version constraints, after showing the plan
     #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]
     Upgrade(upgrade::UpgradeArgs),
-    /// Accept ACL-filtered Consul results and run the task, after you reduced the Consul token's permissions
+    /// Run a task with only the data that the Consul token can still read. This destroys the resources for the rest
     #[command(override_usage = "quorate task accept-hidden [-help] [options] <task name>")]
     AcceptHidden(hidden::AcceptArgs),
     /// Print the outputs of a task's last successful run

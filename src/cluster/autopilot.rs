@@ -1,6 +1,6 @@
 //! Autopilot: finds out which members are new and which can really replicate, and gates the readiness of a new agent.
 //!
-//! Voters and the learners that are next in line for a vote probe all voters ([`probes`]). Every member reports
+//! Voters and the learners that are candidates for promotion probe all voters ([`probes`]). Every member reports
 //! to the leader, which collects the reports ([`member_reports`]) and replies with what it knows. The leader's [`Assessment`]
 //! steers its choice of voters. Like gossip, all of this is advice: no safety rule depends on it (I12).
 //!
@@ -107,7 +107,7 @@ pub(crate) struct Autopilot {
     gate: ReadinessGate,
     probes: Probes,
     /// The time until which this agent considers itself next in line for promotion, because it is being probed.
-    next_in_line_until: Duration,
+    promotion_candidate_until: Duration,
     /// The leadership term in which the member reports were collected and `last_report` was sent.
     term: Option<(MemberId, Epoch)>,
     member_reports: MemberReports,
@@ -137,7 +137,7 @@ impl Autopilot {
                 ReadinessGate::Joining
             },
             probes: Probes::new(interval),
-            next_in_line_until: Duration::ZERO,
+            promotion_candidate_until: Duration::ZERO,
             term: None,
             member_reports: MemberReports::default(),
             last_report: None,
@@ -188,7 +188,7 @@ impl Autopilot {
         match message {
             AutopilotMessage::Probe { protocol, confirmed, padding } => {
                 self.outbox.push((peer.addr, AutopilotMessage::Echo { protocol, padding }));
-                self.next_in_line_until = now + self.interval * probes::ATTEMPTS * 2;
+                self.promotion_candidate_until = now + self.interval * probes::ATTEMPTS * 2;
                 // The leader never skips probing a learner, because the probes tell the learner that it is next in
                 // line.
                 if confirmed
@@ -249,7 +249,7 @@ impl Autopilot {
     }
 
     fn is_next_in_line(&self, context: Context<'_>) -> bool {
-        context.now.mono < self.next_in_line_until
+        context.now.mono < self.promotion_candidate_until
     }
 
     fn current_reply(&self) -> Option<&LeaderReport> {
@@ -311,7 +311,9 @@ impl Autopilot {
             faults: self.faults.clone(),
         };
         let voters = context.leadership.voters();
-        reply.faults.order_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
+        reply
+            .faults
+            .stable_sort_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
         while codec::encode(&reply).is_ok_and(|bytes| bytes.len() > REPORT_BYTES_MAX) && reply.faults.pop().is_some() {}
         reply
     }

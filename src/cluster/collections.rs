@@ -39,27 +39,27 @@ impl<I: Iterator> Collect for I {}
 /// Stable sorts that share one copy of the algorithm.
 pub trait Sort<T> {
     /// Sorts with a comparison function, like [`slice::sort_by`].
-    fn order_by(&mut self, compare: impl Fn(&T, &T) -> Ordering);
+    fn stable_sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering);
 
     /// Sorts by a key that is computed once for each item, like [`slice::sort_by_cached_key`].
-    fn order_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K);
+    fn stable_sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K);
 
     /// Sorts in ascending order, like [`slice::sort`].
-    fn order(&mut self)
+    fn stable_sort(&mut self)
     where
         T: Ord,
     {
-        self.order_by(T::cmp);
+        self.stable_sort_by(T::cmp);
     }
 }
 
 impl<T> Sort<T> for [T] {
-    fn order_by(&mut self, compare: impl Fn(&T, &T) -> Ordering) {
+    fn stable_sort_by(&mut self, compare: impl Fn(&T, &T) -> Ordering) {
         let indexes = sorted_indexes(self.len(), &|a, b| compare(&self[a], &self[b]));
         permute(self, indexes);
     }
 
-    fn order_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K) {
+    fn stable_sort_by_key<K: Ord>(&mut self, key: impl FnMut(&T) -> K) {
         if self.len() > 1 {
             let keys: Vec<K> = self.iter().map(key).collect();
             permute(self, sorted_indexes(keys.len(), &|a, b| keys[a].cmp(&keys[b])));
@@ -99,8 +99,8 @@ mod tests {
         fn results_match_the_standard_library(pairs in prop::collection::vec((0..9_u8, any::<u8>()), 0..70)) {
             let [mut expected, mut by_key, mut by_comparison] = [(); 3].map(|()| pairs.clone());
             expected.sort_by_key(|pair| pair.0);
-            by_key.order_by_key(|pair| pair.0);
-            by_comparison.order_by(|a, b| a.0.cmp(&b.0));
+            by_key.stable_sort_by_key(|pair| pair.0);
+            by_comparison.stable_sort_by(|a, b| a.0.cmp(&b.0));
             prop_assert_eq!((&by_key, &by_comparison), (&expected, &expected));
             prop_assert_eq!(pairs.iter().collect_set(), pairs.iter().collect::<BTreeSet<_>>());
             prop_assert_eq!(pairs.iter().copied().collect_map(), BTreeMap::from_iter(pairs));

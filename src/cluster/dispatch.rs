@@ -221,7 +221,7 @@ impl Cluster {
         let view = |m: &Member| MemberView::new(m, is_voter(m), leader == Some(&m.identity.id));
         let mut views: Vec<_> = self.membership.members().map(view).chain(missing_voters.iter().cloned()).collect();
         self.member_view_inputs = MemberViewInputs { revision, voters: voters.to_vec(), missing_voters };
-        views.order_by(|left, right| left.id.cmp(&right.id));
+        views.stable_sort_by(|left, right| left.id.cmp(&right.id));
         views.into()
     }
 

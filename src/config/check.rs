@@ -105,7 +105,7 @@ impl Check {
 
     /// Adds the results of the host preflight checks. Any error among them fails the check.
     #[must_use]
-    pub fn with_machine_findings(mut self, machine: Vec<Finding>) -> Self {
+    pub fn with_preflight_results(mut self, machine: Vec<Finding>) -> Self {
         self.ok &= machine.iter().all(|finding| finding.severity != "error");
         self.machine = machine;
         self

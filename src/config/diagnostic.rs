@@ -316,7 +316,7 @@ impl Diagnostics {
 
     /// Returns all diagnostics, sorted by severity and then by location.
     pub(super) fn into_sorted(mut self) -> Vec<Diagnostic> {
-        self.entries.order_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        self.entries.stable_sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         if self.is_full() {
             self.entries.push(Diagnostic::note(format!("only the first {ERRORS_MAX} errors are reported")));
         }

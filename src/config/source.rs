@@ -77,7 +77,7 @@ fn read_directory(
         Err(error) => problems.add(read_error(path, &error)),
         Ok(mut names) => {
             names.retain(|name| should_include(&full_path.join(name)));
-            names.order();
+            names.stable_sort();
             for name in names {
                 let (path, full_path) = (path.join(&name), full_path.join(&name));
                 let name = name.to_string_lossy();

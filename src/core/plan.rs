@@ -143,7 +143,7 @@ impl TerraformPlan {
                 let object =
                     |it: &PlannedResource| json!([it.address, it.deposed, it.change.actions, it.change.before["id"]]);
                 let mut objects: Vec<String> = self.managed_resources().map(|it| object(it).to_string()).collect();
-                objects.order();
+                objects.stable_sort();
                 Digest::of(&(task, objects))
             }
             Strictness::Values => {
@@ -167,7 +167,7 @@ impl TerraformPlan {
     pub fn changes(&self) -> Vec<ResourceChange> {
         let mut changes: Vec<ResourceChange> =
             self.resource_changes.iter().flat_map(PlannedResource::changes).collect();
-        changes.order();
+        changes.stable_sort();
         changes
     }
 

@@ -205,8 +205,9 @@ impl TaskRegistry {
     /// Returns the [`Self::tasks`] that satisfy `condition`.
     pub fn tasks_where(&self, condition: fn(&Task) -> bool) -> Vec<TaskSpec> {
         let mut names: Vec<_> = self.tasks.iter().filter(|(_, task)| condition(task)).collect();
-        names
-            .order_by_key(|(name, task)| (task.record.order(), self.local_config.position(name).unwrap_or(usize::MAX)));
+        names.stable_sort_by_key(|(name, task)| {
+            (task.record.order(), self.local_config.position(name).unwrap_or(usize::MAX))
+        });
         names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
 
@@ -367,7 +368,7 @@ impl TaskRegistry {
     pub fn take_changes(&mut self) -> Vec<RegistryChange> {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let mut changes: Vec<_> = changed.map(|(name, before)| RegistryChange { name, before }).collect();
-        changes.order_by_key(|change| self.local_config.position(&change.name).unwrap_or(usize::MAX));
+        changes.stable_sort_by_key(|change| self.local_config.position(&change.name).unwrap_or(usize::MAX));
         changes
     }
 

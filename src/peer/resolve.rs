@@ -69,7 +69,7 @@ pub async fn run(
         }
         let mut sorted = addrs_by_seed.clone();
         for addrs in sorted.values_mut() {
-            addrs.order();
+            addrs.stable_sort();
             addrs.dedup();
         }
         if sorted != last_reported {

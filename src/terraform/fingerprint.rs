@@ -51,7 +51,7 @@ pub enum FingerprintError {
     TooLarge(PathBuf),
     /// The other files that this file reads cannot be determined.
     #[error("{0}: {1}")]
-    UnknownReads(PathBuf, String),
+    UnresolvedDependencies(PathBuf, String),
 }
 
 /// Computes a run's fingerprint. On error, the task must run. Reads from disk.
@@ -186,7 +186,7 @@ impl ModuleHasher {
                 return Err(FingerprintError::TooManyFiles(dir));
             }
         }
-        names.order();
+        names.stable_sort();
         for name in names {
             let file_name = name.to_string_lossy();
             // Skip Terraform's and Git's own files.
@@ -208,7 +208,7 @@ impl ModuleHasher {
             self.add(&relative_path.to_string_lossy(), &content);
             if file_name.ends_with(".tf") || file_name.ends_with(".tofu") {
                 collect_module_calls(&dir, &String::from_utf8_lossy(&content), pending_dirs)
-                    .map_err(|reason| FingerprintError::UnknownReads(path, reason))?;
+                    .map_err(|reason| FingerprintError::UnresolvedDependencies(path, reason))?;
             }
         }
         Ok(())

@@ -129,7 +129,7 @@ pub(super) fn configuration_files(module: &Directory) -> io::Result<Vec<(Vec<u8>
             files.push((name.as_encoded_bytes().to_owned(), module.read_configuration(&name, FILE_MAX)?));
         }
     }
-    files.order();
+    files.stable_sort();
     Ok(files)
 }
 

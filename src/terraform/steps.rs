@@ -138,7 +138,7 @@ impl Step {
     }
 }
 
-/// Builds a step's command line. `plan` prints human-readable text for the API. `apply` prints events if supported.
+/// Builds a step's command line. `plan` prints human-readable text for the API. `apply` prints JSON if supported.
 pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
     let arguments: &[&str] = match kind {
         StepKind::Init if binary.version.at_least(0, 15) => {

@@ -53,7 +53,7 @@ fn keyring_body(handle: &Handle, member_keys: &[MemberKeys], request_id: &str) -
         });
     }
     let mut keys: Vec<KeyringKey> = keys.into_values().collect();
-    keys.order_by_key(|key| (std::cmp::Reverse(key.primary_on.len()), key.fingerprint.clone()));
+    keys.stable_sort_by_key(|key| (std::cmp::Reverse(key.primary_on.len()), key.fingerprint.clone()));
     Keyring {
         cluster_name: view.name.clone(),
         keys,

@@ -96,7 +96,7 @@ pub(crate) fn parse_enabled(body: &[u8]) -> ApiResult<bool> {
     let (enabled_key, value) = enabled_field.unzip();
     let mut unknown_keys: Vec<_> = fields.keys().filter(|key| Some(*key) != enabled_key).map(String::as_str).collect();
     if !unknown_keys.is_empty() {
-        unknown_keys.order();
+        unknown_keys.stable_sort();
         return Err(ApiError::invalid(format!(
             "request body's JSON contains unsupported keys: {}",
             unknown_keys.join(", ")

@@ -100,7 +100,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
         context.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect_set();
     finished_runs.retain(|(_, event)| !active_ids.contains(&event.id));
     finished_runs.retain(|(_, event)| filter.matches(event.outcome(), &event.trigger, event.resources.as_deref()));
-    finished_runs.order_by_key(|(task, event)| (Reverse(event.start_time), *task));
+    finished_runs.stable_sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
     if request.is_none() {
         finished_runs.truncate(limit);
     }

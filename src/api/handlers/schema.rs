@@ -32,7 +32,7 @@ pub(crate) fn check(body: &Value, schema: &str) -> ApiResult<()> {
     if messages.is_empty() {
         return Ok(());
     }
-    messages.order();
+    messages.stable_sort();
     Err(ApiError::invalid(format!("request body has an error: doesn't match schema: {}", messages.join("; "))))
 }
 

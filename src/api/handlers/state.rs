@@ -153,7 +153,7 @@ fn similar_names<'a>(name: &str, task_names: impl Iterator<Item = &'a str>) -> V
         is_similar.then_some((distance, task))
     };
     let mut matches: Vec<(usize, &str)> = task_names.filter_map(distance).collect();
-    matches.order();
+    matches.stable_sort();
     matches.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
 }
 

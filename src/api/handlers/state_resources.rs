@@ -87,7 +87,7 @@ async fn unmarked_secrets(context: &LeaderContext<'_>, task: &str) -> ApiResult<
         }
     }
     // One secret may be a part of a longer one.
-    secrets.order_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.stable_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     Ok(secrets)
 }
 

@@ -68,7 +68,7 @@ pub(crate) enum CloseReason {
     /// A new connection needed the slot.
     Evicted,
     /// The client did not send a complete request head in time.
-    SlowHead,
+    HeaderTimeout,
     /// The client did not read the response.
     SlowReader,
     /// The idle timeout expired.
@@ -80,7 +80,7 @@ impl CloseReason {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Evicted => "evicted",
-            Self::SlowHead => "slow-head",
+            Self::HeaderTimeout => "slow-head",
             Self::SlowReader => "slow-reader",
             Self::Idle => "idle",
         }
@@ -135,7 +135,9 @@ impl Entry {
         }
         let (limit, reason) = match self.phase {
             // The server itself returns 408 for a slow first request. It misses the other cases, which are closed here.
-            Phase::New | Phase::Head => (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::SlowHead),
+            Phase::New | Phase::Head => {
+                (limits::REQUEST_HEAD_TIMEOUT + limits::CLOSE_MARGIN, CloseReason::HeaderTimeout)
+            }
             Phase::Idle => (limits::KEEP_ALIVE + limits::CLOSE_MARGIN, CloseReason::Idle),
             Phase::ReadRequest | Phase::WriteRequest => return None,
         };
@@ -205,7 +207,7 @@ impl Table {
     /// Picks a connection to evict from the client with the most connections, if it has more than `threshold`.
     fn busiest_client_candidate(&self, threshold: usize) -> Option<Id> {
         let mut clients: Vec<_> = self.clients.iter().map(|(client, ids)| (ids.len(), *client)).collect();
-        clients.order_by(|a, b| b.cmp(a));
+        clients.stable_sort_by(|a, b| b.cmp(a));
         clients
             .into_iter()
             .take_while(|(count, _)| *count > threshold)
@@ -350,8 +352,8 @@ mod tests {
         table.set_phase(ids[3], Phase::Head, at(1));
         table.set_phase(ids[4], Phase::Head, at(5));
         assert_eq!(table.remove_timed_out(at(5)), []);
-        assert_eq!(table.remove_timed_out(at(8)), [(ids[0], CloseReason::SlowHead)]);
-        assert_eq!(table.remove_timed_out(at(12)), [(ids[4], CloseReason::SlowHead)]);
+        assert_eq!(table.remove_timed_out(at(8)), [(ids[0], CloseReason::HeaderTimeout)]);
+        assert_eq!(table.remove_timed_out(at(12)), [(ids[4], CloseReason::HeaderTimeout)]);
         table.set_phase(ids[2], Phase::Idle, at(30));
         table.set_blocked(ids[3], true, at(30));
         assert_eq!(
@@ -389,6 +391,6 @@ mod tests {
         assert_eq!(table.remove_timed_out(at(40)), []);
         table.set_blocked(id, false, at(40));
         assert_eq!(table.remove_timed_out(at(44)), [], "the timeout restarts");
-        assert_eq!(table.remove_timed_out(at(50)), [(id, CloseReason::SlowHead)]);
+        assert_eq!(table.remove_timed_out(at(50)), [(id, CloseReason::HeaderTimeout)]);
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn list_ca_files(ca_source: &CaSource) -> Result<Vec<PathBuf>, FileEr
     let paths = || -> std::io::Result<Vec<PathBuf>> {
         let paths: Result<Vec<_>, _> = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect();
         let mut files: Vec<PathBuf> = paths?.into_iter().filter(|path| path.is_file()).collect();
-        files.order();
+        files.stable_sort();
         Ok(files)
     };
     paths().map_err(|error| FileError::new(ca_source.key(), dir, error.to_string()))

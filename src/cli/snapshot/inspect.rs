@@ -28,8 +28,8 @@ pub(in crate::cli) struct InspectArgs {
     /// Print this task's Terraform state instead of listing the snapshot's contents
     #[arg(long, value_name = "TASK NAME")]
     state: Option<String>,
-    /// Path to the cluster's storage key file (`at_rest.key_file`), or to its gossip key file (`encrypt_file`) if no
-    /// storage key is configured. Can be repeated
+    /// Path to the key file for encryption at rest (`at_rest.key_file`). If the cluster has none, use its gossip key
+    /// file (`encrypt_file`). Can be repeated
     #[arg(long, value_name = "FILE")]
     key_file: Vec<PathBuf>,
     /// Output in JSON format

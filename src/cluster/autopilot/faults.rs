@@ -20,7 +20,7 @@ pub(super) fn attribute(
         let endpoints =
             network_faults.iter().filter(|fault| fault.involves(id)).flat_map(|fault| [&fault.member, &fault.peer]);
         let mut voters: Vec<_> = endpoints.filter(|endpoint| is_voter(endpoint)).collect();
-        voters.order();
+        voters.stable_sort();
         voters.dedup();
         (!is_voter(id), voters.len(), Some(id) != leader, id.clone())
     };
@@ -36,7 +36,7 @@ pub(super) fn attribute(
     // A learner is not at fault for a voter that other voters cannot reach either.
     let blamed_members: Vec<MemberId> = faults.iter().map(|fault| fault.member.clone()).collect();
     faults.retain(|fault| is_voter(&fault.member) || !blamed_members.contains(&fault.peer));
-    faults.order();
+    faults.stable_sort();
     faults.dedup();
     faults
 }
@@ -63,7 +63,7 @@ pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
         None => id.to_string(),
     };
     let mut faults: Vec<&Fault> = view.replication_faults.iter().collect();
-    faults.order_by_key(|fault| (&fault.member, fault.cause));
+    faults.stable_sort_by_key(|fault| (&fault.member, fault.cause));
     let groups = faults.chunk_by(|first, next| (&first.member, first.cause) == (&next.member, next.cause));
     let messages = groups.map(|group| {
         let Fault { member: id, cause, .. } = group[0];

@@ -25,7 +25,7 @@ pub(super) fn explain(node: &Node, election: &Election, now: Now) -> Option<Stri
     let peers = node.peers.iter().take_while(|(id, _)| *id < leader).filter(|(_, it)| it.state == MemberState::Alive);
     let local_member = (node.me.id < *leader).then_some((&node.me.id, None));
     let mut lower_members: Vec<_> = peers.map(|(id, peer)| (id, Some(peer))).chain(local_member).collect();
-    lower_members.order_by_key(|(id, _)| (!witness::is_leader_capable(node, id), *id));
+    lower_members.stable_sort_by_key(|(id, _)| (!witness::is_leader_capable(node, id), *id));
     let describe = |(id, peer)| format!("{id} has a lower ID, but {}", reason(node, election, id, peer, now));
     let texts: Vec<String> = lower_members.into_iter().take(EXPLAINED_MAX).map(describe).collect();
     (!texts.is_empty()).then(|| texts.join("; "))

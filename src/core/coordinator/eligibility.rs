@@ -206,7 +206,7 @@ impl EligibilityTracker {
         self.voter(&view.observer).rank == Rank::Outranked && view.version.allows(Feature::Eligibility)
     }
 
-    /// Returns the ineligible flags to set and remove, followed by a leadership transfer if this leader must step down.
+    /// Returns the voters to mark eligible or ineligible, and a leadership transfer if this leader must step down.
     pub(super) fn decide(&mut self, view: &View, now: Duration) -> Vec<EligibilityDecision> {
         if self.is_transferring {
             return Vec::new();

@@ -126,7 +126,7 @@ impl EventReplay {
         let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= previous_epoch);
         let mut end_events: Vec<_> =
             snapshot.tasks.iter().flat_map(|task| TaskEvent::end_events(task)).filter(is_recent).collect();
-        end_events.order_by_key(|end| end.result().map(|event| event.end_time));
+        end_events.stable_sort_by_key(|end| end.result().map(|event| event.end_time));
         let is_complete = |task: &Arc<TaskReport>| {
             task.events.len() < EVENTS_SHOWN || task.events.iter().any(|event| Some(event.epoch) < previous_epoch)
         };

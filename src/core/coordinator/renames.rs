@@ -97,11 +97,11 @@ fn normalized_arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeM
     let mut variables = plain_variables(spec);
     for block in &mut blocks {
         if let Condition::Services { services: Services::Names(names), .. } = block {
-            names.order_by(|a, b| a.query.cmp(&b.query));
+            names.stable_sort_by(|a, b| a.query.cmp(&b.query));
             names.dedup();
         }
     }
-    blocks.order_by_key(Condition::queries);
+    blocks.stable_sort_by_key(Condition::queries);
     blocks.dedup();
     variables.retain(|name, _| !other.run.sensitive.contains(name));
     (Condition::from_blocks(blocks), variables)

@@ -33,7 +33,7 @@ impl Sequence {
         };
         let chains = Chains::new(state.tasks.view().all_specs());
         let rank = |task: &TaskSpec| state.tasks.view().spec(&task.name).map(|spec| chains.rank(spec));
-        self.tasks.make_contiguous().order_by_key(rank);
+        self.tasks.make_contiguous().stable_sort_by_key(rank);
         if self.tasks.is_empty() {
             info!("no tasks configured");
         }

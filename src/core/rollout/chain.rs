@@ -131,7 +131,7 @@ impl<'a> Chains<'a> {
         let is_dependent = |other| self.reachable_from(other, TaskSpec::depends_on).contains_key(&task.name);
         let mut chain: Vec<&TaskSpec> = self.0.values().copied().collect();
         chain.retain(|other| other.name == task.name || dependencies.contains(&other.name) || is_dependent(other));
-        chain.order_by_key(|task| self.rank(task));
+        chain.stable_sort_by_key(|task| self.rank(task));
         if chain.len() > 1 { chain } else { Vec::new() }
     }
 

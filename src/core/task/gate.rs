@@ -85,7 +85,7 @@ impl Gate<'_> {
         obstacles.extend(guards::obstacle(task_state, self.sources));
         obstacles.extend(self.rollout_obstacles(task_state, at));
         obstacles.extend(self.holds.obstacles(task));
-        obstacles.order_by_key(|obstacle| obstacle.kind);
+        obstacles.stable_sort_by_key(|obstacle| obstacle.kind);
         obstacles
     }
 
@@ -277,7 +277,7 @@ fn store_obstacles(
         obstacles.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > now).min();
     let has_cleared = |kind: &ObstacleKind| obstacles.iter().all(|it| it.kind != *kind);
     if task_state.forceable_obstacles().iter().any(has_cleared) {
-        catch_up_tick(task_state, now);
+        catch_up_schedule(task_state, now);
     }
     let has_changed = task_state.obstacles != obstacles;
     task_state.obstacles = obstacles;
@@ -286,7 +286,7 @@ fn store_obstacles(
 
 /// Replaces a pending trigger with the scheduled run that the task missed during a pause or outside its window.
 /// Otherwise the run could be skipped, and the scheduled run would be lost.
-fn catch_up_tick(task_state: &mut TaskState, now: DateTime<Local>) {
+fn catch_up_schedule(task_state: &mut TaskState, now: DateTime<Local>) {
     if let Some(tick) = task_state.schedule.missed_tick(&task_state.history, now)
         && let Some(pending) = &mut task_state.pending
         && matches!(pending.trigger, Trigger::Failover | Trigger::Reload | Trigger::DriftCheck)

@@ -28,7 +28,7 @@ pub struct MemberInput {
 /// precedence.
 pub fn render(members: &[MemberInput]) -> Value {
     let mut sorted: Vec<_> = members.iter().collect();
-    sorted.order();
+    sorted.stable_sort();
     let object = |member: &MemberInput| {
         let fields = [
             ("address", &member.address),

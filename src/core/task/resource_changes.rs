@@ -174,7 +174,7 @@ pub struct ResourceChanges {
 impl ResourceChanges {
     /// Counts all changes, and lists the first [`LISTED_MAX`].
     pub fn from_changes(mut changes: Vec<ResourceChange>) -> Self {
-        changes.order();
+        changes.stable_sort();
         Self { summary: ChangeSummary::from_changes(&changes), changes, omitted: 0 }.truncated(LISTED_MAX)
     }
 
@@ -190,7 +190,7 @@ impl ResourceChanges {
     #[must_use]
     pub fn merge(mut self, next: Self) -> Self {
         self.changes.extend(next.changes);
-        self.changes.order();
+        self.changes.stable_sort();
         let summary = self.summary.plus(next.summary);
         let omitted = self.omitted.saturating_add(next.omitted);
         Self { summary, changes: self.changes, omitted }.truncated(LISTED_MAX)

@@ -294,7 +294,7 @@ fn next_with_executor(
         if no_executor_reason != task_state.no_executor_reason {
             // The task's targets may now be free for other tasks.
             if !task_state.next_spec().run.rollout.targets.is_empty() {
-                task_states.request_pass();
+                task_states.request_scheduling();
             }
             task_states[ready_key.id].no_executor_reason = no_executor_reason;
             task_states.reindex(ready_key.id);

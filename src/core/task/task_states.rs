@@ -288,7 +288,7 @@ impl TaskStates {
     }
 
     /// Requests a scheduling pass over the dirty tasks after the current input.
-    pub(super) fn request_pass(&mut self) {
+    pub(super) fn request_scheduling(&mut self) {
         self.needs_pass = true;
     }
 
@@ -296,14 +296,14 @@ impl TaskStates {
     pub(super) fn request_pass_for(&mut self, task: &str) {
         if let Some(id) = self.id_by_name(task) {
             self.mark_dirty(id);
-            self.request_pass();
+            self.request_scheduling();
         }
     }
 
     /// Marks all tasks as dirty, and requests a scheduling pass.
     pub(super) fn request_pass_for_all(&mut self) {
         self.mark_all_dirty();
-        self.request_pass();
+        self.request_scheduling();
     }
 
     pub(super) fn needs_pass(&self) -> bool {

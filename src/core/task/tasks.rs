@@ -324,7 +324,7 @@ impl Tasks {
             self.outbox.report_completed_requests(&mut task_state);
             self.task_states.retain_history(task_state.name().clone(), task_state.history);
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     // Time and outputs.

@@ -84,7 +84,7 @@ pub(super) async fn post(
 fn redact_url(response: &str, url: &str) -> String {
     let mut parts: Vec<&str> = url.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_')).collect();
     parts.retain(|part| part.len() >= SECRET_SEGMENT_MIN);
-    parts.order_by_key(|part| std::cmp::Reverse(part.len()));
+    parts.stable_sort_by_key(|part| std::cmp::Reverse(part.len()));
     parts.into_iter().fold(response.to_owned(), |text, part| text.replace(part, REDACTED))
 }
 

@@ -80,7 +80,7 @@ impl LogReader {
         for (task, runs) in TERRAFORM_RUNS.all(&values) {
             let events = events_by_task.entry(task).or_default();
             events.extend(runs.events());
-            events.make_contiguous().order_by_key(|event| std::cmp::Reverse(event.start_time));
+            events.make_contiguous().stable_sort_by_key(|event| std::cmp::Reverse(event.start_time));
         }
         Ok(events_by_task)
     }

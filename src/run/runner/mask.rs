@@ -41,7 +41,7 @@ impl Mask {
     /// Creates a mask for these secrets and their common encodings.
     pub(super) fn new(secrets: &[String]) -> Result<Self, String> {
         let mut patterns: Vec<String> = secrets.iter().flat_map(|secret| secret_encodings(secret)).collect();
-        patterns.order();
+        patterns.stable_sort();
         patterns.dedup();
         if patterns.is_empty() {
             return Ok(Self(None));

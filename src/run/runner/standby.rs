@@ -121,7 +121,7 @@ impl Standby {
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
             let mut due_entries: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due_at <= now).collect();
-            due_entries.order_by_key(|entry| (entry.result.is_some(), entry.due_at));
+            due_entries.stable_sort_by_key(|entry| (entry.result.is_some(), entry.due_at));
             if due_entries.is_empty() {
                 tokio::time::sleep(POLL_PERIOD).await;
             }

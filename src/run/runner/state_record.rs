@@ -43,7 +43,7 @@ impl StateRecord {
         change(&mut self.lock().current);
     }
 
-    /// Stores all changes on a majority.
+    /// Commits all changes to a quorum.
     pub(super) async fn store(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
         run.wait_for(self.send(run, self.current())).await??.map_or(Ok(()), |owner| {
             Err(AttemptError::Failed(format!("task {owner} claimed the state address during this run")))

@@ -195,7 +195,7 @@ impl Watches {
         self.queries.waiting =
             self.queries.states.values().filter(|query_state| query_state.published.is_none()).count();
         let new_queries = self.compile(queries);
-        self.replan(now);
+        self.rebuild_watches(now);
         self.start_queries(&new_queries, now);
     }
 
@@ -203,7 +203,7 @@ impl Watches {
     pub(super) fn add_queries(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
         let new_queries = self.compile(queries);
         if !new_queries.iter().all(|query| self.extend_plan(query, now)) {
-            self.replan(now);
+            self.rebuild_watches(now);
         }
         self.start_queries(&new_queries, now);
     }
@@ -251,7 +251,7 @@ impl Watches {
     pub(super) fn handle_timeout(&mut self, now: Duration) {
         if self.limit.handle_timeout(now) {
             tracing::debug!("retrying with one Consul connection per service");
-            self.replan(now);
+            self.rebuild_watches(now);
         }
         self.advance_refreshes(now);
         self.start_permission_checks(now);
@@ -363,7 +363,7 @@ impl Watches {
     }
 
     /// Adds a service to a scope whose services already share blocking queries, without changing other endpoints.
-    /// Returns `false` if the query needs [`Self::replan`].
+    /// Returns `false` if the query needs [`Self::rebuild_watches`].
     fn extend_plan(&mut self, query: &ConsulQuery, now: Duration) -> bool {
         let ConsulQuery::Service(service) = query else { return false };
         let endpoint = Endpoint::for_service(service);
@@ -388,7 +388,7 @@ impl Watches {
     }
 
     /// Recomputes which endpoints the queries need, and adds or removes endpoints to match.
-    fn replan(&mut self, now: Duration) {
+    fn rebuild_watches(&mut self, now: Duration) {
         let plan = plan::endpoints(&self.queries.compiled, self.limit.max_individual_watches(), |endpoint| {
             self.content(endpoint)
         });
@@ -458,11 +458,11 @@ impl Watches {
             endpoint_state.response.changed_at = Some(now);
         }
         // Only a permission change alters a response without changing its index.
-        let is_refiltered = has_changed && index > 0 && index == reply.index;
+        let acl_filter_changed = has_changed && index > 0 && index == reply.index;
         let [old_count, new_count] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entry_count));
-        if new_count < old_count && (is_refiltered || reply.is_filtered && !endpoint_state.response.is_filtered) {
+        if new_count < old_count && (acl_filter_changed || reply.is_filtered && !endpoint_state.response.is_filtered) {
             endpoint_state.response.acl_suspected_at = Some(now);
-        } else if new_count > old_count && is_refiltered {
+        } else if new_count > old_count && acl_filter_changed {
             endpoint_state.response.acl_suspected_at = None;
         }
         if !reply.is_streamed {
@@ -482,7 +482,7 @@ impl Watches {
             .map(|interval| (endpoint_state.request.started_at + interval).max(now + delay));
         let due = if endpoint_state.kind == Kind::Watch { Some(now + delay) } else { repeat_at };
         self.schedule.set_due(endpoint, endpoint_state, due);
-        let invalidates_scope = is_refiltered && !plan::is_query_specific(endpoint);
+        let invalidates_scope = acl_filter_changed && !plan::is_query_specific(endpoint);
         if was_unavailable
             || is_leaderless
             || (index_regressed || invalidates_scope) && endpoint_state.kind == Kind::Watch
@@ -500,7 +500,7 @@ impl Watches {
             .map(|content| PreviousResponse { content, index });
         self.invalidate(endpoint, previous, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
-            self.replan(now);
+            self.rebuild_watches(now);
         }
         for query in self.affected_queries(endpoint, has_changed) {
             self.evaluate(&query, now);

@@ -79,7 +79,7 @@ impl InstalledModules {
         let entries = Tree::open_installed(&self.dir, key).and_then(|tree| tree.list(true)).unwrap_or_default();
         let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
         let mut paths: Vec<String> = files.filter_map(|entry| String::from_utf8(entry.path).ok()).collect();
-        paths.order_by_key(|path| !is_configuration(path));
+        paths.stable_sort_by_key(|path| !is_configuration(path));
         paths.truncate(FILE_LIST_MAX);
         self.dir.replace(&file_list_name(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
     }

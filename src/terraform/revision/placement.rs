@@ -99,7 +99,7 @@ impl ModuleLayout {
 /// would download the modules that it calls. A module whose path may be recorded in the state keeps that path, if it
 /// resolves to the same files.
 pub(super) fn assign_directories(manifest: &mut Manifest, dir: &Path, data_dir: &Path, is_link: impl Fn(&str) -> bool) {
-    manifest.modules.order_by(|a, b| a.key.cmp(&b.key));
+    manifest.modules.stable_sort_by(|a, b| a.key.cmp(&b.key));
     let resolve_dir = |module: &Module| {
         let (package, subdir) = manifest.locate(module)?;
         let full_path = data_dir.join("modules").join(package).join(&subdir);

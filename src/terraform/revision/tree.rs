@@ -206,7 +206,7 @@ fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
             names.push(name);
         }
     }
-    names.order();
+    names.stable_sort();
     Ok(names)
 }
 

@@ -74,7 +74,7 @@ fn providers<'a>(
         }
         providers.push((name, provider));
     }
-    providers.order_by_key(|(name, _)| *name);
+    providers.stable_sort_by_key(|(name, _)| *name);
     Ok(providers)
 }
 

@@ -62,7 +62,7 @@ fn query_result(inputs: &Inputs, query: Query) -> Result<&Data, WorkspaceError> 
 /// `"name" = ["a", "b"]`, tags in order.
 fn tags_entry(name: &str, tags: &[String]) -> (String, Expr) {
     let mut tags = tags.to_vec();
-    tags.order();
+    tags.stable_sort();
     (name.to_owned(), Expr::List(tags.into_iter().map(Expr::String).collect()))
 }
 
@@ -82,7 +82,7 @@ fn instances(services: &Services, inputs: &Inputs) -> Result<Vec<(String, Expr)>
 pub(super) fn sorted_by_name(services: &Services) -> Services {
     let mut sorted = services.clone();
     if let Services::Names(names) = &mut sorted {
-        names.order_by(|a, b| a.query.name.cmp(&b.query.name));
+        names.stable_sort_by(|a, b| a.query.name.cmp(&b.query.name));
     }
     sorted
 }

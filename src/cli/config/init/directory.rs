@@ -64,7 +64,7 @@ impl Directory {
                 ids.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
-        ids.order();
+        ids.stable_sort();
         Ok(ids)
     }
 

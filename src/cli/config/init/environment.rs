@@ -29,7 +29,7 @@ pub(super) fn update(text: &str, agents: &[String], initial_members: &[String]) 
     let was_removed = |url: &str| previous.iter().any(|it| it == url) && agents.iter().all(|it| it != url);
     // Preserve the order, so that the command is idempotent.
     let mut ordered = agents.to_vec();
-    ordered.order_by_key(|url| previous.iter().position(|it| it == url).unwrap_or(usize::MAX));
+    ordered.stable_sort_by_key(|url| previous.iter().position(|it| it == url).unwrap_or(usize::MAX));
     let list_line = format!("{ALL_ADDRESSES}{}", quote_list(&ordered));
     let update_line = |line: &str| {
         if line.starts_with(ALL_ADDRESSES) {

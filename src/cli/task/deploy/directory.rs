@@ -79,7 +79,7 @@ fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<PackedTask>, Failure> {
         chains.check_allowing_missing(spec).map_err(directory_error)?;
     }
     let mut sorted: Vec<_> = files.iter().collect();
-    sorted.order_by_key(|file| chains.rank(&file.spec));
+    sorted.stable_sort_by_key(|file| chains.rank(&file.spec));
     sorted.into_iter().map(|file| PackedTask::pack(file, &files)).collect()
 }
 

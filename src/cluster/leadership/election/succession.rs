@@ -312,7 +312,7 @@ fn candidates_except(node: &Node, is_excluded: impl Fn(&MemberId) -> bool) -> Ve
     };
     let mut ids = node.voter_ids();
     ids.retain(|id| is_candidate(id));
-    ids.order_by_key(|id| (node.assessment.isolated.contains(*id), is_ineligible(node, id), *id));
+    ids.stable_sort_by_key(|id| (node.assessment.isolated.contains(*id), is_ineligible(node, id), *id));
     ids
 }
 

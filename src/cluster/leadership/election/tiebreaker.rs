@@ -180,7 +180,7 @@ fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now)
     election.with_leader_state(node, now, |leader_state, node, _| leader_state.write(node, vec![put], None, now));
 }
 
-/// Returns a lone leader to the two-voter quorum as soon as that causes no delay (K4, K5).
+/// Restores the two-voter quorum once the other voter has nearly caught up, so that commits do not stall (K4, K5).
 fn restore_pair_quorum(node: &mut Node, election: &mut Election, now: Now) {
     let Role::Leading(leader_state) = &mut election.role else { return };
     if !node.is_solo || !leader_state.writes().has_committed_all() {
@@ -188,7 +188,7 @@ fn restore_pair_quorum(node: &mut Node, election: &mut Election, now: Now) {
     }
     let voters = Voters(node.voters().to_vec());
     let Some(other_voter) = voters.0.iter().find(|voter| voter.id != node.me.id) else { return };
-    // Under load the other voter is always a few writes behind. From now on these writes wait for it.
+    // Allow a small lag, because the other voter never fully catches up under load. Later commits wait for it.
     let is_ready = leader_state.is_nearly_caught_up(node, other_voter, now)
         && leader_state.voter_selection(node, &election.succession).desired_pair(now).is_none();
     let pair_quorum = Quorum::majority(&voters);

@@ -88,7 +88,7 @@ impl Renewals {
         }
         self.next_retry_at = now.mono + node.timing.retry;
         // The lease depends only on the voters, so they do not wait behind the learners.
-        receivers.order_by_key(|(id, _)| !self.pending_voters.contains(id));
+        receivers.stable_sort_by_key(|(id, _)| !self.pending_voters.contains(id));
         // This agent is a grantor as well, and extends its own grant with each round.
         node.acceptor.extend_lease(node.timing.grant, now.mono);
         for (_, addr) in receivers {

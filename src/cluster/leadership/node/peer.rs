@@ -52,7 +52,7 @@ impl Peer {
 pub struct Assessment {
     /// Members that first joined the cluster recently.
     pub new: BTreeSet<Instance>,
-    /// Learners that are next in line, and have not shown yet that they reach all voters.
+    /// Promotion candidates that have not yet shown that they reach all voters.
     pub unverified: BTreeSet<Instance>,
     /// Members that are alive, but cannot replicate with the leader or with a healthy voter.
     pub failing: BTreeSet<Instance>,

@@ -44,7 +44,7 @@ fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
 pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
     let lowest_ids: Vec<_> = selection::lower_id_learners(node).take(node.rules.near_learners() / 2).collect();
     let mut learners: Vec<_> = learners(node).collect();
-    learners.order_by_key(|(id, peer)| {
+    learners.stable_sort_by_key(|(id, peer)| {
         (
             peer.state != MemberState::Alive,
             version::is_too_old(node, id),

@@ -34,7 +34,7 @@ impl Step {
             Self::Add(incoming) | Self::BeginSwap(Swap { incoming, .. }) => voters.push(incoming.clone()),
             Self::Remove(id) => voters.retain(|voter| voter.id != *id),
         }
-        voters.order();
+        voters.stable_sort();
         Voters(voters)
     }
 }
@@ -91,7 +91,7 @@ impl Selection<'_> {
             if self.node.uses_consul_witness() { remaining.0.len() < 2 } else { remaining.0.len().is_multiple_of(2) };
         let mut learners: Vec<Voter> =
             self.learners(&remaining).map(|(it, _)| it).filter(|it| it != outgoing).collect();
-        learners.order_by_key(|learner| !self.is_ready(learner, now));
+        learners.stable_sort_by_key(|learner| !self.is_ready(learner, now));
         witness::next_voter(self.node, &remaining, learners, None, remaining.0.len() + 1).filter(|_| is_incomplete)
     }
 
@@ -104,7 +104,7 @@ impl Selection<'_> {
         ready.retain(|learner| witness::is_leader_capable(self.node, &learner.id));
         let Some(other) = current.0.iter().find(|v| v.id != self.node.me.id) else {
             let mut pair = vec![me.clone(), ready.first()?.clone()];
-            pair.order();
+            pair.stable_sort();
             return Some(Voters(pair));
         };
         let is_replaced = self.is_replaced(other, now);

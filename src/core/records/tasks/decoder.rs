@@ -89,7 +89,7 @@ fn decode(
             None => drop(undecodable.insert(name.clone(), TASK_REVISION.register.key(key))),
         }
     }
-    task.revisions.order_by_key(|revision| revision.number);
+    task.revisions.stable_sort_by_key(|revision| revision.number);
     Some(task)
 }
 

@@ -19,7 +19,7 @@ pub fn select<'a>(request: &WaitPoll, all_tasks: &[&'a TaskSpec]) -> Result<Vec<
     let chains = Chains::new(all_tasks.iter().copied());
     let mut tasks: Vec<&TaskSpec> =
         all_tasks.iter().copied().filter(|it| roles.allows_task(Role::Read, &it.name)).collect();
-    tasks.order_by_key(|task| chains.rank(task));
+    tasks.stable_sort_by_key(|task| chains.rank(task));
     if let Some(unmatched) = patterns.iter().find(|pattern| !tasks.iter().any(|task| matches(pattern, &task.name))) {
         return Err(WaitError::NoMatch(unmatched.clone()));
     }

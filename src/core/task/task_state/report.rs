@@ -73,7 +73,7 @@ impl TaskState {
         let active_obstacles = self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned();
         let mut obstacles: Vec<Obstacle> =
             active_obstacles.chain(self.progress()).chain(self.idle_obstacle()).collect();
-        obstacles.order_by_key(|obstacle| obstacle.kind);
+        obstacles.stable_sort_by_key(|obstacle| obstacle.kind);
         obstacles
     }
 

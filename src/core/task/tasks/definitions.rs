@@ -63,7 +63,7 @@ impl DefinitionHandler<'_> {
         task_state.history.attempts_mut().includes_manual_edit = task_state.definition.spec.module().is_some();
         drop_pending(task_state, at);
         self.outbox.log(Level::Info, task_state.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         Ok(())
     }
 
@@ -72,7 +72,7 @@ impl DefinitionHandler<'_> {
         if let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.definition.revision != Some(key))
         {
             self.task_states[id].definition.revision = Some(key);
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
@@ -119,7 +119,7 @@ impl DefinitionHandler<'_> {
                 task_state.add_trigger(Trigger::Reload, None, at);
             }
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Returns the task in which to execute a one-off run of this definition. An unknown task is added as a hidden
@@ -145,7 +145,7 @@ impl DefinitionHandler<'_> {
             task_state.pending = None;
         }
         self.task_states.push(task_state);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Removes all not-yet-created placeholder tasks.
@@ -162,7 +162,7 @@ impl DefinitionHandler<'_> {
             let sync_check = SyncCheck { sources: self.sources, rules: self.rules };
             self.timers.advance(self.task_states, sync_check, self.scheduler, self.outbox, at);
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Defines these tasks in this order, and removes all others except those that are still being created.

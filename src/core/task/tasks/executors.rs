@@ -18,14 +18,14 @@ impl ExecutorHandler<'_> {
     /// Sets the other members that execute runs.
     pub(crate) fn set_members(&mut self, available: BTreeMap<MemberId, Executor>) {
         if self.assigner.as_mut().is_some_and(|assigner| assigner.handle_members(available)) {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
     /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible.
     pub(crate) fn set_ineligible(&mut self, ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>) {
         if self.assigner.as_mut().is_some_and(|assigner| assigner.set_ineligible(ineligible)) {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
@@ -33,13 +33,13 @@ impl ExecutorHandler<'_> {
     pub(crate) fn handle_rejection(&mut self, task: &str, member: &MemberId, reason: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.record_rejection(task, member, reason, at.mono);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Sets whether a member is drained. A drained member finishes its runs and gets no new ones.
     pub(crate) fn drain(&mut self, member: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.drain(member, drained);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 }

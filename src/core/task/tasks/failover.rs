@@ -144,7 +144,7 @@ impl FailoverHandler<'_> {
                 trigger_first_run(task_state, self.outbox, at);
             }
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     // Runs of previous leaders.
@@ -193,7 +193,7 @@ impl FailoverHandler<'_> {
             assigner.assign(&task, run, executor);
         }
         self.task_states.reindex(id);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         true
     }
 
@@ -203,13 +203,13 @@ impl FailoverHandler<'_> {
             self.task_states[id].previous_run_wait =
                 Some(RunWait::new(until, format!("waiting for the previous run on {executor}"), at));
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Stops a task from waiting for a previous leader's run that is known to have exited.
     pub(crate) fn end_wait_for_previous_run(&mut self, task: &str) {
         if self.task_states.id_by_name(task).and_then(|id| self.task_states[id].previous_run_wait.take()).is_some() {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
@@ -217,7 +217,7 @@ impl FailoverHandler<'_> {
     /// task's chain.
     pub(crate) fn release_previous_run(&mut self, task: &TaskName, run: RunId, has_succeeded: bool) {
         if self.scheduler.targets.release(run) || has_succeeded {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
         if has_succeeded {
             self.sources.order.end_attempt(task, run, Effect::Applied);

@@ -25,7 +25,7 @@ impl HistoryHandler<'_> {
     pub(crate) fn record_state_edited(&mut self, task: &str) {
         if let Some(history) = self.task_states.history_mut(task) {
             history.record_state_edited();
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
@@ -64,7 +64,7 @@ impl HistoryHandler<'_> {
         let was_stale =
             self.task_states.get_mut(task).is_some_and(|task_state| task_state.handle_late_exit(run, exited_at, at));
         if was_stale {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
         was_stale
     }

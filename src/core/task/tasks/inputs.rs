@@ -56,7 +56,7 @@ impl InputHandler<'_> {
                 self.record_change(id, watches_members.then_some(Trigger::Members), at);
             }
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Handles a complete response to a query. A change triggers the tasks whose condition watches the query. Other
@@ -77,7 +77,7 @@ impl InputHandler<'_> {
             }
         }
         self.update_chain_inputs(ChangeOrigin::Source, at);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Sets the queries that are currently failing, with human-readable reasons. Their last responses remain valid.
@@ -85,7 +85,7 @@ impl InputHandler<'_> {
         for query in self.sources.set_faults(faults) {
             self.mark_query_users_dirty(&query);
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Drops all responses. Their watches stopped, so the responses would silently become stale.

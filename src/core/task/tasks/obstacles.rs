@@ -18,7 +18,7 @@ impl ObstacleHandler<'_> {
     /// failed.
     pub(crate) fn set_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
         let is_released = self.holds.set(task, holds);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         let Some(id) = self.task_states.id_by_name(task) else { return };
         let task_state = &mut self.task_states[id];
         if let Some(run) = &mut task_state.run {

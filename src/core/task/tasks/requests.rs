@@ -121,7 +121,7 @@ impl RequestHandler<'_> {
         if task_state.run.is_none() || task_state.is_started() {
             task_state.add_trigger(Trigger::Request, None, at);
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         Ok(*self.last_ticket)
     }
 
@@ -148,14 +148,14 @@ impl RequestHandler<'_> {
         {
             pending.trigger = Trigger::Request;
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Sets whether an approved plan is ready for a task's next run.
     pub(crate) fn set_approved(&mut self, task: &str, is_approved: bool) {
         if let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.is_approved != is_approved) {
             self.task_states[id].is_approved = is_approved;
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 
@@ -183,7 +183,7 @@ impl RequestHandler<'_> {
             return;
         };
         completion::end_retries(&mut self.task_states[id], self.outbox, at);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
     }
 
     /// Checks that a one-off run of this task can be queued: this agent is the leader, and the task has no other run.
@@ -236,7 +236,7 @@ impl RequestHandler<'_> {
             forced_obstacles,
         });
         self.task_states.reindex(id);
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         run
     }
 
@@ -251,7 +251,7 @@ impl RequestHandler<'_> {
         let run = task_state.one_off.as_ref()?.id;
         self.outbox.drop_one_off(task_state, Outcome::Cancelled(cancelled_by.to_owned()));
         // The one-off run may have been at the head of a target's queue.
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         Some((run, false))
     }
 
@@ -288,7 +288,7 @@ impl RequestHandler<'_> {
         if !cancellation.has_process {
             completion::abort_run(task_state, RunResult::Cancelled, &cancel_message, self.outbox, at);
         }
-        self.task_states.request_pass();
+        self.task_states.request_scheduling();
         Ok(cancellation)
     }
 

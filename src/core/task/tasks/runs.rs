@@ -23,7 +23,7 @@ impl RunHandler<'_> {
     /// Records that the attempt entered the journal, which starts the `min_interval` of its targets.
     pub(crate) fn record_started(&mut self, at: Moment) {
         if self.targets.record_started(self.id, at.mono) {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
     }
 

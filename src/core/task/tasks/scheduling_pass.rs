@@ -76,7 +76,7 @@ impl SchedulingPass<'_> {
         }
         // The scheduler may just have found that an upstream task has no free executor.
         if self.gate().tasks_with_stale_upstream_wait(at).next().is_some() {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
         has_selected
     }
@@ -115,7 +115,7 @@ impl SchedulingPass<'_> {
     fn propagate_rollout_changes(&mut self, at: Moment) {
         let mut affected = self.update_chain_inputs(at);
         if !affected.is_empty() {
-            self.task_states.request_pass();
+            self.task_states.request_scheduling();
         }
         loop {
             let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
@@ -162,7 +162,7 @@ impl SchedulingPass<'_> {
         for id in self.task_states.one_off_ids().collect::<Vec<_>>() {
             if let Some(outcome) = self.gate().reject_one_off(&self.task_states[id]) {
                 self.outbox.drop_one_off(&mut self.task_states[id], outcome);
-                self.task_states.request_pass();
+                self.task_states.request_scheduling();
             }
         }
     }

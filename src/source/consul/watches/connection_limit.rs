@@ -101,7 +101,7 @@ impl Watches {
              together, which uses fewer connections but more requests; raise `limits {{ \
              http_max_conns_per_client }}` in Consul, or set a lower `watch_connections`"
         );
-        self.replan(now);
+        self.rebuild_watches(now);
     }
 
     /// Whether sharing blocking queries among services would use fewer connections than are in use now.

@@ -165,7 +165,7 @@ impl Health {
         let is_paused = |state: &AllocationState| self.paused_until.get(&state.node).is_some_and(|until| now < *until);
         let mut candidates: Vec<_> =
             self.allocations.iter().filter(|(_, it)| it.can_respond() && !is_paused(it) && predicate(it)).collect();
-        candidates.order_by_key(|(_, state)| state.queried_at);
+        candidates.stable_sort_by_key(|(_, state)| state.queried_at);
         let mut positions = BTreeMap::new();
         let mut nodes = AllocationsByNode::new();
         for (id, state) in candidates.into_iter().take(count_max) {
