@@ -121,7 +121,11 @@ fn render(
     screen.text.push('\n');
     screen.text.push_str(&section(Section::Notes));
     let Some(tasks) = tasks else { return screen.text };
-    if let Some(age) = stale::describe_age(tasks, cluster.leader.as_deref(), now) {
+    let stale_reason = match &cluster.leader {
+        Some(leader) => format!("the leader {leader} is not responding"),
+        None => "there is no leader, so no tasks run".to_owned(),
+    };
+    if let Some(age) = stale::describe_age(tasks, &stale_reason, now) {
         screen.line("Tasks", Style::Warn, &age);
     }
     if !tasks.deleted.is_empty() {

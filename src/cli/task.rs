@@ -191,8 +191,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     }
     let (now, color) = (clock::wall().fixed_offset(), Color::detect());
     let changes = inputs::fetch_run_causes(&client, name);
-    let leader = stale::unresponsive_leader(&client, &tasks);
-    let mut text = banner(&tasks, leader.as_deref(), now) + &render_task(&tasks.tasks[position], &changes, now, color);
+    let mut text = banner(&tasks, now) + &render_task(&tasks.tasks[position], &changes, now, color);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, color)));
     print_stdout(&text)
 }
@@ -207,10 +206,13 @@ fn task_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 }
 
 /// Renders a banner if the data is stale or the cluster is paused.
-fn banner(tasks: &ClusterTasksBody, leader: Option<&str>, now: DateTime<FixedOffset>) -> String {
+fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
     let pause =
         tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::describe(pause, now)));
-    let lines = stale::describe_age(tasks, leader, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
+    let lines = stale::describe_age(tasks, "no leader is reachable", now)
+        .map(|age| format!("Tasks {age}"))
+        .into_iter()
+        .chain(pause);
     lines.map(|line| clean(&line) + "\n\n").collect()
 }
 
@@ -538,10 +540,10 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
     }
 
     #[test]
-    fn the_banner_reports_an_unresponsive_leader() {
+    fn a_stale_response_does_not_imply_that_there_is_no_leader() {
         let since = "2026-11-23T04:02:00Z";
         let tasks = ClusterTasksBody { stale_since: Some(since.to_owned()), ..sample_tasks() };
-        let text = banner(&tasks, Some("a1"), DateTime::parse_from_rfc3339(since).unwrap());
-        assert!(text.contains("the leader a1 is not responding"), "{text}");
+        let text = banner(&tasks, DateTime::parse_from_rfc3339(since).unwrap());
+        assert!(text.contains("no leader is reachable"), "{text}");
     }
 }

@@ -14,7 +14,6 @@ use crate::cli::client::Client;
 use crate::cli::color::{Color, Style};
 use crate::cli::list_args::ListArgs;
 use crate::cli::output::{Failure, pretty, print_message, print_stdout, stdout_is_terminal};
-use crate::cli::stale;
 use crate::cli::status::{activity_cell, add_reason, format_end_time, holds, status_cell, summary, sync};
 use crate::cli::table::{Table, cell, plain, yes_no};
 
@@ -57,7 +56,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     // When piped, print only the header and one line per task. Explanations go to standard error.
     let is_piped = !stdout_is_terminal();
     let print_prose = |text: &str| if text.is_empty() { Ok(()) } else { print_message(is_piped, text) };
-    print_prose(&banner(&response, stale::unresponsive_leader(&client, &response).as_deref(), now))?;
+    print_prose(&banner(&response, now))?;
     if response.tasks.is_empty() {
         return print_stdout(if args.behind { "no task is behind\n" } else { "no tasks configured\n" });
     }
