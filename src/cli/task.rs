@@ -315,7 +315,7 @@ fn render_runs(
     color: Color,
 ) -> String {
     if task.events.is_empty() {
-        return "The task has not run yet.\n".to_owned();
+        return "No run has finished yet.\n".to_owned();
     }
     let mut runs = Table::new(&["RUN", "ENDED", "TOOK", "TRIGGER", "EPOCH", "OUTCOME"]);
     let pending_plan_id = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);

@@ -364,7 +364,7 @@ impl Election {
             return;
         };
         let successor = transfer.successor.clone().filter(|id| node.peers.is_member_live(id));
-        self.lose_leadership(node, "leadership was transferred", now);
+        self.lose_leadership(node, "this agent released its lease", now);
         self.releases.lost_epoch = None;
         let retired = self.succession.retired;
         if !retired {

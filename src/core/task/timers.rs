@@ -71,7 +71,7 @@ impl Timers {
                     Level::Info,
                     task_state.name(),
                     None,
-                    format!("task is no longer waiting: {}", wait.obstacle.text),
+                    format!("task unblocked (was: {})", wait.obstacle.text),
                 );
                 changed = true;
             }

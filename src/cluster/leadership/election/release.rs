@@ -217,7 +217,7 @@ impl Releases {
     pub(crate) fn handle_lease_ended(&mut self, node: &mut Node, epoch: Epoch, holder: &Process, dead: bool, now: Now) {
         if holder.id != node.me.id {
             let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
-            let reason = if dead { PROCESS_ENDED } else { "it gave its lease up" };
+            let reason = if dead { PROCESS_ENDED } else { "it released its lease" };
             self.end_granted_lease(node, epoch, holder, body, reason, now);
         }
     }
