@@ -119,7 +119,7 @@ fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<
 
 #[test]
 fn the_task_module_uses_only_the_version_of_the_cluster() {
-    const ALLOWED: [&str; 4] = ["ClusterVersion", "Feature", "version", "TooOld"];
+    const ALLOWED: [&str; 4] = ["ClusterVersion", "Feature", "version", "VersionTooOld"];
     let named = |text: &str| {
         let Some((_, names)) = text.split_once("crate::cluster") else { return false };
         !names.split(|c: char| !c.is_alphanumeric()).all(|name| name.is_empty() || ALLOWED.contains(&name))

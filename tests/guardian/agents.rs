@@ -137,7 +137,7 @@ async fn an_agent_in_a_process_of_its_own_runs_things() {
     let (_socket, address) = peer();
     let mut other = Other::start("echo up; sleep 0.1; echo done", address, LIMIT, Containment::BestAvailable);
     assert_eq!(other.line("do"), "ne");
-    assert_eq!(other.line("exited "), "Itself");
+    assert_eq!(other.line("exited "), "Natural");
 }
 
 #[test]
