@@ -233,7 +233,8 @@ fn a_listed_state_that_was_locked_but_never_written_can_be_deleted() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let sandbox = CtsSandbox::new(&consul);
-    sandbox.module("invalid", "variable \"services\" {}\nresource \"terraform_data\" \"it\" { unknown = 1 }\n");
+    // This passes validation, and fails in the plan, which holds the lock.
+    sandbox.module("invalid", "variable \"services\" {}\noutput \"it\" { value = var.services[\"missing\"] }\n");
     let agent = sandbox.serve(&cluster(&task("edge", "invalid", SERVICES)));
     until("a run fails", || !agent.events("edge").is_empty());
     assert_eq!(agent.enable("edge", false, "").0, 200);
