@@ -141,7 +141,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         }],
         ..TasksSnapshot::default()
     };
-    let readiness_source = include_str!("../../agent/driver/readiness.rs");
+    let readiness_source = include_str!("../../agent/driver/readiness.rs").replace(char::is_whitespace, "");
     let check = |name: &'static str| {
         assert!(readiness_source.contains(&format!("check(\"{name}\"")), "{name} is no longer a /readyz check");
         Check { name, passed: true, text: String::new() }
