@@ -36,9 +36,9 @@ pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
 pub const PREVIOUS_VOTERS_KEY: &str = "access/former-voters";
 
-/// The maximum number of keys, including tombstones. It has room for 20,000 command tasks and their logs. A new leader
-/// compares all keys within one lease, so test a failover before raising it.
-const KEYS_MAX: usize = 150_000;
+/// The maximum number of keys, including tombstones. That many use about 10 MB of memory. A new leader compares all
+/// keys within one lease, so test a failover before raising the limit.
+const KEYS_MAX: usize = 100_000;
 /// See [`transfer_time`]. This is about 0.5 MiB a second, far below the throughput of an idle machine.
 const TRANSFER_PER_64_KIB: Duration = Duration::from_millis(120);
 /// See [`comparison_time`]. An idle core needs a fraction of this time.
