@@ -49,6 +49,12 @@ pub struct RolloutOrder {
     has_current_positions: bool,
     are_fallbacks_disabled: bool,
     nodes: BTreeMap<TaskName, ChainNode>,
+    /// The names that tasks depend on, whether or not such a task exists.
+    dependencies: BTreeSet<TaskName>,
+    /// The tasks that consume outputs.
+    output_consumers: Vec<TaskName>,
+    /// The tasks by their [`ChainNode::timer`].
+    timers: BTreeSet<(Duration, TaskName)>,
     /// The instances in the latest response to each query of the tracked tasks.
     source_instances: BTreeMap<Query, Instances>,
     /// When inputs were last chosen. Inputs are chosen before each run starts.
@@ -70,6 +76,8 @@ struct ChainNode {
     /// The chosen inputs, or `None` while a query response is missing.
     choice: Option<ChosenInstances>,
     fallbacks: Fallbacks,
+    /// When the inputs must be chosen again, because a delay in `choice` or `fallbacks` expires.
+    timer: Option<Duration>,
     outputs_changed: bool,
     /// The successful runs of earlier tasks that have already triggered this task.
     notified_successes: BTreeMap<TaskName, RunId>,
@@ -122,18 +130,14 @@ impl RolloutOrder {
         self.are_fallbacks_disabled = true;
     }
 
-    /// Invalidates the chain positions after a task was added, changed or removed.
-    pub fn invalidate(&mut self) {
-        self.has_current_positions = false;
-    }
-
-    /// Like [`Self::invalidate`] for an added or changed task, but does nothing if there are no chains and the task
-    /// creates none.
+    /// Invalidates the chain positions if they depend on this task, which was added, changed or removed.
     pub fn record_definition(&mut self, task: &TaskSpec) {
-        self.has_current_positions &= self.nodes.is_empty() && !needs_position(task);
+        if needs_position(task) || self.nodes.contains_key(&task.name) || self.dependencies.contains(&task.name) {
+            self.has_current_positions = false;
+        }
     }
 
-    /// Whether [`Self::compute_positions`] has been called since the last invalidation.
+    /// Whether [`Self::compute_positions`] has been called since the last change to a chain or pool.
     pub fn has_current_positions(&self) -> bool {
         self.has_current_positions
     }
@@ -148,6 +152,10 @@ impl RolloutOrder {
         let mut positions = chain_positions(tasks, &is_pool);
         let watched: BTreeSet<&Query> = positions.values().flat_map(|position| &position.queries).collect_set();
         self.source_instances.retain(|query, _| watched.contains(query));
+        self.dependencies = tasks.iter().flat_map(|task| task.depends_on()).cloned().collect_set();
+        let consumers = positions.iter().filter(|(_, position)| !position.output_providers.is_empty());
+        self.output_consumers = consumers.map(|(task, _)| task.clone()).collect();
+        self.timers.retain(|(_, task)| positions.contains_key(task));
         for (task, _) in self.nodes.extract_if(.., |task, _| !positions.contains_key(task)) {
             self.outdated.insert(task.clone());
             self.unsaved.insert(task);
@@ -227,12 +235,9 @@ impl RolloutOrder {
         applied_filter: impl Fn(&TaskName) -> Option<Filter>,
         now: Duration,
     ) -> Vec<ChangedInputs> {
-        let is_due = |node: &ChainNode| node.poll_timeout().is_some_and(|at| at <= now);
-        self.outdated.extend(self.nodes.iter().filter(|(_, node)| is_due(node)).map(|(task, _)| task.clone()));
+        self.outdated.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task.clone()));
         self.now = now;
-        if !self.outdated.is_empty() {
-            self.refresh_source_instances(results);
-        }
+        self.refresh_source_instances(results);
         let changed_pools = self.update_fallbacks(is_failing);
         for task in self.outdated.clone() {
             let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
@@ -268,6 +273,7 @@ impl RolloutOrder {
                 changed.is_due = has_new_success(&successes, &node.notified_successes);
                 node.choice = choice;
                 node.notified_successes = successes;
+                self.reset_timer(&changed.task);
             }
             changes.push(changed);
         }
@@ -276,7 +282,7 @@ impl RolloutOrder {
 
     /// Returns the next deadline for recomputing inputs, on the `Now::mono` clock.
     pub fn poll_timeout(&self) -> Option<Duration> {
-        self.nodes.values().filter_map(ChainNode::poll_timeout).min()
+        self.timers.first().map(|(at, _)| *at)
     }
 
     /// Returns the next record to persist. A `None` value means that the record must be deleted.
@@ -331,7 +337,7 @@ impl RolloutOrder {
 
     /// Returns the tasks that consume outputs.
     pub fn output_consumers(&self) -> impl Iterator<Item = &TaskName> {
-        self.nodes.iter().filter(|(_, node)| !node.position.output_providers.is_empty()).map(|(task, _)| task)
+        self.output_consumers.iter()
     }
 
     /// Returns the tasks that may run before a task triggered at `triggered_at`: those whose outputs it consumes, and
@@ -439,9 +445,21 @@ impl RolloutOrder {
         changed
     }
 
-    /// Updates the cached instance lists from the latest query responses.
+    /// Recomputes a task's timer after its inputs were chosen.
+    fn reset_timer(&mut self, task: &TaskName) {
+        let Some(node) = self.nodes.get_mut(task) else { return };
+        if let Some(at) = node.timer {
+            self.timers.remove(&(at, task.clone()));
+        }
+        node.timer = node.poll_timeout();
+        self.timers.extend(node.timer.map(|at| (at, task.clone())));
+    }
+
+    /// Updates the cached instance lists from the latest query responses. A new response marks every task that uses it
+    /// as outdated, so the lists of the other tasks are current.
     fn refresh_source_instances(&mut self, results: &ResultsByQuery) {
-        for query in self.nodes.values().flat_map(|node| &node.position.queries) {
+        let outdated_nodes = self.outdated.iter().filter_map(|task| self.nodes.get(task));
+        for query in outdated_nodes.flat_map(|node| &node.position.queries) {
             let Some(Data::Services(list)) = results.get(query).map(|result| &*result.data) else {
                 self.source_instances.remove(query);
                 continue;

@@ -102,10 +102,10 @@ impl Sources {
         *self.versions.entry(task.clone()).or_default() += 1;
     }
 
-    /// Drops a removed task, and invalidates the cached task dependency order so that it is rebuilt without the task.
-    pub(super) fn remove_task(&mut self, task: &str) {
-        self.versions.remove(task);
-        self.order.invalidate();
+    /// Drops a removed task, also from its chain.
+    pub(super) fn remove_task(&mut self, task: &TaskSpec) {
+        self.versions.remove(&task.name);
+        self.order.record_definition(task);
     }
 
     /// Drops the responses to all queries except these.

@@ -140,7 +140,7 @@ impl DefinitionHandler<'_> {
         };
         let mut task_state = self.task_states.remove(id);
         task_state.definition.stage = TaskLifecycle::Created;
-        self.sources.order.invalidate();
+        self.sources.order.record_definition(&task_state.definition.spec);
         if !self.rules.is_enabled(Rule::FirstRunSeesChanges) {
             task_state.pending = None;
         }
@@ -241,7 +241,7 @@ impl DefinitionHandler<'_> {
     /// Fails the pending requests for a removed task. The task stays at the end of the list until its process exits.
     fn retire(&mut self, mut task_state: TaskState) {
         self.holds.clear_task_obstacles(task_state.name());
-        self.sources.remove_task(task_state.name());
+        self.sources.remove_task(&task_state.definition.spec);
         self.scheduler.targets.leave_queue(task_state.name());
         task_state.requests.fail_all("the task was removed");
         if let Some(one_off) = task_state.one_off.take() {
