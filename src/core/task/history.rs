@@ -10,7 +10,7 @@ use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
 use super::stale_runs::StaleRuns;
 use super::sync::SyncState;
-use super::{Attempts, RunId};
+use super::{Attempts, RunId, SyncDifference};
 use crate::definition::fingerprint::Fingerprint;
 use crate::extensible::UnknownFields;
 
@@ -73,8 +73,10 @@ struct ReportedSyncState {
 
 impl ReportedSyncState {
     fn from_history(history: &SavedHistory) -> Self {
+        // Only `needs_run` is stored of a difference. A new leader must not rewrite the record when it finds the cause.
+        let difference = history.sync.needs_run().then_some(SyncDifference::Unknown);
         Self {
-            sync: history.sync.clone(),
+            sync: SyncState { difference, ..history.sync.clone() },
             success: history.last_success.run,
             applied: history.last_success.desired,
             includes_manual_edit: history.attempts.includes_manual_edit,
