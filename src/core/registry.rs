@@ -211,6 +211,16 @@ impl TaskRegistry {
         names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
 
+    /// Whether a change leaves its task at the same position in [`Self::tasks`], or adds it at the end.
+    pub fn preserves_order(&self, RegistryChange { name, before }: &RegistryChange) -> bool {
+        let order = self.entry(name).record.order();
+        match before.desired() {
+            _ if !self.has(name) => false,
+            Some(_) => order == before.record.order(),
+            None => order.is_some() && order == self.index.newest_order,
+        }
+    }
+
     /// Returns [`Self::tasks`] plus this agent's configured tasks that the cluster has not stored yet.
     pub fn expected_tasks(&self) -> Vec<TaskSpec> {
         let unstored = self.local_config.specs().iter().filter(|spec| !self.tasks.contains_key(&spec.name));

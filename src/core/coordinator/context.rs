@@ -109,10 +109,9 @@ impl<'a> Context<'a> {
             definitions::store(&task, self.state);
             super::applied::record_history(&task, self.state);
         } else {
-            let queries = spec.queries().into_iter().collect_set();
             self.state.tasks.definitions().add(spec, now);
             wait_for_previous_run(&task, self.recovery, self.state);
-            self.state.emit(Output::AddWatches(queries));
+            self.state.update_watches();
         }
         super::desired::record_created(&task, self.state);
         self.state.events.record_holds(&task, &[], self.state.tasks.view().task_holds(&task));

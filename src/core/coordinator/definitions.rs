@@ -166,10 +166,11 @@ pub(super) fn reload(
     let mut registry = state.registry.clone();
     let mut adoption = state.adoption.clone();
     Reconciler::new(&mut registry, &mut adoption, &leader).reload(specs, module_scans);
-    if let Some(conflict) = state.provider_conflict(registry.tasks().iter().rev()) {
+    let specs = registry.tasks();
+    if let Some(conflict) = state.provider_conflict(specs.iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
-    super::rollout::check_all(&registry.tasks())?;
+    super::rollout::check_all(&specs)?;
     state.tasks.set_rollout_blocks(blocks);
     let old_registry = std::mem::replace(&mut state.registry, registry);
     state.adoption = adoption;
@@ -182,9 +183,10 @@ pub(super) fn reload(
     for task in diff.changed.extract_if(.., |task| state.registry.only_unused_directory_changed(task, &old_registry)) {
         diff.revisions.remove(&task);
     }
+    // The order of the tasks may have changed.
+    state.tasks.definitions().replace(state.registry.tasks(), state.time.moment());
+    state.replace_watches();
     if diff.is_empty() {
-        // The order of the tasks may have changed.
-        state.tasks.definitions().replace(state.registry.tasks(), state.time.moment());
         info!("configuration reloaded: no task changed");
     } else {
         let [added, changed, removed] = [&diff.added, &diff.changed, &diff.removed].map(|it| it.join(","));
@@ -219,7 +221,7 @@ pub(super) fn apply_registry_changes(
         state.begin_removal(task);
     }
     if !diff.is_empty() {
-        state.tasks.definitions().replace(state.registry.tasks(), state.time.moment());
+        update_scheduler(&changes, state);
     }
     let mut resolved_tasks = Vec::new();
     for task in &diff.added {
@@ -256,6 +258,18 @@ pub(super) fn apply_registry_changes(
         refresh_hold_command(&change.name, state);
     }
     diff
+}
+
+/// Passes changed definitions to the scheduler. The other tasks are visited only if their order may have changed.
+fn update_scheduler(changes: &[RegistryChange], state: &mut State) {
+    let now = state.time.moment();
+    if changes.iter().all(|change| state.registry.preserves_order(change)) {
+        for spec in changes.iter().filter_map(|change| state.registry.task(&change.name)) {
+            state.tasks.definitions().update(spec, now);
+        }
+    } else {
+        state.tasks.definitions().replace(state.registry.tasks(), now);
+    }
 }
 
 /// Whether a task exists and is enabled.

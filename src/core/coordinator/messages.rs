@@ -390,7 +390,7 @@ pub enum Output {
     ExpectNames(BTreeMap<Query, SeenNames>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
-    /// Also watch these queries of a new task. Some may be watched already.
+    /// Also watch these queries, whose tasks have changed. Some may be watched already.
     AddWatches(BTreeSet<Query>),
     /// Repeat these queries. After each response, pass this time to [`super::Coordinator::handle_refreshed`].
     Refresh(BTreeSet<Query>, Duration),

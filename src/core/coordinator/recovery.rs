@@ -257,7 +257,7 @@ impl Recovery {
         state.block_undecodable_tasks();
         state.tasks.handle_lease(epoch, unfinished, now);
         PauseState::continue_forced(state);
-        state.update_watches();
+        state.replace_watches();
         state.prepare_disabled();
     }
 

@@ -1,6 +1,7 @@
 //! Restores the [`crate::rollout`] state after a failover, and validates the names that tasks reference.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use quorate_proto::Epoch;
 
@@ -112,15 +113,27 @@ pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), Cha
     if spec.depends_on().next().is_none() && !state.registry.has(&spec.name) {
         return Ok(());
     }
-    let others = state.tasks.view().all_specs().filter(|other| state.registry.has(&other.name));
-    Ok(Chains::new(others.chain([spec])).check_change(spec)?)
+    // Only the task's dependents, and what they and the task depend on, can affect the result.
+    let mut related = BTreeMap::new();
+    let mut unvisited: Vec<&TaskSpec> = dependents(&spec.name, state).chain([spec]).collect();
+    while let Some(task) = unvisited.pop() {
+        if let Entry::Vacant(entry) = related.entry(task.name.as_str()) {
+            entry.insert(task);
+            let existing = task.depends_on().filter(|name| state.registry.has(name));
+            unvisited.extend(existing.filter_map(|name| state.tasks.view().spec(name)));
+        }
+    }
+    Ok(Chains::new(related.into_values()).check_change(spec)?)
 }
 
 /// Rejects the deletion of a task that other tasks depend on.
 pub(super) fn check_removal(task: &TaskName, state: &State) -> Result<(), ChangeError> {
-    let dependents =
-        state.tasks.view().all_specs().filter(|it| it.depends_on().next().is_some() && state.registry.has(&it.name));
-    Ok(Chains::new(dependents).check_removal(task)?)
+    Ok(Chains::new(dependents(task, state)).check_removal(task)?)
+}
+
+/// Returns the stored tasks that directly depend on this task.
+fn dependents<'a>(task: &'a TaskName, state: &'a State) -> impl Iterator<Item = &'a TaskSpec> {
+    state.tasks.view().dependents(task).filter(|spec| state.registry.has(&spec.name))
 }
 
 /// Rejects a reload that would result in `tasks` if any of them references a missing task or is part of a cycle.

@@ -16,7 +16,7 @@ use super::{CallId, ChangeError, ChangeResponse, Mode, Output, Settings, Snapsho
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Work;
-use crate::definition::{Query, TaskSpec};
+use crate::definition::TaskSpec;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
@@ -167,8 +167,16 @@ impl State {
 
     /// Watches exactly the queries that the tasks use. Call it whenever they change.
     pub(super) fn update_watches(&mut self) {
-        self.tasks.definitions().prune_removed_tasks();
-        let queries: BTreeSet<Query> = self.tasks.view().queries();
+        match self.tasks.definitions().take_changed_queries() {
+            Some(queries) => self.emit(Output::AddWatches(queries)),
+            None => self.replace_watches(),
+        }
+    }
+
+    /// Like [`Self::update_watches`], but visits every task and assumes nothing about the current watches.
+    pub(super) fn replace_watches(&mut self) {
+        self.tasks.definitions().take_changed_queries();
+        let queries = self.tasks.definitions().prune_queries();
         self.emit(Output::Watch(queries));
     }
 

@@ -380,6 +380,13 @@ impl Assigner {
         }
     }
 
+    /// Drops a removed task.
+    pub(super) fn remove_task(&mut self, task: &str) {
+        self.last_executors.remove(task);
+        self.waiting_since.remove(task);
+        self.rejections.retain(|(name, _), _| name != task);
+    }
+
     /// Prunes the tasks that no longer exist.
     pub fn retain_tasks(&mut self, exists: impl Fn(&str) -> bool) {
         self.last_executors.retain(|task, _| exists(task));

@@ -52,6 +52,10 @@ pub(super) struct TaskStates {
     by_name: BTreeMap<TaskName, TaskStateId>,
     /// The tasks that use each query, excluding removed tasks.
     by_query: BTreeMap<Query, BTreeSet<TaskStateId>>,
+    /// The tasks that directly depend on each name.
+    by_dependency: BTreeSet<(TaskName, TaskStateId)>,
+    /// The queries that may have gained or lost a user since [`Self::take_changed_queries`].
+    changed_queries: BTreeSet<Query>,
     indexes: Indexes,
     /// The retained history of names that have no task. The next task with the same name inherits it.
     retained_histories: BTreeMap<TaskName, History>,
@@ -74,21 +78,34 @@ struct IndexedTaskState {
 }
 
 impl TaskStates {
-    /// Appends a task. Its name must be unused, and its name and queries must not change while it is in the list.
+    /// Appends a task. Its name must be unused, and only [`Self::redefine`] may change its definition.
     pub(super) fn push(&mut self, task_state: TaskState) -> TaskStateId {
         self.last_number += 1;
         let id = TaskStateId { is_removed: task_state.definition.is_removed(), number: self.last_number };
+        self.insert(id, task_state);
+        id
+    }
+
+    /// Changes the definition of a task, which keeps its position in the list.
+    pub(super) fn redefine(&mut self, id: TaskStateId, change: impl FnOnce(&mut TaskState)) {
+        let mut task_state = self.remove(id);
+        change(&mut task_state);
+        self.insert(id, task_state);
+    }
+
+    fn insert(&mut self, id: TaskStateId, task_state: TaskState) {
         let previous = self.by_name.insert(task_state.name().clone(), id);
         debug_assert!(previous.is_none(), "two tasks have the name {}", task_state.name());
+        self.by_dependency.extend(task_state.definition.spec.depends_on().map(|name| (name.clone(), id)));
         if !id.is_removed {
             for query in &task_state.definition.queries {
                 self.by_query.entry(query.clone()).or_default().insert(id);
+                self.changed_queries.insert(query.clone());
             }
         }
         self.by_id.insert(id, Box::new(IndexedTaskState { task_state, keys: IndexKeys::default() }));
         self.mark_dirty(id);
         self.reindex(id);
-        id
     }
 
     /// Removes a task from the list and all indexes.
@@ -96,7 +113,11 @@ impl TaskStates {
         let IndexedTaskState { task_state, keys } = *self.by_id.remove(&id).expect("the task state exists");
         self.indexes.remove(id, keys);
         self.by_name.remove(task_state.name());
+        for name in task_state.definition.spec.depends_on() {
+            self.by_dependency.remove(&(name.clone(), id));
+        }
         for query in &task_state.definition.queries {
+            self.changed_queries.insert(query.clone());
             if let Some(task_ids) = self.by_query.get_mut(query)
                 && task_ids.remove(&id)
                 && task_ids.is_empty()
@@ -241,13 +262,32 @@ impl TaskStates {
     /// Returns the distinct queries of all tasks. Disabled tasks are included, so that they can start immediately when
     /// enabled.
     pub(super) fn queries(&self) -> BTreeSet<Query> {
-        let one_off_queries = self.one_off_ids().flat_map(|id| self[id].next_queries().into_owned());
-        self.by_query.keys().cloned().chain(one_off_queries).collect_set()
+        self.by_query.keys().cloned().chain(self.one_off_queries()).collect_set()
+    }
+
+    fn one_off_queries(&self) -> BTreeSet<Query> {
+        self.one_off_ids().flat_map(|id| self[id].next_queries().into_owned()).collect_set()
+    }
+
+    /// Returns the queries whose users may have changed since the last call, or `None` if one has no user left.
+    pub(super) fn take_changed_queries(&mut self) -> Option<BTreeSet<Query>> {
+        // A one-off run can end at any time, so the next call checks its queries again.
+        let one_off_queries = self.one_off_queries();
+        let mut changed = std::mem::replace(&mut self.changed_queries, one_off_queries.clone());
+        let are_used = changed.difference(&one_off_queries).all(|query| self.by_query.contains_key(query));
+        changed.extend(one_off_queries);
+        are_used.then_some(changed)
     }
 
     /// Returns the tasks that use this query.
     pub(super) fn ids_using(&self, query: &Query) -> Vec<TaskStateId> {
         self.by_query.get(query).into_iter().flatten().copied().collect()
+    }
+
+    /// Returns the tasks that directly depend on this name.
+    pub(super) fn dependents(&self, task: &TaskName) -> impl Iterator<Item = &TaskState> {
+        let first = (task.clone(), TaskStateId { is_removed: false, number: 0 });
+        self.by_dependency.range(first..).take_while(move |(name, _)| name == task).map(|(_, id)| &self[*id])
     }
 
     /// Returns the tasks that had a pending or started one-off run in their last scheduling pass.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::definition::spec::Condition;
-use crate::definition::{Cron, TaskSpec};
+use crate::definition::{Cron, Query, TaskSpec};
 use crate::rules::{Rule, Rules};
 use crate::task::comparison::SyncCheck;
 use crate::task::holds::Holds;
@@ -40,7 +40,16 @@ impl DefinitionHandler<'_> {
     pub(crate) fn add(&mut self, spec: TaskSpec, at: Moment) {
         self.process_due_timers(at);
         self.define(spec);
-        self.prune_executor_assignments();
+    }
+
+    /// Like [`Self::replace`] with a new definition for one task, which keeps its position. An unknown task is added at
+    /// the end.
+    pub(crate) fn update(&mut self, spec: TaskSpec, at: Moment) {
+        let Ok(id) = self.task_states.existing_id(&spec.name) else { return self.add(spec, at) };
+        self.process_due_timers(at);
+        self.sources.order.record_definition(&spec);
+        let cron = self.parse_schedule(&spec);
+        self.task_states.redefine(id, |task_state| set_definition(task_state, spec, cron, self.timers.last_checked_at()));
     }
 
     /// Like [`Self::replace`] without this task, which may be a placeholder that was never created.
@@ -191,7 +200,10 @@ impl DefinitionHandler<'_> {
                 self.retire(task_state);
             }
         }
-        self.prune_removed_tasks();
+        self.prune_queries();
+        if let Some(assigner) = &mut self.scheduler.assigner {
+            assigner.retain_tasks(|task| self.task_states.id_by_name(task).is_some());
+        }
     }
 
     /// Defines a task at the end of the list, keeping the state of any existing task with the same name.
@@ -208,23 +220,7 @@ impl DefinitionHandler<'_> {
             task_state.definition.revision = None;
             task_state.run.iter_mut().for_each(|run| run.replaced = Some(ReplacedByReload::Task));
         }
-        let old = &task_state.definition.spec;
-        let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
-        if spec.runs_only_on_schedule()
-            && !is_same_schedule
-            && let Some(last_pass) = self.timers.last_checked_at()
-        {
-            drop_previous_triggers(&mut task_state, last_pass);
-        }
-        task_state.definition.enabled = spec.enabled;
-        if !spec.enabled
-            && let Some(last_pass) = self.timers.last_checked_at()
-        {
-            drop_pending(&mut task_state, last_pass);
-        }
-        task_state.set_spec(spec);
-        task_state.schedule.set(cron);
-        task_state.definition.stage = TaskLifecycle::Created;
+        set_definition(&mut task_state, spec, cron, self.timers.last_checked_at());
         self.task_states.push(task_state)
     }
 
@@ -235,7 +231,6 @@ impl DefinitionHandler<'_> {
         };
         let task_state = self.task_states.remove(id);
         self.retire(task_state);
-        self.prune_removed_tasks();
     }
 
     /// Fails the pending requests for a removed task. The task stays at the end of the list until its process exits.
@@ -243,6 +238,9 @@ impl DefinitionHandler<'_> {
         self.holds.clear_task_obstacles(task_state.name());
         self.sources.remove_task(&task_state.definition.spec);
         self.scheduler.targets.leave_queue(task_state.name());
+        if let Some(assigner) = &mut self.scheduler.assigner {
+            assigner.remove_task(task_state.name());
+        }
         task_state.requests.fail_all("the task was removed");
         if let Some(one_off) = task_state.one_off.take() {
             let outcome = Outcome::Interrupted("the task was removed".to_owned());
@@ -259,16 +257,17 @@ impl DefinitionHandler<'_> {
         }
     }
 
-    /// Drops the inputs and executor assignments of removed tasks.
-    pub(crate) fn prune_removed_tasks(&mut self) {
-        self.sources.retain(&self.task_states.queries());
-        self.prune_executor_assignments();
+    /// Returns the queries whose users may have changed since the last call. Returns `None` if one has no user left, in
+    /// which case [`Self::prune_queries`] must follow.
+    pub(crate) fn take_changed_queries(&mut self) -> Option<BTreeSet<Query>> {
+        self.task_states.take_changed_queries()
     }
 
-    fn prune_executor_assignments(&mut self) {
-        if let Some(assigner) = &mut self.scheduler.assigner {
-            assigner.retain_tasks(|task| self.task_states.id_by_name(task).is_some());
-        }
+    /// Drops the responses to queries that no task uses. Returns the queries that are in use.
+    pub(crate) fn prune_queries(&mut self) -> BTreeSet<Query> {
+        let queries = self.task_states.queries();
+        self.sources.retain(&queries);
+        queries
     }
 
     /// Parses the schedule of a task, if it has one. An invalid one is logged.
@@ -282,6 +281,27 @@ impl DefinitionHandler<'_> {
             }
         }
     }
+}
+
+/// Gives an existing task a new definition. `last_pass` is the time of the last scheduling pass.
+fn set_definition(task_state: &mut TaskState, spec: TaskSpec, cron: Option<Cron>, last_pass: Option<Moment>) {
+    let old = &task_state.definition.spec;
+    let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
+    if spec.runs_only_on_schedule()
+        && !is_same_schedule
+        && let Some(last_pass) = last_pass
+    {
+        drop_previous_triggers(task_state, last_pass);
+    }
+    task_state.definition.enabled = spec.enabled;
+    if !spec.enabled
+        && let Some(last_pass) = last_pass
+    {
+        drop_pending(task_state, last_pass);
+    }
+    task_state.set_spec(spec);
+    task_state.schedule.set(cron);
+    task_state.definition.stage = TaskLifecycle::Created;
 }
 
 /// Drops the triggers of the previous condition, because the task became a scheduled command. Requests are retained.

@@ -64,6 +64,11 @@ impl<'a> TasksView<'a> {
             .map(|task_state| &*task_state.definition.spec)
     }
 
+    /// Returns the definitions in [`Self::all_specs`] that directly depend on this task.
+    pub(crate) fn dependents(self, task: &'a TaskName) -> impl Iterator<Item = &'a TaskSpec> {
+        self.task_states.dependents(task).map(|task_state| &*task_state.definition.spec)
+    }
+
     /// Looks up a definition in [`Self::all_specs`] by name.
     pub(crate) fn spec(self, task: &str) -> Option<&'a TaskSpec> {
         Some(&self.task_states.get(task)?.definition.spec)
