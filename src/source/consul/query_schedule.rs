@@ -233,3 +233,19 @@ impl QuerySchedule {
         &mut self.0[position]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queued_read_stays_queued_when_its_priority_changes() {
+        let endpoint = Endpoint::Kv(quorate_core::definition::consul_query::KvQuery::default());
+        let (mut schedule, now) = (QuerySchedule::default(), Duration::from_secs(1));
+        let mut endpoint_state = EndpointState::new(Kind::Read, None, now);
+        schedule.set_due(&endpoint, &mut endpoint_state, Some(now));
+        schedule.set_priority(&endpoint, &mut endpoint_state, Priority::Recent);
+        let queued = |priority| schedule.queues()[0].with_priority(priority).collect::<Vec<_>>();
+        assert_eq!((queued(Priority::Urgent), queued(Priority::Recent)), (vec![], vec![(now, &endpoint)]));
+    }
+}

@@ -31,17 +31,8 @@ impl Consul {
         seed: u64,
         updates: mpsc::UnboundedSender<Update>,
     ) -> Result<Self, ConsulError> {
-        let (watcher, mut receiver) = Watcher::new(settings, seed).await?;
-        runtime::spawn(async move {
-            while let Some(super::Update { query, data, received_at, refresh }) = receiver.recv().await {
-                let query = Query::Consul(query);
-                drop(updates.send(match (data, refresh) {
-                    (Ok(_), Some(requested_at)) => Update::Refreshed { query, requested_at },
-                    (Ok(data), None) => Update::Data { query, data, received_at },
-                    (Err(_), _) => Update::Health,
-                }));
-            }
-        });
+        let (watcher, receiver) = Watcher::new(settings, seed).await?;
+        runtime::spawn(forward_updates(receiver, updates));
         Ok(Self { watcher, address: without_credentials(&settings.address), probe: Mutex::default() })
     }
 
@@ -118,6 +109,46 @@ impl Source for Consul {
     }
 }
 
+/// Forwards the watcher's updates. An outage fails all queries at once, and each [`Update::Health`] makes the agent read
+/// all errors, so consecutive errors become one update.
+async fn forward_updates(mut receiver: mpsc::UnboundedReceiver<super::Update>, updates: mpsc::UnboundedSender<Update>) {
+    let mut batch = Vec::new();
+    while receiver.recv_many(&mut batch, usize::MAX).await > 0 {
+        batch.dedup_by(|next, previous| next.data.is_err() && previous.data.is_err());
+        for super::Update { query, data, received_at, refresh } in std::mem::take(&mut batch) {
+            let query = Query::Consul(query);
+            drop(updates.send(match (data, refresh) {
+                (Ok(_), Some(requested_at)) => Update::Refreshed { query, requested_at },
+                (Ok(data), None) => Update::Data { query, data, received_at },
+                (Err(_), _) => Update::Health,
+            }));
+        }
+    }
+}
+
 fn as_consul_query(query: &Query) -> Option<ConsulQuery> {
     if let Query::Consul(query) = query { Some(query.clone()) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::definition::Data;
+    use quorate_core::definition::consul_query::KvQuery;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn consecutive_errors_are_reported_once() {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        for is_ok in [false, false, false, true, true, false, false] {
+            let data = is_ok.then(|| Arc::new(Data::Kv(BTreeMap::new()))).ok_or(ConsulError::Leaderless);
+            let (query, received_at) = (ConsulQuery::Kv(KvQuery::default()), tokio::time::Instant::now());
+            sender.send(crate::consul::Update { query, data, received_at, refresh: None }).unwrap();
+        }
+        drop(sender);
+        let (updates, mut forwarded) = mpsc::unbounded_channel();
+        forward_updates(receiver, updates).await;
+        let are_errors = std::iter::from_fn(|| forwarded.try_recv().ok()).map(|it| matches!(it, Update::Health));
+        assert_eq!(are_errors.collect::<Vec<_>>(), [true, false, false, true]);
+    }
 }

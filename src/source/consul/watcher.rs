@@ -246,10 +246,13 @@ impl Driver {
 
     fn process_outputs(&mut self) {
         // Update the health first, because the receiver of an error reads it.
-        if self.watches.take_faults_changed() {
-            let ((faults, waiting), skipped) = (self.watches.faults(), self.watches.skipped_services());
-            *self.health.lock().unwrap_or_else(PoisonError::into_inner) = Health { faults, waiting, skipped };
+        let changed = self.watches.take_faults_changed().then(|| (self.watches.faults(), self.watches.skipped_services()));
+        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        health.waiting = self.watches.waiting();
+        if let Some(changed) = changed {
+            (health.faults, health.skipped) = changed;
         }
+        drop(health);
         while let Some(output) = self.watches.poll_output() {
             match output {
                 Output::Request { ticket, endpoint, blocking, known_index } => {

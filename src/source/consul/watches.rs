@@ -119,7 +119,7 @@ struct Queries {
     refreshes: BTreeMap<ConsulQuery, refresh::Refresh>,
     /// The number of queries that have no result yet.
     waiting: usize,
-    /// Whether the query errors, or the number of queries without a result, may have changed.
+    /// Whether the query errors may have changed.
     faults_changed: bool,
 }
 
@@ -300,8 +300,13 @@ impl Watches {
         std::mem::take(&mut self.queries.faults_changed)
     }
 
-    /// Returns the query errors, and the number of queries that have no result yet.
-    pub(super) fn faults(&self) -> (BTreeMap<ConsulQuery, ConsulError>, usize) {
+    /// Returns the number of queries that have no result yet.
+    pub(super) fn waiting(&self) -> usize {
+        self.queries.waiting
+    }
+
+    /// Returns the query errors.
+    pub(super) fn faults(&self) -> BTreeMap<ConsulQuery, ConsulError> {
         let failing: Vec<_> = self
             .endpoints
             .iter()
@@ -314,7 +319,7 @@ impl Watches {
                 failure.map(|(endpoint, error)| (query.clone(), unreadable::query_error(query, endpoint, error))),
             );
         }
-        (faults, self.queries.waiting)
+        faults
     }
 
     /// The requests of a queue that can start now.
@@ -623,7 +628,6 @@ impl Watches {
             if is_first {
                 self.queries.baselines.remove(query);
                 self.queries.waiting = self.queries.waiting.saturating_sub(1);
-                self.queries.faults_changed = true;
             }
         }
         self.outputs.push_back(Output::Notification(query.clone(), Ok(data)));

@@ -172,10 +172,10 @@ fn failures_are_retried_for_ever_and_reported_once() {
     assert!(waits[10..].iter().all(|wait| (60.0..=90.0).contains(wait)), "{waits:?}");
     let failures = bench.notices.iter().filter(|(_, data)| data.is_err()).count();
     assert_eq!(failures, 1);
-    assert_eq!(bench.watches.faults().0[&web], away());
+    assert_eq!(bench.watches.faults()[&web], away());
     bench.reply(&at(&web), Ok((2, instances(&["b"]))));
     assert_eq!(bench.news().last(), Some(&(web, 1)));
-    assert!(bench.watches.faults().0.is_empty());
+    assert!(bench.watches.faults().is_empty());
 }
 
 #[test]

@@ -49,10 +49,10 @@ fn an_answer_from_the_time_without_rights_never_counts() {
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
     bench.serve(60, &at(&web), 8, &on_nodes(&["a"]));
     assert_eq!(bench.notices, [(web.clone(), Err(hidden()))], "told once");
-    assert_eq!(bench.watches.faults().0, [(web.clone(), hidden())].into());
+    assert_eq!(bench.watches.faults(), [(web.clone(), hidden())].into());
     bench.rights = Ok(AclCheckOutcome::Allowed);
     bench.serve(10, &at(&web), 8, &on_nodes(&["a", "b"]));
-    assert_eq!((bench.news(), bench.watches.faults().0.len()), (vec![], 0));
+    assert_eq!((bench.news(), bench.watches.faults().len()), (vec![], 0));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn what_vanished_during_a_refusal_counts_when_the_rights_are_back() {
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
     bench.rights = Ok(AclCheckOutcome::Allowed);
     bench.serve(3, &at(&web), 8, &on_nodes(&["a"]));
-    assert_eq!((bench.news(), bench.watches.faults().0.len()), (vec![(web, 1)], 0));
+    assert_eq!((bench.news(), bench.watches.faults().len()), (vec![(web, 1)], 0));
 }
 
 #[test]
@@ -132,5 +132,5 @@ fn an_answer_that_was_held_back_counts_when_less_is_expected() {
     assert_eq!(bench.news(), []);
     bench.watches.set_baselines([(web.clone(), SeenNames::default())].into(), bench.now);
     bench.drain();
-    assert_eq!((bench.news(), bench.watches.faults()), (vec![(web, 1)], (BTreeMap::new(), 0)));
+    assert_eq!((bench.news(), bench.watches.faults(), bench.watches.waiting()), (vec![(web, 1)], BTreeMap::new(), 0));
 }

@@ -65,7 +65,7 @@ fn a_regexp_does_not_join_the_answers_of_two_consuls() {
 fn a_refused_service_that_had_instances_is_named_and_keeps_them() {
     let mut bench = watching(32);
     bench.reply(&matched("b"), Err(ConsulError::Response { status: 400, body: String::new() }));
-    let faults: Vec<String> = bench.watches.faults().0.values().map(ToString::to_string).collect();
+    let faults: Vec<String> = bench.watches.faults().values().map(ToString::to_string).collect();
     assert_eq!(faults, ["service \"b\": Unexpected response code: 400 ()"]);
     assert_eq!(bench.news(), []);
 }

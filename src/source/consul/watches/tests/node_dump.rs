@@ -77,7 +77,7 @@ fn without_the_dump_all_services_are_read_until_it_works_again() {
     let mut site = Site::new();
     let working = std::mem::replace(&mut site.dump, Err(ConsulError::Response { status: 403, body: String::new() }));
     assert_eq!([site.change("s7").len(), site.change("s7").len()], [SERVICES; 2]);
-    assert!(site.bench.watches.faults().0.is_empty() && site.bench.notices.iter().all(|(_, data)| data.is_ok()));
+    assert!(site.bench.watches.faults().is_empty() && site.bench.notices.iter().all(|(_, data)| data.is_ok()));
     site.dump = working;
     site.bench.pass(600_000);
     assert_eq!(site.reads().len(), SERVICES);
