@@ -4,6 +4,7 @@ mod event_loop;
 mod execution;
 pub mod files;
 mod last_known;
+mod lease;
 mod peer_handle;
 mod probes;
 mod publish;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::event_loop::{EventLoop, Queues};
 use self::execution::Execution;
+use self::lease::LeasePublisher;
 use self::peer_handle::PeerHandle;
 use self::probes::Probes;
 use self::publish::Publisher;
@@ -107,7 +109,7 @@ impl Agent {
         let (registry, member_health) = (&sources.registry, handle.member_health.clone());
         let probes = Probes::start(&settings, &peer, &execution, registry, member_health.filter(|_| can_lead));
         let queues = Queues {
-            peer_events: channels.peer_events,
+            peer_events: LeasePublisher::new(&peer, &execution).publish_renewals(channels.peer_events),
             requests: request_queue,
             calls: run_channels.calls,
             reload_signal,

@@ -53,6 +53,11 @@ impl Lease {
         self.epoch
     }
 
+    /// Whether this lease has the same epoch as `other`, and lasts at least as long.
+    pub fn renews(&self, other: &Self) -> bool {
+        self.epoch == other.epoch && self.expiry_mono() >= other.expiry_mono()
+    }
+
     /// Returns the full lease duration, L.
     pub(crate) fn length(&self) -> Duration {
         self.length

@@ -34,6 +34,7 @@ use tracing::{error, info};
 use super::FatalError;
 use super::execution::Execution;
 use super::files::{Files, ReloadReply};
+use super::lease::LeasePublisher;
 use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Publisher;
@@ -102,6 +103,7 @@ pub(super) struct EventLoop {
     cluster_name: String,
     coordinator: Coordinator,
     peer: PeerHandle,
+    lease: LeasePublisher,
     authorizer: Arc<Authorizer>,
     execution: Execution,
     sources: Sources,
@@ -147,6 +149,7 @@ impl EventLoop {
             coordinator,
             files: Files::new(agent_settings.tasks.reload, &peer, &execution, settings.is_witness),
             report_epoch: None,
+            lease: LeasePublisher::new(&peer, &execution),
             local_id: agent_settings.id,
             settings,
             cluster_name: agent_settings.cluster.name,
@@ -183,6 +186,14 @@ impl EventLoop {
         let exit_reason = loop {
             if let Some(exit) = self.execute_outputs().await {
                 break exit;
+            }
+            // Cluster events go first. After a slow step, the coordinator would otherwise reject requests and runs because
+            // its lease seems to have expired.
+            if let Ok(event) = queues.peer_events.try_recv() {
+                match self.handle_peer_event(Some(event)) {
+                    Some(exit) => break exit,
+                    None => continue,
+                }
             }
             let timeout = self
                 .coordinator
@@ -486,13 +497,7 @@ impl EventLoop {
                     runtime::spawn(reencrypt_until_done(self.peer.replica.clone(), epoch));
                 }
             }
-            Output::Lease(lease) => {
-                self.peer.lease.send_replace(lease);
-                self.peer.metrics.set_lease_expiry(lease.map(|lease| lease.expiry_boot()));
-                if let Some(lease) = &lease {
-                    self.execution.runner.processes.guardian.extend_deadline(lease);
-                }
-            }
+            Output::Lease(lease) => self.lease.set(lease),
             Output::Publish => self.publish(),
             Output::Replay(recap) => {
                 self.execution.start_term(&recap, |run| self.coordinator.is_run_open(run));
