@@ -345,10 +345,10 @@ impl Notifier {
     fn missed_recovery(&self, entry: &Entry, delivered: &DeliveryHistory) -> Option<NotificationContent> {
         let ClusterEvent::Task(event) = &entry.event else { return None };
         let task = &event.task;
-        let is_successful = |it: &Arc<TaskReport>| it.name == *task && it.status == Status::Successful;
+        let is_successful = |it: &Arc<TaskReport>| it.status == Status::Successful;
         if event.kind == TaskEventKind::InSync
             && delivered.contains(&failing_marker(task))
-            && self.tasks.borrow().tasks.iter().any(is_successful)
+            && self.tasks.borrow().tasks.get(task).is_some_and(is_successful)
         {
             let id = format!("recovery-{task}-{}", entry.observed_at.timestamp_micros());
             let subject = Subject::Task { task: task.to_string(), run: None };
@@ -356,8 +356,8 @@ impl Notifier {
             return Some((Kind::Recovery, id, subject, text, String::new()));
         }
         let run = event.result().filter(|run| run.result == RunResult::Success)?;
-        let is_newest = |it: &Arc<TaskReport>| it.name == *task && it.events.first().is_some_and(|it| it.id == run.id);
-        if !delivered.contains(&failing_marker(task)) || !self.tasks.borrow().tasks.iter().any(is_newest) {
+        let is_newest = |it: &Arc<TaskReport>| it.events.first().is_some_and(|it| it.id == run.id);
+        if !delivered.contains(&failing_marker(task)) || !self.tasks.borrow().tasks.get(task).is_some_and(is_newest) {
             return None;
         }
         describe_task_event(&TaskEvent {

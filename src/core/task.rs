@@ -75,7 +75,7 @@ pub use document::InputsDocument;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
 pub use input_changes::{ChangeAction, ChangedItem, ChangedKind, InputChange, InputChanges, InputHashes};
-pub use list::TaskList;
+pub use list::{TaskItem, TaskList};
 pub use log_limits::LogLimits;
 pub use members::MemberInput;
 pub use obstacle::{ClearsWhen, Obstacle, ObstacleKind};

@@ -73,7 +73,7 @@ pub(super) fn show_plan(
 ) {
     match snapshot {
         None => return drop(reply.send(Err(ChangeError::NotLeader))),
-        Some(snapshot) if !snapshot.tasks.iter().any(|it| it.name == task && !it.deleted) => {
+        Some(snapshot) if snapshot.tasks.get(&task).is_none_or(|it| it.deleted) => {
             return drop(reply.send(Err(ChangeError::Unknown(task))));
         }
         Some(_) => {}

@@ -56,7 +56,7 @@ pub(crate) async fn refresh(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
 /// Returns a task's service names that match no instance in their inventory's last response.
 pub(super) fn unmatched_names(task: &str, context: &LeaderContext<'_>) -> Vec<UnmatchedNameBody> {
     let mut unmatched = Vec::new();
-    for query in context.tasks.specs.iter().filter(|spec| spec.name.as_str() == task).flat_map(|spec| spec.queries()) {
+    for query in context.tasks.specs.get(task).into_iter().flat_map(|spec| spec.queries()) {
         let Query::Inventory(InventoryQuery { inventory, services: Selector::Names(names), .. }) = query else {
             continue;
         };

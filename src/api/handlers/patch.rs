@@ -16,7 +16,7 @@ use crate::bodies::{PatchResponse, TrialPlan};
 
 pub(crate) async fn patch(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let PatchParams { name, run, should_cancel, enabled } = PatchParams::parse(call).map_err(ApiError::into_plain)?;
-    if !context.tasks.tasks.iter().any(|task| task.name == name) {
+    if !context.tasks.tasks.contains(&name) {
         return Err(ApiError::unknown_task(&name));
     }
     if serde_json::from_slice::<BTreeMap<String, bool>>(call.body).is_err() {

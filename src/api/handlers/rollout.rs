@@ -31,11 +31,11 @@ pub(crate) async fn outputs(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
 /// Builds the rollout body. Returns `None` if the task has no rollout settings and no chain, or this agent is not the
 /// leader.
 pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
-    let spec: &TaskSpec = tasks.specs.iter().find(|spec| tasks.is_leader && spec.name == name)?;
+    let spec: &TaskSpec = tasks.specs.get(name).filter(|_| tasks.is_leader)?;
     let chain = Chains::new(tasks.specs.iter().map(|spec| &**spec)).chain_of(spec);
     let has_consumers = chain.iter().any(|other| other.output_dependencies().any(|task| task == name));
     let link = |spec: &TaskSpec| {
-        let task = tasks.tasks.iter().find(|task| task.name == spec.name)?;
+        let task = tasks.tasks.get(&spec.name)?;
         Some(ChainLink {
             name: spec.name.to_string(),
             after: spec.run.rollout.after.iter().map(ToString::to_string).collect(),
@@ -70,9 +70,7 @@ pub(super) fn authorize_references(context: &LeaderContext<'_>, call: &Call<'_>,
     }
     let existing_permissions = context
         .tasks
-        .specs
-        .iter()
-        .find(|it| it.name == spec.name)
+        .specs.get(&spec.name)
         .map(|it| required_permissions(it))
         .unwrap_or_default();
     for permission in new_permissions.iter().filter(|permission| !existing_permissions.contains(permission)) {
@@ -83,6 +81,10 @@ pub(super) fn authorize_references(context: &LeaderContext<'_>, call: &Call<'_>,
 
 /// Returns warnings about problems in the dependency chain that this task would join.
 pub(super) fn warnings(spec: &TaskSpec, tasks: &TasksSnapshot) -> Vec<String> {
+    let has_dependents = || tasks.specs.iter().any(|other| other.run.rollout.after.contains(&spec.name));
+    if spec.run.rollout.after.is_empty() && !has_dependents() {
+        return Vec::new();
+    }
     let chains = Chains::new(tasks.specs.iter().map(|it| &**it).chain([spec]));
     let gaps = chains.chain_of(spec).into_iter().flat_map(|task| chains.gaps(task));
     let relevant_gaps = gaps.filter(|gap| [gap.earlier, gap.between, gap.later].contains(&&spec.name));

@@ -40,7 +40,7 @@ pub(crate) async fn move_to(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
     states.check_unused(&from)?;
     // A deleted task may still have a run of a previous leader. The removal would be rejected only after the copy.
     states.send_request(&from, stored::StateRequest::CheckNoRun).await?;
-    let target_exists = context.tasks.specs.iter().any(|spec| spec.name == to);
+    let target_exists = context.tasks.specs.contains(&to);
     let current = states.current(&from).await?;
     match current {
         Some((summary, content)) => states.move_in_cluster(&summary, &content, &to).await?,
@@ -102,7 +102,7 @@ struct StateStore<'a> {
 impl StateStore<'_> {
     /// Fails if the task is running or enabled. Without its state, the next run would recreate every resource.
     fn check_unused(&self, task: &str) -> ApiResult<()> {
-        let message = match self.context.tasks.tasks.iter().find(|it| it.name == task) {
+        let message = match self.context.tasks.tasks.get(&task) {
             Some(it) if it.run.is_some() => format!("task '{task}' is running: wait for the run to finish"),
             Some(it) if it.enabled => format!(
                 "task '{task}' is enabled and would create its resources again: disable it first (quorate \

@@ -147,7 +147,7 @@ pub(crate) fn statuses(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResul
         let matching_tasks = tasks.tasks.iter().filter(|task| filter.matches(task));
         matching_tasks.map(|task| (task.name.to_string(), status_body(task, filter.include_events))).collect_map()
     } else {
-        let task = tasks.tasks.iter().find(|task| task.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
+        let task = tasks.tasks.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
         // CTS ignores the filter for a single task that has not run yet.
         let is_included = task.events.is_empty() || filter.matches(task);
         is_included.then(|| (task.name.to_string(), status_body(task, filter.include_events))).into_iter().collect_map()
