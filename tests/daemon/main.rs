@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
+mod busy_agent;
 mod cancel;
 mod certificates;
 mod check;

@@ -102,8 +102,8 @@ pub(crate) fn visible_tasks<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -
     });
     Cow::Owned(TasksSnapshot {
         is_leader: tasks.is_leader,
-        tasks: tasks.tasks.iter().filter(|task| is_visible(&task.name)).map(redact).collect(),
-        specs: tasks.specs.iter().filter(|spec| is_visible(&spec.name)).cloned().collect(),
+        tasks: tasks.tasks.filter_map(|task| is_visible(&task.name).then(|| redact(task))),
+        specs: tasks.specs.filter_map(|spec| is_visible(&spec.name).then(|| spec.clone())),
         differences: differences
             .filter(|(_, diffs): &(_, std::collections::BTreeMap<_, _>)| !diffs.is_empty())
             .collect_map(),

@@ -23,8 +23,7 @@ pub(crate) fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResponse 
 /// `GET /v1/tasks/{name}`.
 pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
-    let spec =
-        context.tasks.specs.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
+    let spec = context.tasks.specs.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
     let task = TaskObject(context.handle.task_objects.to_json(spec));
     Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, run: None }))
 }

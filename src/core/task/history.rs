@@ -372,6 +372,17 @@ mod tests {
     }
 
     #[test]
+    fn the_sync_record_is_written_only_if_its_contents_change() {
+        let mut history = History::default();
+        let differences = [SyncDifference::Unknown, SyncDifference::Attempt, SyncDifference::Inputs];
+        let are_written = differences.map(|difference| {
+            history.sync_mut().difference = Some(difference);
+            history.take_sync_dirty()
+        });
+        assert_eq!(are_written, [true, false, true]);
+    }
+
+    #[test]
     fn cancelled_runs_do_not_make_a_task_critical() {
         let mut history = History::default();
         let cancelled = || RunEvent { result: RunResult::Cancelled, ..event(false) };

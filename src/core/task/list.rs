@@ -29,6 +29,7 @@ impl TaskItem for TaskSpec {
 #[derive(Debug, Clone)]
 pub struct TaskList<T> {
     items: RedBlackTreeMapSync<u64, Arc<T>>,
+    /// The position of each item by name. May also list tasks that were filtered out.
     positions: RedBlackTreeMapSync<TaskName, u64>,
 }
 
@@ -45,7 +46,14 @@ impl<T: TaskItem> TaskList<T> {
 
     /// Whether the task with this name has an item.
     pub fn contains(&self, task: &str) -> bool {
-        self.positions.contains_key(task)
+        self.get(task).is_some()
+    }
+
+    /// Returns a list with what `map` returns for each item, which must belong to the same task.
+    #[must_use]
+    pub fn filter_map(&self, map: impl Fn(&Arc<T>) -> Option<Arc<T>>) -> Self {
+        let items = self.items.iter().filter_map(|(position, item)| Some((*position, map(item)?)));
+        Self { items: items.collect(), positions: self.positions.clone() }
     }
 
     /// The number of items.
@@ -86,7 +94,9 @@ impl<T> Default for TaskList<T> {
 impl<T: TaskItem> FromIterator<Arc<T>> for TaskList<T> {
     fn from_iter<I: IntoIterator<Item = Arc<T>>>(items: I) -> Self {
         let mut list = Self::default();
-        for (position, item) in (0..).zip(items) { list.set(position, item); }
+        for (position, item) in (0..).zip(items) {
+            list.set(position, item);
+        }
         list
     }
 }

@@ -246,7 +246,8 @@ impl Driver {
 
     fn process_outputs(&mut self) {
         // Update the health first, because the receiver of an error reads it.
-        let changed = self.watches.take_faults_changed().then(|| (self.watches.faults(), self.watches.skipped_services()));
+        let changed =
+            self.watches.take_faults_changed().then(|| (self.watches.faults(), self.watches.skipped_services()));
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         health.waiting = self.watches.waiting();
         if let Some(changed) = changed {

@@ -49,7 +49,8 @@ impl DefinitionHandler<'_> {
         self.process_due_timers(at);
         self.sources.order.record_definition(&spec);
         let cron = self.parse_schedule(&spec);
-        self.task_states.redefine(id, |task_state| set_definition(task_state, spec, cron, self.timers.last_checked_at()));
+        self.task_states
+            .redefine(id, |task_state| set_definition(task_state, spec, cron, self.timers.last_checked_at()));
     }
 
     /// Like [`Self::replace`] without this task, which may be a placeholder that was never created.

@@ -236,11 +236,6 @@ impl<'a> TasksView<'a> {
 
     // Inputs and outputs.
 
-    /// All queries that the tasks need, including those of disabled tasks and one-off runs.
-    pub(crate) fn queries(self) -> BTreeSet<Query> {
-        self.task_states.queries()
-    }
-
     /// Whether the response to this query is withheld because its source may be filtering results.
     pub(crate) fn is_result_withheld(self, query: &Query) -> bool {
         self.sources.is_result_withheld(query)

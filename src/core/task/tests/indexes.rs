@@ -31,6 +31,11 @@ fn specs() -> Vec<TaskSpec> {
     ]
 }
 
+fn after(mut spec: TaskSpec, earlier: &str) -> TaskSpec {
+    spec.run.rollout.after.extend((spec.name != earlier && spec.name != "parks").then(|| earlier.into()));
+    spec
+}
+
 fn executor() -> Executor {
     Executor { labels: BTreeMap::new(), capacity: 1 }
 }
@@ -83,6 +88,8 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             let start = world.starts.remove(a % world.starts.len());
             tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), at);
         }
+        32 => tasks.definitions().update(if yes { on_services(&task, &["cache"]) } else { spec }, at),
+        33 => tasks.definitions().update(after(spec, ["parks", "guarded"][b % 2]), at),
         _ => {
             world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
             world.tasks.handle_timeout(world.now);
@@ -94,7 +101,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
 proptest! {
     #[test]
     fn a_look_at_all_tasks_finds_nothing_more(
-        inputs in proptest::collection::vec((0..38_u8, 0..84_usize, 0..84_usize), 0..150),
+        inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
     ) {
         let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
@@ -124,6 +131,31 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn lookups_and_watches_follow_every_change(
+        inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..100),
+    ) {
+        let (mut world, mut watched) = (World::new(specs()), BTreeSet::new());
+        for (epoch, input) in (1..).zip(inputs) {
+            apply(&mut world, input, epoch);
+            match world.tasks.definitions().take_changed_queries() {
+                Some(changed) => watched.extend(changed),
+                None => watched = world.tasks.definitions().prune_queries(),
+            }
+            prop_assert_eq!(&watched, &world.tasks.task_states().queries());
+            let reports = world.tasks.reports();
+            let enabled = reports.filter_map(|report| report.enabled.then(|| report.clone()));
+            for TaskSpec { name, .. } in specs() {
+                let report = reports.iter().find(|report| report.name == name);
+                prop_assert_eq!(reports.get(&name), report);
+                prop_assert_eq!(enabled.contains(&name), report.is_some_and(|report| report.enabled));
+                let view = world.tasks.view();
+                let dependents = view.all_specs().filter(|spec| spec.depends_on().any(|other| *other == name));
+                prop_assert!(dependents.eq(view.dependents(&name)));
+            }
+        }
+    }
 }
 
 #[test]
@@ -137,4 +169,31 @@ fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let after = world.tasks.reports();
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);
+}
+
+#[test]
+fn updating_a_task_keeps_its_position_and_visits_no_other_task() {
+    let mut world = World::idle_leader(["a", "b", "c"].map(command).into());
+    world.tasks.handle_timeout(world.now);
+    world.tasks.definitions().update(on_services("b", &["web"]), world.now);
+    assert_eq!(world.tasks.task_states().dirty_ids().len(), 1);
+    assert_eq!(world.tasks.definitions().take_changed_queries(), Some([service("web")].into()));
+    assert_eq!(world.tasks.reports().iter().map(|report| report.name.as_str()).collect::<Vec<_>>(), ["a", "b", "c"]);
+}
+
+#[test]
+fn chains_are_recomputed_only_for_a_task_that_affects_them() {
+    let chain = [command("first"), after(command("second"), "first"), after(command("waits"), "missing")];
+    for (changed, affects_chains) in [
+        (command("other"), false),
+        (command("first"), true),
+        (command("second"), true),
+        (command("missing"), true),
+        (after(command("other"), "first"), true),
+    ] {
+        let mut order = crate::rollout::RolloutOrder::default();
+        order.compute_positions(&chain.each_ref());
+        order.record_definition(&changed);
+        assert_eq!(!order.has_current_positions(), affects_chains, "{}", changed.name);
+    }
 }
