@@ -91,6 +91,8 @@ pub struct Assigner {
     runs: BTreeMap<RunId, MemberId>,
     /// When each task started waiting for capacity on its last executor.
     waiting_since: BTreeMap<TaskName, Duration>,
+    /// The tasks in `waiting_since`, by when their [`AFFINITY_WAIT`] expires.
+    affinity_deadlines: BTreeSet<(Duration, TaskName)>,
     /// Members that are alive and have not reported yet.
     unreported_members: BTreeSet<MemberId>,
     /// When the leader stops waiting for the members that have not reported.
@@ -99,8 +101,12 @@ pub struct Assigner {
     ineligible: BTreeMap<MemberId, BTreeSet<TaskName>>,
     /// The rejections, by task and member.
     rejections: BTreeMap<(TaskName, MemberId), RunRejection>,
-    /// Whether the members changed since all waiting tasks were last tried.
+    /// Whether the members or rejections changed since all waiting tasks were last tried.
     has_changed: bool,
+    /// The members on which a run has finished since then.
+    freed_members: BTreeSet<MemberId>,
+    /// When all waiting tasks were last tried.
+    tried_at: Duration,
 }
 
 impl Assigner {
@@ -114,11 +120,14 @@ impl Assigner {
             last_executors: BTreeMap::new(),
             runs: BTreeMap::new(),
             waiting_since: BTreeMap::new(),
+            affinity_deadlines: BTreeSet::new(),
             unreported_members: BTreeSet::new(),
             report_deadline: Duration::ZERO,
             ineligible: BTreeMap::new(),
             rejections: BTreeMap::new(),
             has_changed: true,
+            freed_members: BTreeSet::new(),
+            tried_at: Duration::ZERO,
         }
     }
 
@@ -145,6 +154,7 @@ impl Assigner {
         // Local runs are still in progress.
         self.runs.retain(|_, member| *member == self.local_id);
         self.waiting_since.clear();
+        self.affinity_deadlines.clear();
         self.rejections.clear();
         self.last_executors = last_executors;
         self.drained = drained;
@@ -196,6 +206,7 @@ impl Assigner {
 
     /// Backs off from assigning this task to a member that rejected a run. `reason` is shown to users.
     pub fn record_rejection(&mut self, task: &str, member: &MemberId, reason: String, now: Duration) {
+        self.has_changed = true;
         let key = (task.into(), member.clone());
         let backoff = self
             .rejections
@@ -265,15 +276,26 @@ impl Assigner {
         self.runs.values().filter(|member| *member == id).count()
     }
 
-    /// Whether all members are at capacity, and the recorded reasons for waiting are still accurate.
-    pub(super) fn is_full(&self) -> bool {
-        !self.has_changed
-            && self.members.iter().all(|(id, it)| it.drained || self.active_run_count(id) >= it.executor.capacity)
+    /// Whether the tasks that wait for capacity must be tried again. A member that already had free capacity when they
+    /// were last tried is of no use to them until a timer expires.
+    pub(super) fn must_retry_waiting(&self, now: Duration) -> bool {
+        let has_expired_timer = self.poll_timeout(self.tried_at).is_some_and(|at| at <= now);
+        let mut candidates =
+            self.members.iter().filter(|(id, _)| has_expired_timer || self.freed_members.contains(*id));
+        self.has_changed || candidates.any(|(id, it)| !it.drained && self.active_run_count(id) < it.executor.capacity)
     }
 
-    /// Records that all waiting tasks were tried and none could be placed.
-    pub(super) fn mark_all_tried(&mut self) {
+    /// Records that none of the waiting tasks can be placed.
+    pub(super) fn mark_all_tried(&mut self, now: Duration) {
         self.has_changed = false;
+        self.freed_members.clear();
+        self.tried_at = now;
+    }
+
+    /// Has the waiting tasks tried again if any member has free capacity.
+    #[cfg(test)]
+    pub(super) fn mark_all_freed(&mut self) {
+        self.freed_members.extend(self.members.keys().cloned());
     }
 
     /// Returns the member on which a task would run now. The only side effect is tracking how long the task has waited
@@ -282,13 +304,20 @@ impl Assigner {
         let result = self.choose(task, run_on, |id| self.active_run_count(id), now);
         match (&result, self.last_executors.get(task)) {
             (Err(NoExecutor::AtCapacity(_)), Some(_)) => {
-                self.waiting_since.entry(task.into()).or_insert(now);
+                if !self.waiting_since.contains_key(task) {
+                    self.waiting_since.insert(task.into(), now);
+                    self.affinity_deadlines.insert((now.saturating_add(AFFINITY_WAIT), task.into()));
+                }
             }
-            (_, _) => {
-                self.waiting_since.remove(task);
-            }
+            (_, _) => self.end_affinity_wait(task),
         }
         result
+    }
+
+    fn end_affinity_wait(&mut self, task: &str) {
+        if let Some((task, since)) = self.waiting_since.remove_entry(task) {
+            self.affinity_deadlines.remove(&(since.saturating_add(AFFINITY_WAIT), task));
+        }
     }
 
     /// Returns the member for an inspection. Capacity is ignored because a caller is waiting.
@@ -355,7 +384,8 @@ impl Assigner {
     /// Returns the next deadline at which a waiting task may become placeable: its affinity wait, the wait for members
     /// to report, or a rejection backoff expires.
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
-        let affinity_deadlines = self.waiting_since.values().map(|since| since.saturating_add(AFFINITY_WAIT));
+        let after_now = (now.saturating_add(Duration::from_nanos(1)), TaskName::default());
+        let affinity_deadlines = self.affinity_deadlines.range(after_now..).take(1).map(|(at, _)| *at);
         let report_deadline = (!self.unreported_members.is_empty()).then_some(self.report_deadline);
         let backoff_deadlines = self.rejections.values().map(|rejection| rejection.until);
         affinity_deadlines.chain(report_deadline).chain(backoff_deadlines).filter(|at| *at > now).min()
@@ -363,14 +393,14 @@ impl Assigner {
 
     /// Counts a run against its member's capacity, and makes that member the task's last executor.
     pub fn assign(&mut self, task: &str, run: RunId, member: MemberId) {
-        self.waiting_since.remove(task);
+        self.end_affinity_wait(task);
         self.last_executors.insert(task.into(), member.clone());
         self.runs.insert(run, member);
     }
 
     /// Releases the capacity that a run used.
     pub fn release_run(&mut self, run: RunId) {
-        self.runs.remove(&run);
+        self.freed_members.extend(self.runs.remove(&run));
     }
 
     /// Resets the rejection backoff of the member that executed this run of the task.
@@ -383,7 +413,7 @@ impl Assigner {
     /// Drops a removed task.
     pub(super) fn remove_task(&mut self, task: &str) {
         self.last_executors.remove(task);
-        self.waiting_since.remove(task);
+        self.end_affinity_wait(task);
         self.rejections.retain(|(name, _), _| name != task);
     }
 
@@ -391,6 +421,7 @@ impl Assigner {
     pub fn retain_tasks(&mut self, exists: impl Fn(&str) -> bool) {
         self.last_executors.retain(|task, _| exists(task));
         self.waiting_since.retain(|task, _| exists(task));
+        self.affinity_deadlines.retain(|(_, task)| exists(task));
         self.rejections.retain(|(task, _), _| exists(task));
     }
 }

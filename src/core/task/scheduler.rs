@@ -275,7 +275,7 @@ fn next_with_executor(
     task_states: &mut TaskStates,
     at: Moment,
 ) -> Option<(TaskStateId, Option<MemberId>)> {
-    let is_full = assigner.is_full();
+    let is_full = !assigner.must_retry_waiting(at.mono);
     let mut cursor = None;
     while let Some(ready_key) = task_states.next_ready(cursor, is_full) {
         cursor = Some(ready_key);
@@ -303,6 +303,6 @@ fn next_with_executor(
             return Some((ready_key.id, Some(member)));
         }
     }
-    assigner.mark_all_tried();
+    assigner.mark_all_tried(at.mono);
     None
 }

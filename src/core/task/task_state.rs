@@ -286,6 +286,8 @@ impl TaskState {
             self.definition.queries = spec.queries();
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
+            // Other members may match now.
+            self.no_executor_reason = None;
         }
     }
 

@@ -461,7 +461,8 @@ impl IndexKeys {
                 .chain(task_state.next_pass_at)
                 .min(),
             ready_key: task_state.ready_since().map(|since| ReadyQueueKey { is_uninterrupted, since, id }),
-            waits_for_capacity: matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),
+            waits_for_capacity: task_state.one_off.is_none()
+                && matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),
         }
     }
 }

@@ -428,6 +428,7 @@ impl Tasks {
     }
 
     pub(super) fn mark_all_dirty(&mut self) {
+        self.scheduler.assigner.iter_mut().for_each(Assigner::mark_all_freed);
         self.task_states.mark_all_dirty();
     }
 }

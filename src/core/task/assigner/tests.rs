@@ -149,11 +149,25 @@ fn after_a_change_of_the_members_all_waiting_tasks_are_tried_again() {
         let index = two.find(task, &RunOn::default(), NOW).unwrap();
         two.assign(task, run(n as u128), index);
     }
-    assert!(!two.is_full());
-    two.mark_all_tried();
-    assert!(two.is_full());
+    assert!(two.must_retry_waiting(NOW));
+    two.mark_all_tried(NOW);
+    assert!(!two.must_retry_waiting(NOW));
     two.drain(&id("a2"), true);
-    assert!(!two.is_full(), "the reason is another one now");
+    assert!(two.must_retry_waiting(NOW), "the reason is another one now");
+}
+
+#[test]
+fn an_idle_member_causes_no_retry_until_a_waiting_task_may_move_to_it() {
+    let mut two = shared(1, &["a2"]);
+    two.assign("waits", run(0), id("a1"));
+    two.release_run(run(0));
+    two.assign("busy", run(1), id("a1"));
+    assert!(two.find("waits", &RunOn::default(), NOW).is_err());
+    two.mark_all_tried(NOW);
+    assert!(!two.must_retry_waiting(NOW + AFFINITY_WAIT / 2));
+    assert!(two.must_retry_waiting(NOW + AFFINITY_WAIT));
+    two.release_run(run(1));
+    assert!(two.must_retry_waiting(NOW));
 }
 
 #[test]
