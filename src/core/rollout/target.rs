@@ -54,6 +54,10 @@ pub struct Targets {
     waiting: BTreeMap<TaskName, (WaitingSince, BTreeSet<String>)>,
     /// The targets whose usage changed.
     changed: BTreeSet<String>,
+    /// The targets that each run holds.
+    held: BTreeMap<RunId, BTreeSet<String>>,
+    /// The targets by their [`TargetUsage::timer`].
+    timers: BTreeSet<(Duration, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -81,12 +85,15 @@ impl Targets {
         for target in &targets {
             self.usage_mut(target).holders.insert(run, Holder { task: task.clone(), is_journaled: false });
         }
+        self.held.entry(run).or_default().extend(targets);
     }
 
     /// Records that a run is in the journal, which starts `min_interval`. Returns whether a target changed.
     pub fn record_started(&mut self, run: RunId, now: Duration) -> bool {
-        for (name, target) in &mut self.usage {
-            if let Some(holder) = target.holders.get_mut(&run).filter(|holder| !holder.is_journaled) {
+        for name in self.held.get(&run).into_iter().flatten() {
+            if let Some(target) = self.usage.get_mut(name)
+                && let Some(holder) = target.holders.get_mut(&run).filter(|holder| !holder.is_journaled)
+            {
                 (holder.is_journaled, target.last_start) = (true, Some((now, Duration::ZERO)));
                 self.changed.insert(name.clone());
             }
@@ -104,6 +111,9 @@ impl Targets {
         now: Duration,
     ) {
         for target in targets {
+            if let Some((_, run)) = active_run {
+                self.held.entry(run).or_default().insert(target.clone());
+            }
             let target = self.usage_mut(target);
             target
                 .holders
@@ -114,8 +124,8 @@ impl Targets {
 
     /// Releases the targets of a run that is guaranteed to have exited. Returns whether a target changed.
     pub fn release(&mut self, run: RunId) -> bool {
-        for (name, target) in &mut self.usage {
-            self.changed.extend(target.holders.remove(&run).map(|_| name.clone()));
+        for target in self.held.remove(&run).unwrap_or_default() {
+            self.usage_mut(&target).holders.remove(&run);
         }
         !self.changed.is_empty()
     }
@@ -156,20 +166,30 @@ impl Targets {
             .max()
     }
 
+    /// Has all targets reevaluated, because their limits changed.
+    pub fn handle_limits_changed(&mut self) {
+        self.changed.extend(self.usage.keys().cloned());
+    }
+
     /// Returns the tasks for which the result of [`Self::wait_reason`] may have changed since the last call.
     pub fn take_affected(&mut self, limits: &BTreeMap<String, Target>, now: Duration) -> BTreeSet<TaskName> {
-        for (name, target) in &mut self.usage {
-            self.changed.extend(target.timer.filter(|at| *at <= now).map(|_| name.clone()));
+        let mut changed = std::mem::take(&mut self.changed);
+        changed.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, name)| name.clone()));
+        for name in &changed {
+            let Some(target) = self.usage.get_mut(name) else { continue };
+            if let Some(at) = target.timer {
+                self.timers.remove(&(at, name.clone()));
+            }
             target.timer = target.queue.first().and_then(|_| target.cooldown_until(*limits.get(name)?, now));
+            self.timers.extend(target.timer.map(|at| (at, name.clone())));
         }
-        let changed = std::mem::take(&mut self.changed);
         let heads = changed.iter().flat_map(|target| self.usage[target].queue.iter().take(QUEUE_HEAD_LEN + 1));
         heads.map(|(_, task)| task.clone()).collect_set()
     }
 
     /// Returns the next deadline for calling [`Self::take_affected`].
     pub fn poll_timeout(&self) -> Option<Duration> {
-        self.usage.values().filter_map(|target| target.timer).min()
+        self.timers.first().map(|(at, _)| *at)
     }
 
     /// Returns a target's usage mutably, and marks the target as changed.

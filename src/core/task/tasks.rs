@@ -231,6 +231,7 @@ impl Tasks {
     pub(crate) fn set_rollout_blocks(&mut self, blocks: RolloutBlocks) {
         if self.scheduler.blocks != blocks {
             self.scheduler.blocks = blocks;
+            self.scheduler.targets.handle_limits_changed();
             self.task_states.request_pass_for_all();
         }
     }

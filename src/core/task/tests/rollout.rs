@@ -76,6 +76,18 @@ fn the_first_change_starts_at_once_and_later_ones_do_not_push_a_start_back() {
 }
 
 #[test]
+fn a_reloaded_min_interval_applies_to_a_waiting_task() {
+    let mut world = site(vec![at("a", &["x"])], 30);
+    world.request("a").unwrap();
+    let target = Target { max_parallel: 1, min_interval: Duration::from_secs(10) };
+    world.tasks.set_rollout_blocks(RolloutBlocks { targets: [("x".to_owned(), target)].into(), ..Default::default() });
+    world.pass(9.0);
+    assert_eq!(world.starts, []);
+    world.pass(1.0);
+    assert_eq!(world.active(), ["a"]);
+}
+
+#[test]
 fn no_retry_starts_after_the_window_and_the_task_catches_up_in_the_next() {
     let mut task = on_members("a", None);
     task.run.rollout.only_in.insert("hourly".to_owned());
