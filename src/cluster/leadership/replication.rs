@@ -71,6 +71,8 @@ pub(crate) struct Replication {
     buffered_page: Option<CatchUpPage>,
     /// The last catch-up request that this agent sent as a follower.
     pending_pull: Option<PendingPull>,
+    /// The committed batch that this member was missing, and since when.
+    missing_batch: Option<(Epoch, Seq, Duration)>,
     large_responses: LargeResponses,
     recovery_parts: ReceivedParts,
     pub(super) relay: Relay,
@@ -98,7 +100,9 @@ impl Replication {
             node.send(addr, Body::Renewed { epoch, round, lease_ms, clock_ms, applied });
             self.relay.forward(node, epoch, || Body::RelayedRenew { leader: from.clone(), epoch, committed }, now);
             self.store_committed_values(node, election, epoch, committed, now);
-            if applied < committed {
+            // The slowest voter of a busy cluster is always a batch behind, and a pull makes both sides hash every key.
+            let delay = registers::comparison_time(node.acceptor.registers()).min(node.timing.grant);
+            if self.is_lagging(node, epoch, committed, delay, now) {
                 self.pull_from_leader(node, addr, from, epoch, committed, now);
             }
         } else if epoch < node.acceptor.promised_epoch() {
@@ -130,13 +134,22 @@ impl Replication {
         let should_pull = if node.acceptor.has_durable_promise_to(epoch, leader) {
             election.renew_grant(node, now);
             self.store_committed_values(node, election, epoch, committed, now);
-            self.relay.is_lagging(node, epoch, committed, now)
+            // The relay may still deliver the batch, and all learners would request it from the leader simultaneously.
+            self.is_lagging(node, epoch, committed, node.timing.grant, now)
         } else {
             node.acceptor.holder() != Some(leader) || epoch > node.acceptor.promised_epoch()
         };
         if should_pull {
             self.pull_from_leader(node, addr, leader, epoch, committed, now);
         }
+    }
+
+    /// Whether this member has been missing the same committed batch for at least `delay`.
+    fn is_lagging(&mut self, node: &Node, epoch: Epoch, committed: Seq, delay: Duration, now: Now) -> bool {
+        let applied = node.acceptor.applied();
+        self.missing_batch.take_if(|(batch_epoch, seq, _)| *batch_epoch != epoch || *seq <= applied);
+        applied < committed
+            && (delay.is_zero() || now.mono >= self.missing_batch.get_or_insert((epoch, committed, now.mono)).2 + delay)
     }
 
     pub(crate) fn handle_write(&mut self, node: &mut Node, election: &mut Election, batch: Batch, now: Now) {

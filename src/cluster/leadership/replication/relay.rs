@@ -90,8 +90,6 @@ pub(crate) struct Relay {
     assignment: Option<RelayAssignment>,
     /// The most recently forwarded batches.
     forwarded: BTreeSet<WriteVersion>,
-    /// The committed batch that this member was missing, and since when.
-    missing_batch: Option<(Epoch, Seq, Duration)>,
 }
 
 #[derive(Debug, Clone, Copy, Hash)]
@@ -135,15 +133,6 @@ impl Relay {
             }
             self.forward(node, batch.epoch, message, now);
         }
-    }
-
-    /// Whether a learner served by a relay has been missing a committed batch for a whole lease. Before that, the relay
-    /// may still deliver the batch, and all learners would request it from the leader simultaneously.
-    pub(super) fn is_lagging(&mut self, node: &Node, epoch: Epoch, committed: Seq, now: Now) -> bool {
-        let applied = node.acceptor.applied();
-        self.missing_batch.take_if(|(batch_epoch, seq, _)| *batch_epoch != epoch || *seq <= applied);
-        applied < committed
-            && now.mono >= self.missing_batch.get_or_insert((epoch, committed, now.mono)).2 + node.timing.grant
     }
 }
 

@@ -9,16 +9,16 @@ use crate::leadership::fixtures::{address, at, id, machine, peers};
 use crate::leadership::{Leadership, Output};
 
 /// The first one is the leader.
-struct Crowd {
+struct TestCluster {
     machines: BTreeMap<u8, Leadership>,
     time: Duration,
     /// The messages since the last call of `traffic_of_leader`, with sender and receiver.
     sent: Vec<(u8, u8, Message)>,
-    /// This member gets no relayed batch.
+    /// This member receives no batches.
     deaf: Option<u8>,
 }
 
-impl Crowd {
+impl TestCluster {
     /// The members above `newest` have the version of the last release.
     fn new(size: u8, newest: u8) -> Self {
         let mut machines: BTreeMap<_, _> = (1..=size).map(|number| (number, machine(number, None))).collect();
@@ -30,10 +30,10 @@ impl Crowd {
             }
             machine.handle_members(others, at(Duration::ZERO));
         }
-        let mut peer_count = Self { machines, time: Duration::ZERO, sent: Vec::new(), deaf: None };
-        peer_count.run_rounds(4, |_| {});
-        peer_count.sent.clear();
-        peer_count
+        let mut cluster = Self { machines, time: Duration::ZERO, sent: Vec::new(), deaf: None };
+        cluster.run_rounds(4, |_| {});
+        cluster.sent.clear();
+        cluster
     }
 
     fn deliver(&mut self) {
@@ -55,7 +55,8 @@ impl Crowd {
                 return;
             }
             for (from, to, message) in &self.sent[delivered..] {
-                let is_lost = self.deaf == Some(*to) && matches!(message.body, Body::RelayedWrite { .. });
+                let is_lost =
+                    self.deaf == Some(*to) && matches!(message.body, Body::RelayedWrite { .. } | Body::Write { .. });
                 if let Some(machine) = self.machines.get_mut(to).filter(|_| !is_lost) {
                     machine.handle_message(address(*from), message.clone(), now);
                 }
@@ -100,47 +101,69 @@ impl Crowd {
 #[test]
 fn the_traffic_of_the_leader_does_not_grow_with_the_learners() {
     let traffic = |size| {
-        let mut peer_count = Crowd::new(size, size);
-        peer_count.write("k");
-        assert_eq!(peer_count.without("k"), [0_u8; 0], "every member has the batch at once");
-        peer_count.run_rounds(8, Crowd::all_know_the_leader);
-        peer_count.traffic_of_leader()
+        let mut cluster = TestCluster::new(size, size);
+        cluster.write("k");
+        assert_eq!(cluster.without("k"), [0_u8; 0], "every member has the batch at once");
+        cluster.run_rounds(8, TestCluster::all_know_the_leader);
+        cluster.traffic_of_leader()
     };
     assert_eq!(traffic(20), traffic(80));
 }
 
 #[test]
 fn learners_keep_their_leader_and_get_all_data_when_every_relay_dies() {
-    let mut peer_count = Crowd::new(30, 30);
-    peer_count.run_rounds(1, |_| {});
-    let named = peer_count.sent.iter().filter(|(.., message)| matches!(message.body, Body::Relay { .. }));
+    let mut cluster = TestCluster::new(30, 30);
+    cluster.run_rounds(1, |_| {});
+    let named = cluster.sent.iter().filter(|(.., message)| matches!(message.body, Body::Relay { .. }));
     let relays: Vec<u8> = named.map(|(_, to, _)| *to).collect();
     assert_eq!(relays.len(), RELAYS_MAX);
-    peer_count.machines.retain(|number, _| !relays.contains(number));
-    peer_count.write("k");
-    assert_ne!(peer_count.without("k"), [0_u8; 0]);
-    peer_count.run_rounds(8, Crowd::all_know_the_leader);
-    assert_eq!(peer_count.without("k"), [0_u8; 0]);
+    cluster.machines.retain(|number, _| !relays.contains(number));
+    cluster.write("k");
+    assert_ne!(cluster.without("k"), [0_u8; 0]);
+    cluster.run_rounds(8, TestCluster::all_know_the_leader);
+    assert_eq!(cluster.without("k"), [0_u8; 0]);
 }
 
 #[test]
 fn only_the_learner_that_missed_a_batch_pulls() {
-    let mut peer_count = Crowd::new(30, 30);
-    peer_count.deaf = Some(9);
-    peer_count.write("k");
-    assert_eq!(peer_count.without("k"), [9]);
-    peer_count.run_rounds(6, Crowd::all_know_the_leader);
-    assert_eq!(peer_count.without("k"), [0_u8; 0]);
-    let pulls = peer_count.sent.iter().filter(|(.., message)| matches!(message.body, Body::Pull { .. }));
+    let mut cluster = TestCluster::new(30, 30);
+    cluster.deaf = Some(9);
+    cluster.write("k");
+    assert_eq!(cluster.without("k"), [9]);
+    cluster.run_rounds(6, TestCluster::all_know_the_leader);
+    assert_eq!(cluster.without("k"), [0_u8; 0]);
+    let pulls = cluster.sent.iter().filter(|(.., message)| matches!(message.body, Body::Pull { .. }));
     assert_eq!(pulls.map(|(from, ..)| *from).collect::<Vec<_>>(), [9]);
 }
 
 #[test]
+fn a_voter_with_many_keys_pulls_only_if_a_batch_stays_missing() {
+    let mut cluster = TestCluster::new(3, 3);
+    for number in 0..1_000 {
+        cluster.write(&format!("k{number}"));
+    }
+    cluster.sent.clear();
+    cluster.deaf = Some(3);
+    for key in ["late-1", "late-2", "late-3"] {
+        cluster.write(key);
+        let write = cluster.sent.iter().rfind(|(_, to, it)| *to == 3 && matches!(it.body, Body::Write { .. }));
+        let write = write.unwrap().2.clone();
+        cluster.run_rounds(1, |_| {});
+        assert_eq!(cluster.without(key), [3]);
+        cluster.machines.get_mut(&3).unwrap().handle_message(address(1), write, at(cluster.time));
+    }
+    assert!(!cluster.sent.iter().any(|(.., message)| matches!(message.body, Body::Pull { .. })));
+    cluster.write("lost");
+    cluster.run_rounds(2, |_| {});
+    assert_eq!(cluster.without("lost"), [0_u8; 0]);
+}
+
+#[test]
 fn a_member_of_an_older_release_gets_everything_from_the_leader() {
-    let mut peer_count = Crowd::new(30, 29);
-    peer_count.write("k");
-    peer_count.run_rounds(2, Crowd::all_know_the_leader);
-    let to_old: Vec<_> = peer_count.sent.iter().filter(|(_, to, _)| *to == 30).collect();
+    let mut cluster = TestCluster::new(30, 29);
+    cluster.write("k");
+    cluster.run_rounds(2, TestCluster::all_know_the_leader);
+    let to_old: Vec<_> = cluster.sent.iter().filter(|(_, to, _)| *to == 30).collect();
     assert_eq!(to_old.len(), 3, "{to_old:?}");
     assert!(to_old.iter().all(|(_, _, it)| matches!(it.body, Body::Renew { .. } | Body::Write { .. })), "{to_old:?}");
 }
