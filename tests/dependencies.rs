@@ -48,7 +48,7 @@ fn built() -> BTreeSet<String> {
 }
 
 #[test]
-fn tls_and_certificates_share_one_library_of_cryptography() {
+fn tls_and_certificates_share_one_crypto_library() {
     let packages = packages();
     let is_built = |name: &str| packages.iter().any(|package| package["name"] == name);
     assert!(is_built("aws-lc-rs") && !is_built("ring"));
@@ -121,7 +121,7 @@ fn a_crate_in_two_versions_is_listed_with_the_reason() {
 }
 
 #[test]
-fn no_dependency_takes_any_version() {
+fn no_dependency_has_a_wildcard_version() {
     let mut loose = Vec::new();
     for package in packages().iter().filter(|package| package["source"].is_null()) {
         for needed in package["dependencies"].as_array().unwrap() {

@@ -31,67 +31,67 @@ const TARGETS: &[Target] = &[
 ];
 
 #[test]
-fn control_messages_withstand_changed_bytes() {
+fn control_message_parsing_survives_fuzzing() {
     run("control_message");
 }
 
 #[test]
-fn control_connections_withstand_changed_bytes() {
+fn control_connection_handling_survives_fuzzing() {
     run("control_stream");
 }
 
 #[test]
-fn datagrams_withstand_changed_bytes() {
+fn datagram_parsing_survives_fuzzing() {
     run("datagram");
 }
 
 #[test]
-fn stored_records_withstand_changed_bytes() {
+fn stored_record_parsing_survives_fuzzing() {
     run("stored_record");
 }
 
 #[test]
-fn a_member_withstands_changed_swim_packets() {
+fn swim_packet_handling_survives_fuzzing() {
     run("swim_packet");
 }
 
 #[test]
-fn configurations_withstand_changed_bytes() {
+fn configuration_parsing_survives_fuzzing() {
     run("configuration");
 }
 
 #[test]
-fn http_requests_withstand_changed_bytes() {
+fn http_request_handling_survives_fuzzing() {
     run("http_request");
 }
 
 #[test]
-fn tasks_of_the_api_withstand_changed_bytes() {
+fn api_task_parsing_survives_fuzzing() {
     run("task_object");
 }
 
 #[test]
-fn tokens_withstand_changed_bytes() {
+fn token_parsing_survives_fuzzing() {
     run("token");
 }
 
 #[test]
-fn variable_files_withstand_changed_bytes() {
+fn variable_file_parsing_survives_fuzzing() {
     run("variable_file");
 }
 
 #[test]
-fn templates_withstand_changed_bytes() {
+fn template_parsing_survives_fuzzing() {
     run("template");
 }
 
 #[test]
-fn regexps_withstand_changed_bytes() {
+fn regexp_parsing_survives_fuzzing() {
     run("regexp");
 }
 
 #[test]
-fn every_target_has_a_line_a_corpus_and_a_binary() {
+fn every_fuzz_target_is_listed_and_has_a_corpus_and_a_binary() {
     let names = |path: &str| -> BTreeSet<String> {
         let stem = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().to_owned();
         home(path).read_dir().unwrap().map(|entry| stem(entry.unwrap().path())).collect()

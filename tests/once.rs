@@ -44,7 +44,7 @@ fn ran(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn once_runs_every_task_once_in_order_scheduled_ones_too_and_leaves_nothing() {
+fn once_runs_all_tasks_in_order_including_scheduled_ones_and_creates_no_data_dir() {
     let dir = tempfile::tempdir().unwrap();
     let disabled = note("off", "").replacen("{\n", "{\n enabled = false\n", 1);
     let yearly = note("yearly", "condition \"schedule\" { cron = \"0 0 1 1 *\" }");
@@ -58,7 +58,7 @@ fn once_runs_every_task_once_in_order_scheduled_ones_too_and_leaves_nothing() {
 }
 
 #[test]
-fn once_ends_at_the_first_error_and_says_so() {
+fn once_exits_at_the_first_error_and_reports_it() {
     let dir = tempfile::tempdir().unwrap();
     let fails = "task {\n name = \"bad\"\n command = [\"sh\", \"-c\", \"echo not today >&2; exit 3\"]\n condition \"members\" {}\n}\n";
     let (code, log) = start(dir.path(), &format!("{}{fails}{}", note("a", ""), note("b", "")), &["-once"]);
@@ -88,7 +88,7 @@ fn inspect_shows_the_plan_and_applies_nothing() {
 }
 
 #[test]
-fn without_terraform_the_exit_code_is_that_of_cts_and_the_process_directory_may_have_it() {
+fn missing_terraform_returns_the_cts_exit_code_and_the_current_directory_is_searched() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("module")).unwrap();
     fs::write(dir.path().join("module/main.tf"), MODULE).unwrap();

@@ -118,7 +118,7 @@ fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<
 }
 
 #[test]
-fn the_task_module_uses_only_the_version_of_the_cluster() {
+fn the_task_module_imports_only_version_types_from_the_cluster_module() {
     const ALLOWED: [&str; 4] = ["ClusterVersion", "Feature", "version", "VersionTooOld"];
     let named = |text: &str| {
         let Some((_, names)) = text.split_once("crate::cluster") else { return false };
@@ -205,7 +205,7 @@ fn public_functions_and_traits_have_typed_errors() {
 }
 
 #[test]
-fn a_string_error_is_told_from_a_string_value() {
+fn the_lint_distinguishes_string_errors_from_string_values() {
     assert!(has_string_error("fn f() -> BoxFuture<'a, Result<Vec<[u8; 4]>, String>>;"));
     assert!(!has_string_error("fn f() -> io::Result<BTreeMap<String, String>> {"));
     assert!(!has_string_error("fn f(a: Result<String, E>, b: BTreeMap<u8, String>) {"));
@@ -227,7 +227,7 @@ fn has_string_error(signature: &str) -> bool {
 }
 
 #[test]
-fn only_the_codec_names_bincode_in_code() {
+fn only_the_codec_uses_bincode() {
     let allowed =
         ["proto/src/codec.rs", "proto/src/lib.rs", "proto/src/ids.rs", "proto/src/identity.rs", "proto/src/message.rs"];
     let uses = |text: &str| text.split("//").next().is_some_and(|code| code.contains("bincode::"));
@@ -273,7 +273,7 @@ fn the_tests_that_may_be_skipped_exist() {
 
 /// A proof is `binary: test` in backticks. `unit` stands for the tests beside the code and those of the crate `proto`.
 #[test]
-fn the_proofs_of_the_security_page_exist() {
+fn tests_cited_in_the_security_docs_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = fs::read_to_string(root.join("docs/security.md")).unwrap();
     let proofs: Vec<(&str, &str)> =

@@ -212,7 +212,7 @@ mod tests {
     const VALUE: &[u8] = b"{\"lineage\":\"l\"}";
 
     #[test]
-    fn an_envelope_opens_with_any_of_the_keys_and_seals_with_the_first() {
+    fn any_key_decrypts_and_the_first_key_encrypts() {
         let (old, new) = (Keys::new(&[[1; 32]], true), Keys::new(&[[2; 32], [1; 32]], true));
         let ciphertext = old.encrypt("a", VALUE.to_vec());
         assert_eq!(ciphertext.len(), VALUE.len() + OVERHEAD);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_value_is_the_same_bytes_and_another_one_has_another_nonce() {
+    fn encryption_is_deterministic_and_the_nonce_depends_on_name_and_value() {
         let keys = Keys::new(&[[1; 32]], true);
         assert_eq!(keys.encrypt("a", VALUE.to_vec()), keys.encrypt("a", VALUE.to_vec()));
         assert_ne!(keys.encrypt("a", VALUE.to_vec())[12..36], keys.encrypt("b", VALUE.to_vec())[12..36]);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_or_moved_envelope_is_refused() {
+    fn decryption_fails_for_a_tampered_envelope_or_a_different_name() {
         let keys = Keys::new(&[[1; 32]], true);
         let ciphertext = keys.encrypt("a", VALUE.to_vec());
         assert_eq!(keys.decrypt("b", ciphertext.clone()), Err(OpenError::Corrupt));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_values_pass_and_stay_plain_when_sealing_is_off() {
+    fn values_stay_plaintext_when_encryption_is_disabled() {
         let off = Keys::new(&[[1; 32]], false);
         assert_eq!(off.encrypt("a", VALUE.to_vec()), VALUE);
         assert_eq!(off.decrypt("a", VALUE.to_vec()).unwrap(), VALUE);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_start_of_an_envelope_says_whether_there_is_a_key_for_it() {
+    fn the_envelope_prefix_identifies_the_encryption_key() {
         let (old, new) = (Keys::new(&[[1; 32]], true), Keys::new(&[[2; 32]], true));
         let ciphertext = old.encrypt("a", VALUE.to_vec());
         let prefix = &ciphertext[..KEY_PREFIX_LEN];

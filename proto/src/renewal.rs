@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_comes_back_whole_where_its_sender_is_known() {
+    fn a_short_renewal_expands_to_the_original_message() {
         let whole = message(Body::Renew { epoch: Epoch(7), round: Round(300), committed: Seq(9) });
         let brief = Renewal::from_message(&whole).unwrap();
         assert_eq!(brief.expand(whole.header.cluster, &whole.header.from), Some(whole.clone()));
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_or_cluster_is_not_taken_for_the_sender() {
+    fn a_short_renewal_does_not_expand_for_another_process_or_cluster() {
         let whole = message(Body::Renew { epoch: Epoch(7), round: Round(300), committed: Seq(9) });
         let brief = Renewal::from_message(&whole).unwrap();
         let cluster = whole.header.cluster;

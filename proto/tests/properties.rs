@@ -204,7 +204,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic_and_have_one_form(bytes in vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic_and_decode_only_if_canonical(bytes in vec(any::<u8>(), 0..300)) {
         one_form::<Message>(&bytes)?;
         one_form::<Identity>(&bytes)?;
         one_form::<Voters>(&bytes)?;
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_messages_never_panic_and_have_one_form(
+    fn corrupt_messages_never_panic_and_decode_only_if_canonical(
         message in message(),
         at in any::<prop::sample::Index>(),
         fingerprint in 1_u8..,

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_closes_open_leaderships_from_its_own_observations() {
+    fn a_leader_records_the_end_of_open_terms_from_its_observations() {
         let stored = [led("a1", 1, 10, Some(20), "it handed over"), led("a2", 2, 20, None, "")];
         let new_term = led("a1", 3, 90, None, "");
         let written = terms_to_store(&stored, &new_term, &[led("a2", 2, 21, Some(70), "a2 is down")]);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_writes_those_that_ended_before_they_were_written() {
+    fn a_leader_stores_past_terms_that_were_never_persisted() {
         let (stored, new_term) = ([led("a1", 1, 10, Some(20), "it handed over")], led("a3", 4, 90, None, ""));
         let observed_terms =
             [led("a1", 1, 11, Some(20), ""), led("a2", 3, 30, Some(40), "a2 is down"), led("a3", 4, 90, None, "")];

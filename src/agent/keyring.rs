@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_that_still_seals_something_is_not_removed() {
+    async fn a_key_still_used_for_encryption_at_rest_is_not_removed() {
         let epoch = Epoch(1);
         let keys = GossipKeys::new(Some(Ring::single(key(1))), None);
         let (replica, fake) = fake_leader(AtRest::new(Source::Cluster { encrypts: true }, keys, None));

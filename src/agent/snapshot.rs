@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn past_leaderships_are_remembered_with_their_end() {
+    fn past_leadership_terms_are_recorded_with_their_end_reason() {
         let id = |name: &str| MemberId::new(name).unwrap();
         let mut history = ClusterHistory::new(true, None);
         let mut see = |epoch: u64, leader: Option<&str>, a1: MemberState| {

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_commit_of_a_log_counts() {
+    fn the_last_commit_in_the_reflog_is_used() {
         let log = b"0000000000 1111111111 A <a@b> 1 +0000\tclone\n1111111111 2345abcdef A <a@b> 2 +0000\tcommit: a b\n";
         assert_eq!(last_in_reflog(log), Some(*b"2345abcd"));
         assert_eq!(last_in_reflog(b"0 b0012e1c\n"), Some(*b"b0012e1c"));

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_among_arguments_is_told_from_a_reference_to_one() {
+    fn literal_secrets_in_arguments_are_distinguished_from_references() {
         let has = |line: &str| has_secret_argument(&line.split('|').map(str::to_owned).collect::<Vec<_>>());
         for line in [
             "--password|hunter2",
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_credentials_of_an_address_are_found_in_each_spelling() {
+    fn url_credentials_are_found_in_encoded_and_decoded_form() {
         let secrets = credential_patterns(
             "postgres://me:p%40ss@db/?password=a/long/password&application=production-east",
             is_secret_name,
@@ -221,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_hidden_in_whatever_holds_it() {
+    fn a_nested_secret_is_redacted_in_debug_output() {
         let held = vec![("token", Some(SecretString::from("hunter2")))];
         assert_eq!(format!("{held:?}"), "[(\"token\", Some((sensitive value)))]");
         assert_eq!(held[0].1.as_ref().map(SecretString::expose), Some("hunter2"));
     }
 
     #[test]
-    fn secrets_are_told_from_names_and_paths() {
+    fn secrets_are_distinguished_from_names_and_paths() {
         for name in ["token", "AWS_SECRET_ACCESS_KEY", "db-password", "webhook"] {
             assert!(is_secret_name(name), "{name}");
         }

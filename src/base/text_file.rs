@@ -164,7 +164,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_text_is_the_same_in_every_encoding_that_is_read(text in "[a-z =\"\r\né€😀]{0,40}") {
+        fn all_supported_encodings_decode_to_the_same_text(text in "[a-z =\"\r\né€😀]{0,40}") {
             let marked = format!("\u{feff}{text}");
             for bytes in [
                 text.clone().into_bytes(),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_named() {
+    fn errors_identify_unsupported_encodings() {
         for (bytes, named) in [
             (utf16_of("port", u16::to_le_bytes), "is UTF-16 without a byte order mark"),
             (utf16_of("port", u16::to_be_bytes), "is UTF-16 without a byte order mark"),

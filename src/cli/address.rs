@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_port_replaces_only_the_port() {
+    fn the_legacy_port_option_replaces_only_the_port() {
         let check = |url: &str, expected: &str| assert_eq!(with_port(url, 9).as_deref(), Some(expected), "{url}");
         check("http://localhost:8558", "http://localhost:9");
         check("https://a.example", "https://a.example:9");

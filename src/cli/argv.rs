@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn one_dash_is_as_good_as_two() {
+    fn long_flags_accept_one_or_two_dashes() {
         check(&["start", "-config-file", "x"], &["start", "--config-file", "x"]);
         check(&["start", "-config-file=x", "--id", "a"], &["start", "--config-file=x", "--id", "a"]);
         check(&["task", "deploy", "-message", "-force"], &["task", "deploy", "--message", "-force"]);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_alone_mean_start() {
+    fn flags_without_a_subcommand_default_to_start() {
         check(&["-config-file", "x"], &["start", "--config-file", "x"]);
         check(&["-help"], &["--help"]);
         check(&["-version"], &["version"]);

@@ -391,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_has_its_reason_and_the_request() {
+    fn an_api_error_includes_the_message_and_request_id() {
         let status = StatusCode::BAD_REQUEST;
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
         let code = quorate_api::bodies::ErrorCode::Invalid;

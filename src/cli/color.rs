@@ -96,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escape_sequences_of_others_are_harmless() {
+    fn untrusted_escape_sequences_are_sanitized() {
         assert_eq!(clean("a\x1b[2Jb\r\n\tc\u{202e}d"), "a [2Jb c d");
     }
 
     #[test]
-    fn lines_stay_lines() {
+    fn sanitizing_preserves_line_breaks() {
         assert_eq!(clean_lines("a\n  + b\x1b[2J\r\n"), "a\n  + b [2J");
     }
 

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_a_whole_line() {
+    fn confirmation_input_must_be_a_complete_line() {
         let of = |text: &str| read_input_line(&mut text.as_bytes()).map_err(drop);
         assert_eq!(of("yes\nmore"), Ok("yes".to_owned()));
         assert_eq!(of("yes\r\n"), Ok("yes".to_owned()));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_keeps_its_shape() {
+    fn indenting_a_plan_preserves_its_layout() {
         assert_eq!(indented("a\n\n  + b\x1b[1m\n\n"), "    a\n\n      + b [1m\n");
     }
 }

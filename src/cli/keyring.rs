@@ -280,7 +280,7 @@ a3: keys not known: it is down
     }
 
     #[test]
-    fn an_outcome_names_the_late_members() {
+    fn keyring_change_output_lists_pending_members() {
         let response = |response, pending_members: &[&str]| KeyringChanged {
             fingerprint: "00aa".to_owned(),
             changed: response,
@@ -298,7 +298,7 @@ a3: keys not known: it is down
     }
 
     #[test]
-    fn a_key_is_read_from_a_file_with_comments_and_made_for_its_owner_only() {
+    fn key_files_allow_comments_and_are_created_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");

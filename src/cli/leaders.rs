@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_is_first_and_each_has_its_reasons() {
+    fn terms_are_listed_newest_first_with_start_and_end_reasons() {
         let duration = |epoch, leader: &str, from: &str, until: Option<&str>, reason: &str, end: &str| LeadershipBody {
             leader: leader.to_owned(),
             epoch,

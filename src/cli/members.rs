@@ -133,7 +133,7 @@ cts-03  down   yes    no      10.0.0.3:8559   10.0.0.3:8558  0.1.0    -
     }
 
     #[test]
-    fn loads_and_labels_stand_where_members_share_the_runs() {
+    fn load_and_labels_are_shown_when_members_execute_runs() {
         let (cluster, now) = status::samples::sample();
         let expected = "\
 ID      STATE  VOTER  LEADER  RUNS         GOSSIP ADDRESS  API ADDRESS    VERSION  SINCE
@@ -146,7 +146,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
     }
 
     #[test]
-    fn the_cluster_version_follows_with_the_agents_that_hold_it_down() {
+    fn the_cluster_version_is_shown_with_the_agents_that_block_raising_it() {
         let (mut cluster, now) = status::samples::sample();
         let held_by = vec!["cts-02".to_owned(), "cts-03".to_owned()];
         let version = quorate_api::bodies::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
@@ -166,7 +166,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
     }
 
     #[test]
-    fn a_witness_is_named() {
+    fn witnesses_are_labeled_in_the_member_list() {
         let (mut cluster, now) = status::samples::sample();
         for (member, voter) in [(1, true), (2, false)] {
             cluster.members[member].role = "witness".to_owned();

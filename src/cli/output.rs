@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_have_the_frame_of_cts() {
+    fn errors_use_the_cts_format() {
         assert_eq!(
             format_error("unable to enable 'x'\nno such task"),
             "==> Error: unable to enable 'x'\n    no such task\n"

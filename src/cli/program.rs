@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_of_the_name_is_enough() {
+    fn the_binary_name_selects_cts_compatibility_mode() {
         for (argv0, program) in [
             ("consul-terraform-sync", Program::Cts),
             ("/usr/bin/consul-terraform-sync", Program::Cts),
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_help_and_hints_get_the_other_name() {
+    fn the_binary_name_is_substituted_only_in_usage_and_hints() {
         let text = "Usage: quorate task run <task name>\nquorate.example says: try 'quorate task'";
         let named = Program::Cts.substitute_name(text);
         assert!(named.starts_with("Usage: consul-terraform-sync task run") && named.contains("quorate.example"));

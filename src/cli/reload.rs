@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_task_does_not_wait() {
+    fn a_deleted_task_is_not_reported_as_a_pending_change() {
         let waiting = BTreeMap::from([("x".to_owned(), vec![]), ("y".to_owned(), vec!["a2".to_owned()])]);
         let shown = render(&Body { still_deleted: vec!["x".to_owned()], waiting, ..Body::default() });
         assert!(shown.contains("(they stay deleted): x\n") && !shown.contains("task deploy x"), "{shown}");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_says_what_changed_and_a_follower_what_differs() {
+    fn reload_output_shows_changes_on_a_leader_and_differences_on_a_follower() {
         let quiet = Body { agent: "a1".to_owned(), leading: true, ..Body::default() };
         assert_eq!(render(&quiet), "==> a1 has reloaded its configuration\n    no task changed\n");
         let body = Body { added: vec!["x".to_owned(), "y".to_owned()], ..quiet.clone() };

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_line_up_and_empty_ends_leave_no_blanks() {
+    fn columns_are_aligned_without_trailing_whitespace() {
         let mut table = Table::new(&["ID", "STATE", "NOTE"]);
         table.row(vec![plain("a"), plain("suspect"), plain("")]);
         table.row(vec![plain("longer"), plain("up"), plain("x")]);

@@ -464,7 +464,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
     }
 
     #[test]
-    fn a_task_names_who_changed_it_and_who_asked_for_its_runs() {
+    fn task_details_show_the_change_author_and_run_requesters() {
         let (_, now) = sample();
         let mut task = sample_tasks().tasks[0].clone();
         let requester = "token 1f2e (deploy) at 10.0.0.9:4711 through a2";
@@ -523,7 +523,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
     }
 
     #[test]
-    fn a_stale_task_says_so_as_json() {
+    fn json_output_includes_stale_since_for_a_cached_task() {
         let mut tasks = sample_tasks();
         let task = serde_json::json!({"name": "web"});
         assert_eq!(task_json(Some(task.clone()), &tasks), task);
@@ -532,7 +532,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
     }
 
     #[test]
-    fn a_wrong_count_of_names_is_refused_in_the_words_of_cts() {
+    fn exactly_one_task_name_is_required() {
         let failure = single_task_name(&[], "enable").unwrap_err();
         assert_eq!(failure.exit, Exit::MissingArgument);
         assert!(single_task_name(&["a".to_owned(), "b".to_owned()], "enable").is_err());

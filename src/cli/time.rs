@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_have_two_units() {
+    fn durations_are_formatted_with_at_most_two_units() {
         for (seconds, text) in [(-5, "0s"), (0, "0s"), (59, "59s"), (192, "3m12s"), (7500, "2h5m"), (187_200, "2d4h")] {
             assert_eq!(format_duration(TimeDelta::seconds(seconds)), text);
         }

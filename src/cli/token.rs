@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn one_token_says_who_made_it() {
+    fn token_details_show_the_creator() {
         let (_, now) = sample();
         let text = render(&token("1f2e", "read"), now);
         assert!(text.contains("role         read\n") && text.contains(" by local user root (uid 0) at"), "{text}");
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_identity_is_shown_with_its_permissions() {
+    fn the_caller_identity_is_shown_with_its_permissions() {
         let mut caller = TokenSelf {
             kind: "anonymous".to_owned(),
             name: "anonymous".to_owned(),

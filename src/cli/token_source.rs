@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_beats_the_environment_and_no_secret_is_shown() {
+    fn a_token_file_overrides_the_environment_and_secrets_are_redacted() {
         let dir = tempfile::tempdir().unwrap();
         let token = |byte: u8| Secret::new([byte; 32]).reveal();
         let file = |name: &str, text: &str| {

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_explained_after_a_while_and_once() {
+    fn lack_of_peer_contact_is_reported_once_after_a_timeout() {
         let mut contact = ContactMonitor::new(Duration::ZERO);
         assert_eq!(contact.unreported_advice(CONTACT_TIMEOUT / 2), None);
         assert!(contact.unreported_advice(CONTACT_TIMEOUT).is_some_and(|text| text.contains("UDP is open")));

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_is_short_only_after_an_answered_one() {
+    fn the_short_renewal_form_is_used_only_after_an_acknowledged_renewal() {
         let mut renewals = Renewals::default();
         let here = addr(1);
         assert!(!renewals.record_sent(here, EPOCH, Round(1)), "the first");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_for_its_epoch_and_address_only() {
+    fn a_renewal_response_applies_only_to_its_epoch_and_address() {
         let mut renewals = Renewals::default();
         renewals.record_sent(addr(1), EPOCH, Round(1));
         renewals.record_sent(addr(2), EPOCH, Round(1));

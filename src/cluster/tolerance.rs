@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_is_survived_with_a_majority_of_which_one_can_lead() {
+    fn failure_tolerance_requires_quorum_and_a_voter_that_can_lead() {
         let survived = |voters, alive, agents, has_tiebreaker| {
             Tolerance { voters, alive, agents, witnesses: 0, has_tiebreaker }.tolerated_failures()
         };

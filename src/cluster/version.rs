@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_voters_and_live_members_that_lack_the_feature() {
+    fn a_feature_error_lists_the_voters_and_live_members_that_are_too_old() {
         let members = [
             member(1, Some(NEWEST), MemberState::Alive, true),
             member(2, Some(1), MemberState::Down, true),

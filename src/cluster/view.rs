@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_changes_between_two_lists_name_new_changed_and_removed_members() {
+    fn a_member_diff_lists_added_changed_and_removed_members() {
         let member = |(number, state, voter)| {
             let of = Voter { id: process(number).id, instance: process(number).instance };
             MemberView { state, voter, ..MemberView::missing(&of, None) }

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn habits_of_hcl_1_are_read() {
+    fn hcl1_syntax_quirks_are_parsed() {
         assert_eq!(json("e { \"K E\" = \"v\" }"), r#"{"e":{"K E":"v"}}"#);
         assert_eq!(json("e {a = 1, b = true,\n c = 0x10 d = 010}"), r#"{"e":{"a":1,"b":true,"c":16,"d":8}}"#);
         assert_eq!(json("\u{feff}a = -1.5e3 # c\n// c\n/* c */"), r#"{"a":-1500.0}"#);

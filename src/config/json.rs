@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_pointed_at() {
+    fn syntax_errors_report_line_and_column() {
         for (text, expected) in [
             ("{\"a\": }", "test.json:1:7: error: not valid JSON: expected value"),
             ("{\n\"a\" 1}", "test.json:2:5: error: not valid JSON: expected `:`"),

@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_hidden_whatever_the_mistake_beside_it() {
+    fn secrets_are_redacted_despite_nearby_syntax_errors() {
         for text in [
             r#"token = "hunter2""#,
             r#"{"token": "a\"hunter2", "id": "x"}"#,
@@ -474,7 +474,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn positions_stay_in_any_text(
+        fn redaction_preserves_length_and_line_offsets(
             text in r#"(token|id|set|é|file\("|"\)|<<|E|a://|/\*|\*/|//|[ \n\r"\\=:,{}\[\]#@?\u{9b}]){0,24}"#,
         ) {
             let line_ends = |text: &str| text.match_indices('\n').map(|(offset, _)| offset).collect::<Vec<_>>();

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_read_here_and_the_module_is_not_looked_for() {
+    fn variable_files_are_read_locally_and_the_module_path_is_not_resolved() {
         let text = "task {\n name = \"t\"\n module = \"./fw\"\n variable_files = [\"v.tfvars\"]
             buffer_period { enabled = false }\n run_on { spread = true }\n condition \"consul-kv\" { path = \"a\" }\n}";
         let object = read(text).unwrap();

@@ -62,7 +62,7 @@ fn the_documented_default_is_the_default() {
 }
 
 #[test]
-fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
+fn notification_secrets_are_read_from_the_environment_and_hidden_from_runs() {
     let text = "notify \"ops\" {\n webhook = \"https://x/{{ env \\\"FW\\\" }}\"\n secret = \"{{ env \\\"FW\\\" }}\"\n}";
     let settings = good(text);
     let quorate_report::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
@@ -90,7 +90,7 @@ fn an_empty_configuration_gives_a_single_agent_on_loopback() {
 }
 
 #[test]
-fn the_example_of_the_design_is_read() {
+fn the_design_doc_example_is_parsed() {
     let text = format!(
         r#"
         id       = "cts-01"
@@ -139,7 +139,7 @@ fn the_example_of_the_design_is_read() {
 }
 
 #[test]
-fn hcl_and_json_say_the_same() {
+fn hcl_and_json_produce_the_same_settings() {
     let hcl = r#"
         driver "terraform" { log = "true" backend "local" { path = "x" } }
         terraform_provider "local" {}
@@ -161,7 +161,7 @@ fn hcl_and_json_say_the_same() {
 }
 
 #[test]
-fn a_run_has_an_end_unless_the_file_says_otherwise() {
+fn runs_have_a_default_timeout_that_can_be_changed_or_disabled() {
     let timeout = |inner: &str| good(&task(inner)).tasks[0].timeout.map(|timeout| timeout.as_secs());
     assert_eq!(timeout("command = [\"true\"]"), Some(600));
     assert_eq!(timeout("module = \"a/b/c\""), Some(3600));
@@ -232,7 +232,7 @@ fn the_lease_follows_the_probe_and_suspicion_settings() {
 }
 
 #[test]
-fn the_default_bind_is_open_only_with_a_key() {
+fn gossip_binds_to_loopback_by_default_unless_encrypt_is_set() {
     let bind = |inner: &str| good(&gossip(inner)).cluster.expect("a cluster");
     assert_eq!(bind("").bind.to_string(), "127.0.0.1:8559");
     assert_eq!(bind("").advertise, Some(bind("").bind));
@@ -242,7 +242,7 @@ fn the_default_bind_is_open_only_with_a_key() {
 }
 
 #[test]
-fn variables_are_constants_of_terraform() {
+fn variables_must_be_terraform_constants() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("a.tfvars"), "zone = \"dmz\"\nlist = [1, -2]\nkeep = { a = true }\n")
         .expect("written");
@@ -264,7 +264,7 @@ fn variables_are_constants_of_terraform() {
 }
 
 #[test]
-fn every_mistake_of_a_file_is_found_at_once() {
+fn all_errors_in_a_file_are_reported_together() {
     let found = bad(
         "prot = 1\nlog_level = \"loud\"\nbuffer_period { min = \"5 s\" max = -1 }\ntask { name = \"1\" command = \"ls -l\" condition \"schedule\" {} }",
     );
@@ -486,7 +486,7 @@ fn settings_without_effect_yet_are_reported() {
 }
 
 #[test]
-fn a_bad_field_of_a_schedule_is_pointed_at() {
+fn a_cron_error_points_to_the_invalid_field() {
     let found = bad(&task("command = [\"a\"]\n condition \"schedule\" { cron = \"0 3 * ! *\" }"));
     assert_eq!(
         found,

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_has_the_run_as_numbers() {
+    fn the_run_id_is_serialized_as_an_optional_byte_array() {
         let mut stored = serde_json::to_value(unsaved(7)).unwrap();
         assert_eq!(stored["run"], serde_json::json!(vec![7; 16]));
         assert_eq!(serde_json::from_value::<Hold>(stored.clone()).unwrap(), unsaved(7));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_hold_keeps_its_time() {
+    fn a_repeated_hold_keeps_its_original_timestamp() {
         let mut holds = Vec::new();
         assert!(HoldChange::Place(unsaved(1)).apply(&mut holds, 5));
         assert!(!HoldChange::Place(unsaved(1)).apply(&mut holds, 9));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_never_displace_a_hold() {
+    fn warnings_never_evict_a_hold() {
         let mut holds = vec![unsaved(0)];
         for run in 1..30 {
             HoldChange::Place(Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")).apply(&mut holds, 1);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_state_ends_only_what_its_run_caused() {
+    fn saving_state_clears_only_the_holds_from_that_run_and_agent() {
         let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
         let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
         HoldChange::Saved { run: RunId::from_bytes([3; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_word_is_the_shown_one() {
+    fn the_serialized_reason_matches_its_display_name() {
         let stored = serde_json::to_value(Reason::StateNearLimit).unwrap();
         assert_eq!(stored, Reason::StateNearLimit.as_str());
     }

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_that_passed_under_other_leaders_counts() {
+    fn time_elapsed_under_other_leaders_reduces_the_wait() {
         let waits = |seconds| {
             let over_for = |epoch| if epoch == Epoch(6) { Duration::from_secs(seconds) } else { Duration::ZERO };
             let found = unfinished_runs(
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_in_flight_is_waited_for_until_it_is_surely_over() {
+    fn the_wait_for_an_in_flight_run_lasts_until_it_is_guaranteed_to_have_exited() {
         let found = found(&journal(6, false), &[], &[]);
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].task, "fw");
@@ -315,14 +315,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_made_for_another_leader_may_live_longer_and_is_over_when_its_process_is() {
+    fn a_delegated_run_has_a_longer_wait_that_ends_when_its_executor_exits() {
         let waits = found(&placed(), &[], &[4]);
         assert!(waits[0].wait > Duration::from_millis(13_500) && waits[0].wait < Duration::from_secs(15), "{waits:?}");
         assert!(found(&placed(), &[], &[3]).is_empty());
     }
 
     #[test]
-    fn an_unreadable_entry_is_no_run() {
+    fn an_unreadable_journal_entry_is_ignored() {
         let odd = Journal::read(&Values::from([("run/x".to_owned(), vec![1, 2])]));
         assert!(found(&odd, &[], &[]).is_empty());
     }

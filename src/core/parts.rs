@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back_from_its_parts_or_not_at_all() {
+    fn reassembly_returns_the_value_or_fails_on_a_missing_or_corrupt_part() {
         let value = "0123456789".repeat(PART_SIZE / 10 + 7).into_bytes();
         let manifest = Manifest::for_value(&value, [7; 16]);
         let stored = manifest.encode();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_value_is_its_own_text() {
+    fn a_small_value_is_stored_inline() {
         assert_eq!((part_keys(b"{}"), reassemble(b"{}", |_| None)), (Vec::new(), Ok(b"{}".to_vec())));
     }
 }

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_needed_without_a_key_is_unencrypted() {
+    fn only_records_needed_without_an_encryption_key_are_unencrypted() {
         let plain = ["run/a", "placed/a", "begun/a", "token/a", "access/bootstrap", "keyring", "voters", "tiebreaker"];
         assert!(!plain.into_iter().any(is_encrypted));
         assert!(["task/a", "inputs/a", "state-content/a/1", "voters2", "new/a"].into_iter().all(is_encrypted));

@@ -195,7 +195,7 @@ mod tests {
     const NOW: u64 = 1_800_000_000_000;
 
     #[test]
-    fn a_later_restore_begins_above_all_that_an_earlier_one_can_reach() {
+    fn a_later_restore_starts_above_any_epoch_reachable_from_an_earlier_one() {
         let first = first_epoch(Epoch(7), Epoch(2), NOW).unwrap();
         let a_leader_every_10_ms = Epoch(first.0 + 100);
         for snapshot_epoch in [Epoch(7), first, a_leader_every_10_ms] {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn members_and_orders_are_left_out_and_unknown_registers_are_restored() {
+    fn restore_skips_membership_and_operator_requests_but_keeps_unknown_registers() {
         let is_restored = |own, key| selection(own).select(key, vec![1]).is_some();
         for key in ["voters", "keyring", "access/cluster-version", "drained/a", "asked/a", "pause", "restore"] {
             assert!(!is_restored(2, key), "{key}");
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_under_way_is_interrupted() {
+    fn an_in_flight_run_is_restored_as_interrupted() {
         let agent = MemberId::new("a1").unwrap();
         let run = JournalEntry::new(Epoch(7), RunId::from_bytes([1; 16]), agent, 1);
         let restored = selection(2).select("run/a", records::RUN.put("a", &run).value.unwrap()).unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_never_replaces_itself_and_its_decision_is_a_small_value() {
+    fn a_restore_record_excludes_the_local_cluster_and_fits_inline() {
         assert_eq!(selection(1).build(1, 1, Epoch(NOW), None).lost_clusters, []);
         let voters = vec![quorate_proto::Instance([9; 16]); MAX_LOST_CLUSTERS];
         let lost = (2..20).map(|id| LostCluster { id: ClusterId([id; 16]), epoch: Epoch(NOW), voters: voters.clone() });

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_due_once_when_the_files_rest() {
+    fn a_reload_is_due_once_after_the_files_stop_changing() {
         let dir = tempfile::tempdir().unwrap();
         let paths = vec![dir.path().to_owned()];
         let mut files = AutoReload::new(paths.clone());

@@ -362,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terraform_gets_the_credentials_of_an_address_apart_from_it() {
+    fn credentials_are_split_from_the_consul_address() {
         let (address, url_credentials) = split_credentials("http://me:p%40ss@consul:8500/?token=a@b");
         assert_eq!((address.as_str(), url_credentials.token.expose()), ("http://consul:8500", "a@b"));
         assert_eq!(url_credentials.auth, Some(("me".to_owned(), "p@ss".into())));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_was_there_and_is_gone_is_an_error() {
+    fn a_previously_seen_key_that_was_deleted_is_an_error() {
         let location =
             TextLocation { block: "terraform_provider \"fw\"".to_owned(), key: "pass".to_owned(), is_strict: false };
         let (keys, missing) = (KnownKeys::default(), [(location, "fw/pass".to_owned())]);

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_own_block_changes_a_task_on_the_disk() {
+    fn the_block_digest_depends_only_on_the_task_block() {
         let dir = tempfile::tempdir().unwrap();
         let digest = |keys: &str, other_file: &str| {
             let block = format!("task {{ name = \"a\" command = [\"true\"] {keys} }}");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reload_names_what_needs_a_restart() {
+    fn a_reload_lists_settings_that_require_a_restart() {
         let (_, reloaded) = reload("# nothing", "data_dir = \"elsewhere\"\nid = \"other\"");
         assert_eq!(reloaded.needs_restart, ["id", "data_dir"]);
         let (_, reloaded) = reload("id = \"a\"", "# nothing");

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_cgroup_is_found_below_its_mount() {
+    fn the_cgroup_path_is_resolved_relative_to_its_mount() {
         let whole = "30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw";
         check(whole, "0::/system.slice/q.service\n", Some("/sys/fs/cgroup/system.slice/q.service"));
         check(whole, "0::/\n", Some("/sys/fs/cgroup/"));

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_pass_unless_named() {
+    fn secrets_are_not_inherited_unless_listed() {
         let agent_env = ["PATH", "VAULT_TOKEN", "LC_ALL", "https_proxy", "CONSUL_HTTP_TOKEN"];
         assert_eq!(names(&agent_env, false, &[]), ["PATH", "LC_ALL", "https_proxy"]);
         assert_eq!(
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_of_the_agent_passes_only_by_its_exact_name() {
+    fn agent_secret_variables_are_inherited_only_by_exact_name() {
         let agent_env = ["GOSSIP_KEY", "QUORATE_TOKEN", "QUORATE_TOKENS"];
         for inherit_all in [false, true] {
             assert_eq!(names(&agent_env, inherit_all, &["*"]), ["QUORATE_TOKENS"], "{inherit_all}");
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_ending_and_nothing_else() {
+    fn only_a_trailing_wildcard_matches_by_prefix() {
         assert_eq!(names(&["AWS_REGION", "AWS", "XAWS_A"], false, &["AWS_*"]), ["AWS_REGION"]);
         assert_eq!(names(&["PATHOLOGY", "LC"], false, &[]), Vec::<String>::new());
     }
 
     #[test]
-    fn an_inherited_run_id_never_passes() {
+    fn the_run_id_and_epoch_variables_are_never_inherited() {
         let agent_env = ["QUORATE_RUN_ID", "QUORATE_EPOCH", "QUORATE_INPUT"];
         assert_eq!(names(&agent_env, false, &["QUORATE_*"]), ["QUORATE_INPUT"]);
         assert_eq!(names(&agent_env, true, &[]), ["QUORATE_INPUT"]);

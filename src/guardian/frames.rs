@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_cut_anywhere_come_out_whole() {
+    fn messages_are_reassembled_from_chunks_of_any_size() {
         let sent = ["one".to_owned(), String::new(), "three".repeat(100)];
         let bytes: Vec<u8> = sent.iter().flat_map(|text| frame(text).unwrap()).collect();
         for size in [1, 2, 3, 7, bytes.len()] {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_of_another_shape_is_refused() {
+    fn a_frame_of_the_wrong_type_is_a_codec_error() {
         let mut frames = FrameDecoder::default();
         frames.push(&frame(&(7u64, 7u64)).unwrap());
         assert!(matches!(frames.poll_message::<String>(), Err(FrameError::Codec(_))));

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_run_needs_its_directory_only_and_a_user_comes_through_the_words() {
+    fn launcher_arguments_encode_the_directory_cgroup_and_user() {
         let plain = launcher_args(&LaunchOptions::default(), Path::new("/d"), &[], 7);
         assert_eq!(plain, ["guardian", "--launch", "--report", "7", "--directory", "/d", "--ends-with-guardian", "--"]);
         let launcher_env = User { uid: 1000, gid: 100, groups: vec![100, 27] };
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_has_the_variables_of_the_run_under_their_own_names_and_no_others() {
+    fn the_child_gets_only_the_run_variables_with_their_prefix_removed() {
         let pair = |name: &str, value: &str| (OsString::from(name), OsString::from(value));
         let launcher_env = [
             pair(RUN_ID, "7"),

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_written_also_over_a_longer_one() {
+    fn a_record_round_trips_even_when_written_over_a_longer_one() {
         let mut longer = record();
         longer.runs.push(RecordedRun { id: Uuid::from_u128(2), main: None, cgroup: None });
         assert_eq!(Record::parse(longer.text().as_bytes()), Some(longer.clone()));
@@ -246,14 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn a_run_has_its_session_its_marked_processes_and_their_descendants() {
+    fn leftovers_include_the_run_session_tagged_processes_and_descendants() {
         let (main, orphan, daemon, child) = ((11, 1, 10, 110), (12, 1, 10, 120), (13, 1, 13, 130), (14, 13, 14, 140));
         let stranger = (15, 1, 15, 150);
         assert_eq!(found(&[main, orphan, daemon, child, stranger], &[13]), [11, 12, 13, 14]);
     }
 
     #[test]
-    fn numbers_that_others_have_got_since_kill_nobody() {
+    fn reused_pids_are_not_treated_as_leftovers() {
         let nobody: [i32; 0] = [];
         assert_eq!(found(&[(11, 1, 10, 900), (12, 1, 10, 901)], &[]), nobody, "a daemon whose leader has ended");
         let after_reboot = [(10, 1, 10, 101), (11, 10, 10, 110)];

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_controller_of_the_first_version_is_found_below_its_mount() {
+    fn a_cgroup_v1_controller_path_is_resolved_relative_to_its_mount() {
         let mounts = "33 31 0:30 / /sys/fs/cgroup/cpu,cpuacct rw,relatime - cgroup cgroup rw,cpu,cpuacct\n\
                       35 31 0:32 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                       41 31 0:38 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw";
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cgroup_of_the_agent_is_the_base_wherever_the_guardian_waits() {
+    fn the_limits_parent_is_the_service_cgroup_for_any_guardian_subgroup() {
         for own in [
             "/c/q.service",
             "/c/q.service/quorate-7-3",
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn kills_are_counted_in_both_forms() {
+    fn oom_kills_are_parsed_for_cgroup_v1_and_v2() {
         assert_eq!(oom_kills("low 0\nhigh 0\nmax 4\noom 1\noom_kill 2\noom_group_kill 1\n"), 2);
         assert_eq!(oom_kills("oom_kill_disable 0\nunder_oom 0\noom_kill 1\n"), 1);
         assert_eq!(oom_kills("oom_kill 0\n"), 0);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_the_second_version_are_written_and_a_missing_controller_is_reported() {
+    fn cgroup_v2_limits_are_written_and_a_missing_controller_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let own = dir.path();
         fs::write(own.join("cgroup.controllers"), "cpu memory pids\n").unwrap();

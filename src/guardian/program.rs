@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_source_of_the_guardian_is_counted() {
+    fn the_source_hash_covers_every_guardian_source_file() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
         let own = include_str!("program.rs");
         let names = |dir: &Path| {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn other_sources_have_another_number() {
+    fn different_sources_produce_a_different_hash() {
         let of = |text: &str| hash_sources(&[b"0.1.0", text.as_bytes()]);
         assert_ne!(of("a"), of("b"));
         assert!(has_source_hash(Some(OsStr::new(&SOURCE_HASH.to_string()))));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_small_program_the_agent_takes_its_own() {
+    fn the_agent_binary_is_used_if_the_guardian_binary_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let exe = dir.path().join("quorate");
         assert_eq!(choose(&exe), exe);

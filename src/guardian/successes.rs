@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_start_reads_a_success_until_one_finds_it_old() {
+    fn success_markers_are_read_on_every_start_until_they_expire() {
         let dir = tempfile::tempdir().unwrap();
         let [old, new] =
             [(1, None), (2, Some(7))].map(|(run, ticket)| RunSuccess { run: RunId::from_u128(run), ticket });

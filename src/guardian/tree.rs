@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_that_was_seen_is_remembered_also_in_a_session_of_its_own() {
+    fn a_known_orphan_is_still_tracked_in_a_separate_session() {
         let mut tree = two();
         let child = process(102, 100, 102, 102);
         scan(&mut tree, &[process(100, ROOT, 100, ROOT), child, process(200, ROOT, 200, ROOT)]);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_never_seen_is_known_by_its_environment() {
+    fn an_unknown_orphan_is_identified_by_its_environment() {
         let orphan = process(150, ROOT, 150, 150);
         let members = two().observe(&table_of(&[orphan]), &BTreeMap::new(), |pid| (pid == 150).then(|| run(2)));
         assert_eq!(members[&run(2)], [orphan]);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn an_orphan_that_nothing_tells_apart_counts_as_part_of_every_run() {
+    fn an_unidentifiable_orphan_is_attributed_to_every_run() {
         assert_eq!(scan(&mut two(), &[process(150, ROOT, 150, 150)]), (vec![150], vec![150]));
     }
 
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zombie_is_not_alive_but_a_cgroup_claims_regardless_of_its_parent() {
+    fn zombies_are_excluded_and_cgroup_members_are_included_regardless_of_parent() {
         let zombie = Proc { zombie: true, ..process(101, 100, 100, ROOT) };
         assert_eq!(scan(&mut two(), &[process(100, ROOT, 100, ROOT), zombie]), (vec![100], vec![]));
         let unrelated = process(400, 1, 400, 400);

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seeds_decide_and_without_them_the_default_route() {
+    fn the_address_comes_from_routes_to_seeds_or_else_the_default_route() {
         check("0.0.0.0", &["10.1.0.2"], &["10.1.0.1"]);
         check("0.0.0.0", &["10.1.0.2", "10.1.0.101"], &["10.1.0.101", "10.1.0.1"]);
         check("0.0.0.0", &["172.30.0.1", "10.1.0.1", "10.1.0.2"], &["10.1.0.1", "172.30.0.1"]);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_route_an_agent_begins_on_the_loopback_and_learns_from_members() {
+    fn without_a_route_an_agent_starts_on_loopback_and_falls_back_to_member_routes() {
         let (isolated, wildcard) = (Fake(&["10.1.0.1"], &[("10.1.", "10.1.0.1")]), listener("0.0.0.0"));
         assert!(wildcard.initial_address(&wildcard.routes_on(&isolated, &[], &[])).ip().is_loopback());
         assert_eq!(wildcard.routes_on(&isolated, &[], &addrs(&["10.1.0.2"])).fallbacks, addrs(&["10.1.0.1"]));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_address_is_not_taken_for_another_agent() {
+    fn bind_error_hints_distinguish_a_nonlocal_address_from_one_in_use() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let hint = |addr: SocketAddr| listen_hint(&std::net::TcpListener::bind(addr).unwrap_err());
         assert_eq!(hint(taken.local_addr().unwrap()), "; another agent may be using it");

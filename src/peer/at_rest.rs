@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn user_data_is_sealed_and_lookup_data_is_not() {
+    fn user_data_is_encrypted_and_lookup_data_is_not() {
         for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
             assert!(is_encrypted(key), "{key}");
         }
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_sealed_or_unsealed_before_the_cluster_version_allows_it() {
+    fn values_are_not_encrypted_or_rewritten_until_the_cluster_version_allows_it() {
         let at_rest = of_cluster(&[1], None);
         let previous_keys = sealed(&at_rest, "task/a");
         let (view, views) = watch::channel(Arc::new(quorate_cluster::samples::view(1, &[])));
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_agreed_key_seals_and_an_older_agreement_is_ignored() {
+    fn the_latest_keyring_revision_encrypts_and_older_revisions_are_ignored() {
         let at_rest = of_cluster(&[1], None);
         let old = sealed(&at_rest, "task/a");
         assert!(!at_rest.is_stale("task/a", &old) && at_rest.is_stale("task/a", VALUE));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_in_use_while_something_sealed_with_it_is_on_its_way() {
+    fn a_key_is_in_use_while_a_write_encrypted_with_it_is_in_flight() {
         let at_rest = of_cluster(&[1], None);
         assert!(at_rest.is_in_flight(id(1)) && !at_rest.is_in_flight(id(2)));
         let first = at_rest.encrypt(Vec::new());
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_goes_before_the_keys_of_the_cluster_and_opens_what_they_sealed() {
+    fn a_key_file_takes_precedence_and_cluster_keys_still_decrypt() {
         let previous_keys = sealed(&of_cluster(&[1], None), "task/a");
         let gossip_keys = GossipKeys::new(Some(ring(&[1])), None);
         let file = AtRest::new(Source::File(Keys::new(&[[9; 32]], true)), gossip_keys, None);

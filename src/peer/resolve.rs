@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_are_looked_up_sooner_while_something_is_missing() {
+    fn seeds_are_resolved_more_often_with_a_down_member_or_no_leader() {
         let led = |state| {
             let view = view(1, &[("a", MemberState::Alive), ("b", state)]);
             View { leader: Some(view.observer.clone()), ..view }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_with_both_families_is_one_seed_for_an_agent_with_one() {
+    fn dual_stack_seeds_are_filtered_by_the_local_address_family() {
         let [v4, v6, any_v4, any_v6] =
             ["10.0.0.1:1", "[fd00::1]:1", "0.0.0.0:1", "[::]:1"].map(|text| text.parse::<SocketAddr>().unwrap());
         assert_eq!(filter_by_family(vec![v6, v4], any_v4), [v4]);

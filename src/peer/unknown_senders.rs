@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_named_once_an_interval() {
+    fn an_unknown_sender_is_logged_once_per_interval() {
         let mut unknown_senders = UnknownSenders::default();
         let addr: IpAddr = [10, 0, 0, 1].into();
         let logged_at = Duration::from_secs;
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_everywhere_names_few() {
+    fn logging_is_bounded_under_a_flood_from_many_addresses() {
         let mut unknown_senders = UnknownSenders::default();
         let named = |unknown_senders: &mut UnknownSenders, logged_at: u64| {
             let all = (0..200_u8)

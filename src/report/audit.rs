@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_is_written_when_one_of_the_sinks_has_it() {
+    async fn a_write_succeeds_if_at_least_one_sink_accepts_it() {
         let (good, bad) = (Memory::default(), Memory::default());
         bad.broken.store(true, Ordering::Relaxed);
         let listener = Arc::new(Mutex::new(Vec::new()));

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_may_listen_for_streams() {
+    fn stream_sockets_are_supported() {
         use std::io::Read as _;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_that_is_away_is_found_again() {
+    fn the_socket_reconnects_after_the_receiver_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut socket = Socket::new(Some(path.clone()));

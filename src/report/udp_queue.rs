@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_column_of_the_port_counts() {
+    fn drops_are_read_from_the_last_column_for_the_port() {
         const TABLE: &str = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode ref pointer drops
   388: 0100007F:2EE0 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 3184 2 00000000d1c0 17
   389: 0100007F:2EE1 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 3185 2 00000000d1c1 5

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_the_agent_stands_on_a_line_of_its_own() {
+    fn agent_messages_start_on_a_new_line() {
         let live_log = LiveLog::new("web".into(), run(1), 1 << 20);
         live_log.push_message("first");
         live_log.push("no end");
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_run_of_a_task_is_here_with_all_its_attempts() {
+    fn the_latest_run_log_keeps_all_attempts_in_memory_until_stored() {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
         logs.begin(&"web".into(), run(1)).push("a");
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_grows_is_written_now_and_then() {
+    fn a_growing_log_is_flushed_periodically() {
         let (jobs, mut queue) = mpsc::unbounded_channel();
         let logs = Logs::new(Bounds::default(), Some(jobs));
         let timestamp = |seconds: u64| {

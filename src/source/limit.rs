@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_told_apart_from_each_other_and_from_outages() {
+    fn limit_errors_are_classified_and_distinguished_from_outages() {
         for (error, limit) in [
             ("cannot reach Consul at c: Connection reset by peer (os error 104)", Some(Connections)),
             ("cannot reach Consul at c: connection closed before message completed", Some(Connections)),

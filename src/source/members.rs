@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn another_address_is_a_change() {
+    fn an_address_change_changes_the_members_input() {
         let before = view(&[MemberState::Alive]);
         let mut after = before.clone();
         std::sync::Arc::make_mut(&mut after.members)[0].api_addr = "10.0.0.9:8558".parse().unwrap();

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_mean_what_they_mean_in_go() {
+    fn regexp_semantics_match_go() {
         for (text, matching, other) in [
             (r"^web[\w-.]*$", "web-1.a", "web/1"),
             (r"^\Qgo.micro\E+$", "go.microo", "goxmicro"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_our_library_knows_still_works_and_a_mistake_is_named() {
+    fn rust_only_regexp_syntax_works_and_errors_are_reported() {
         assert!(compile(r"(?x) ^ w \u0065 b").unwrap().is_match("web"));
         assert_eq!(compile("(").unwrap_err().to_string(), "unclosed group");
         assert!(compile("a(?=b)").unwrap_err().to_string().contains("look-around"));
@@ -259,7 +259,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_text_panics(text in r"[\[\]{}()\\^$:?*,<>=QEpPx01aé-]{0,12}") {
+        fn compiling_arbitrary_text_never_panics(text in r"[\[\]{}()\\^$:?*,<>=QEpPx01aé-]{0,12}") {
             drop(compile(&text));
         }
     }

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_come_back_as_they_were() {
+    fn blob_contents_round_trip() {
         let directory = tempfile::tempdir().unwrap();
         let contents = vec![7; 300_000];
         let hash = opened(directory.path(), &[]).0.put(&contents).unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn chunked_contents_are_verified_before_they_get_a_name() {
+    fn chunked_contents_are_verified_before_they_are_persisted() {
         let directory = tempfile::tempdir().unwrap();
         let (blobs, _) = opened(directory.path(), &[]);
         let hash = BlobHash::from_contents(b"hello");
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_changed_and_nameless_files_are_gone_after_a_start_and_others_are_not() {
+    fn startup_removes_only_truncated_corrupt_and_unreferenced_blobs() {
         let directory = tempfile::tempdir().unwrap();
         let (blobs, _) = opened(directory.path(), &[]);
         let texts = ["torn", "changed", "nameless", "whole"].map(|text| text.repeat(10).into_bytes());

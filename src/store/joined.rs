@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_recorded_time_gives_an_age() {
+    fn age_is_unknown_without_a_recorded_join_time() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         assert_eq!(age(&file, 5_000), None);

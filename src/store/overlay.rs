@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_behaves_like_a_file_and_the_file_does_not_change() {
+    fn an_overlay_acts_like_a_file_without_modifying_the_original() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let original: Vec<u8> = (0..10_000_u32).map(|i| u8::try_from(i % 251).unwrap()).collect();

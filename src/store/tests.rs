@@ -67,7 +67,7 @@ fn closed(changes: &[Change]) -> TempDir {
 }
 
 #[test]
-fn a_forgotten_register_is_gone_and_an_older_version_refuses_the_file() {
+fn purging_a_register_removes_it_and_raises_the_file_format_version() {
     let directory = closed(&everything());
     let format = || read(&builder().open(directory.path().join(FILE)).unwrap()).unwrap().format;
     assert_eq!(format(), FORMAT, "as before, while nothing is forgotten");
@@ -80,7 +80,7 @@ fn a_forgotten_register_is_gone_and_an_older_version_refuses_the_file() {
 }
 
 #[test]
-fn a_new_directory_is_fresh_and_for_its_owner_only() {
+fn a_new_data_directory_is_empty_and_has_owner_only_permissions() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("deep/data");
     let (_, opened) = open(&path).unwrap();
@@ -94,7 +94,7 @@ fn a_new_directory_is_fresh_and_for_its_owner_only() {
 }
 
 #[test]
-fn every_change_is_there_after_a_restart() {
+fn every_change_persists_across_a_restart() {
     let directory = closed(&everything());
     let (_, opened) = Store::open(directory.path(), &id("a"), Instance([99; 16]), NOW_MS).unwrap();
     assert!(!opened.is_new);
@@ -138,7 +138,7 @@ fn the_address_book_is_remembered_and_bounded() {
 }
 
 #[test]
-fn a_second_opener_is_refused_with_the_name_of_the_holder() {
+fn opening_a_locked_store_fails_with_the_holder_pid() {
     let directory = tempfile::tempdir().unwrap();
     let first = open(directory.path()).unwrap();
     let refused = open(directory.path()).unwrap_err();
@@ -149,7 +149,7 @@ fn a_second_opener_is_refused_with_the_name_of_the_holder() {
 }
 
 #[test]
-fn another_id_is_refused_with_both_names() {
+fn an_agent_id_mismatch_is_rejected_and_reports_both_ids() {
     let directory = closed(&everything());
     let before = fs::read(directory.path().join(FILE)).unwrap();
     let refused = Store::open(directory.path(), &id("z"), INSTANCE, NOW_MS).unwrap_err().to_string();
@@ -158,7 +158,7 @@ fn another_id_is_refused_with_both_names() {
 }
 
 #[test]
-fn a_directory_says_to_whom_it_belongs() {
+fn the_owning_agent_id_can_be_read_from_a_data_directory() {
     let dir = closed(&everything());
     assert_eq!(Store::owner(dir.path()).unwrap(), Some(id("a")));
     assert_eq!(Store::owner(&dir.path().join("none")).unwrap(), None);
@@ -198,7 +198,7 @@ fn an_old_copy_of_the_file_is_refused_and_a_torn_commit_count_is_not() {
 
 /// Corrupts one byte after a kill. redb may roll back one commit, which the commit count must detect.
 #[test]
-fn no_changed_byte_after_a_kill_brings_back_an_older_state() {
+fn corruption_after_a_kill_never_silently_restores_an_older_state() {
     let directory = tempfile::tempdir().unwrap();
     let (mut store, _) = open(directory.path()).unwrap();
     store.commit(&everything()).unwrap();
@@ -225,7 +225,7 @@ fn no_changed_byte_after_a_kill_brings_back_an_older_state() {
 }
 
 #[test]
-fn a_directory_left_half_made_is_completed() {
+fn a_partially_initialized_directory_is_completed() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(TEMP_FILE), b"half of a").unwrap();
     fs::write(directory.path().join(commit_count::FILE), format!("{:020}\n", 77)).unwrap();
@@ -243,7 +243,7 @@ fn refused(bytes: &[u8]) -> OpenError {
 }
 
 #[test]
-fn foreign_cut_off_and_newer_files_are_refused_and_left_as_they_are() {
+fn unrecognized_truncated_and_newer_files_are_rejected_and_left_unmodified() {
     let whole = fs::read(closed(&everything()).path().join(FILE)).unwrap();
     assert!(matches!(refused(b"#!/bin/sh\necho hello"), OpenError::Unrecognized { .. }));
     assert!(matches!(refused(b""), OpenError::Damaged { .. }));
@@ -310,7 +310,7 @@ fn made_by_hand(fill: impl Fn(&Database)) -> Vec<u8> {
 }
 
 #[test]
-fn no_changed_byte_makes_a_different_state() {
+fn a_corrupted_byte_never_silently_changes_the_state() {
     let whole = fs::read(closed(&everything()).path().join(FILE)).unwrap();
     let used: Vec<usize> = (0..whole.len()).filter(|&at| whole[at] != 0).collect();
     let directory = tempfile::tempdir().unwrap();
@@ -338,7 +338,7 @@ fn copy_of(path: &Path) -> Database {
 }
 
 #[test]
-fn a_file_of_the_format_before_is_read_and_rewritten() {
+fn a_file_in_the_previous_format_is_migrated() {
     let stamp = WriteVersion { epoch: Epoch(3), seq: Seq(1) };
     let small = b"voters".to_vec();
     let bytes = made_by_hand(|db| {
@@ -370,7 +370,7 @@ fn a_file_of_the_format_before_is_read_and_rewritten() {
 }
 
 #[test]
-fn large_values_come_back_with_the_registers_that_name_them() {
+fn only_referenced_blobs_are_kept_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let (mut store, _) = open(directory.path()).unwrap();
     let named = |contents: &[u8]| {

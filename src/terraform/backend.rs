@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configured_consul_backend_is_laid_over_the_defaults() {
+    fn a_configured_consul_backend_is_merged_over_the_defaults() {
         let overrides = backend("consul", &json!({"path": "mine", "gzip": false, "lock": false}));
         let selected = select(Some(&overrides), Some(&ConsulAccess { tls: None, ..access() }), &DefaultBackend::Local);
         let body = json!({"address": "consul:8501", "path": "mine", "gzip": false, "lock": false});
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_of_the_state_is_that_of_cts() {
+    fn the_state_path_matches_cts() {
         for (kv_path, expected) in [
             ("consul-terraform-sync/", "consul-terraform-sync/terraform"),
             ("", "consul-terraform-sync/terraform"),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_path_that_comes_from_kv_path_has_a_former_one() {
+    fn only_a_path_derived_from_kv_path_has_a_legacy_path() {
         for (kv_path, overrides, legacy_path) in [
             ("team", json!({}), Some("teamterraform")),
             ("", json!({"gzip": false}), Some("terraform")),
@@ -272,14 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn any_other_configured_backend_is_taken_as_it_is() {
+    fn other_configured_backends_are_used_unchanged() {
         let overrides = backend("s3", &json!({"bucket": "b"}));
         let selected = select(Some(&overrides), Some(&access()), &DefaultBackend::Consul(access()));
         assert_eq!((selected.backend, selected.env.len()), (overrides, 0));
     }
 
     #[test]
-    fn the_clusters_own_comes_as_the_caller_made_it() {
+    fn the_cluster_backend_is_used_unchanged() {
         let cluster =
             SelectedBackend { backend: backend("http", &json!({"address": "http://a"})), env: BTreeMap::new() };
         let selected = select(None, Some(&access()), &DefaultBackend::Cluster(cluster.clone()));

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_found_until_it_is_reported() {
+    fn an_errored_state_is_listed_until_it_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let pick_up = || collect_errored(dir.path(), "07", "note", |_| true).unwrap();
         assert!(!pick_up());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_knows_its_last_run_until_one_with_another_backend() {
+    fn the_last_run_of_a_directory_can_be_recorded_and_cleared() {
         let (dir, token) = (tempfile::tempdir().unwrap(), Token { epoch: Epoch(7), run: uuid::Uuid::new_v4().into() });
         assert_eq!(last_run(dir.path()), None);
         for noted in [Some(token), None] {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_from_the_run_is_left_alone() {
+    fn a_symlink_or_fifo_is_not_collected_as_an_errored_state() {
         let root = tempfile::tempdir().unwrap();
         let secret = root.path().join("secret");
         fs::write(&secret, "{}").unwrap();

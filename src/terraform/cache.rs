@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_at_a_time_per_directory() {
+    async fn init_is_serialized_per_plugin_cache_directory() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (
             env(&[(CACHE_DIR_VARIABLE, dir.path().to_str().unwrap())]),

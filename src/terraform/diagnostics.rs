@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_input_is_named_with_what_to_do() {
+    fn a_missing_module_variable_is_reported_with_a_hint() {
         for (name, hint) in [
             ("services", "declare it"),
             ("catalog_services", "use_as_module_input = false if it is the condition"),
@@ -128,21 +128,21 @@ mod tests {
     }
 
     #[test]
-    fn other_mistakes_keep_terraforms_words() {
+    fn other_errors_keep_the_terraform_message() {
         assert_eq!(plain_message("Unsupported argument", "An argument named \\\"zone\\\" is not expected."), None);
         assert_eq!(plain_message("Unsupported argument", "Something else"), None);
         assert_eq!(plain_message("Missing required argument", "The argument \\\"services\\\" is required"), None);
     }
 
     #[test]
-    fn invalid_output_has_no_verdict() {
+    fn malformed_validate_output_yields_no_result() {
         for text in ["", "no json", "{", "[1]", "{\"format_version\": \"1.0\"}"] {
             assert_eq!(parse_validation("edge", text), None, "{text}");
         }
     }
 
     #[test]
-    fn locations_are_reported_and_notices_before_the_answer_are_skipped() {
+    fn locations_are_reported_and_text_before_the_json_is_skipped() {
         let output = "Notice\n{\"valid\": false, \"diagnostics\": [{\"severity\": \"error\", \"summary\": \"Bad\", \
                       \"range\": {\"filename\": \"main.tf\", \"start\": {\"line\": 3}}}, {\"severity\": \"warning\"}]}";
         let expected = Validation::Invalid { explanation: None, text: "Bad (on main.tf line 3)".to_owned() };

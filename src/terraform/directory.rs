@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_swapped_for_a_link_that_leads_out_is_refused() {
+    fn a_directory_replaced_by_an_outside_symlink_is_rejected() {
         let root = tempfile::tempdir().unwrap();
         let outside = tempfile::tempdir().unwrap();
         symlink(outside.path(), root.path().join("edge")).unwrap();
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_put_there_after_opening_has_no_effect() {
+    fn a_symlink_swapped_in_after_opening_is_not_followed() {
         let root = tempfile::tempdir().unwrap();
         let outside = tempfile::tempdir().unwrap();
         let dir = root.path().join("edge");

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_that_a_run_would_leave_is_no_drift() {
+    fn a_difference_that_apply_would_not_revert_is_not_drift() {
         let (stored, real) = (json!({"ignored": 1}), json!({"ignored": 2}));
         for action in ["no-op", "read", "update"] {
             assert_eq!(found(&stored, &real, action, &real), [None; 2], "{action}");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_new_inputs_explain_is_no_drift() {
+    fn a_change_caused_by_new_inputs_is_not_drift() {
         let stored = json!({"port": 80, "ignored": 1, "computed": 1, "meta": null});
         let real = json!({"port": 80, "ignored": 2, "computed": 2, "meta": {}});
         let planned = json!({"port": 443, "ignored": 2, "meta": {"a": "1"}});

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tasks_own_providers_add_to_it() {
+    fn task_env_comes_only_from_the_providers_of_the_task() {
         let provider = |name: &str, alias: Option<&str>| Provider {
             name: name.to_owned(),
             alias: alias.map(ToOwned::to_owned),

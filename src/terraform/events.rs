@@ -223,7 +223,7 @@ mod tests {
     );
 
     #[test]
-    fn changes_are_the_same_however_the_output_is_cut() {
+    fn progress_is_independent_of_output_chunk_size() {
         for size in [1, 7, 4096] {
             let (mut lines, mut changes) = (LineSplitter::default(), ApplyProgress::default());
             let all: Vec<_> = EVENTS.as_bytes().chunks(size).flat_map(|chunk| lines.split(chunk)).collect();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_costs_no_memory_and_the_next_is_read() {
+    fn an_oversized_line_is_dropped_with_bounded_memory() {
         let mut lines = LineSplitter::default();
         for _ in 0..100 {
             assert!(lines.split(&[b'x'; 8192]).is_empty());
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_lack_a_part_are_left_out() {
+    fn lines_with_lost_output_are_dropped() {
         let mut lines = LineSplitter::default();
         assert!(lines.split(b"pw=hun").is_empty());
         lines.skip();

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn another_program_or_task_or_a_removed_directory_is_noticed() {
+    fn a_changed_binary_or_workspace_or_a_removed_directory_requires_init() {
         let root = tempfile::tempdir().unwrap();
         let (dir, _) = initialised(root.path());
         assert!(!is_initialized(&dir, Some("edge"), &binary(12)));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_or_a_link_that_the_user_of_the_run_puts_there_is_not_read() {
+    fn fifos_and_symlinks_in_the_task_directory_are_not_read() {
         let root = tempfile::tempdir().unwrap();
         let (dir, module) = initialised(root.path());
         for file in ["environment", FILE, "modules/modules.json"].map(|name| dir.join(DATA_DIR).join(name)) {

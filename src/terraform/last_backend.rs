@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn after_forgetting_init_finds_nothing_to_copy_and_a_failed_move_is_undone() {
+    fn a_reset_hides_old_state_from_init_and_a_failed_migration_is_rolled_back() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path();
         let names = |dir: &Path| {
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_note_is_no_new_directory() {
+    fn a_corrupt_backend_or_migration_record_is_an_error() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join(DATA_DIR)).unwrap();
         fs::write(root.path().join(".terraform/terraform.tfstate"), "").unwrap();

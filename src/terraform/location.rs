@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_in_the_environment_counts_and_a_credential_does_not() {
+    fn environment_endpoints_affect_the_location_but_credentials_do_not() {
         let with =
             |name: &str| resolve(&s3(&json!({"bucket": "b"})), Path::new("/a"), &[(name.to_owned(), "x".to_owned())]);
         assert_eq!(with("AWS_SECRET_ACCESS_KEY"), with("HOME"));

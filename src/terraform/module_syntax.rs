@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_argument_belongs_into_a_block_and_only_once() {
+    fn top_level_and_duplicate_arguments_are_rejected() {
         assert!(calls_in_hcl("a = 1").unwrap_err().contains("outside of any block"));
         assert!(calls_in_hcl("locals {\n a = 1\n a = 2\n}").unwrap_err().ends_with("second time at line 3"));
         assert_eq!(calls_in_hcl("resource a b {\n rule { a = 1 }\n rule { a = 2 }\n}"), Ok(Vec::new()));

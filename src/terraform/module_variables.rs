@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn all_files_of_a_module_count() {
+    fn variables_are_read_from_all_module_files() {
         let json = r#"{"variable": {"services": {}, "size": {"default": 1}}}"#;
         let list = r#"{"variable": [{"members": [{"type": "any"}]}]}"#;
         assert_eq!(check(&[("a.tf.json", json), ("b.tf.json", list), ("README.md", "{")], &[]), [""; 0]);
     }
 
     #[test]
-    fn the_whole_language_is_read() {
+    fn modules_with_complex_hcl_syntax_are_parsed() {
         let text = "\u{feff}locals {\n a = <<E\nE\n b = [for x in var.l[*].a : provider::p::f(x...) if !x.0]\n}\n\
                     variable services {\n type = map(object({ a = string }))\n}\nlocals {\n c = <<E\nx\nE\n}\n";
         let found = check(&[("a.tf", text)], &[]);

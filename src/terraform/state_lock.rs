@@ -153,14 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_is_named_and_the_id_stays_one_word() {
+    fn lock_advice_shows_the_holder_and_shell_quotes_the_id() {
         let advice = lock("s3", &error("412", "a; b")).advice("web");
         assert!(advice.text.contains("cts@a1 since 2026-01-02T03:04:05Z"), "{advice:?}");
         assert!(advice.command.contains("force-unlock -force 'a; b' &&"), "{advice:?}");
     }
 
     #[test]
-    fn the_lock_that_terraform_wanted_is_not_taken_for_the_one_that_is_there() {
+    fn the_requested_lock_is_not_mistaken_for_the_existing_lock() {
         let output = error("HTTP remote state already locked:\nID=theirs", "ours");
         assert_eq!(lock("http", &output), Lock { id: "theirs".to_owned(), holder: None });
         let output = error("Workspace is already locked: web", "ours");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_without_a_host_is_said_to_need_an_operator() {
+    fn a_lock_without_a_holder_host_is_reported_as_needing_manual_release() {
         let output = error("HTTP remote state already locked: ID=a", "a");
         let is_manual = |output: &str| lock("http", output).advice("web").text.contains("never released automatically");
         assert!(!is_manual(&output));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_of_a_provisioner_is_about_another_state() {
+    fn a_lock_error_from_a_provisioner_is_ignored() {
         assert_eq!(LockError::read("s3", "x.a: Creating...\n", &error("412", "a")), None);
     }
 }

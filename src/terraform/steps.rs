@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_lines_are_those_of_cts() {
+    fn command_lines_match_cts() {
         let new = Version::new(1, 11, 4);
         check(&new, StepKind::Init, "init -no-color -force-copy -input=false -backend=true -get=true -upgrade=false");
         check(&new, StepKind::WorkspaceNew, "workspace new -no-color edge");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_kept_and_applied_as_it_is() {
+    fn a_saved_plan_is_shown_and_applied_from_its_file() {
         let new = Version::new(1, 11, 4);
         check(&new, StepKind::SavePlan, &format!("plan {PLAN} -out=quorate.tfplan"));
         check(&new, StepKind::ShowPlan, "show -no-color -json quorate.tfplan");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_are_asked_for_what_they_know() {
+    fn old_terraform_versions_get_only_supported_flags() {
         let old = Version::new(0, 14, 11);
         let init = "init -no-color -force-copy -input=false -backend=true -get=true -upgrade=false \
                     -lock-timeout=0s -lock=true -get-plugins=true -verify-plugins=true";

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn invalid_version_strings_are_rejected() {
         for text in ["", "1", "1.2", "1.2.3.4", "a.b.c", "1.2.99999999999", ">= 1.2.3"] {
             assert!(text.parse::<Version>().is_err(), "{text}");
         }

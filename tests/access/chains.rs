@@ -12,7 +12,7 @@ task { name = "commit"  command = ["true"]  after = ["fw"] }
 "#;
 
 #[test]
-fn a_new_reference_and_an_address_need_their_roles() {
+fn new_task_references_and_address_lookups_require_permission() {
     let mut site = ApiSite::new(1, TASKS);
     site.bootstrap();
     let root = stdout(&site.admin(0, &["token", "bootstrap"])).trim().to_owned();

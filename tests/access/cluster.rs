@@ -42,7 +42,7 @@ pub(crate) fn first(site: &ApiSite, agent: usize) -> String {
 }
 
 #[test]
-fn the_list_of_problems_shows_each_caller_only_what_it_may_read() {
+fn the_attention_list_is_filtered_by_caller_permissions() {
     let site = site();
     let root = first(&site, 0);
     let (reader, _) = site.create(0, &root, &["-role", "read"]);
@@ -60,7 +60,7 @@ fn the_list_of_problems_shows_each_caller_only_what_it_may_read() {
 
 /// Bootstraps the first token and checks that every agent enforces roles. No secret may leak.
 #[test]
-fn the_first_token_is_made_once_and_roles_hold_on_every_agent() {
+fn token_bootstrap_works_once_and_every_agent_enforces_roles() {
     let site = site();
     for agent in 0..3 {
         for path in ["/v1/status", "/v1/cluster", "/metrics"] {
@@ -191,7 +191,7 @@ fn revoked_rotated_and_expired_tokens_are_refused_everywhere() {
 }
 
 #[test]
-fn tokens_outlive_their_leader_and_an_agent_alone_goes_on_with_what_it_knows() {
+fn tokens_survive_failover_and_a_leaderless_agent_uses_its_local_copy() {
     let mut site = site();
     let root = first(&site, 0);
     let (reader, _) = site.create(0, &root, &["-role", "read"]);
@@ -254,7 +254,7 @@ fn a_limited_role_stays_limited_however_the_path_is_written() {
 
 /// An unauthenticated client must not make two agents hold its request.
 #[test]
-fn an_unknown_token_is_refused_before_the_body_comes() {
+fn an_unknown_token_is_rejected_before_the_body_is_read() {
     use std::io::{Read as _, Write as _};
     let site = site();
     let root = first(&site, 0);
@@ -281,7 +281,7 @@ fn an_unknown_token_is_refused_before_the_body_comes() {
 
 /// Agents' own requests to each other are not changes by a user.
 #[test]
-fn agents_leave_no_line_in_the_audit_trail() {
+fn requests_between_agents_are_not_audited() {
     let mut site = ApiSite::new(3, &format!("{ACCESS}audit {{ file = \"audit.log\" }}\n{TASKS}"));
     // a3 reports a pending configuration change to the leader.
     let file = site[2].config();

@@ -63,7 +63,7 @@ fn raw(site: &ApiSite, agent: usize, token: &str, path: &str, headers: &str) -> 
 }
 
 #[test]
-fn a_log_is_followed_on_any_agent_and_outlives_its_leader() {
+fn a_run_log_streams_from_any_agent_and_survives_failover() {
     let gate_dir = tempfile::tempdir().unwrap();
     let authorizer = gate_dir.path().join("gate");
     let mut site = ApiSite::new(3, &tasks(&authorizer.display().to_string()));

@@ -14,7 +14,7 @@ use test_support::{ApiSite, binary, stderr, stdout, until};
 const TASK: &str = "task {\n  name = \"web-1\"\n  command = [\"true\"]\n}\n";
 
 #[test]
-fn without_an_access_block_everything_is_as_before() {
+fn access_control_is_off_without_an_access_block() {
     let mut site = ApiSite::new(1, TASK);
     site.bootstrap();
     assert_eq!(site.call(0, "GET", "/v1/status", None).0, 200);
@@ -84,7 +84,7 @@ fn client(dir: &Path, authority: &Ca, name: &str) {
 }
 
 #[test]
-fn a_certificate_carries_a_role() {
+fn a_client_certificate_maps_to_a_role() {
     let text = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n  verify_incoming = true\n  ca_cert = \"ca.pem\"\n}\n\
                 access {\n  open = []\n  by_certificate \"ops-*\" { role = \"admin\" }\n  \
                 by_certificate \"ci\" { role = \"operate\" tasks = [\"web-*\"] }\n}\n";
@@ -165,7 +165,7 @@ fn an_open_api_is_reported_at_the_start_and_in_the_status() {
 
 /// A denied client can retry indefinitely, which must not push other entries out of the audit log.
 #[test]
-fn a_flood_of_refusals_leaves_few_lines_and_a_count() {
+fn audit_entries_for_denied_requests_are_rate_limited_and_counted() {
     let access =
         "access {\n  default = \"deny\"\n  open = [\"/leader\", \"/metrics\"]\n}\naudit { file = \"audit.log\" }\n";
     let mut site = ApiSite::new(1, &format!("{access}{TASK}"));

@@ -42,7 +42,7 @@ fn file(path: &Path) -> String {
 }
 
 #[test]
-fn every_change_of_the_api_leaves_exactly_one_line_and_a_read_none() {
+fn each_api_write_logs_one_audit_entry_and_ordinary_reads_log_none() {
     let (site, trail) = site(1, file);
     assert_eq!(trail.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let document: Value = site[0].get("/openapi.json").unwrap().json();
@@ -96,7 +96,7 @@ fn every_change_of_the_api_leaves_exactly_one_line_and_a_read_none() {
 }
 
 #[test]
-fn the_trail_records_old_and_new_flags_and_refused_callers() {
+fn the_audit_log_records_old_and_new_flags_and_rejected_callers() {
     let (site, trail) = site(1, file);
     let newest = || lines(&trail).pop().unwrap();
     let patch = |enabled: bool| site[0].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": enabled}))).unwrap();
@@ -140,7 +140,7 @@ fn the_trail_records_old_and_new_flags_and_refused_callers() {
 }
 
 #[test]
-fn a_forwarded_request_names_its_client_and_is_reported_once() {
+fn a_forwarded_request_is_audited_once_with_its_client_address() {
     let (site, trail) = site(3, file);
     // All three agents write to one file here. Each line is a single write, so lines do not mix.
     let answer = site[1].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": false}))).unwrap();
@@ -155,7 +155,7 @@ fn a_forwarded_request_names_its_client_and_is_reported_once() {
 }
 
 #[test]
-fn a_trail_is_rotated_by_size_and_opened_again_when_asked() {
+fn the_audit_log_is_rotated_by_size_and_reopened_on_reload() {
     let (site, trail) =
         site(1, |trail| format!("\naudit {{ file = {trail:?} rotate_bytes = 4096 rotate_max_files = 2 }}\n"));
     let change = |site: &Site| assert_eq!(site[0].send("DELETE", "/v1/tasks/nobody", None).unwrap().status, 404);
@@ -184,7 +184,7 @@ fn a_trail_is_rotated_by_size_and_opened_again_when_asked() {
 }
 
 #[test]
-fn a_change_is_refused_if_the_required_trail_cannot_be_written() {
+fn a_change_is_rejected_if_the_required_audit_log_cannot_be_written() {
     let (site, _) = site(1, |_| "\naudit { file = \"/dev/full\" required = true }\n".to_owned());
     let enabled = || site[0].tasks().unwrap()["once"].enabled;
     let answer = site[0].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": false}))).unwrap();
@@ -202,7 +202,7 @@ fn a_change_is_refused_if_the_required_trail_cannot_be_written() {
 }
 
 #[test]
-fn without_required_a_lost_line_is_counted_and_the_change_is_made() {
+fn a_failed_write_to_an_optional_audit_log_is_counted_and_the_change_succeeds() {
     let (site, _) = site(1, |_| "\naudit { file = \"/dev/full\" }\n".to_owned());
     let answer = site[0].send("PATCH", "/v1/tasks/once", Some(&json!({"enabled": false}))).unwrap();
     assert_eq!(answer.status, 200, "{}", answer.body);
@@ -212,7 +212,7 @@ fn without_required_a_lost_line_is_counted_and_the_change_is_made() {
 }
 
 #[test]
-fn a_required_trail_announces_each_change() {
+fn a_required_audit_log_has_an_entry_before_and_after_each_change() {
     let (site, trail) = site(1, |trail| format!("\naudit {{ file = {trail:?} required = true }}\n"));
     assert_eq!(site[0].send("POST", "/v1/tasks/once/run", None).unwrap().status, 202);
     let found = lines(&trail);
@@ -224,7 +224,7 @@ fn a_required_trail_announces_each_change() {
 }
 
 #[test]
-fn a_trail_that_cannot_be_opened_stops_the_start_and_the_check() {
+fn an_unwritable_audit_log_fails_startup_and_config_check() {
     let mut site = Site::new(1, "lan", "10s", vec![Task::once("once")]);
     site.shape.more = "\naudit { file = \"/nowhere/at/all/audit.log\" }\n".to_owned();
     site.configure(0);

@@ -83,7 +83,7 @@ fn memory(pid: u32) -> f64 {
 }
 
 #[test]
-fn ten_thousand_slow_connections_cost_neither_the_lease_nor_anybody_elses_answers() {
+fn ten_thousand_slow_connections_do_not_affect_the_lease_or_other_clients() {
     let limit = usize::try_from(raise_descriptors()).unwrap_or(usize::MAX);
     let connections = WANTED.min(limit.saturating_sub(OWN));
     if connections < WANTED {

@@ -39,7 +39,7 @@ fn until_ended(stream: &mut TcpStream, mut look: impl FnMut(&mut TcpStream) -> s
 }
 
 #[test]
-fn a_client_that_reads_its_answers_byte_by_byte_is_ended() {
+fn a_client_that_reads_responses_byte_by_byte_is_disconnected() {
     let site = single("");
     let addr = site[0].addr;
     let mut stream = connect(HOME, addr, Some(4096)).unwrap();
@@ -58,7 +58,7 @@ fn a_client_that_reads_its_answers_byte_by_byte_is_ended() {
 }
 
 #[test]
-fn a_second_request_has_no_more_time_for_its_head_than_the_first() {
+fn the_header_timeout_also_applies_to_the_second_request_on_a_connection() {
     let site = single("");
     let addr = site[0].addr;
     let mut stream = connect(HOME, addr, None).unwrap();
@@ -89,7 +89,7 @@ fn an_unread_body_does_not_keep_a_connection() {
 }
 
 #[test]
-fn a_head_that_is_too_long_is_refused_and_a_long_one_is_not() {
+fn only_headers_above_the_size_limit_are_rejected() {
     let site = single("");
     let send = |size: usize| {
         let mut stream = connect(HOME, site[0].addr, None).unwrap();
@@ -108,7 +108,7 @@ fn a_head_that_is_too_long_is_refused_and_a_long_one_is_not() {
 }
 
 #[test]
-fn idle_connections_give_way_to_new_ones() {
+fn idle_connections_are_evicted_at_the_connection_limit() {
     let site = single("\nlimits { http_max_conns = 8 http_max_conns_per_client = 4 }\n");
     let addr = site[0].addr;
     let mut idle: Vec<TcpStream> = (0..20).map(|_| connect(HOME, addr, None).unwrap()).collect();

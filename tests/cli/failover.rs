@@ -38,7 +38,7 @@ fn a_command_skips_stopped_and_frozen_agents() {
 }
 
 #[test]
-fn a_command_for_one_agent_or_another_cluster_never_moves() {
+fn a_command_for_one_agent_or_another_cluster_never_fails_over() {
     let (live, stopped) = (FakeApi::start(answers), stopped_agent());
     let explicit = format!("status -http-addr {stopped}");
     for line in
@@ -54,7 +54,7 @@ fn a_command_for_one_agent_or_another_cluster_never_moves() {
 }
 
 #[test]
-fn a_received_read_is_repeated_and_a_received_change_is_not() {
+fn a_lost_response_is_retried_for_reads_but_not_for_writes() {
     let live = FakeApi::start(answers);
     let dying_agent = || {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -76,7 +76,7 @@ fn a_received_read_is_repeated_and_a_received_change_is_not() {
 }
 
 #[test]
-fn a_change_moves_on_from_an_agent_that_did_nothing() {
+fn a_write_fails_over_after_a_503_that_guarantees_no_effect() {
     for message in ["no agent leads at the moment", "this agent is stopping; nothing was done"] {
         let live = FakeApi::start(answers);
         let first = FakeApi::start(move |request| {
@@ -88,7 +88,7 @@ fn a_change_moves_on_from_an_agent_that_did_nothing() {
 }
 
 #[test]
-fn a_lost_deployment_does_not_claim_the_revision_of_another_caller() {
+fn a_deploy_whose_response_is_lost_does_not_report_another_callers_revision() {
     let agent = FakeApi::start(|request| match request.path.split('?').next().unwrap() {
         "/v1/tasks/web/deploy" => (503, json!({"error": {"message": "lost", "code": "outcome-unknown"}})),
         "/v1/tasks/web/history" => {
@@ -108,13 +108,13 @@ fn a_lost_deployment_does_not_claim_the_revision_of_another_caller() {
 }
 
 #[test]
-fn a_deployment_that_was_never_sent_is_not_searched_for() {
+fn a_deployment_that_was_never_sent_reports_that_nothing_changed() {
     let out = run("task deploy -auto-approve web", "unix://missing.sock", &[]);
     assert!(code(&out) == 11 && stderr(&out).contains("nothing was changed"), "{out:?}");
 }
 
 #[test]
-fn an_unusable_list_is_explained() {
+fn an_unusable_agent_address_list_gets_a_clear_error() {
     let stopped = stopped_agent();
     let out = run("task wait", &stopped, &[&stopped, &stopped_agent()]);
     assert!(code(&out) == 11 && stderr(&out).contains("no other agent in QUORATE_HTTP_ADDRS"), "{out:?}");

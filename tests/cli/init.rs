@@ -63,7 +63,7 @@ fn an_agent_accepts_the_files_for_each_kind_of_address() {
 }
 
 #[test]
-fn keys_are_private_and_no_agent_gets_that_of_the_authority() {
+fn key_files_are_private_and_no_agent_gets_the_ca_key() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("it's a $cluster");
     init(&dir, THREE);
@@ -80,7 +80,7 @@ fn keys_are_private_and_no_agent_gets_that_of_the_authority() {
 }
 
 #[test]
-fn a_later_call_adds_a_machine_and_renews_only_its_own_certificates() {
+fn rerunning_init_adds_a_machine_and_renews_only_certificates_from_its_ca() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     init(dir, THREE);
@@ -111,7 +111,7 @@ fn edit(path: &Path, old: &str, new: &str) {
 }
 
 #[test]
-fn the_environment_lists_the_current_agents_and_keeps_edits() {
+fn the_env_file_lists_the_current_agents_and_keeps_edits() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
     init(dir, "-witness w w=fd00::9 b=fd00::2 a=a.test");
@@ -131,7 +131,7 @@ fn the_environment_lists_the_current_agents_and_keeps_edits() {
 }
 
 #[test]
-fn an_environment_of_an_earlier_release_gets_the_list() {
+fn an_env_file_from_an_earlier_release_gets_the_agent_address_list() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path(), THREE);
     let old = "export QUORATE_HTTP_ADDR=https://10.0.0.1:8558\n# export QUORATE_HTTP_ADDR=https://10.0.0.2:8558\n";
@@ -142,7 +142,7 @@ fn an_environment_of_an_earlier_release_gets_the_list() {
 }
 
 #[test]
-fn a_new_machine_knows_all_others_and_has_the_same_seeds() {
+fn a_new_machine_gets_the_same_seeds_and_other_agents_as_contacts() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path(), THREE);
     init(dir.path(), "edge-4=d.test");
@@ -170,7 +170,7 @@ fn a_certificate_that_ends_soon_is_renewed_by_any_call() {
 }
 
 #[test]
-fn a_refused_call_says_why_and_changes_nothing() {
+fn a_rejected_init_reports_the_reason_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let refuses = |words: &str, exit: i32, why: &str| {
         let before = files(dir.path());

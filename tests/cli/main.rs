@@ -17,7 +17,7 @@ mod task_status;
 mod usage;
 
 #[test]
-fn members_is_a_table() {
+fn members_prints_a_table() {
     let agent = FakeApi::start(answers);
     let out = agent.run(&["members"]);
     assert_eq!(code(&out), 0);
@@ -30,7 +30,7 @@ cts-02  suspect  no     no      10.0.0.2:8559   10.0.0.2:8558  0.1.0    -
 }
 
 #[test]
-fn status_is_one_screen() {
+fn status_prints_a_cluster_and_task_summary() {
     let agent = FakeApi::start(answers);
     let out = agent.run(&["status"]);
     assert_eq!(code(&out), 0);
@@ -50,7 +50,7 @@ web   unknown  never                    idle
 }
 
 #[test]
-fn status_without_a_leader_is_still_a_screen() {
+fn status_prints_a_summary_without_a_leader() {
     let agent = FakeApi::start(|request| {
         if request.path == "/v1/cluster/tasks" {
             return (
@@ -70,7 +70,7 @@ fn status_without_a_leader_is_still_a_screen() {
 }
 
 #[test]
-fn json_output_is_the_answer_of_the_agent() {
+fn json_output_matches_the_api_response() {
     let agent = FakeApi::start(answers);
     let out = agent.run(&["members", "-json"]);
     assert_eq!(serde_json::from_slice::<Value>(&out.stdout).unwrap(), cluster(1, "alive"));
@@ -133,7 +133,7 @@ fn a_watch_in_json_is_silent_while_only_request_ids_change() {
 }
 
 #[test]
-fn a_task_is_enabled_after_a_plan_and_a_yes() {
+fn task_enable_shows_a_plan_and_prompts_for_confirmation() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/tasks/web?run=inspect" => {
             (200, json!({"inspect": {"changes_present": true, "plan": "Plan: 1 to add\n  + \u{1b}[1mx"}}))
@@ -184,7 +184,7 @@ fn a_task_is_enabled_after_a_plan_and_a_yes() {
 }
 
 #[test]
-fn only_a_whole_yes_is_a_yes() {
+fn confirmation_requires_the_full_word_yes() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/tasks/web?run=inspect" => (200, json!({"inspect": {"changes_present": true, "plan": "p"}})),
         _ => (202, json!({"request_id": "r"})),
@@ -224,7 +224,7 @@ fn a_task_is_disabled_deleted_and_run() {
 }
 
 #[test]
-fn a_refusal_is_reported_in_the_words_of_cts() {
+fn api_errors_match_cts_wording() {
     let refusal = json!({"error": {"message": "a task with name 'x' does not exist"}, "request_id": "r-1"});
     let agent = FakeApi::start(move |_| (404, refusal.clone()));
     for (args, what, reason) in [
@@ -243,7 +243,7 @@ fn a_refusal_is_reported_in_the_words_of_cts() {
 }
 
 #[test]
-fn a_command_waits_for_a_leader_but_never_repeats_what_may_have_happened() {
+fn a_command_waits_for_a_leader_but_never_retries_after_an_unknown_outcome() {
     let refusal = |message: &str| (503, json!({"error": {"message": message}}));
     let refusals = Mutex::new(0..2);
     let agent = FakeApi::start(move |request| match request.path.as_str() {
@@ -268,7 +268,7 @@ fn an_unknown_task_is_an_error() {
 }
 
 #[test]
-fn leave_and_step_down_say_what_happened() {
+fn leave_and_step_down_print_their_result() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
         _ => (200, json!({"former": "cts-01", "successor": "cts-02", "request_id": "r"})),
@@ -292,7 +292,7 @@ fn leave_and_step_down_say_what_happened() {
 }
 
 #[test]
-fn a_leave_needs_a_yes_and_names_the_agent() {
+fn leave_prompts_for_confirmation_with_the_agent_id() {
     let agent = FakeApi::start(|request| match request.path.as_str() {
         "/v1/cluster/leave" => (200, json!({"left": "cts-02", "request_id": "r"})),
         _ => answers(request),
@@ -319,7 +319,7 @@ fn the_warning_about_a_pushed_state_is_shown() {
 }
 
 #[test]
-fn a_step_down_that_did_not_happen_is_no_success() {
+fn a_failed_step_down_exits_with_an_error() {
     let agent = FakeApi::start(|_| (409, json!({"error": {"message": "nobody could follow"}, "request_id": "r"})));
     let out = agent.run(&["step-down"]);
     assert_eq!(code(&out), 11);
@@ -327,7 +327,7 @@ fn a_step_down_that_did_not_happen_is_no_success() {
 }
 
 #[test]
-fn a_silent_address_is_reported_clearly() {
+fn an_unreachable_address_is_reported_clearly() {
     let free = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let out = quorate(&["status", &format!("-http-addr={free}")]).output().unwrap();
     assert_eq!(code(&out), 11);
@@ -345,7 +345,7 @@ fn a_server_that_is_not_an_agent_is_reported_clearly() {
 }
 
 #[test]
-fn the_flag_beats_the_environment() {
+fn the_flag_overrides_the_environment_variable() {
     let agent = FakeApi::start(answers);
     let nowhere = "http://127.0.0.1:1";
     let ok = |command: &mut Command| assert_eq!(code(&command.output().unwrap()), 0);

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use super::{FakeApi, answers, code, quorate, stderr, stdout};
 
 #[test]
-fn exit_codes_are_those_of_cts() {
+fn exit_codes_match_cts() {
     let check = |args: &[&str], expected: i32, on_stderr: &str| {
         let out = quorate(args).output().unwrap();
         assert_eq!(code(&out), expected, "{args:?}: {out:?}");
@@ -47,7 +47,7 @@ fn every_form_of_help_works() {
 }
 
 #[test]
-fn an_unknown_command_is_answered_with_those_beside_it() {
+fn an_unknown_subcommand_lists_the_valid_subcommands() {
     let out = quorate(&["task", "nope"]).output().unwrap();
     assert_eq!(code(&out), 127);
     assert!(stderr(&out).contains("'nope'") && stderr(&out).contains("disable"), "{out:?}");
@@ -81,7 +81,7 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
 }
 
 #[test]
-fn a_start_that_fails_says_once_why() {
+fn a_startup_error_is_printed_once() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("cli-no-dir-{}", std::process::id()));
     std::fs::write(&dir, "not a directory").unwrap();
     let out = quorate(&["start", "-id", "a", "-http-addr", "127.0.0.1:0", "-data-dir", dir.to_str().unwrap()]);
@@ -92,7 +92,7 @@ fn a_start_that_fails_says_once_why() {
 }
 
 #[test]
-fn version_has_the_two_lines_of_cts() {
+fn version_output_starts_with_the_two_cts_style_lines() {
     let out = quorate(&["version"]).output().unwrap();
     let text = stdout(&out);
     let mut lines = text.lines();
@@ -105,7 +105,7 @@ fn version_has_the_two_lines_of_cts() {
 }
 
 #[test]
-fn the_name_of_cts_gets_the_forms_of_cts() {
+fn running_under_the_cts_binary_name_prints_cts_style_output() {
     let dir = tempfile::tempdir().unwrap();
     let link = dir.path().join("consul-terraform-sync");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &link).unwrap();
@@ -161,7 +161,7 @@ fn the_name_of_cts_gets_the_forms_of_cts() {
 }
 
 #[test]
-fn an_old_port_is_taken_with_a_warning() {
+fn the_deprecated_port_flag_is_accepted_with_a_warning() {
     let agent = FakeApi::start(answers);
     let port = agent.url.rsplit_once(':').unwrap().1.to_owned();
     let out = quorate(&["members", "-http-addr", "http://127.0.0.1:1", "-port", &port]).output().unwrap();
@@ -178,7 +178,7 @@ fn keys_have_32_bytes_and_differ() {
 }
 
 #[test]
-fn shells_get_their_completion() {
+fn completion_scripts_are_generated_for_each_shell() {
     for shell in ["bash", "zsh", "fish"] {
         let out = quorate(&["completion", shell]).output().unwrap();
         assert_eq!(code(&out), 0);
@@ -187,7 +187,7 @@ fn shells_get_their_completion() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_panic() {
+fn a_closed_pipe_does_not_cause_a_panic() {
     let mut child = quorate(&["completion", "bash"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     let out = child.wait_with_output().unwrap();

@@ -94,7 +94,7 @@ fn agents_that_start_before_their_seeds_resolve_choose_their_address_again() {
 }
 
 #[test]
-fn a_founder_and_leader_may_send_from_an_address_that_accepts_nothing() {
+fn a_bootstrap_leader_may_send_from_an_outbound_only_address() {
     let mut site = site();
     let translate = "ip address add 10.77.0.101/24 dev eth0
         ip route replace 10.77.0.0/24 dev eth0 src 10.77.0.101
@@ -127,7 +127,7 @@ fn seeds_with_only_ipv6_need_no_bind() {
 }
 
 #[test]
-fn with_names_of_both_families_all_agents_end_up_in_one_that_all_have() {
+fn dual_stack_host_names_converge_on_a_common_ip_version() {
     let mut site = site_with_names();
     add_ipv6(&site);
     names(&site, "fd77:: 10.77.0.");
@@ -140,7 +140,7 @@ fn with_names_of_both_families_all_agents_end_up_in_one_that_all_have() {
 }
 
 #[test]
-fn status_names_an_advertised_address_that_nobody_reaches() {
+fn status_reports_an_unreachable_advertise_address() {
     let mut site = site();
     start(&mut site, 0, "");
     let silent =

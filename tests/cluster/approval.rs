@@ -99,7 +99,7 @@ impl Net {
 }
 
 #[test]
-fn a_plan_outlives_its_leader_and_is_applied_unchanged() {
+fn a_plan_survives_failover_and_is_applied_unchanged() {
     let mut net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(1, &[]);
     assert_eq!(net.made(), [""; 0]);
@@ -134,7 +134,7 @@ fn a_plan_outlives_its_leader_and_is_applied_unchanged() {
 }
 
 #[test]
-fn a_plan_that_another_member_made_outlives_the_leader() {
+fn a_delegated_plan_survives_failover() {
     let more = "approval = \"always\"\n run_on { ids = [\"a3\"] }";
     let net = Net::found_in("executors = \"members\"", more, &["one"]);
     let plan = net.waits(1, &[]);
@@ -155,7 +155,7 @@ fn a_plan_that_another_member_made_outlives_the_leader() {
 }
 
 #[test]
-fn an_approval_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
+fn an_acknowledged_approval_survives_an_immediate_leader_crash() {
     let net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(0, &[]);
     assert_eq!(net.decide(1, "approve", &plan).0, 202);
@@ -234,7 +234,7 @@ fn a_plan_is_not_applied_to_another_state_with_the_same_serial() {
 }
 
 #[test]
-fn a_plan_does_not_outlive_the_review_that_it_has_passed() {
+fn changed_review_settings_invalidate_a_pending_plan_on_reload_but_not_on_failover() {
     let mut net = Net::found("approval = \"always\"", &["one"]);
     let first = net.waits(0, &[]);
     let files = net.site.shape.more.clone();
@@ -263,7 +263,7 @@ fn a_plan_does_not_outlive_the_review_that_it_has_passed() {
 }
 
 #[test]
-fn a_rejected_plan_is_not_made_again_until_something_asks_for_it() {
+fn a_rejected_plan_is_not_recreated_until_a_run_is_requested() {
     let net = Net::found("approval = \"always\"", &["one"]);
     let plan = net.waits(0, &[]);
     assert_eq!(net.decide(1, "reject", &plan).0, 200);
@@ -316,7 +316,7 @@ fn only_destructive_plans_wait_if_configured() {
 }
 
 #[test]
-fn a_policy_that_refuses_is_heard_and_one_that_agrees_lets_the_plan_pass() {
+fn a_plan_is_applied_only_if_the_policy_command_accepts_it() {
     let dir = tempfile::tempdir().unwrap();
     let policy = dir.path().join("policy");
     let script = "#!/bin/sh\nplan=$(cat)\ncase $plan in\n*'\"name\":\"two\"'*) echo 'two is not allowed on fridays' >&2; exit \

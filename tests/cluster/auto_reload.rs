@@ -15,7 +15,7 @@ fn publish(site: &Site, version: &str, text: &str) {
 }
 
 #[test]
-fn a_changed_file_is_reloaded_and_a_wrong_one_changes_nothing() {
+fn a_changed_file_is_reloaded_and_an_invalid_one_changes_nothing() {
     let mut site = Site::new(1, "calm", "10s", vec![Task::once("first")]);
     site.configure(0);
     let text = fs::read_to_string(site[0].config()).unwrap();

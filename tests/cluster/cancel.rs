@@ -72,7 +72,7 @@ fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
 }
 
 #[test]
-fn a_cancel_that_was_acknowledged_holds_though_the_leader_dies_at_once() {
+fn an_acknowledged_cancel_survives_an_immediate_leader_crash() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");
@@ -111,7 +111,7 @@ fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
 }
 
 #[test]
-fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
+fn the_next_leader_starts_a_run_queued_behind_a_canceled_one() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");
@@ -130,7 +130,7 @@ fn the_next_leader_starts_a_run_promised_behind_a_cancelled_one() {
 }
 
 #[test]
-fn an_agent_that_stops_says_so_until_its_run_has_ended() {
+fn readyz_reports_stopping_until_the_active_run_exits() {
     let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "4s")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");

@@ -94,7 +94,7 @@ fn went_well(site: &Site, number: usize, task: &str) -> u64 {
 }
 
 #[test]
-fn a_run_goes_on_when_its_leader_is_killed_and_the_next_one_tells_its_end() {
+fn a_delegated_run_survives_failover_and_the_next_leader_records_its_result() {
     let site = with_run_to_adopt(&["a3"]);
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -123,7 +123,7 @@ fn an_executor_that_becomes_the_leader_stores_the_log_of_its_run_once() {
 }
 
 #[test]
-fn a_leader_that_returns_shows_the_whole_log_of_a_run_that_it_had_handed_over() {
+fn a_reelected_leader_shows_the_full_log_of_a_run_that_its_successor_adopted() {
     let site = with_run_to_adopt(&["a3"]);
     assert!(site.command(0, &["step-down"]).status.success());
     site[1].wait_log("adopted run from the previous leader");
@@ -162,7 +162,7 @@ fn the_log_of_an_adopted_retry_has_all_attempts() {
 }
 
 #[test]
-fn a_run_goes_on_when_its_leader_steps_down() {
+fn a_delegated_run_continues_when_the_leader_steps_down() {
     let site = with_run_to_adopt(&["a3"]);
     site.command(0, &["step-down"]);
     site.wait_leader(1, &[0, 1, 2]);
@@ -191,7 +191,7 @@ fn an_adopted_run_stays_cancelled() {
 }
 
 #[test]
-fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
+fn a_run_restarts_immediately_on_another_agent_when_its_executor_is_killed() {
     let site = shared(&[Shared { name: "long", milliseconds: 3_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);
     let died = test_support::resource::now();
@@ -207,7 +207,7 @@ fn a_run_whose_agent_is_killed_begins_at_once_elsewhere() {
 }
 
 #[test]
-fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next() {
+fn a_run_on_a_frozen_executor_never_overlaps_with_its_replacement() {
     let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a2", "a3"] }]);
     let first = begun(&site, "long", 0);
     let number = number_of(&site, &first);
@@ -222,7 +222,7 @@ fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next()
 }
 
 #[test]
-fn the_executor_itself_becomes_the_leader_and_its_run_goes_on() {
+fn a_run_continues_when_its_executor_becomes_the_leader() {
     let site = with_run_to_adopt(&["a2"]);
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
@@ -235,7 +235,7 @@ fn the_executor_itself_becomes_the_leader_and_its_run_goes_on() {
 }
 
 #[test]
-fn a_run_elsewhere_is_cancelled_and_an_agent_that_stops_gives_its_run_to_another() {
+fn a_delegated_run_can_be_canceled_and_is_reassigned_on_executor_shutdown() {
     let site = shared(&[
         Shared { name: "long", milliseconds: 600_000, ids: &["a3"] },
         Shared { name: "moves", milliseconds: 3_000, ids: &["a2", "a3"] },
@@ -289,7 +289,7 @@ fn a_member_that_was_restarted_while_its_old_runs_were_ending_gets_runs_again() 
 }
 
 #[test]
-fn a_cancelled_run_ends_although_its_member_hears_no_request_of_the_leader() {
+fn a_canceled_run_terminates_even_if_leader_requests_do_not_reach_its_executor() {
     let long = Shared { name: "long", milliseconds: 600_000, ids: &["a3"] };
     let site = shared_at(Site::on_hosts(3, "lan", "3200ms", Vec::new()), &[long], "");
     assert_eq!(begun(&site, "long", 0), "a3");

@@ -48,7 +48,7 @@ fn deploy(net: &Net, flags: &str, edition: &str, group: &str) -> crate::manual::
 }
 
 #[test]
-fn a_sent_module_is_changed_in_place_and_the_next_leader_rolls_it_back() {
+fn an_uploaded_module_is_updated_in_place_and_the_next_leader_rolls_it_back() {
     let net = Net::found("");
     net.write("made", "");
     let created = deploy(&net, "-auto-approve", "one", "blue");
@@ -95,7 +95,7 @@ fn a_sent_module_is_changed_in_place_and_the_next_leader_rolls_it_back() {
 }
 
 #[test]
-fn only_a_current_plan_is_deployed_and_the_files_bring_their_task_back() {
+fn a_stale_plan_is_rejected_and_task_deploy_restores_the_config_file_definition() {
     let mut site = Site::new(1, "calm", "1h", Vec::new());
     let trail = site.path().join("audit.log");
     site.shape.more = format!(
@@ -193,7 +193,7 @@ fn a_deployment_applies_the_values_and_the_files_of_the_plan_that_was_confirmed(
 }
 
 #[test]
-fn an_edit_before_a_rollback_does_not_undo_it_and_a_later_one_counts() {
+fn only_an_edit_made_after_a_rollback_takes_effect() {
     let net = Net::found("");
     net.write("made", "");
     net.set_value("x");
@@ -238,7 +238,7 @@ resource "terraform_data" "note" {
 }
 
 #[test]
-fn a_member_makes_the_plans_of_a_task_that_the_leader_may_not_run() {
+fn plans_are_delegated_when_the_leader_is_ineligible_for_the_task() {
     let mut net = Net { site: Site::new(3, "lan", "3200ms", Vec::new()) };
     "executors = \"members\"".clone_into(&mut net.site.shape.in_cluster);
     net.site.bootstrap();
@@ -289,7 +289,7 @@ data "archive_file" "it" {
 }
 
 #[test]
-fn neither_a_refused_plan_nor_the_second_of_two_secrets_is_stored() {
+fn a_rejected_plan_and_a_conflicting_secret_change_are_not_stored() {
     let net = Net::found("policy { command = [\"sh\", \"-c\", \"! grep -q forbidden\"] }");
     net.set_command("echo ${var.v}", "");
     net.refused(&(net.sending("forbidden", "") + " -auto-approve"), "the policy rejected");

@@ -53,7 +53,7 @@ fn tamper(site: &Site) {
 }
 
 #[test]
-fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run() {
+fn reported_drift_survives_failover_and_clears_after_the_next_run() {
     let site = applied("report");
     eventually("it is looked", || task(&site, 1).is_some_and(|task| task["drift"]["checked"].is_string()));
     assert!(task(&site, 1).unwrap()["drift"]["found"].is_null());
@@ -98,7 +98,7 @@ fn drift_is_reported_is_still_known_after_a_failover_and_goes_with_the_next_run(
 }
 
 #[test]
-fn a_drift_check_that_dies_with_its_leader_is_made_again_and_applies_nothing() {
+fn a_drift_check_interrupted_by_failover_is_repeated_and_applies_nothing() {
     let site = applied("report");
     let calls = || std::fs::read_to_string(site.path().join("calls")).unwrap();
     let (gate, applies) = (site.path().join("gate"), calls().matches("apply").count());
@@ -118,7 +118,7 @@ fn a_drift_check_that_dies_with_its_leader_is_made_again_and_applies_nothing() {
 }
 
 #[test]
-fn drift_is_corrected_when_the_task_says_so() {
+fn drift_is_corrected_if_configured() {
     let site = applied("correct");
     tamper(&site);
     eventually("it is corrected", || {

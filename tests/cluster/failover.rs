@@ -12,7 +12,7 @@ use test_support::site::LeaderWatch;
 use test_support::{Site, Task, eventually};
 
 #[test]
-fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over() {
+fn a_killed_leader_fails_over_and_regains_leadership_by_transfer() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::once("two"), Task::ticking("tick")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -39,7 +39,7 @@ fn a_killed_leader_is_followed_by_the_next_and_gets_leadership_back_by_hand_over
 }
 
 #[test]
-fn a_failure_is_detected_without_a_death_notice() {
+fn a_failure_is_detected_without_a_guardian_notification() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -54,7 +54,7 @@ fn a_failure_is_detected_without_a_death_notice() {
 }
 
 #[test]
-fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
+fn an_agent_exits_on_guardian_loss_and_the_next_leader_waits_for_its_run() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long]);
     site.bootstrap();
@@ -72,7 +72,7 @@ fn an_agent_that_loses_its_guardian_ends_and_its_run_is_waited_for() {
 }
 
 #[test]
-fn a_leader_that_is_killed_again_and_again_is_followed_by_its_release_every_time() {
+fn repeated_leader_kills_fail_over_without_waiting_for_lease_expiry() {
     let mut site = Site::new(3, "lan", "1h", vec![Task::ticking("tick")]);
     site.bootstrap();
     let mut leader = 0;
@@ -124,7 +124,7 @@ fn a_panic_of_any_thread_ends_the_process() {
 }
 
 #[test]
-fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
+fn leader_shutdown_interrupts_its_run_and_transfers_leadership() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::once("one")]);
     site.bootstrap();
@@ -148,7 +148,7 @@ fn a_leader_asked_to_stop_interrupts_its_run_and_hands_over() {
 }
 
 #[test]
-fn a_leader_that_stands_still_is_deposed_and_its_run_is_gone_before_it_wakes() {
+fn a_frozen_leader_is_replaced_and_its_run_is_terminated_before_it_resumes() {
     let long = Task { slow_to_stop: true, ..Task::long("long") };
     let mut site = Site::new(3, "lan", "3200ms", vec![long, Task::ticking("tick")]);
     site.bootstrap();
@@ -207,7 +207,7 @@ fn of_runs(site: &Site, agent: &str) -> Vec<Process> {
 }
 
 #[test]
-fn a_leader_that_wakes_after_its_lease_does_not_answer_from_its_old_data() {
+fn a_leader_that_resumes_after_lease_expiry_serves_no_stale_reads() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
     site.bootstrap();
     // The requests race with the agent detecting its lease expiry, so send many, on connections that are already open.
@@ -275,7 +275,7 @@ fn a_change_during_a_clock_jump_waits_for_the_next_renewal() {
 }
 
 #[test]
-fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
+fn changes_are_accepted_while_a_leadership_transfer_waits_for_a_run() {
     let mut site = Site::new(3, "lan", "1h", vec![Task::once("one"), Task::once("two")]);
     let running = site.path().join("running");
     let command = ["sh", "-c", r#"touch "$0"; while [ -e "$0" ]; do sleep 0.05; done"#, running.to_str().unwrap()];
@@ -318,7 +318,7 @@ fn a_hand_over_accepts_changes_while_it_waits_for_a_run() {
 }
 
 #[test]
-fn a_task_whose_first_run_ends_during_a_hand_over_is_created() {
+fn a_task_whose_first_run_finishes_during_a_leadership_transfer_is_created() {
     let mut site = Site::new(3, "lan", "1h", Vec::new());
     site.bootstrap();
     let running = site.path().join("running");

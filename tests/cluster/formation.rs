@@ -32,7 +32,7 @@ fn agents_started_one_by_one_from_the_highest_find_a_seed_given_by_host_name() {
 }
 
 #[test]
-fn an_agent_whose_seeds_do_not_answer_yet_waits_and_says_so() {
+fn an_agent_with_unreachable_seeds_waits_and_reports_not_ready() {
     let mut site = site();
     site.start(1);
     // This is longer than the first back-off, so that the agent has to try again.
@@ -53,7 +53,7 @@ fn an_agent_whose_seeds_do_not_answer_yet_waits_and_says_so() {
 }
 
 #[test]
-fn a_single_agent_with_its_data_grows_to_three() {
+fn a_single_agent_with_existing_data_scales_to_a_cluster_of_three() {
     let mut site = site();
     run_alone(&mut site, 0);
     site.start_all();
@@ -70,7 +70,7 @@ fn a_single_agent_with_its_data_grows_to_three() {
 }
 
 #[test]
-fn single_agents_that_all_kept_their_data_are_not_ready_and_say_what_to_do() {
+fn joining_standalone_agents_with_existing_data_raises_an_alarm_with_the_fix() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     run_alone(&mut site, 0);
     run_alone(&mut site, 1);

@@ -70,7 +70,7 @@ fn errored(site: &Site) -> PathBuf {
 }
 
 #[test]
-fn a_stopped_agent_saves_its_state_and_files_that_fit_are_pushed_and_others_hold_the_task() {
+fn shutdown_saves_state_and_leftover_state_files_are_pushed_or_hold_the_task() {
     let mut site = applying(three(), "grace = \"8s\"");
     site[0].signal(Signal::STOP);
     site.wait_leader(1, &[1, 2]);
@@ -126,7 +126,7 @@ fn lose_machine(site: &mut Site) {
 }
 
 #[test]
-fn an_apply_that_ends_with_its_machine_marks_the_task_until_that_is_dismissed() {
+fn an_apply_lost_in_a_machine_failure_leaves_a_warning_until_dismissed() {
     let mut site = applying(three(), "grace = \"1s\"");
     lose_machine(&mut site);
     wait_success(&site, 1);
@@ -137,7 +137,7 @@ fn an_apply_that_ends_with_its_machine_marks_the_task_until_that_is_dismissed() 
 }
 
 #[test]
-fn with_the_option_a_lost_apply_holds_the_task() {
+fn a_lost_apply_holds_the_task_if_configured() {
     let mut site = applying(three(), "grace = \"1s\"\n  policy { lost_apply = \"hold\" }");
     lose_machine(&mut site);
     wait_hold(&site, 2, "lost-apply", true);
@@ -148,7 +148,7 @@ fn with_the_option_a_lost_apply_holds_the_task() {
 }
 
 #[test]
-fn a_lost_apply_answers_the_caller_whose_run_finds_it_and_moves_with_its_state() {
+fn a_lost_apply_hold_fails_run_now_and_moves_with_the_state() {
     let mut site = applying(three(), "grace = \"1s\"\n  policy { lost_apply = \"hold\" }");
     let enable = |site: &Site, enabled: bool, query: &str| {
         site[1].send("PATCH", &format!("/v1/tasks/net{query}"), Some(&json!({"enabled": enabled}))).unwrap()
@@ -215,7 +215,7 @@ fn a_leader_that_returns_after_a_later_apply_leaves_a_warning_and_lists_its_orph
 }
 
 #[test]
-fn a_state_above_one_message_goes_through_a_follower_and_outlives_its_leader() {
+fn state_larger_than_one_message_is_forwarded_and_survives_failover() {
     let mut site = three();
     site.bootstrap();
     let state = json!({"version": 4, "lineage": "l", "serial": 1, "more": "0123456789".repeat(1_800_000)}).to_string();

@@ -18,7 +18,7 @@ fn log(site: &Site, agent: usize, run: &str) -> String {
 }
 
 #[test]
-fn a_run_that_dies_with_its_leader_stays_in_the_history_with_its_log() {
+fn a_run_interrupted_by_a_leader_crash_stays_in_the_history_with_its_log() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let gate = site.path().join("gate");
     site.shape.more = format!(
@@ -73,7 +73,7 @@ fn a_run_that_dies_with_its_leader_stays_in_the_history_with_its_log() {
 }
 
 #[test]
-fn a_lower_id_that_returns_interrupts_no_run_and_holds_up_no_task() {
+fn a_rejoining_lower_id_does_not_interrupt_runs_or_delay_tasks() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     let (begun, gate) = (site.path().join("begun"), site.path().join("gate"));
     site.shape.more = format!(

@@ -68,7 +68,7 @@ fn assert_later_ticks_run(site: Site) {
 }
 
 #[test]
-fn a_tick_is_not_repeated_after_the_kill_of_its_leader_or_executor() {
+fn a_scheduled_run_is_not_repeated_after_its_leader_or_executor_is_killed() {
     for (executor, run_on) in [(0, ""), (1, "run_on { ids = [\"a2\"] }")] {
         let mut site = site(&format!("{EVERY_SECOND}\n {run_on}"));
         eventually("the first run has begun", || ticks(&site).len() == 1);
@@ -80,7 +80,7 @@ fn a_tick_is_not_repeated_after_the_kill_of_its_leader_or_executor() {
 }
 
 #[test]
-fn a_tick_is_not_repeated_when_its_leader_or_executor_hangs() {
+fn a_scheduled_run_is_not_repeated_when_its_leader_or_executor_hangs() {
     for (executor, run_on) in [(0, ""), (1, "run_on { ids = [\"a2\"] }")] {
         let site = site(&format!("{EVERY_SECOND}\n {run_on}"));
         eventually("the first run has begun", || ticks(&site).len() == 1);
@@ -92,7 +92,7 @@ fn a_tick_is_not_repeated_when_its_leader_or_executor_hangs() {
 }
 
 #[test]
-fn a_tick_is_not_repeated_by_the_next_process_of_its_agent() {
+fn a_scheduled_run_is_not_repeated_after_an_agent_restart() {
     // After a slow restart, a3 may win the election. It must then transfer leadership.
     let mut site = site_with("3200ms", EVERY_SECOND);
     eventually("the first run has begun", || ticks(&site).len() == 1);
@@ -105,7 +105,7 @@ fn a_tick_is_not_repeated_by_the_next_process_of_its_agent() {
 }
 
 #[test]
-fn a_single_agent_learns_of_a_success_from_before_or_after_its_restart() {
+fn a_single_agent_records_a_run_that_succeeds_before_or_after_its_restart() {
     for ends_before in [true, false] {
         let sandbox = Sandbox::new();
         let (config, ticks) = (backup(&sandbox.path(""), YEARLY), sandbox.path("ticks"));
@@ -129,7 +129,7 @@ fn a_single_agent_learns_of_a_success_from_before_or_after_its_restart() {
 }
 
 #[test]
-fn a_request_that_the_run_has_served_gets_no_second_run() {
+fn a_requested_run_that_succeeds_after_failover_is_not_repeated() {
     let site = site(YEARLY);
     assert!(site.command(0, &["task", "run", "backup"]).status.success());
     eventually("the first run has begun", || ticks(&site).len() == 1);
@@ -148,7 +148,7 @@ fn a_request_that_the_run_has_served_gets_no_second_run() {
 }
 
 #[test]
-fn a_run_that_has_timed_out_is_no_success() {
+fn a_timed_out_run_is_not_recorded_as_a_success() {
     let site = site(&format!("{YEARLY}\n timeout = \"5s\""));
     assert!(site.command(0, &["task", "run", "backup"]).status.success());
     eventually("it has timed out", || site.path().join("stopping").exists());

@@ -24,7 +24,7 @@ fn of_runs(site: &Site) -> Vec<Process> {
 }
 
 #[test]
-fn they_end_although_no_agent_starts_again() {
+fn orphaned_run_processes_are_terminated_without_an_agent_restart() {
     let (site, reaper) = running();
     site[0].kill_with_guardian();
     eventually("the run and the reaper have ended", || of_runs(&site).is_empty() && !reaper.is_alive());
@@ -32,7 +32,7 @@ fn they_end_although_no_agent_starts_again() {
 }
 
 #[test]
-fn without_the_reaper_the_kernel_interrupts_them_and_the_next_agent_kills_the_rest() {
+fn without_the_reaper_orphans_are_interrupted_by_the_kernel_or_killed_on_restart() {
     let (mut site, reaper) = running();
     reaper.signal(Signal::KILL);
     site[0].kill_with_guardian();

@@ -105,7 +105,7 @@ impl Net {
 }
 
 #[test]
-fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
+fn task_terraform_runs_terraform_subcommands_but_rejects_apply() {
     let net = Net::found("");
     let shown = net.ok("task terraform net -- state show module.net.terraform_data.login");
     assert!(shown.contains("(sensitive value)") && !shown.contains("hunter22"), "{shown}");
@@ -147,7 +147,7 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
 }
 
 #[test]
-fn a_destruction_is_the_one_that_was_shown_and_no_leader_undoes_it() {
+fn destroy_applies_only_the_confirmed_plan_and_is_not_undone_by_failover() {
     let net = Net::found("policy {\n    command = [\"test\", \"!\", \"-e\", \"DIR/forbidden\"]\n    retries = 0\n  }");
     net.refused("task destroy net", "no confirmation received");
 

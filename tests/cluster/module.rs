@@ -18,7 +18,7 @@ resource "terraform_data" "it" {
 "#;
 
 #[test]
-fn the_next_leader_goes_on_with_the_same_state_and_creates_nothing_twice() {
+fn the_next_leader_reuses_the_state_and_creates_no_duplicate_resources() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let (module, state, made) = (site.path().join("module"), site.path().join("state"), site.path().join("made"));
     std::fs::create_dir_all(&module).unwrap();

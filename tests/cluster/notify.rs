@@ -67,7 +67,7 @@ notify "ops" {{
 }
 
 #[test]
-fn a_new_leader_sends_old_notices_before_its_own() {
+fn a_new_leader_sends_pending_notifications_before_its_own() {
     let (port, received) = receiver();
     let (site, flag) = failing(port);
     eventually("the first delivery is refused", || !received.lock().unwrap().is_empty());
@@ -125,7 +125,7 @@ fn failures_are_reported_once_however_often_the_leader_changes() {
 }
 
 #[test]
-fn each_outage_of_a_member_has_its_notices() {
+fn each_member_outage_sends_down_and_alive_notifications() {
     let (port, received) = receiver();
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     site.shape.more =
@@ -146,7 +146,7 @@ fn each_outage_of_a_member_has_its_notices() {
 }
 
 #[test]
-fn a_recovery_is_told_although_the_next_leader_knows_only_later_successes() {
+fn a_recovery_notification_is_sent_even_if_the_next_leader_sees_only_successes() {
     let (port, received) = receiver();
     let (site, flag) = failing(port);
     eventually("the failure is delivered", || ids(&received, "failure").len() + ids(&received, "leader").len() > 2);

@@ -114,7 +114,7 @@ fn three() -> Site {
 }
 
 #[test]
-fn a_run_that_wakes_after_its_grace_period_is_killed_without_sigint() {
+fn a_frozen_run_that_resumes_after_its_grace_period_is_killed_without_sigint() {
     let mut site = three();
     assert_eq!(start(&mut site, "grace = \"2s\""), 0);
     let machine = Paused::new(&site, 0);
@@ -152,7 +152,7 @@ fn the_write_of_an_executors_stale_run_is_repaired() {
 }
 
 #[test]
-fn the_write_of_a_stale_run_is_repaired_if_its_agent_dies_on_waking() {
+fn a_stale_run_write_is_repaired_if_its_frozen_agent_is_killed() {
     let mut site = three();
     assert_eq!(start(&mut site, "grace = \"1s\""), 0);
     let machine = Paused::new(&site, 0);
@@ -185,7 +185,7 @@ fn a_scheduled_command_stays_out_of_sync_after_a_stale_run_under_every_leader() 
 }
 
 #[test]
-fn a_single_agent_gives_a_woken_run_its_full_grace_period() {
+fn a_single_agent_gives_an_unfrozen_run_its_full_grace_period() {
     let mut site = Site::new(1, "lan", "1h", Vec::new());
     let grace = std::time::Duration::from_secs(2);
     start(&mut site, &format!("grace = \"{}s\"", grace.as_secs()));

@@ -80,7 +80,7 @@ fn a_data_file_that_changes_before_every_apply_does_not_stop_the_task() {
 }
 
 #[test]
-fn without_stored_modules_only_a_mixture_waits_for_the_reload() {
+fn without_stored_modules_only_a_combined_module_and_config_edit_requires_a_reload() {
     let site = start(2, Mode::Alive, "");
     shell(&site, "printf byte > module/unit");
     run(&site);

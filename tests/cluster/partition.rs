@@ -8,7 +8,7 @@ use test_support::{Site, Task, eventually};
 use crate::autopilot::{output_of, wait_status};
 
 #[test]
-fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {
+fn a_fully_partitioned_leader_steps_down_and_is_replaced() {
     cut("both ways", |site| {
         for other in [1, 2] {
             site.net.as_ref().unwrap().drop_incoming(0, other);
@@ -18,7 +18,7 @@ fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {
 }
 
 #[test]
-fn a_leader_that_can_send_but_not_hear_stops_and_the_others_elect() {
+fn a_leader_that_can_send_but_not_receive_steps_down_and_is_replaced() {
     cut("the leader is deaf", |site| {
         for other in [1, 2] {
             site.net.as_ref().unwrap().drop_incoming(0, other);
@@ -27,7 +27,7 @@ fn a_leader_that_can_send_but_not_hear_stops_and_the_others_elect() {
 }
 
 #[test]
-fn a_leader_that_can_hear_but_not_send_stops_and_the_others_elect() {
+fn a_leader_that_can_receive_but_not_send_steps_down_and_is_replaced() {
     cut("the leader is mute", |site| {
         for other in [1, 2] {
             site.net.as_ref().unwrap().drop_incoming(other, 0);
@@ -36,12 +36,12 @@ fn a_leader_that_can_hear_but_not_send_stops_and_the_others_elect() {
 }
 
 #[test]
-fn a_follower_behind_a_tcp_firewall_does_not_count() {
+fn a_follower_behind_a_tcp_firewall_is_excluded_from_failure_tolerance() {
     cannot_replicate("tcp dport 8559");
 }
 
 #[test]
-fn a_follower_behind_an_mtu_black_hole_does_not_count() {
+fn a_follower_behind_an_mtu_black_hole_is_excluded_from_failure_tolerance() {
     cannot_replicate("iifname eth0 meta length > 1400");
 }
 

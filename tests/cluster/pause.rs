@@ -6,7 +6,7 @@ use quorate::api::bodies::{ClusterTasksBody, PauseStatus};
 use test_support::{Site, Task, eventually};
 
 #[test]
-fn a_pause_outlives_its_leader_and_each_task_catches_up_once() {
+fn a_pause_survives_failover_and_each_task_catches_up_once() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("web")]);
     // One initial voter is enough, even if it is not the leader.
     site[2].launcher = ["sh", "-c", r#"exec "$@" -paused"#, "sh"].map(str::to_owned).into();

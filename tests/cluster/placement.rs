@@ -57,7 +57,7 @@ fn says(site: &Site, number: usize, words: &[&str]) -> String {
 }
 
 #[test]
-fn a_task_runs_where_it_may_and_a_drain_moves_it_also_under_the_next_leader() {
+fn placement_respects_constraints_and_drains_across_failover() {
     let pair = task("pair", "ids = [\"a2\", \"a3\"]");
     let site = &mut shared(&(task("third", "labels = { site = \"s3\" }") + &pair));
     assert_eq!(ran(site, 1, "third", 1), "a3");
@@ -105,7 +105,7 @@ fn a_task_runs_where_it_may_and_a_drain_moves_it_also_under_the_next_leader() {
 }
 
 #[test]
-fn a_failure_moves_nothing_and_a_program_that_all_lack_fails_with_its_cause() {
+fn a_failed_task_keeps_its_executor_and_a_binary_missing_everywhere_is_reported() {
     let task =
         |name: &str| format!("task {{\n name = \"{name}\"\n command = [\"{name}\"]\n policy {{ retries = 0 }}\n}}\n");
     let site = &shared(&(task("false") + &task("nowhere")));
@@ -129,7 +129,7 @@ fn a_failure_moves_nothing_and_a_program_that_all_lack_fails_with_its_cause() {
 }
 
 #[test]
-fn a_task_without_an_executor_waits_and_says_why() {
+fn a_task_without_an_executor_waits_and_reports_the_reason() {
     let site = &shared(&(task("lost", "labels = { site = \"ams\" }") + &task("third", "ids = [\"a3\"]")));
     let why = "waiting for a matching member (labels site=ams): none is available";
     eventually("it says what it waits for", || {

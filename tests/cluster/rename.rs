@@ -26,7 +26,7 @@ fn wait_applied(net: &Net, name: &str) {
 }
 
 #[test]
-fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
+fn a_renamed_task_is_held_until_its_state_is_moved_after_reload_or_failover() {
     let mut net = Net::found("");
     net.refused("state move net edge", "task 'net' is enabled");
     net.refused("state delete -auto-approve net", "task 'net' is enabled");
@@ -65,7 +65,7 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
 }
 
 #[test]
-fn a_move_that_a_run_of_a_lost_leader_prevents_leaves_no_copy() {
+fn a_state_move_blocked_by_a_former_leaders_run_leaves_no_copy() {
     let mut net = Net::found("");
     net.site.shape.more = net.task_block("net", "").replace("1s", "10m");
     net.site.configure(0);
@@ -106,7 +106,7 @@ fn a_state_moves_between_the_workspaces_of_another_backend() {
 }
 
 #[test]
-fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
+fn a_leader_with_an_outdated_module_input_keeps_the_newer_revision() {
     let mut net = Net::found("");
     net.ok("pause");
     net.site.shape.more = net.task_block("net", "module_input \"members\" {}");
@@ -143,7 +143,7 @@ fn a_rename_is_found_when_its_mistyped_module_is_corrected() {
 }
 
 #[test]
-fn a_snapshot_from_before_a_rename_holds_the_new_name() {
+fn restoring_a_snapshot_from_before_a_rename_holds_the_renamed_task() {
     let mut net = Net::found("");
     let file = net.site.path().join("before.snap").display().to_string();
     net.ok(&format!("snapshot save {file}"));

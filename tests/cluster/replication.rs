@@ -12,7 +12,7 @@ fn names(site: &Site, number: usize) -> Vec<String> {
 }
 
 #[test]
-fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
+fn task_disable_and_delete_through_a_follower_survive_failover() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag"), Task::once("gone")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -32,7 +32,7 @@ fn flags_and_deletions_made_on_a_follower_are_there_on_the_next_leader() {
 }
 
 #[test]
-fn everything_is_there_after_all_agents_were_killed_at_once() {
+fn task_flags_and_events_survive_killing_all_agents() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -60,7 +60,7 @@ fn events(site: &Site, number: usize, task: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_reload_changes_the_tasks_of_the_leader_and_followers_that_differ_are_named() {
+fn a_reload_updates_the_leaders_tasks_and_reports_followers_with_different_files() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("old")]);
     site.shape.more = String::new();
     site.bootstrap();

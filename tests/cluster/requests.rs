@@ -43,7 +43,7 @@ fn followers_forward_and_an_operator_moves_leadership() {
 
 /// When a machine dies, its connections stay open. A client would wait as long as a leader may take.
 #[test]
-fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
+fn a_write_forwarded_to_an_unresponsive_leader_is_retried_on_the_next_leader() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -60,7 +60,7 @@ fn a_change_on_its_way_to_a_leader_that_falls_silent_is_made_by_the_next() {
 }
 
 #[test]
-fn a_long_poll_answers_at_a_failover() {
+fn a_long_poll_returns_on_failover() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one")]);
     site.bootstrap();
     let api_client = site[2].api_client();

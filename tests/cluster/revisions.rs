@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use test_support::{Site, eventually};
 
 #[test]
-fn only_an_edit_on_the_leader_or_an_upgrade_moves_the_revision() {
+fn only_an_edit_on_the_leader_or_an_upgrade_changes_the_revision() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let repository = site.path().join("repository");
     commit(&site, &repository, "old");
@@ -127,7 +127,7 @@ fn run(site: &Site) -> Value {
 }
 
 #[test]
-fn an_edit_of_an_outdated_copy_takes_nothing_back() {
+fn editing_an_outdated_module_copy_does_not_revert_the_revision() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let write = |site: &Site, agent: usize, text: &str| {
         let module = format!("variable \"services\" {{}}\n{}", resource(site, "it", text));
@@ -152,7 +152,7 @@ fn an_edit_of_an_outdated_copy_takes_nothing_back() {
 }
 
 #[test]
-fn a_revision_whose_runs_fail_names_the_way_back() {
+fn a_failing_revision_suggests_the_rollback_command() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let block = |program: &str| format!("task {{\n name = \"net\"\n command = [\"{program}\"]\n}}\n");
     site.shape.more = block("/no/such/program");
@@ -188,7 +188,7 @@ fn site_with_limit(more: &str) -> Site {
 }
 
 #[test]
-fn a_commit_is_applied_whole_and_stays_rolled_back() {
+fn a_combined_module_and_config_change_is_applied_atomically_and_stays_rolled_back() {
     let mut site = site_with_limit("");
     check_out(&site, 5, "Mbit", "");
     let first = run(&site);
@@ -247,7 +247,7 @@ fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
 }
 
 #[test]
-fn a_rejection_is_shown_until_a_run_disproves_it() {
+fn a_revision_stays_rejected_after_an_inspection_or_a_paused_reload() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();
     check_out(&site, 5000, "kbit", "output \"typo\" { value = var.unknown }");
@@ -270,7 +270,7 @@ fn a_rejection_is_shown_until_a_run_disproves_it() {
 }
 
 #[test]
-fn the_edit_that_ends_a_roll_back_is_planned_and_applied_with_the_variables_of_the_files() {
+fn an_edit_after_a_rollback_is_planned_and_applied_with_the_config_file_variables() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();
     check_out(&site, 5, "kbit", "");

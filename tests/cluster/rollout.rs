@@ -63,7 +63,7 @@ task {
 "#;
 
 #[test]
-fn outputs_reach_later_tasks_outlive_the_leader_and_keep_their_secrets() {
+fn outputs_reach_dependent_tasks_survive_failover_and_hide_sensitive_values() {
     let site = found(3, CHAIN);
     eventually("the chain has run", || ["lb", "commit"].iter().all(|name| outcomes(&site, 1, name) == ["success"]));
     assert_eq!(outcomes(&site, 1, "fw"), ["success"], "Terraform has made one resource at a time");
@@ -106,7 +106,7 @@ fn outputs_reach_later_tasks_outlive_the_leader_and_keep_their_secrets() {
 }
 
 #[test]
-fn a_plan_is_approved_outside_of_the_window_and_applied_inside_and_force_passes() {
+fn an_approved_plan_waits_for_its_window_and_force_bypasses_the_window() {
     let tasks = r#"
         window "night" { cron = "0 22 * * * 2090"  duration = "25h"  timezone = "Europe/Berlin" }
         task { name = "fw"  module = "SITE/fw"  only_in = ["night"]  parallelism = 1  approval = "always" }

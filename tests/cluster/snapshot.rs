@@ -80,7 +80,7 @@ fn found_again(site: &mut Site, numbers: &[usize]) {
 }
 
 #[test]
-fn a_new_cluster_goes_on_from_a_snapshot_and_the_agents_of_the_lost_one_stop() {
+fn a_new_cluster_resumes_from_a_snapshot_and_the_old_clusters_agents_stop() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let (state, saved, bad) = (push(&site, "net", 5000), file(&site, "saved"), file(&site, "bad"));
@@ -196,7 +196,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_survivor_gives_its_encrypted_data_while_it_runs_and_when_it_is_stopped() {
+fn an_encrypted_snapshot_can_be_saved_from_a_running_or_stopped_surviving_agent() {
     let mut site = Site::new(2, "lan", "3200ms", Vec::new());
     let (key, stale, stopped) = (file(&site, "key"), file(&site, "stale"), file(&site, "stopped"));
     std::fs::write(&key, new_key()).unwrap();

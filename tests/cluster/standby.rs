@@ -70,7 +70,7 @@ fn after_a_take_over_the_plan_is_empty() {
 }
 
 #[test]
-fn a_wrong_checksum_shows_before_the_take_over() {
+fn a_standby_reports_a_checksum_mismatch_before_failover() {
     let mut site = Site::new(3, "wan", "30s", Vec::new());
     put(&site[0].dir.join("module/main.tf"), &format!("{ARCHIVE}variable \"services\" {{}}\n"));
     commit(&site[0].dir.join("module"));
@@ -107,7 +107,7 @@ fn a_wrong_checksum_shows_before_the_take_over() {
 }
 
 #[test]
-fn the_advised_commands_apply_a_module_that_one_agent_cannot_fetch() {
+fn the_suggested_commands_apply_a_module_that_one_agent_cannot_fetch() {
     for (delegates, is_edit) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut site = Site::new(3, "wan", "30s", Vec::new());
         if delegates {
@@ -157,7 +157,7 @@ fn the_advised_commands_apply_a_module_that_one_agent_cannot_fetch() {
 }
 
 #[test]
-fn the_first_run_from_a_copy_deletes_only_what_the_inputs_explain() {
+fn the_first_run_from_a_module_copy_auto_applies_only_deletes_caused_by_inputs() {
     let mut site = Site::new(3, "wan", "30s", Vec::new());
     let module = r#"
         variable "services" {}

@@ -56,7 +56,7 @@ fn state(site: &Site, number: usize) -> Value {
 }
 
 #[test]
-fn state_without_a_backend_is_kept_by_the_cluster_and_a_take_over_applies_nothing_again() {
+fn the_cluster_stores_state_by_default_and_failover_does_not_reapply() {
     let (mut site, made) = site(0);
     site.bootstrap();
     applied(&site, 0, 1);
@@ -108,7 +108,7 @@ fn a_run_that_is_cancelled_writes_its_state_to_the_cluster_and_unlocks_it() {
 }
 
 #[test]
-fn a_run_that_was_promised_is_made_by_the_next_leader_though_nothing_has_changed() {
+fn the_next_leader_starts_a_queued_run_even_if_nothing_changed() {
     let (mut site, made) = site(0);
     let full = site.path().join("full");
     let busy = format!("while [ -e {0} ]; do sleep 0.05; done", full.display());
@@ -152,7 +152,7 @@ fn a_run_that_was_promised_is_made_by_the_next_leader_though_nothing_has_changed
 }
 
 #[test]
-fn a_run_whose_agent_is_killed_saves_its_state_through_the_next_leader_and_nothing_is_made_twice() {
+fn a_killed_agents_run_saves_state_through_the_next_leader_without_duplicates() {
     let (mut site, made) = site(6);
     site.start_all();
     site.wait_leader(0, &[0, 1, 2]);
@@ -179,7 +179,7 @@ fn a_run_whose_agent_is_killed_saves_its_state_through_the_next_leader_and_nothi
 }
 
 #[test]
-fn the_state_of_a_task_whose_run_was_cut_off_may_be_pushed_by_hand_once_that_run_is_surely_over() {
+fn state_push_is_allowed_once_an_interrupted_run_is_guaranteed_to_have_exited() {
     let (mut site, made) = site(30);
     site.start_all();
     site.wait_leader(0, &[0, 1, 2]);

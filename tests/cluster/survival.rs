@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use test_support::{Mode, Site, Task, eventually};
 
 #[test]
-fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns() {
+fn a_leader_steps_down_and_reports_quorum_loss_then_resumes_when_quorum_returns() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
@@ -43,7 +43,7 @@ fn a_leader_without_a_majority_stops_says_why_and_leads_again_when_one_returns()
 }
 
 #[test]
-fn after_a_restart_of_all_a_voter_that_does_not_come_back_is_shown_as_down() {
+fn a_voter_missing_after_a_full_cluster_restart_is_shown_as_down() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     (0..3).for_each(|number| site[number].kill());
@@ -96,7 +96,7 @@ fn tells_what_it_knew(site: &Site, number: usize) {
 }
 
 #[test]
-fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
+fn a_follower_without_quorum_serves_stale_reads_even_after_a_restart() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::long("long")]);
     site.bootstrap();
     eventually("the first run is told", || site[2].tasks().is_some_and(|tasks| tasks["one"].status == "successful"));
@@ -126,7 +126,7 @@ fn a_follower_that_is_left_alone_or_started_alone_tells_what_it_knew() {
 }
 
 #[test]
-fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
+fn a_cluster_resumes_without_bootstrapping_after_all_agents_are_killed() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let before = site.view(2).unwrap().epoch;
@@ -149,7 +149,7 @@ fn a_cluster_that_was_killed_whole_goes_on_where_it_was() {
 }
 
 #[test]
-fn in_mode_alive_the_last_one_leads_and_the_lowest_again_after_healing() {
+fn in_alive_mode_the_last_agent_leads_until_the_lowest_id_rejoins() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.shape.mode = Mode::Alive;
     site.bootstrap();

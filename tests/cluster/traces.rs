@@ -92,7 +92,7 @@ resource "terraform_data" "it" {
 "#;
 
 #[test]
-fn a_collector_sees_every_part_of_a_run_and_what_a_take_over_does() {
+fn traces_cover_every_run_phase_and_failover() {
     let (port, collector) = collector();
     let mut site = Site::new(3, "lan", "1h", vec![Task::long("long")]);
     let module = site.path().join("module");
@@ -203,7 +203,7 @@ task {{
 }
 
 #[test]
-fn a_collector_that_is_away_keeps_no_run_and_no_shutdown_waiting() {
+fn an_unresponsive_collector_does_not_block_runs_or_shutdown() {
     let mut site = Site::new(1, "lan", "1h", vec![Task::ticking("tick")]);
     // Connections to this port are never accepted, so requests hang until they time out.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -31,7 +31,7 @@ fn held(in_cluster: &str) -> Site {
 }
 
 #[test]
-fn features_wait_for_the_last_old_agent_and_then_begin_by_themselves() {
+fn new_features_activate_automatically_after_the_last_agent_is_upgraded() {
     let mut site = held("at_rest {}");
     let task = json!({"task": {"name": "made", "command": ["true"], "condition": {"members": {}}}});
     eventually("a task is created", || {

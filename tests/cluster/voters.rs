@@ -4,7 +4,7 @@ use test_support::bodies::Cluster;
 use test_support::{Site, Task, eventually};
 
 #[test]
-fn later_agents_become_voters_and_one_that_leaves_is_none_any_more() {
+fn joining_agents_become_voters_and_leaving_agents_are_removed_as_voters() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let (a4, a5) = (site.add(), site.add());
@@ -83,7 +83,7 @@ fn only_a_member_that_is_down_is_forced_to_leave() {
 }
 
 #[test]
-fn replacements_of_a_lost_majority_name_the_recovery() {
+fn replacement_agents_report_that_quorum_loss_requires_recovery() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     site.bootstrap();
     site[1].kill();

@@ -132,7 +132,7 @@ fn the_other_agent_recovers_data_that_only_the_witness_has() {
 }
 
 #[test]
-fn a_second_loss_stops_the_tasks_and_says_why() {
+fn a_second_member_failure_stops_tasks_and_reports_quorum_loss() {
     let mut site = found("3200ms", vec![Task::ticking("tick")]);
     site[W].kill();
     site[0].kill();
@@ -159,7 +159,7 @@ fn a_second_loss_stops_the_tasks_and_says_why() {
 }
 
 #[test]
-fn a_witness_answers_as_a_follower_and_is_named() {
+fn a_witness_serves_requests_as_a_follower_and_is_labeled_as_a_witness() {
     let mut site = found("3200ms", vec![Task::once("one"), Task::once("two")]);
     site.wait_all_succeeded(0);
     eventually("it knows the leader's tasks", || site[W].tasks().is_some_and(|tasks| tasks.len() == 2));
@@ -204,7 +204,7 @@ fn a_witness_answers_as_a_follower_and_is_named() {
 }
 
 #[test]
-fn an_agent_that_is_restarted_as_a_witness_leads_no_more_until_it_is_restarted_as_one() {
+fn an_agent_restarted_as_a_witness_does_not_lead_until_the_role_is_removed() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("one"), Task::ticking("tick")]);
     site.bootstrap();
     site[0].signal(rustix::process::Signal::TERM);
@@ -242,7 +242,7 @@ fn an_agent_that_is_restarted_as_a_witness_leads_no_more_until_it_is_restarted_a
 }
 
 #[test]
-fn a_witness_that_joins_two_agents_becomes_the_third_voter_and_founders_that_are_all_witnesses_say_so() {
+fn a_joining_witness_becomes_the_third_voter_and_a_witness_only_bootstrap_is_reported() {
     let mut site = Site::new(2, "lan", "3200ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let witness = site.add();
@@ -272,7 +272,7 @@ fn a_witness_that_joins_two_agents_becomes_the_third_voter_and_founders_that_are
 }
 
 #[test]
-fn a_leader_that_is_killed_again_and_again_is_followed_with_the_vote_of_the_witness() {
+fn repeated_leader_kills_fail_over_with_the_witness_vote() {
     let mut site = found("1h", vec![Task::ticking("tick")]);
     // First the guardian reports the death of the agent. Then it is killed too, as when a machine loses power.
     for (what, rounds, with_guardian) in [("agent", 20, false), ("agent and guardian", 6, true)] {

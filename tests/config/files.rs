@@ -9,7 +9,7 @@ use quorate::config::{self, Check, Overrides};
 use super::{KEY, load, text};
 
 #[test]
-fn a_directory_is_read_in_order_of_names_and_not_deeper() {
+fn a_directory_is_read_in_lexical_order_without_recursion() {
     let dir = tempfile::tempdir().expect("a directory");
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
     write("b.json", r#"{"id": "from-b", "port": 1}"#);
@@ -53,7 +53,7 @@ fn blocks_of_several_files_merge_field_by_field() {
 }
 
 #[test]
-fn a_syntax_error_in_one_file_does_not_blame_the_others() {
+fn a_syntax_error_in_one_file_causes_no_errors_in_other_files() {
     let good = r#"high_availability { cluster { gossip { join = ["10.0.0.1"] } } }"#;
     let files: [(&str, &[u8]); 2] = [("a.hcl", good.as_bytes()), ("b.hcl", b"high_availability {")];
     let report = load(&files, &Overrides::default()).expect_err("refused");
@@ -77,7 +77,7 @@ fn a_bad_flag_is_underlined_on_the_command_line() {
 }
 
 #[test]
-fn a_check_tells_what_would_run() {
+fn config_check_summarizes_the_effective_configuration() {
     let config = r#"
 id = "cts-01"
 data_dir = "/var/lib/quorate"
@@ -214,25 +214,25 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400), json in any::<bool>()) {
+    fn arbitrary_bytes_do_not_cause_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400), json in any::<bool>()) {
         let name = if json { "a.json" } else { "a.hcl" };
         let loaded = load(&[(name, &bytes)], &Overrides::default());
         prop_assert!(!Check::new(&loaded).render(true, 80).is_empty());
     }
 
     #[test]
-    fn no_nearly_good_text_makes_it_panic(config in nearly()) {
+    fn nearly_valid_hcl_does_not_cause_a_panic(config in nearly()) {
         prop_assert!(!Check::new(&text("a.hcl", &config)).render(false, 80).is_empty());
     }
 
     #[test]
-    fn no_json_makes_it_panic(key in "[a-z_]{1,12}", value in "[\\[\\]{}:,\"a-z0-9. \\\\]{0,60}") {
+    fn arbitrary_json_does_not_cause_a_panic(key in "[a-z_]{1,12}", value in "[\\[\\]{}:,\"a-z0-9. \\\\]{0,60}") {
         let config = format!("{{\"{key}\": {value}}}");
         prop_assert!(!Check::new(&text("a.json", &config)).render(false, 80).is_empty());
     }
 
     #[test]
-    fn no_flag_makes_it_panic(id in ".{0,80}", addr in ".{0,30}", join in ".{0,60}", expect in any::<u16>()) {
+    fn arbitrary_flags_do_not_cause_a_panic(id in ".{0,80}", addr in ".{0,30}", join in ".{0,60}", expect in any::<u16>()) {
         let flags = Overrides {
             id: Some(id), http_addr: Some(addr.clone()), gossip_addr: Some(addr.clone()), advertise: Some(addr),
             join: vec![join], expect: Some(expect), ..Overrides::default()

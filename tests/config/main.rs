@@ -44,7 +44,7 @@ fn check(files: &[(&str, &str)], expected: &str) {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_nearest_name() {
+fn an_unknown_key_error_suggests_the_closest_match() {
     check(
         &[(
             "a.hcl",
@@ -71,7 +71,7 @@ buffer_perod {
 }
 
 #[test]
-fn a_wrong_type_says_what_is_expected() {
+fn a_type_error_shows_the_expected_type() {
     check(
         &[(
             "a.hcl",
@@ -105,7 +105,7 @@ driver "terraform" {
 }
 
 #[test]
-fn a_bad_duration_says_how_they_look() {
+fn an_invalid_duration_error_shows_the_expected_format() {
     check(
         &[(
             "a.hcl",
@@ -184,7 +184,7 @@ fn a_task_with_a_module_and_a_command_is_refused() {
 }
 
 #[test]
-fn a_task_name_in_two_files_points_at_both() {
+fn a_duplicate_task_name_error_shows_both_locations() {
     check(
         &[
             (
@@ -251,7 +251,7 @@ Advice:
 }
 
 #[test]
-fn a_bad_cron_says_which_fields_there_are() {
+fn an_invalid_cron_error_lists_the_expected_fields() {
     check(
         &[(
             "a.hcl",
@@ -283,7 +283,7 @@ fn a_bad_cron_says_which_fields_there_are() {
 }
 
 #[test]
-fn a_missing_expect_says_what_to_write() {
+fn a_missing_expect_error_suggests_a_value() {
     check(
         &[(
             "a.hcl",
@@ -346,7 +346,7 @@ fn a_key_of_the_wrong_length_is_not_shown() {
 }
 
 #[test]
-fn an_open_bind_without_a_key_says_what_to_do() {
+fn a_non_loopback_bind_without_a_gossip_key_gets_an_error_with_the_fix() {
     check(
         &[(
             "a.hcl",
@@ -435,7 +435,7 @@ fn timers_are_checked_together() {
 }
 
 #[test]
-fn a_missing_label_says_where_it_goes() {
+fn a_missing_block_label_error_shows_the_expected_syntax() {
     check(
         &[(
             "a.hcl",
@@ -465,7 +465,7 @@ fn a_missing_label_says_where_it_goes() {
 }
 
 #[test]
-fn mistakes_with_the_key_flag_get_advice_and_show_no_key() {
+fn key_flag_errors_suggest_a_fix_and_do_not_print_the_key() {
     let key = test_support::programs::new_key();
     let sandbox = test_support::Sandbox::new();
     sandbox.file("a.hcl", "id = \"a1\"");

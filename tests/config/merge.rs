@@ -130,7 +130,7 @@ fn uniqueness_is_checked_after_the_merge() {
 }
 
 #[test]
-fn files_come_in_the_order_of_the_flags_and_directories_in_the_order_of_names() {
+fn files_merge_in_flag_order_and_directory_entries_in_lexical_order() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, port: u16| {
         fs::write(dir.path().join(name), format!("port = {port}")).unwrap();
@@ -186,7 +186,7 @@ fn an_invalid_or_unreadable_path_is_reported() {
 }
 
 #[test]
-fn names_of_tasks_are_names_only() {
+fn invalid_task_names_are_rejected() {
     for name in ["a/b", "..", "a\\nb", "a b", "1a", "", "a.b", "\u{fc}"] {
         let config = format!("task {{ name = \"{name}\" module = \"m/x\" condition \"members\" {{}} }}");
         let report = text("a.hcl", &config).expect_err("refused");

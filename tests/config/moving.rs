@@ -17,7 +17,7 @@ fn checked(config: &str) -> Check {
 }
 
 #[test]
-fn all_old_keys_still_work_and_are_listed() {
+fn deprecated_cts_keys_still_work_and_are_listed() {
     let config = r#"license_path = "x"
 service {
   name = "web"
@@ -98,7 +98,7 @@ fn enterprise_options_are_reported_clearly() {
 }
 
 #[test]
-fn each_difference_has_a_location_and_a_remedy() {
+fn each_difference_from_cts_has_a_location_and_a_fix() {
     let config = r#"port = 8558
 buffer_period {
   min = "10s"
@@ -157,7 +157,7 @@ high_availability {
 }
 
 #[test]
-fn a_configuration_of_ours_is_not_compared() {
+fn a_native_configuration_reports_no_differences_from_cts() {
     let ours = "http_addr = \"127.0.0.1:1\"\ndata_dir = \"d\"\ntask {\n  name = \"x\"\n  command = [\"true\"]\n  condition \
                 \"schedule\" { cron = \"@daily\" }\n}\n";
     let check = checked(ours);

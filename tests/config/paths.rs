@@ -67,7 +67,7 @@ fn a_named_file_is_read_or_gets_a_warning() {
 }
 
 #[test]
-fn a_task_file_says_what_it_leaves_out() {
+fn ignored_task_file_content_is_reported() {
     let task = "task { name = \"t\" command = [\"true\"] }";
     let dir = directory(&[("t.HCL", &format!("{task}\nterraform_provider \"fw\" {{}}")), ("t.txt", task)]);
     let config::TaskFile { object, warnings, .. } = config::task_file("t.HCL".as_ref(), dir.path()).unwrap();
@@ -78,7 +78,7 @@ fn a_task_file_says_what_it_leaves_out() {
 }
 
 #[test]
-fn files_are_read_as_any_editor_saves_them() {
+fn common_file_encodings_are_supported() {
     let config = "# the agent\nport = 7\nhigh_availability { cluster { gossip { encrypt_file = \"k.hcl.key\" } } }\n";
     let keys = format!("# in use\n{KEY}\n");
     let forms: [fn(&str) -> Vec<u8>; 4] = [
@@ -98,7 +98,7 @@ fn files_are_read_as_any_editor_saves_them() {
 }
 
 #[test]
-fn a_path_for_a_shell_gets_a_warning() {
+fn a_path_with_unexpanded_shell_syntax_gets_a_warning() {
     let dir = directory(&[]);
     for (config, key, path) in [
         ("data_dir = \"P\"", "data_dir", "~/quorate"),
@@ -119,7 +119,7 @@ fn a_path_for_a_shell_gets_a_warning() {
 }
 
 #[test]
-fn generated_files_replace_nothing_of_the_user() {
+fn a_task_directory_that_would_overwrite_user_files_is_rejected() {
     let dir =
         directory(&[("fw/main.tf", ""), ("fw/inner/main.tf", ""), ("lb/main.tf", ""), ("t/terraform.tfvars", "a = 1")]);
     std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).unwrap();

@@ -12,7 +12,7 @@ const BLOCKS: &str = r#"
 "#;
 
 #[test]
-fn the_check_prints_the_next_openings() {
+fn config_check_prints_upcoming_window_times() {
     let checked = check(&task(r#"after = ["fw"]  only_in = ["night"]"#), &[]);
     let text = checked.render(false, 100);
     assert!(checked.ok && text.contains("after fw; only in night"), "{text}");
@@ -20,7 +20,7 @@ fn the_check_prints_the_next_openings() {
 }
 
 #[test]
-fn each_mistake_is_named_at_its_place() {
+fn each_rollout_config_error_is_reported_with_its_location() {
     let window = |keys: &str| format!("window \"w\" {{ cron = \"0 1 * * *\"  {keys} }}");
     let cycle = task(r#"after = ["u"]"#) + r#"task { name = "u"  command = ["true"]  after = ["t"] }"#;
     let gap = task(r#"after = ["fw"]"#)

@@ -33,7 +33,7 @@ fn a_condition_without_its_query_is_refused() {
 }
 
 #[test]
-fn a_command_as_one_string_shows_the_list() {
+fn a_string_command_error_suggests_the_list_syntax() {
     check(
         &[(
             "a.hcl",
@@ -71,7 +71,7 @@ fn a_command_as_one_string_shows_the_list() {
 }
 
 #[test]
-fn a_mistake_of_syntax_is_pointed_at() {
+fn a_syntax_error_is_reported_with_its_location() {
     check(
         &[(
             "a.hcl",
@@ -95,7 +95,7 @@ http_addr 127.0.0.1
 }
 
 #[test]
-fn high_availability_without_gossip_says_what_to_add() {
+fn high_availability_without_gossip_gets_an_error_with_the_fix() {
     check(
         &[(
             "a.hcl",

@@ -37,7 +37,7 @@ fn key(path: &str, recurse: bool) -> ConsulQuery {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_registers_itself_and_goes_away_again() {
+async fn an_agent_registers_and_deregisters_itself() {
     let consul = WatchedConsul::start();
     let registrar = Registrar {
         client: quorate::source::consul::Client::new(&consul.settings()).await.unwrap(),

@@ -70,7 +70,7 @@ async fn five_hundred_services_need_fewer_than_ten_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_consul_that_refuses_connections_is_watched_with_a_few() {
+async fn watches_use_fewer_connections_when_consul_limits_them() {
     let consul = WatchedConsul::with_connections(15);
     let queries: Vec<ConsulQuery> = (0..25).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..25 {

@@ -9,7 +9,7 @@ use super::watcher::TestWatcher;
 use super::{key, regexp, service};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_an_outage_all_is_caught_up_and_nothing_was_ever_empty() {
+async fn watches_catch_up_after_an_outage_and_never_report_empty_results() {
     let mut consul = WatchedConsul::start();
     consul.register_node("a", "web", "passing");
     consul.put_key("k", "1");
@@ -34,7 +34,7 @@ async fn after_an_outage_all_is_caught_up_and_nothing_was_ever_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_consul_that_came_back_without_data_is_followed_again() {
+async fn watches_resume_after_consul_restarts_without_data() {
     let mut consul = WatchedConsul::start();
     for n in 0..20 {
         // Push this server's index far beyond its replacement's.

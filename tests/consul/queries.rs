@@ -9,12 +9,12 @@ use super::watcher::TestWatcher;
 use super::{key, regexp, service};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn services_by_name_and_by_regexp_follow_health() {
+async fn service_watches_by_name_and_regexp_track_health_changes() {
     follow_health(&WatchedConsul::start()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_of_the_streaming_backend_are_used() {
+async fn streaming_backend_responses_are_used() {
     let mut consul = WatchedConsul::start();
     consul.as_newer();
     follow_health(&consul).await;
@@ -63,7 +63,7 @@ async fn follow_health(consul: &WatchedConsul) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_catalog_and_keys_are_followed() {
+async fn catalog_and_kv_watches_track_changes() {
     let consul = WatchedConsul::start();
     let catalog = ConsulQuery::Catalog(CatalogQuery { regexp: "^web".to_owned(), ..CatalogQuery::default() });
     let (one, prefix) = (key("a b", false), key("a", true));
@@ -90,7 +90,7 @@ async fn the_catalog_and_keys_are_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn questions_that_cannot_be_answered_are_refused_in_consuls_words() {
+async fn invalid_queries_fail_with_the_consul_error_message() {
     let consul = WatchedConsul::start();
     let of = |datacenter: &str, namespace: &str, filter: &str| {
         let [datacenter, namespace, filter] = [datacenter, namespace, filter].map(ToOwned::to_owned);
@@ -112,7 +112,7 @@ async fn questions_that_cannot_be_answered_are_refused_in_consuls_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_regexp_goes_on_without_a_service_whose_name_consul_refuses() {
+async fn a_regexp_watch_skips_service_names_that_consul_rejects() {
     let consul = WatchedConsul::start();
     for name in ["web", "web\u{a0}shop", "web\tshop", "web shop?"] {
         consul.register_node("a", name, "passing");

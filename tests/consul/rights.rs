@@ -63,7 +63,7 @@ async fn until_hidden(watcher: &mut TestWatcher, query: &ConsulQuery, missing: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hidden_data_is_a_fault_with_an_old_consul_and_with_a_newer_one() {
+async fn acl_filtered_results_are_a_fault_on_old_and_new_consul_versions() {
     let mut consul = start(&[]);
     for _ in 0..2 {
         fill(&consul);
@@ -164,7 +164,7 @@ async fn taking_over(settings: &Settings, nodes: &[&str]) -> TestWatcher {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_evidence_counts_where_the_question_for_rights_is_refused() {
+async fn acl_filtering_is_inferred_when_the_permission_query_is_rejected() {
     let (mut consul, web) = (start(&["/v1/internal"]), service("web"));
     fill(&consul);
     grant(&consul, &LIMITED, &["key \"app/y\""]);
@@ -205,7 +205,7 @@ async fn other_evidence_counts_where_the_question_for_rights_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_denied_on_purpose_holds_nothing_back() {
+async fn an_intentionally_denied_key_does_not_block_the_watch() {
     let (mut consul, keys) = (start(&[]), key("app/", true));
     consul.as_newer();
     consul.put_key("app/secret", "1");
@@ -218,7 +218,7 @@ async fn a_key_that_is_denied_on_purpose_holds_nothing_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_with_older_rights_removes_nothing() {
+async fn a_stream_with_stale_acl_permissions_removes_no_instances() {
     let (mut consul, web) = (start(&[]), service("web"));
     fill(&consul);
     grant(&consul, &LIMITED, &["node \"b\""]);

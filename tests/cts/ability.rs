@@ -35,7 +35,7 @@ fn runs(file: &std::path::Path) -> Vec<usize> {
 }
 
 #[test]
-fn an_agent_with_fewer_rights_is_named_and_does_not_keep_the_leadership() {
+fn an_agent_missing_acl_permissions_is_reported_and_does_not_keep_leadership() {
     let consul = consul();
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let file = site.path().join("inputs");
@@ -65,7 +65,7 @@ fn an_agent_with_fewer_rights_is_named_and_does_not_keep_the_leadership() {
 }
 
 #[test]
-fn rights_that_are_gone_after_a_restart_count_only_when_an_operator_accepts_that() {
+fn acl_filtered_results_after_a_restart_are_applied_only_after_accept_hidden() {
     let consul = consul();
     let mut sandbox = CtsSandbox::new(&consul);
     let file = sandbox.path().join("inputs");
@@ -86,7 +86,7 @@ fn rights_that_are_gone_after_a_restart_count_only_when_an_operator_accepts_that
 }
 
 #[test]
-fn an_empty_answer_for_a_limited_token_holds_only_a_task_that_has_a_state() {
+fn an_empty_result_for_a_limited_token_holds_only_tasks_with_existing_state() {
     let consul = consul();
     let mut sandbox = CtsSandbox::new(&consul);
     sandbox.more = format!("token = \"{LIMITED}\"");
@@ -112,7 +112,7 @@ fn an_empty_answer_for_a_limited_token_holds_only_a_task_that_has_a_state() {
 }
 
 #[test]
-fn a_failed_task_runs_again_by_itself() {
+fn a_failed_task_is_retried_automatically() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.ready(

@@ -6,7 +6,7 @@ use test_support::Consul;
 use crate::harness::{CtsSandbox, task};
 
 #[test]
-fn the_first_and_the_last_instance_of_a_matching_service() {
+fn only_the_first_and_last_instance_of_a_matching_service_trigger_a_run() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);
     let api = "condition \"catalog-services\" {\n regexp = \"^api$\"\n }\n module_input \"services\" {\n names = [\"db\"]\n }";
@@ -39,7 +39,7 @@ fn the_first_and_the_last_instance_of_a_matching_service() {
 
 /// Create, inspect and run do not wait for a service that is not there.
 #[test]
-fn nothing_matches() {
+fn create_inspect_and_run_do_not_wait_for_a_matching_service() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");

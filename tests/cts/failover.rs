@@ -32,7 +32,7 @@ resource "terraform_data" "end" {
 "#;
 
 #[test]
-fn leaders_die_and_consul_stands_still_while_instances_come() {
+fn new_instances_are_applied_despite_leader_crashes_and_a_frozen_consul() {
     let consul = Consul::start();
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let record = site.path().join("runs");

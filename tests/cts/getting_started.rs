@@ -32,7 +32,7 @@ impl Drop for Shell {
 }
 
 #[test]
-fn a_service_in_consul_leads_to_a_real_change() {
+fn the_getting_started_guide_works_end_to_end() {
     let page = text_of("docs/getting-started.md");
     let steps = steps(&page);
     let (island, dir) = (LoopbackNamespace::create(), tempfile::tempdir().unwrap());

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use test_support::{Consul, Site, until};
 
 #[test]
-fn only_a_request_after_the_loss_overrules_a_guard_under_the_next_leader() {
+fn only_a_run_requested_after_instance_loss_overrides_a_guard_across_failover() {
     let consul = Consul::start();
     for id in ["w1", "w2"] {
         consul.register("web", id, "10.0.0.1");
@@ -54,7 +54,7 @@ fn only_a_request_after_the_loss_overrules_a_guard_under_the_next_leader() {
 }
 
 #[test]
-fn an_approval_overrules_a_guard_only_for_the_loss_that_its_plan_has() {
+fn an_approval_overrides_a_guard_only_for_the_instance_loss_in_its_plan() {
     let consul = Consul::start();
     for id in ["w1", "w2", "w3"] {
         consul.register("web", id, "10.0.0.1");
@@ -152,7 +152,7 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
 }
 
 #[test]
-fn a_deployment_overrules_no_guard() {
+fn a_deployment_does_not_override_a_guard() {
     let consul = Consul::start();
     consul.register("web", "w1", "10.0.0.1");
     let mut site = Site::new(1, "calm", "1h", Vec::new());

@@ -5,7 +5,7 @@ use test_support::Consul;
 use crate::harness::{CtsSandbox, task};
 
 #[test]
-fn keys_come_change_and_go() {
+fn creating_updating_and_deleting_keys_triggers_runs() {
     let consul = Consul::start();
     consul.put_key("there/a", "1");
     let sandbox = CtsSandbox::new(&consul);

@@ -13,7 +13,7 @@ use crate::harness::{CtsAgent, CtsSandbox};
 const TASKS: [&str; 3] = ["edge-backends", "edge-settings", "nightly"];
 
 #[test]
-fn a_configuration_of_cts_with_its_state() {
+fn a_cts_configuration_and_its_state_migrate_without_changes() {
     let consul = Consul::start();
     consul.register("web", "web-1", "10.0.0.1");
     consul.register_as(

@@ -65,7 +65,7 @@ const SIDE_BY_SIDE: usize = 4;
 
 /// `TAKE_OVER_CELLS` selects the cells whose name, such as `Vault/Standby`, contains one of its words.
 #[test]
-fn the_next_change_is_applied_whatever_one_agent_lacks() {
+fn the_next_change_is_applied_when_one_agent_is_missing_any_dependency() {
     let name = |(need, role): &(Need, Role)| format!("{need:?}/{role:?}");
     let all = TABLE.iter().flat_map(|(need, _)| ROLES.map(|role| (*need, role)));
     let cells: Vec<_> = match std::env::var("TAKE_OVER_CELLS") {

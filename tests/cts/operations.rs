@@ -74,7 +74,7 @@ fn a_cluster_grows_and_shrinks() {
 }
 
 #[test]
-fn the_keys_of_the_traffic_and_at_rest_are_changed() {
+fn gossip_and_at_rest_encryption_keys_are_rotated() {
     let (mut machines, all) = (Machines::found(), [0, 1, 2]);
     let mut steps = Procedure::read("keys.md", "Rotate the gossip encryption key");
     steps.run(&mut machines, &[1]);
@@ -103,7 +103,7 @@ fn the_keys_of_the_traffic_and_at_rest_are_changed() {
 }
 
 #[test]
-fn a_forced_run_passes_a_pause() {
+fn a_forced_run_bypasses_a_pause() {
     let (mut machines, mut steps) = (Machines::found(), procedure("Pause"));
     let printed = steps.run(&mut machines, &[2]);
     assert!(printed.contains("firewall upgrade") && printed.contains("The cluster has resumed"), "{printed}");

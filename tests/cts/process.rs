@@ -75,7 +75,7 @@ fn without_tasks() {
 /// `E2ERestartConsul`: Consul restarts on the same port with an empty catalog. The agent does not destroy everything in
 /// response, and applies later registrations.
 #[test]
-fn consul_comes_back_empty() {
+fn the_agent_recovers_when_consul_restarts_with_an_empty_catalog() {
     let mut consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let mut sandbox = CtsSandbox::new(&consul);
@@ -131,7 +131,7 @@ fn a_module_without_the_services_variable() {
 
 /// `E2E_TriggerTaskWhenActive` and `..MultipleTimes`.
 #[test]
-fn changes_during_a_run_are_one_run_more() {
+fn changes_during_a_run_are_coalesced_into_one_more_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("web", "web-1", "10.0.0.9");

@@ -39,7 +39,7 @@ resource "terraform_data" "secrets" {
 "#;
 
 #[test]
-fn drift_is_what_a_run_would_change() {
+fn drift_checks_report_only_changes_that_a_run_would_apply() {
     check_drift("");
 }
 

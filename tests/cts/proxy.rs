@@ -11,7 +11,7 @@ use crate::harness::CtsSandbox;
 const TASK: &str = "task {\n name = \"t\"\n command = [\"true\"]\n condition \"services\" { names = [\"api\"] }\n}\n";
 
 #[test]
-fn the_loopback_is_asked_directly_and_an_error_names_the_proxy() {
+fn loopback_bypasses_the_proxy_and_errors_identify_the_proxy() {
     check("HTTP_PROXY", "localhost");
 }
 

@@ -30,7 +30,7 @@ fn back_up_and_restore() {
 }
 
 #[test]
-fn one_survivor() {
+fn recover_from_quorum_loss_with_one_surviving_agent() {
     let (mut procedure, mut machines) = (Procedure::read("recovery.md", "Recover from quorum loss"), Machines::found());
     // This guarantees that the survivor has the state.
     lose(&mut machines, 1);

@@ -48,7 +48,7 @@ fn the_agent_registers_again_when_consul_has_lost_it() {
 }
 
 #[test]
-fn configured() {
+fn registration_uses_the_configured_name_and_address() {
     let consul = Consul::start();
     let mut sandbox = CtsSandbox::new(&consul);
     sandbox.driver.push_str("id = \"cts-02\"\n");
@@ -78,7 +78,7 @@ fn a_check_that_does_not_reach_the_agent_is_reported() {
 }
 
 #[test]
-fn switched_off() {
+fn registration_can_be_disabled() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let mut sandbox = CtsSandbox::new(&consul);
@@ -90,7 +90,7 @@ fn switched_off() {
 
 /// When Consul's ACLs forbid the registration, the tasks still run.
 #[test]
-fn refused_by_consul() {
+fn tasks_still_run_when_consul_denies_registration() {
     let consul = Consul::start_with(
         "acl { enabled = true default_policy = \"deny\" down_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }",
         Some("root"),

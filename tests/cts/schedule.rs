@@ -56,7 +56,7 @@ fn second(event: &Value) -> u32 {
 }
 
 #[test]
-fn made_and_deleted_at_run_time() {
+fn a_scheduled_task_is_created_and_deleted_at_runtime() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.serve("");

@@ -75,7 +75,7 @@ impl Secured {
 }
 
 #[test]
-fn all_goes_by_mutual_tls_and_a_token_with_few_rights() {
+fn consul_access_works_with_mutual_tls_and_a_least_privilege_token() {
     let secured = Secured::start();
     let consul = &secured.consul;
     consul.register("api", "api-1", "10.0.0.1");
@@ -117,7 +117,7 @@ fn all_goes_by_mutual_tls_and_a_token_with_few_rights() {
 }
 
 #[test]
-fn a_consul_whose_certificate_is_trusted_by_itself_is_taken() {
+fn a_trusted_self_signed_consul_certificate_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     self_signed(dir.path(), "server");
     let https = free_port();
@@ -133,7 +133,7 @@ fn a_consul_whose_certificate_is_trusted_by_itself_is_taken() {
 }
 
 #[test]
-fn a_consul_on_a_socket_serves_all_that_one_on_a_port_does() {
+fn watches_state_and_registration_work_over_a_consul_unix_socket() {
     let dir = tempfile::tempdir().unwrap();
     let socket = format!("unix://{}", dir.path().join("consul.sock").display());
     let consul = Consul::start_with(&format!("addresses {{ http = \"127.0.0.1 {socket}\" }}"), None);

@@ -58,7 +58,7 @@ fn assert_fed(sandbox: &CtsSandbox, instances: &[&str]) {
 }
 
 #[test]
-fn module_input_is_taken_along_and_makes_nothing_run() {
+fn module_input_is_passed_to_the_module_but_triggers_no_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.put_key("mode", "one");
@@ -163,7 +163,7 @@ fn queries_that_consul_refuses() {
 
 /// `E2E_FilterStatus`.
 #[test]
-fn only_passing_instances_unless_the_filter_speaks_of_checks() {
+fn only_passing_instances_are_used_unless_the_filter_references_checks() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     consul.register("api", "api-2", "10.0.0.2");

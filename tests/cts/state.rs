@@ -78,7 +78,7 @@ fn a_task_without_a_state_runs_after_a_failed_first_run() {
 }
 
 #[test]
-fn the_state_follows_the_configuration_from_every_directory() {
+fn state_migrates_to_the_configured_backend_from_any_working_directory() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let mut sandbox = CtsSandbox::new(&consul);
@@ -151,7 +151,7 @@ fn the_state_follows_the_configuration_from_every_directory() {
 
 /// Each run has a new directory, as on another agent.
 #[test]
-fn another_path_moves_the_state_and_another_server_without_it_holds_the_task() {
+fn a_new_backend_path_migrates_state_and_a_server_without_the_state_holds_the_task() {
     let (consul, empty) = (Consul::start(), Consul::start());
     consul.register("api", "api-1", "10.0.0.1");
     let mut sandbox = CtsSandbox::new(&consul);
@@ -175,7 +175,7 @@ fn another_path_moves_the_state_and_another_server_without_it_holds_the_task() {
 
 /// Each run has a new directory, as on another agent, and writes a new version.
 #[test]
-fn a_server_that_was_left_has_an_older_copy_and_holds_the_task() {
+fn switching_back_to_a_server_with_outdated_state_holds_the_task() {
     let (first, second) = (Consul::start(), Consul::start());
     let mut sandbox = CtsSandbox::new(&first);
     let counted = fs::read_to_string(sandbox.path().join("modules/counted/main.tf")).unwrap();
@@ -205,7 +205,7 @@ fn a_server_that_was_left_has_an_older_copy_and_holds_the_task() {
 }
 
 #[test]
-fn the_state_of_a_renamed_task_comes_from_its_earlier_backend_as_the_error_says() {
+fn the_suggested_commands_migrate_a_renamed_tasks_state_from_its_previous_backend() {
     let consul = Consul::start();
     for (old, new) in [("one", String::new()), ("two", in_consul("three", ""))] {
         let mut sandbox = CtsSandbox::new(&consul);
@@ -249,7 +249,7 @@ fn a_listed_state_that_was_locked_but_never_written_can_be_deleted() {
 }
 
 #[test]
-fn the_state_that_cts_has_left_is_imported_once() {
+fn existing_cts_state_is_imported_once() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let sandbox = CtsSandbox::new(&consul);
@@ -287,7 +287,7 @@ fn a_state_at_the_path_of_the_first_release_is_found() {
 }
 
 #[test]
-fn a_consul_lock_is_said_to_expire_by_itself() {
+fn a_consul_lock_error_explains_that_the_lock_expires_automatically() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);
     let agent = sandbox.ready(&task("edge", "counted", &format!("{SERVICES}\n policy {{ retries = 0 }}")));

@@ -34,7 +34,7 @@ fn site(consul: &Consul, keys: &str) -> Site {
 }
 
 #[test]
-fn a_guarded_task_is_behind_in_the_api_the_metrics_and_the_notices_until_a_request_is_served() {
+fn a_guarded_task_is_behind_in_api_metrics_and_notifications_until_a_requested_run() {
     let consul = Consul::start();
     for id in ["w1", "w2"] {
         consul.register_as(&json!({"ID": id, "Name": "web", "Address": "10.0.0.1", "Port": 80}));
@@ -68,7 +68,7 @@ fn a_guarded_task_is_behind_in_the_api_the_metrics_and_the_notices_until_a_reque
 }
 
 #[test]
-fn a_change_that_no_variable_shows_replaces_no_plan_and_causes_no_apply() {
+fn a_change_that_affects_no_variable_keeps_the_plan_and_skips_the_apply() {
     let consul = Consul::start();
     let weigh = |weight: u32| {
         consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}));
@@ -96,7 +96,7 @@ fn a_change_that_no_variable_shows_replaces_no_plan_and_causes_no_apply() {
 }
 
 #[test]
-fn a_killed_apply_is_lost_also_with_a_state_in_consul() {
+fn a_killed_apply_with_consul_state_is_reported_as_a_lost_apply() {
     let consul = Consul::start();
     let mut site = site(&consul, "module = \"DIR/module\"\n policy { lost_apply = \"hold\" }");
     let backend = format!(
@@ -156,7 +156,7 @@ fn a_trigger_applies_a_module_that_calls_one_with_a_data_source() {
 }
 
 #[test]
-fn a_restart_with_new_files_and_a_loss_are_shown_and_decided_in_a_pause() {
+fn a_new_revision_and_a_tripped_guard_are_reported_and_resolved_while_paused() {
     let consul = Consul::start();
     for id in ["w1", "w2"] {
         consul.register_as(&json!({"ID": id, "Name": "web"}));

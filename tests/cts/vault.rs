@@ -101,7 +101,7 @@ pub(crate) fn template(path: &str, field: &str) -> Value {
 }
 
 #[test]
-fn tokens_and_leases_live_as_long_as_they_are_used() {
+fn vault_tokens_and_leases_stay_valid_only_while_in_use() {
     let (consul, vault) = (Consul::start_with(ACL, Some("root")), Vault::start());
     a_wrapped_token_is_unwrapped_once_and_renewed(&consul, &vault);
 
@@ -180,7 +180,7 @@ fn a_wrapped_token_is_unwrapped_once_and_renewed(consul: &Consul, vault: &Vault)
 }
 
 #[test]
-fn secrets_that_others_may_need_outlive_their_run() {
+fn potentially_shared_secrets_are_not_revoked_after_a_run() {
     let (consul, vault) = (Consul::start_with(ACL, Some("root")), Vault::start());
     vault.mount_consul(&consul);
     for role in ["login", "module", "command", "cached"] {

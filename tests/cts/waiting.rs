@@ -29,7 +29,7 @@ stop_server() { cp pool pool-at-stop; }
 "#;
 
 #[test]
-fn the_recipe_stops_a_server_after_its_removal_although_the_leader_dies_and_the_name_server_is_down() {
+fn the_documented_server_removal_script_survives_failover_and_a_disabled_dns_task() {
     let consul = Consul::start();
     let site = found(3, &consul);
     assert!(quorate(&site, 2, "task disable dns").status.success());
@@ -68,7 +68,7 @@ fn the_recipe_stops_a_server_after_its_removal_although_the_leader_dies_and_the_
 }
 
 #[test]
-fn a_success_needs_a_fresh_answer_and_a_clear_question() {
+fn task_wait_requires_fresh_source_data_and_an_unambiguous_query() {
     let consul = Consul::start();
     let site = found(1, &consul);
     consul.pause();

@@ -37,7 +37,7 @@ fn command(sandbox: &Sandbox, agent: &Agent, words: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn a_command_that_ignores_the_interrupt_is_killed_after_its_grace() {
+fn a_command_that_ignores_sigint_is_killed_after_its_grace_period() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start(&task("hang", &format!("trap '' INT; {HANG}"), "grace = \"1s\""));
     let pid = pid(&sandbox);
@@ -180,7 +180,7 @@ fn a_task_is_deleted_while_it_runs() {
 }
 
 #[test]
-fn a_run_that_takes_longer_than_its_timeout_is_ended_and_not_tried_again() {
+fn a_run_that_exceeds_its_timeout_is_terminated_and_not_retried() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start(&task("late", HANG, "timeout = \"3s\""));
     let event = agent.event("late");

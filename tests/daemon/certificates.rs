@@ -13,7 +13,7 @@ const P521: &str = "ec -pkeyopt ec_paramgen_curve:P-521";
 const LAX: &str = "-cipher DEFAULT@SECLEVEL=0";
 
 #[test]
-fn a_client_accepts_what_cts_accepts_and_names_the_cause_of_a_refusal() {
+fn the_client_accepts_the_same_certificates_as_cts_and_explains_rejections() {
     // OpenSSL responds with a connection status page.
     const ACCEPTED: &str = "unexpected response from";
     for (authority, key, digest, flags, expected) in [
@@ -38,7 +38,7 @@ fn a_client_accepts_what_cts_accepts_and_names_the_cause_of_a_refusal() {
 }
 
 #[test]
-fn the_api_takes_p521_and_logs_why_it_refuses_a_client() {
+fn the_api_accepts_p521_and_logs_why_it_rejects_a_client_certificate() {
     let sandbox = with_authority(P521);
     for (name, key) in [("server", P521), ("client", P521), ("weak", "rsa:1024")] {
         issue(&sandbox, name, key, "sha512");
@@ -77,7 +77,7 @@ fn a_redirect_from_https_to_http_is_not_followed() {
 }
 
 #[test]
-fn status_warns_before_the_certificate_ends_and_until_it_is_renewed() {
+fn status_warns_about_an_expiring_certificate_until_it_is_renewed() {
     let sandbox = with_authority(P384);
     issue(&sandbox, "server", P384, "sha256");
     let sign = |days: u32| {

@@ -23,7 +23,7 @@ fn an_argument_that_looks_like_a_secret_is_not_printed() {
 }
 
 #[test]
-fn terraform_is_looked_for() {
+fn config_check_locates_the_terraform_binary() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "variable \"services\" {}\n");
     script(&sandbox, "bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
@@ -54,7 +54,7 @@ fn terraform_is_looked_for() {
 }
 
 #[test]
-fn a_syntax_error_in_a_module_and_a_check_that_consul_cannot_make_are_warnings() {
+fn a_module_syntax_error_and_an_unusable_consul_health_check_are_warnings() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "variable \"services\" {}\nlocals { a = }\n");
     script(&sandbox, "bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
@@ -74,7 +74,7 @@ fn a_syntax_error_in_a_module_and_a_check_that_consul_cannot_make_are_warnings()
 
 /// The check finds everything that prevents startup, reports the same messages, and changes nothing.
 #[test]
-fn the_check_finds_every_problem_that_stops_a_start() {
+fn config_check_finds_every_problem_that_prevents_startup() {
     let sandbox = super::tls::sandbox();
     sandbox.file("file", "a file, no directory\n");
     sandbox.file("taken.sock", "a file, no socket\n");
@@ -144,7 +144,7 @@ fn the_check_finds_every_problem_that_stops_a_start() {
 }
 
 #[test]
-fn the_flags_of_a_start_count_in_a_check() {
+fn config_check_validates_start_flags() {
     let sandbox = Sandbox::new();
     sandbox.file("a.hcl", "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n");
     sandbox.file("file", "a file, no directory\n");
@@ -189,7 +189,7 @@ fn problems_that_stop_a_task_are_reported() {
 
 /// The runs of such a task fail. Whether Terraform is installed does not matter here.
 #[test]
-fn a_module_without_the_variable_that_it_will_get_is_reported() {
+fn a_module_missing_a_required_input_variable_is_reported() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "output \"x\" {\n  value = 1\n}\n");
     sandbox.file("a.hcl", format!("id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\n{MODULE}"));
@@ -208,7 +208,7 @@ fn a_module_without_the_variable_that_it_will_get_is_reported() {
 }
 
 #[test]
-fn a_running_agent_is_no_obstacle_to_its_check() {
+fn config_check_succeeds_while_the_agent_is_running() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("data_dir = \"data\"\n");
     sandbox.file("same.hcl", format!("id = \"a1\"\nhttp_addr = \"{}\"\ndata_dir = \"data\"\n", agent.addr));
@@ -222,7 +222,7 @@ fn a_running_agent_is_no_obstacle_to_its_check() {
 }
 
 #[test]
-fn without_a_configured_id_an_agent_keeps_the_one_of_its_data() {
+fn without_a_configured_id_an_agent_uses_the_id_from_its_data_directory() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("");
     agent.wait_leading();

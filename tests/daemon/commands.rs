@@ -24,7 +24,7 @@ const NEVER: &str = "0 0 1 1 *";
 const EVERY_SECOND: &str = "* * * * * * *";
 
 #[test]
-fn wrong_use_and_refusals_have_their_texts_and_codes() {
+fn usage_and_api_errors_have_the_expected_messages_and_exit_codes() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -50,7 +50,7 @@ fn wrong_use_and_refusals_have_their_texts_and_codes() {
 }
 
 #[test]
-fn a_task_is_enabled_with_a_yes_without_being_asked_or_not_at_all() {
+fn task_enable_requires_confirmation_or_auto_approve() {
     let sandbox = sandbox();
     let tasks: String =
         ["asked", "told", "left"].iter().map(|name| task(&sandbox, name, NEVER, "enabled = false")).collect();
@@ -80,7 +80,7 @@ fn a_task_is_enabled_with_a_yes_without_being_asked_or_not_at_all() {
 }
 
 #[test]
-fn a_disabled_task_rests_until_it_is_enabled_again() {
+fn a_disabled_task_does_not_run_until_it_is_enabled_again() {
     let sandbox = sandbox();
     let agent = sandbox.start(&task(&sandbox, "clock", EVERY_SECOND, ""));
     poll(|| (agent.events("clock").len() > 1).then_some(()));
@@ -99,7 +99,7 @@ fn a_disabled_task_rests_until_it_is_enabled_again() {
 }
 
 #[test]
-fn a_task_is_created_from_a_file_after_a_yes() {
+fn a_task_is_created_from_a_file_after_confirmation() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -132,7 +132,7 @@ fn a_task_is_created_from_a_file_after_a_yes() {
 }
 
 #[test]
-fn variables_of_a_created_task_are_files_of_the_client() {
+fn task_create_reads_variable_files_on_the_client() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -178,7 +178,7 @@ fn files_without_exactly_one_task_in_current_syntax_are_refused() {
 }
 
 #[test]
-fn a_task_is_deleted_after_a_yes() {
+fn a_task_is_deleted_after_confirmation() {
     let sandbox = sandbox();
     let agent = sandbox.start(&(task(&sandbox, "asked", NEVER, "") + &task(&sandbox, "told", NEVER, "")));
     agent.event("asked");
@@ -204,7 +204,7 @@ fn a_task_is_deleted_after_a_yes() {
 }
 
 #[test]
-fn a_name_is_used_again_and_each_creation_is_one_event() {
+fn a_task_name_can_be_reused_and_each_creation_records_one_event() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -264,7 +264,7 @@ fn a_schedule_begins_with_the_creation_and_ends_with_the_deletion() {
 }
 
 #[test]
-fn a_task_runs_when_it_is_asked_to_and_is_listed_and_shown() {
+fn a_task_can_be_run_on_demand_listed_and_shown() {
     let sandbox = sandbox();
     let agent = sandbox.start(&task(&sandbox, "net", NEVER, ""));
     let first = agent.event("net")["id"].clone();

@@ -16,7 +16,7 @@ const TASK: &str =
 const IDENTITY: [&str; 2] = ["-client-cert=client.pem", "-client-key=client.key"];
 
 #[test]
-fn every_command_speaks_tls_with_a_file_or_a_directory_of_authorities() {
+fn every_command_supports_tls_with_a_ca_file_or_directory() {
     for (server, identity) in [(SERVER, &[][..]), (MUTUAL, &IDENTITY[..])] {
         let sandbox = sandbox();
         sandbox.file("task.hcl", TASK.replace("NAME", "made"));
@@ -47,7 +47,7 @@ fn every_command_speaks_tls_with_a_file_or_a_directory_of_authorities() {
 }
 
 #[test]
-fn tls_errors_use_the_words_of_cts() {
+fn tls_errors_match_cts_wording() {
     let sandbox = sandbox();
     let agent = start(&sandbox, SERVER);
     let refused = |args: &[&str], env: &[(&str, &str)], words: &str| {
@@ -81,7 +81,7 @@ fn tls_errors_use_the_words_of_cts() {
 }
 
 #[test]
-fn a_client_without_the_right_certificate_is_told_so() {
+fn a_missing_or_untrusted_client_certificate_gets_a_clear_error() {
     let sandbox = sandbox();
     let agent = start(&sandbox, MUTUAL);
     let said = |identity: &[&str], env: &[(&str, &str)]| {
@@ -113,7 +113,7 @@ fn tls_to_an_agent_without_it_is_reported() {
 }
 
 #[test]
-fn certificates_that_are_trusted_by_themselves_may_be_authorities() {
+fn a_trusted_self_signed_ca_certificate_is_accepted_as_a_leaf() {
     let sandbox = sandbox();
     for name in ["server", "client", "stranger"] {
         self_signed(&sandbox.path(""), name);
@@ -198,7 +198,7 @@ fn a_protocol_mismatch_with_consul_is_reported() {
 }
 
 #[test]
-fn downloads_know_the_same_certificates() {
+fn downloads_use_the_same_certificate_verification() {
     let sandbox = sandbox();
     self_signed(&sandbox.path(""), "server");
     // An agent's API has no releases, but its certificate is checked first.

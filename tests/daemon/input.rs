@@ -8,7 +8,7 @@ const GOOD: &str = "variable \"services\" {}\nresource \"terraform_data\" \"x\" 
 const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 *\" }";
 
 #[test]
-fn a_schedule_is_shown_with_its_next_times_and_an_unknown_local_zone_is_named() {
+fn a_schedule_shows_its_next_run_times_and_an_unknown_local_time_zone_is_reported() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start("timezone = \"Asia/Tokyo\"\n");
     agent.wait_leading();
@@ -28,7 +28,7 @@ fn a_schedule_is_shown_with_its_next_times_and_an_unknown_local_zone_is_named() 
 }
 
 #[test]
-fn a_task_that_cannot_run_says_why_and_the_others_run() {
+fn a_task_that_cannot_run_reports_its_error_and_does_not_block_others() {
     let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {
         format!(
@@ -109,7 +109,7 @@ fn a_bad_task_object_is_refused_and_nothing_is_added() {
 }
 
 #[test]
-fn a_configuration_that_is_wrong_starts_nothing() {
+fn an_invalid_configuration_fails_startup_and_creates_no_files() {
     for config in [
         "task { name = \"a/b\" module = \"m/x\" condition \"members\" {} }",
         "task { name = \"a\" module = \"m/x\" condition \"schedule\" { cron = \"* * * *\" } }",

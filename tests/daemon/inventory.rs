@@ -26,7 +26,7 @@ task {
 "#;
 
 #[test]
-fn a_task_follows_the_content_and_keeps_it_through_failures() {
+fn a_task_tracks_inventory_changes_and_keeps_the_last_result_when_polls_fail() {
     let sandbox = Sandbox::new();
     prints(&sandbox, &json!([web("a"), web("b")]));
     let agent = sandbox.start(CONFIG);
@@ -66,7 +66,7 @@ fn a_task_follows_the_content_and_keeps_it_through_failures() {
 }
 
 #[test]
-fn a_name_that_matches_nothing_and_a_field_that_stands_twice_are_shown() {
+fn unmatched_service_names_and_duplicate_fields_are_reported() {
     let sandbox = Sandbox::new();
     sandbox.file("list", "cat output");
     sandbox
@@ -82,7 +82,7 @@ fn a_name_that_matches_nothing_and_a_field_that_stands_twice_are_shown() {
 }
 
 #[test]
-fn task_wait_includes_the_poll_that_confirms_a_loss() {
+fn task_wait_includes_the_poll_that_confirms_removed_instances() {
     let sandbox = Sandbox::new();
     prints(&sandbox, &json!([web("a")]));
     let agent = sandbox.start(CONFIG);
@@ -94,7 +94,7 @@ fn task_wait_includes_the_poll_that_confirms_a_loss() {
 }
 
 #[test]
-fn a_reader_learns_that_a_program_fails_but_not_what_it_prints() {
+fn the_read_role_sees_an_inventory_command_failure_but_not_its_output() {
     let sandbox = Sandbox::new();
     sandbox.file("list", r#"echo '["k3y in the output"]'; echo k3y in the error >&2"#);
     let agent = sandbox.start(&format!("{CONFIG}access {{ default = \"read\" }}"));
@@ -108,7 +108,7 @@ fn a_reader_learns_that_a_program_fails_but_not_what_it_prints() {
 }
 
 #[test]
-fn the_program_ends_at_its_timeout_and_with_the_agent() {
+fn the_inventory_command_is_terminated_on_timeout_and_on_agent_exit() {
     let sandbox = Sandbox::new();
     sandbox.file("list", "trap '' INT TERM; setsid sleep 600 & echo $! > pid; wait");
     let child = || {
@@ -136,7 +136,7 @@ fn the_program_ends_at_its_timeout_and_with_the_agent() {
 }
 
 #[test]
-fn a_reload_adds_an_inventory_that_tasks_of_the_api_can_name() {
+fn a_reload_adds_an_inventory_that_api_created_tasks_can_reference() {
     let sandbox = Sandbox::new();
     // Together they fit neither into one page nor into one message to the guardian.
     let large = |n| json!({"id": n, "name": "web", "address": "x", "meta": {"text": "x".repeat(900_000)}});
@@ -184,7 +184,7 @@ fn config_check_runs_the_program_only_on_request() {
 }
 
 #[test]
-fn a_follower_that_cannot_poll_is_passed_over_and_the_next_leader_polls_before_it_runs() {
+fn failover_skips_a_follower_that_cannot_poll_and_the_new_leader_polls_before_running() {
     let (sandbox, mut site) = (Sandbox::new(), test_support::Site::new(3, "lan", "3200ms", Vec::new()));
     prints(&sandbox, &json!([web("a")]));
     let dir = sandbox.path("");

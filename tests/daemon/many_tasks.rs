@@ -33,7 +33,7 @@ fn runs(site: &ApiSite, task: &str) -> u64 {
 }
 
 #[test]
-fn a_pattern_needs_a_yes_and_touches_only_its_tasks() {
+fn a_pattern_requires_confirmation_and_affects_only_matching_tasks() {
     let site = site();
     let enabled = || {
         ["web-1", "web-2", "db"]
@@ -101,7 +101,7 @@ fn a_restored_state_is_undone_by_the_printed_command() {
 }
 
 #[test]
-fn ctrl_c_says_that_the_run_goes_on_and_how_to_cancel_it() {
+fn ctrl_c_prints_that_the_run_continues_and_how_to_cancel_it() {
     let site = site();
     std::fs::write(site.dir.path().join("wait"), "").unwrap();
     // A script starts these tests in the background, where SIGINT is ignored.

@@ -20,7 +20,7 @@ task {
 "#;
 
 #[test]
-fn a_dead_site_stops_no_other_after_a_failover_or_a_full_restart() {
+fn an_unreachable_site_does_not_block_others_after_a_failover_or_full_restart() {
     let (sandbox, mut site) = start();
     fs::remove_file(sandbox.path("ams")).unwrap();
     site[0].kill();

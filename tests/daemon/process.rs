@@ -3,7 +3,7 @@
 use test_support::{Sandbox, poll};
 
 #[test]
-fn flags_take_both_forms_with_and_without_start() {
+fn both_flag_syntaxes_work_with_and_without_the_start_command() {
     for args in [
         &["start", "-config-file", "agent.hcl"][..],
         &["start", "-config-file=agent.hcl"],
@@ -26,7 +26,7 @@ fn flags_take_both_forms_with_and_without_start() {
 }
 
 #[test]
-fn a_local_backend_has_its_state_in_four_places() {
+fn the_local_backend_state_path_depends_on_the_configuration() {
     let sandbox = Sandbox::new();
     let elsewhere = sandbox.path("elsewhere");
     for (name, backend, more, state) in [

@@ -22,7 +22,7 @@ fn a_single_agent_does_not_wait_for_the_lease_of_its_last_process() {
 }
 
 #[test]
-fn a_new_cluster_says_that_it_waits_for_a_dead_address_in_join() {
+fn bootstrap_reports_that_it_is_waiting_for_an_unreachable_join_address() {
     let (sandbox, [own, dead]) = (Sandbox::new(), [(); 2].map(|()| format!("127.0.0.1:{}", free_port())));
     let gossip = format!(r#"bind = "{own}" join = ["{own}", "{dead}"] expect = 3"#);
     let agent = sandbox.start(&format!("high_availability {{ cluster {{ gossip {{ {gossip} }} }} }}"));

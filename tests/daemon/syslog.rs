@@ -9,7 +9,7 @@ use test_support::Sandbox;
 const BLOCK: &str = "syslog {\n  name = \"edge-cts\"\n  facility = \"LOCAL3\"\n  path = \"syslog\"\n}\n";
 
 #[test]
-fn every_line_of_the_log_is_copied() {
+fn every_log_line_is_also_sent_to_syslog() {
     let sandbox = Sandbox::new();
     let receiver = receiver(&sandbox);
     let agent = sandbox.start(BLOCK);
@@ -24,7 +24,7 @@ fn every_line_of_the_log_is_copied() {
 }
 
 #[test]
-fn a_syslog_that_is_away_is_reported_once_and_found_again() {
+fn an_unreachable_syslog_is_reported_once_and_reconnected() {
     let sandbox = Sandbox::new();
     let agent = sandbox.start(BLOCK);
     let line = agent.wait_log("syslog is unreachable");

@@ -9,7 +9,7 @@ task { name = "works"  command = ["true"] }
 "#;
 
 #[test]
-fn a_pipe_gets_one_line_for_each_task_and_standard_error_the_reasons() {
+fn piped_output_has_one_line_per_task_and_reasons_go_to_stderr() {
     let mut site = ApiSite::new(1, TASKS);
     site.bootstrap();
     let list = || site.quorate(0, None, &["task", "list"]);

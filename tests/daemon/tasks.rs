@@ -57,7 +57,7 @@ fn a_reload_refuses_a_second_task_for_a_provider_that_commits() {
 }
 
 #[test]
-fn status_endpoints_tell_of_good_bad_and_disabled_tasks() {
+fn status_endpoints_report_successful_failed_and_disabled_tasks() {
     let sandbox = sandbox();
     let task = |name: &str, module: &str, more: &str| {
         format!(
@@ -202,7 +202,7 @@ fn a_task_is_created_triggered_and_deleted_and_its_name_used_again() {
 }
 
 #[test]
-fn a_run_by_hand_costs_three_durable_writes_at_most_and_its_log_another_one() {
+fn a_manual_run_needs_at_most_three_durable_writes_plus_one_for_its_log() {
     costs("runs { keep = 0 }\n", 3);
     costs("", 4);
 }
@@ -241,7 +241,7 @@ fn costs(runs: &str, most: u32) {
 }
 
 #[test]
-fn a_task_that_runs_is_deleted_when_it_has_run() {
+fn a_running_task_is_deleted_after_its_run_finishes() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -255,7 +255,7 @@ fn a_task_that_runs_is_deleted_when_it_has_run() {
 }
 
 #[test]
-fn a_task_created_with_run_now_has_run_or_is_not_there() {
+fn run_now_creates_a_task_only_if_its_first_run_succeeds() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();
@@ -280,7 +280,7 @@ fn a_task_created_with_run_now_has_run_or_is_not_there() {
 }
 
 #[test]
-fn a_task_is_inspected_without_being_made() {
+fn a_task_is_inspected_without_being_created() {
     let sandbox = sandbox();
     let agent = sandbox.start("");
     agent.wait_leading();

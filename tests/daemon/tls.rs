@@ -11,7 +11,7 @@ use test_support::{Sandbox, free_port, poll};
 const SERVER_ONLY: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
 
 #[test]
-fn the_api_speaks_tls_and_nothing_else() {
+fn a_tls_enabled_api_rejects_plain_http() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     assert!(agent.log().contains("tls=true"), "{}", agent.log());
@@ -30,7 +30,7 @@ fn the_api_speaks_tls_and_nothing_else() {
 }
 
 #[test]
-fn clients_show_a_certificate_of_the_authority() {
+fn clients_must_present_a_certificate_signed_by_the_ca() {
     for authority in ["ca_cert = \"ca.pem\"", "ca_path = \"authorities\""] {
         let sandbox = sandbox();
         let agent = sandbox.start(&format!(
@@ -45,7 +45,7 @@ fn clients_show_a_certificate_of_the_authority() {
 }
 
 #[test]
-fn a_renewed_certificate_is_shown_without_a_restart() {
+fn a_renewed_certificate_is_served_without_a_restart() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     let trusting = |ca: &str| get(agent.addr, "/livez", Some(ca), None, &sandbox).is_ok();
@@ -94,7 +94,7 @@ fn a_follower_forwards_to_the_leader_with_or_without_tls() {
 }
 
 #[test]
-fn resting_handshakes_do_not_delay_the_others() {
+fn stalled_handshakes_do_not_delay_other_clients() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     let resting: Vec<TcpStream> = (0..300).map(|_| TcpStream::connect(agent.addr).unwrap()).collect();
@@ -146,7 +146,7 @@ fn a_certificate_error_is_reported_with_its_location() {
 }
 
 #[test]
-fn a_certificate_without_effect_is_a_warning() {
+fn an_unused_certificate_setting_gets_a_warning() {
     let sandbox = sandbox();
     let ca_without_verify = "tls {\n cert = \"server.pem\"\n key = \"server.key\"\n ca_cert = \"ca.pem\"\n}\n";
     let two = "tls {\n cert = \"server.pem\"\n key = \"server.key\"\n verify_incoming = true\n ca_cert = \"ca.pem\"\n \

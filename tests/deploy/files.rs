@@ -49,7 +49,7 @@ fn every_metric_of_the_alerts_and_the_dashboard_exists() {
 }
 
 #[test]
-fn every_alert_has_a_case_and_a_place_in_the_runbook() {
+fn every_alert_has_a_test_case_and_a_runbook_section() {
     let (rules, cases, page) = (
         text_of("deploy/prometheus/alerts.yml"),
         text_of("deploy/prometheus/alerts_test.yml") + &text_of("deploy/prometheus/alerts_hours_test.yml"),
@@ -79,7 +79,7 @@ fn every_obstacle_has_a_section_in_the_manual() {
 }
 
 #[test]
-fn the_dashboard_is_one_that_grafana_can_read() {
+fn the_grafana_dashboard_is_well_formed() {
     let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let ids: BTreeSet<i64> = panels.iter().map(|panel| panel["id"].as_i64().unwrap()).collect();
@@ -102,7 +102,7 @@ fn the_dashboard_is_one_that_grafana_can_read() {
 }
 
 #[test]
-fn the_chart_is_of_this_version() {
+fn the_helm_chart_version_matches_the_crate_version() {
     let chart = text_of("deploy/helm/quorate/Chart.yaml");
     let version = env!("CARGO_PKG_VERSION");
     assert!(chart.contains(&format!("\nversion: {version}\n")), "{chart}");
@@ -111,7 +111,7 @@ fn the_chart_is_of_this_version() {
 
 /// Nomad itself checks the file in `scripts/release/package-check`, if it is installed.
 #[test]
-fn the_job_of_nomad_is_hcl_with_what_an_agent_needs() {
+fn the_nomad_job_is_valid_hcl_with_the_required_agent_settings() {
     let source = text_of("deploy/nomad/quorate.nomad.hcl");
     let body: Body = source.parse().unwrap_or_else(|error| panic!("deploy/nomad/quorate.nomad.hcl: {error}"));
     let job = body.get_blocks("job").next().unwrap();

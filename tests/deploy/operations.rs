@@ -45,7 +45,7 @@ fn help(words: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn the_commands_of_the_page_exist_with_their_flags() {
+fn commands_and_flags_in_the_operations_guide_exist() {
     let page = ["docs/operations.md", "docs/install.md", "docs/keys.md", "docs/access.md"].map(text_of).concat();
     let calls = calls(&page);
     assert!(calls.len() > 35, "only {calls:#?} were found");

@@ -36,7 +36,7 @@ fn succeeds(command: &mut Command) -> String {
 }
 
 #[test]
-fn the_metrics_of_a_real_agent_are_as_prometheus_wants_them() {
+fn agent_metrics_pass_promtool_check() {
     let agent = Service::start(TASK, &[]);
     assert!(agent.quorate(&["ready", "-wait", "2m"]).0, "{}", agent.log());
     until("a run has ended", || {
@@ -63,7 +63,7 @@ fn the_metrics_of_a_real_agent_are_as_prometheus_wants_them() {
 }
 
 #[test]
-fn prometheus_understands_what_the_dashboard_asks() {
+fn dashboard_queries_are_valid_promql() {
     let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let targets = dashboard["panels"].as_array().unwrap().iter().filter_map(|panel| panel["targets"].as_array());
     let rule = |(number, target): (usize, &Value)| {
@@ -86,7 +86,7 @@ fn prometheus_understands_what_the_dashboard_asks() {
 }
 
 #[test]
-fn the_alerts_are_rules_that_fire_when_they_should() {
+fn alert_rules_are_valid_and_pass_their_promtool_tests() {
     succeeds(promtool().args(["check", "rules", "alerts.yml"]));
     let said = succeeds(promtool().args(["test", "rules", "alerts_test.yml", "alerts_hours_test.yml"]));
     assert!(said.contains("SUCCESS"), "{said}");

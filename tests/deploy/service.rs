@@ -39,7 +39,7 @@ impl Manager {
 }
 
 #[test]
-fn a_service_manager_hears_of_the_start_the_leader_the_watchdog_the_reload_and_the_stop() {
+fn sd_notify_reports_startup_leader_watchdog_reload_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -67,7 +67,7 @@ fn a_service_manager_hears_of_the_start_the_leader_the_watchdog_the_reload_and_t
 }
 
 #[test]
-fn a_watchdog_of_another_process_gets_no_messages() {
+fn no_watchdog_pings_are_sent_if_watchdog_pid_is_another_process() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -84,7 +84,7 @@ fn a_watchdog_of_another_process_gets_no_messages() {
 }
 
 #[test]
-fn ready_is_an_exit_code() {
+fn the_ready_command_reports_readiness_in_its_exit_code() {
     let agent = Service::start("", &[]);
     let (ok, said) = agent.quorate(&["ready", "-wait", "2m"]);
     assert!(ok && said == "ready\n", "{said}");
@@ -97,7 +97,7 @@ fn ready_is_an_exit_code() {
 }
 
 #[test]
-fn an_agent_without_a_majority_is_alive_and_not_ready() {
+fn an_agent_without_quorum_is_live_but_not_ready() {
     let other = free_port();
     let own = free_port();
     let cluster = format!(

@@ -5,7 +5,7 @@ use std::process::Command;
 const UNIT: &str = include_str!("../../deploy/quorate.service");
 
 #[test]
-fn the_unit_is_one_that_systemd_takes() {
+fn the_systemd_unit_is_valid() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("quorate.service");
     // The unit's binary and user do not exist on the test machine.

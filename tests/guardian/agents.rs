@@ -141,7 +141,7 @@ async fn an_agent_in_a_process_of_its_own_runs_things() {
 }
 
 #[test]
-fn a_killed_agent_is_released_only_when_its_runs_are_gone() {
+fn a_killed_agents_lease_is_released_only_after_its_runs_exit() {
     for containment in BOTH {
         let (socket, address) = peer();
         let marker = marker();
@@ -160,7 +160,7 @@ fn a_killed_agent_is_released_only_when_its_runs_are_gone() {
 }
 
 #[test]
-fn a_stopped_agent_does_not_keep_its_run_alive() {
+fn a_frozen_agents_run_is_terminated_at_the_lease_deadline() {
     for containment in BOTH {
         let (socket, address) = peer();
         let marker = marker();
@@ -195,7 +195,7 @@ fn a_signal_to_the_agents_group_reaches_neither_guardian_nor_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
+async fn an_agent_detects_guardian_loss_and_kills_orphaned_processes() {
     let _alone = EXIT_STATUSES.lock().await;
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
@@ -222,7 +222,7 @@ async fn an_agent_that_loses_its_guardian_hears_of_it_and_sweeps() {
 }
 
 #[test]
-fn a_guardian_whose_agent_was_gone_before_it_came_up_ends() {
+fn a_guardian_exits_if_its_agent_died_before_it_started() {
     let _alone = EXIT_STATUSES.blocking_lock();
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     drop(ours);
@@ -234,7 +234,7 @@ fn a_guardian_whose_agent_was_gone_before_it_came_up_ends() {
 
 /// A guardian's memory contains run secrets and the encrypted messages to send if its agent dies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guardian_writes_no_core_dump_regardless_of_its_limit_and_runs_keep_theirs() {
+async fn the_guardian_never_dumps_core_and_runs_keep_their_core_limit() {
     let _alone = EXIT_STATUSES.lock().await;
     let limit = |text: &str| {
         let line = text.lines().find(|line| line.starts_with("Max core file size")).unwrap_or_default().to_owned();
@@ -266,7 +266,7 @@ fn program_of(pid: u32) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn the_small_program_is_the_guardian_only_when_it_is_of_the_same_build() {
+async fn the_standalone_guardian_binary_is_used_only_if_its_build_matches() {
     let exe = std::path::Path::new(env!("CARGO_BIN_EXE_quorate"));
     let small = std::path::Path::new(env!("CARGO_BIN_EXE_quorate-guardian"));
     // Use links: another test's child could still have a copy open for writing, which would prevent executing it.

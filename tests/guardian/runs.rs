@@ -28,7 +28,7 @@ async fn a_run_reports_its_output_and_its_exit_code() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standard_input_arrives_whole_and_ends() {
+async fn stdin_is_delivered_in_full_and_closed() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("wc -c");
     spawn.stdin = vec![b'x'; 1_000_000];
@@ -39,7 +39,7 @@ async fn standard_input_arrives_whole_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_environment_is_what_was_given_and_the_three_marks() {
+async fn a_run_gets_only_the_given_environment_plus_three_quorate_variables() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("env | sort");
     spawn.env.push((OsString::from("COLOUR"), OsString::from("blue")));
@@ -158,7 +158,7 @@ async fn a_lossless_run_waits_for_a_slow_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
+async fn excess_run_output_is_dropped_without_blocking_or_unbounded_memory_use() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let spawn = shell("yes | head -c 30000000; echo; echo last");
     let key = spawn.run.clone();
@@ -182,7 +182,7 @@ async fn a_run_that_prints_without_end_costs_output_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bye_ends_the_guardian_and_its_runs() {
+async fn shutdown_terminates_the_guardian_and_its_runs() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let marker = marker();
     agent.spawn(shell(&format!("echo up; sleep {marker}; sleep {marker}")), &long_lease()).await.unwrap();
@@ -214,7 +214,7 @@ async fn a_guardian_whose_handle_is_dropped_stops_its_runs_and_exits() {
 }
 
 #[test]
-fn only_tests_make_a_lease_from_nothing() {
+fn only_tests_construct_a_lease_without_an_election() {
     let mut open = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
     let mut named = Vec::new();
     while let Some(path) = open.pop() {

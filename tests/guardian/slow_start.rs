@@ -64,7 +64,7 @@ impl Drop for Held {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
+async fn a_hung_exec_does_not_delay_lease_expiry() {
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let held = Held::new();
@@ -95,7 +95,7 @@ async fn a_program_that_does_not_begin_keeps_no_lease_from_ending() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_begins_late_runs_as_any_other() {
+async fn a_command_with_a_slow_exec_runs_normally() {
     let mut agent = GuardianClient::start(quorate::guardian::Containment::BestAvailable);
     let mut held = Held::new();
     let late = held.spawn();

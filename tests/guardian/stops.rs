@@ -15,7 +15,7 @@ use crate::support::{BOTH, GuardianClient, alive, exists, lease, long_lease, mar
 const NOBODY: [u32; 0] = [];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_run_may_tidy_up_within_its_grace() {
+async fn an_interrupted_run_can_clean_up_within_its_grace_period() {
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let mut spawn = shell("trap 'sleep 0.3; echo tidy; exit 7' INT; echo up; while :; do sleep 0.05; done");
@@ -48,7 +48,7 @@ async fn a_run_is_interrupted_once_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_ignores_the_interrupt_is_killed_after_its_grace() {
+async fn a_run_that_ignores_sigint_is_killed_after_its_grace_period() {
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let marker = marker();
@@ -66,7 +66,7 @@ async fn a_run_that_ignores_the_interrupt_is_killed_after_its_grace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_process_hears_the_interrupt_too() {
+async fn a_stopped_process_also_receives_sigint() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let mut spawn = shell("trap 'exit 7' INT; echo up; kill -STOP $$; while :; do sleep 0.05; done");
     spawn.grace = LIMIT;
@@ -79,7 +79,7 @@ async fn a_stopped_process_hears_the_interrupt_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_left_of_a_run_that_hides_its_children() {
+async fn detached_child_processes_are_killed_with_their_run() {
     for containment in BOTH {
         for hide in [
             // In a session of its own, ignoring signals.
@@ -132,7 +132,7 @@ impl Drop for EndsAll {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_forks_without_end_is_ended() {
+async fn a_continuously_forking_run_is_terminated() {
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let marker = marker();
@@ -155,7 +155,7 @@ async fn a_run_that_forks_without_end_is_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_run_that_ends_is_swept() {
+async fn process_cleanup_does_not_affect_other_runs() {
     for containment in BOTH {
         let mut agent = GuardianClient::start(containment);
         let (stays, goes) = (marker(), marker());
@@ -175,7 +175,7 @@ async fn only_the_run_that_ends_is_swept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
+async fn a_run_is_terminated_at_lease_expiry_unless_the_lease_is_extended() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let marker = marker();
     let spawn = shell(&format!("echo up; sleep {marker}; sleep {marker}"));
@@ -199,7 +199,7 @@ async fn a_run_ends_with_its_lease_unless_the_lease_is_extended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_epoch_that_was_stopped_starts_nothing_more() {
+async fn new_runs_are_rejected_for_a_stopped_epoch() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let spawn = shell("echo up; sleep 1000");
     agent.spawn(spawn.clone(), &lease(4, LIMIT)).await.unwrap();
@@ -213,7 +213,7 @@ async fn an_epoch_that_was_stopped_starts_nothing_more() {
 
 /// A lease lent by another agent covers one run. No other run starts or continues under it, even in the same epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
+async fn a_delegated_lease_covers_only_its_own_run() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     agent.ready().await;
     let own = lease(4, Duration::from_secs(2));
@@ -236,7 +236,7 @@ async fn a_lease_lent_to_one_run_keeps_no_other_alive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_guardian_does_not_mind_signals() {
+async fn the_guardian_ignores_signals_but_its_runs_do_not() {
     let mut agent = GuardianClient::start(Containment::BestAvailable);
     let pid = agent.guardian.pid();
     agent.run(shell("true")).await;

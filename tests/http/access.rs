@@ -89,7 +89,7 @@ fn message(answer: &Answer) -> String {
 
 /// Every OpenAPI operation requires a role, and mutating operations require more than `read`.
 #[test]
-fn every_operation_of_the_document_demands_a_permission() {
+fn every_openapi_operation_requires_a_permission() {
     let agent = guarded(AnonymousPolicy::Deny);
     let operations = contract::operations_of_document();
     assert!(operations.len() > 30, "{operations:?}");
@@ -111,7 +111,7 @@ fn every_operation_of_the_document_demands_a_permission() {
 }
 
 #[test]
-fn a_refusal_names_the_missing_role() {
+fn a_permission_error_reports_the_missing_role() {
     let agent = guarded(AnonymousPolicy::Deny);
     let refused = with(agent.addr, "POST", "/v1/tasks/web/run", &bearer(READ), "");
     assert_eq!(
@@ -137,7 +137,7 @@ fn a_refusal_names_the_missing_role() {
 }
 
 #[test]
-fn a_token_comes_in_either_header_and_a_wrong_one_is_refused_with_any_default_role() {
+fn both_token_headers_work_and_an_invalid_token_is_rejected_with_any_default_role() {
     for default in [AnonymousPolicy::Deny, AnonymousPolicy::Read, AnonymousPolicy::Write] {
         let agent = guarded(default);
         let consul = format!("X-Consul-Token: {}\r\n", Secret::new([ADMIN; 32]).reveal());
@@ -176,7 +176,7 @@ fn open_paths_need_no_token() {
 }
 
 #[test]
-fn limited_callers_see_their_tasks_and_readers_no_outputs() {
+fn scoped_callers_see_only_their_tasks_and_the_read_role_sees_no_run_output() {
     let agent = guarded(AnonymousPolicy::Deny);
     let events = |byte| get(&agent, "/v1/status/tasks?include=events", &bearer(byte));
     let names = |answer: &Answer| answer.json().as_object().unwrap().keys().cloned().collect::<Vec<_>>();
@@ -232,7 +232,7 @@ fn creating_a_task_needs_permission_for_its_name() {
 }
 
 #[test]
-fn only_the_client_that_guesses_is_locked_out() {
+fn lockout_applies_only_to_clients_that_guess_tokens() {
     let agent = guarded(AnonymousPolicy::Read);
     for byte in 100..110 {
         assert_eq!(get(&agent, "/v1/status", &bearer(byte)).status, 401);
@@ -256,7 +256,7 @@ fn one_repeated_wrong_token_causes_no_lockout() {
 
 /// A forwarded request has the caller's identity, but no role. The leader determines the role itself.
 #[test]
-fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
+fn the_leader_authorizes_a_forwarded_request_from_the_caller_identity() {
     let agent = guarded(AnonymousPolicy::Deny);
     let ask = |method: &str, target: &str, identity: Identity| -> ApiResponse {
         let (reply, answer) = oneshot::channel();
@@ -286,7 +286,7 @@ fn the_leader_looks_at_the_evidence_of_a_request_that_was_passed_on() {
 }
 
 #[test]
-fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the_attempts() {
+fn a_follower_checks_unknown_tokens_with_the_leader_and_counts_failed_attempts() {
     let mut agent = ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(AnonymousPolicy::Deny, &[]));
     for byte in 100..110 {
         let addr = agent.addr;
@@ -307,7 +307,7 @@ fn a_follower_asks_the_leader_about_a_token_that_it_does_not_know_and_counts_the
 }
 
 #[test]
-fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
+fn a_leaderless_agent_serves_stale_reads_only_to_authorized_callers() {
     for (token, shows) in [(READ, true), (READ_DB, false), (UNKNOWN_TOKEN, false)] {
         let mut agent =
             ApiServer::guarded(follower(), FollowerRequests::Forward, authorizer(AnonymousPolicy::Deny, &[]));
@@ -329,7 +329,7 @@ fn an_agent_without_a_leader_shows_its_copy_only_to_permitted_callers() {
 }
 
 #[test]
-fn grants_of_an_open_agent_are_everything() {
+fn callers_are_unrestricted_without_access_control() {
     assert!(ScopedRoles::unrestricted().can_see_all());
     let agent = ApiServer::leading();
     let who = get(&agent, "/v1/tokens/self", &bearer(UNKNOWN_TOKEN));

@@ -86,7 +86,7 @@ fn the_leader_drains_a_member() {
 }
 
 #[test]
-fn a_follower_passes_a_drain_on() {
+fn a_follower_forwards_a_drain_request() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PUT", "/v1/cluster/drain", r#"{"member": "cts-01", "drained": true}"#);
     let ForwardRequest { request, reply, .. } = agent.passed_on();
@@ -97,7 +97,7 @@ fn a_follower_passes_a_drain_on() {
 }
 
 #[test]
-fn a_task_without_an_executor_is_a_check_that_makes_no_agent_unready() {
+fn a_task_without_an_executor_fails_an_advisory_check_but_not_readiness() {
     let agent = ApiServer::leading();
     let places = |agent: &ApiServer| {
         let answer = agent.get("/readyz?verbose");

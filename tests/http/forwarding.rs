@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{ApiServer, at, follower, id, spec, tasks};
 
 #[test]
-fn a_follower_returns_the_answer_of_the_leader() {
+fn a_follower_returns_the_leaders_response() {
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/a%20b?x=1", "{\"enabled\":true}");
     let ForwardRequest { request, reply, .. } = agent.passed_on();
@@ -29,7 +29,7 @@ fn a_follower_returns_the_answer_of_the_leader() {
 }
 
 #[test]
-fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
+fn a_follower_without_a_leader_returns_503_with_retry_after() {
     for (path, with_id) in [("/v1/status", false), ("/v1/status/tasks/x", false), ("/v1/tasks", true)] {
         let mut agent = ApiServer::following();
         let client = agent.spawn("GET", path, "");
@@ -51,7 +51,7 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
 }
 
 #[test]
-fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_changes() {
+fn a_single_agent_that_is_not_leader_serves_stale_reads_and_rejects_writes() {
     let mut agent = ApiServer::following();
     agent.change(|snapshot| (snapshot.high_availability, snapshot.view.leader) = (false, None));
     agent.tasks.send_replace(Arc::default());
@@ -66,7 +66,7 @@ fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_cha
 }
 
 #[test]
-fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
+fn reads_without_a_leader_use_the_local_copy_and_report_its_age() {
     let mut paths = vec!["/v1/status", "/v1/status/tasks?include=events", "/v1/status/tasks/web", "/v1/cluster/tasks"];
     paths.extend(["/v1/tasks", "/v1/tasks/web"]);
     for path in paths {
@@ -211,7 +211,7 @@ fn a_leader_that_does_not_answer_is_504() {
 }
 
 #[test]
-fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown() {
+fn a_write_is_retried_or_reported_as_unknown_after_leader_loss() {
     let lost = || Err(ForwardError::LeaderLost { leader: id("cts-01") });
     let mut agent = ApiServer::following();
     let client = agent.spawn("PATCH", "/v1/tasks/web", r#"{"enabled":false}"#);
@@ -241,7 +241,7 @@ fn a_change_whose_leader_was_lost_goes_to_the_next_one_or_is_reported_as_unknown
 }
 
 #[test]
-fn redirecting_followers_use_the_texts_of_cts() {
+fn follower_redirect_messages_match_cts_wording() {
     let agent = ApiServer::start(follower(), FollowerRequests::Redirect);
     let message = |path: &str| {
         let answer = agent.get(path);
@@ -279,7 +279,7 @@ fn a_forwarded_request_is_never_forwarded_again() {
 }
 
 #[test]
-fn step_down_and_leave_say_what_happened() {
+fn step_down_and_leave_return_their_result() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("POST", "/v1/cluster/step-down", "");
     match agent.asked() {
@@ -313,7 +313,7 @@ fn step_down_and_leave_say_what_happened() {
 }
 
 #[test]
-fn an_agent_that_stops_says_so() {
+fn a_stopping_agent_returns_503_with_retry_after() {
     let mut agent = ApiServer::leading();
     agent.requests.close();
     let answer = agent.call("POST", "/v1/cluster/leave", "");

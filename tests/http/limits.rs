@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{ApiServer, exchange, follower, handle, settings};
 
 #[test]
-fn bodies_are_limited_also_chunked() {
+fn the_body_size_limit_also_applies_to_chunked_requests() {
     let agent = ApiServer::leading();
     let mebibyte = 1 << 20;
     let fits = format!("{{\"enabled\":true}}{}", " ".repeat(mebibyte - 16));
@@ -47,7 +47,7 @@ fn ambiguous_lengths_are_refused() {
 }
 
 #[test]
-fn host_names_of_others_and_pages_of_others_are_refused() {
+fn unknown_host_headers_and_cross_origin_requests_are_rejected() {
     let agent = ApiServer::leading();
     let ask = |line: &str, headers: &str| exchange(agent.addr, format!("{line}\r\n{headers}\r\n").as_bytes()).status;
     assert_eq!(ask("GET /v1/status HTTP/1.1", "Host: localhost:8558\r\n"), 200);
@@ -99,7 +99,7 @@ fn five_hundred_slow_clients_do_not_delay_the_others() {
 }
 
 #[test]
-fn a_taken_address_is_an_error_that_names_it() {
+fn an_address_in_use_error_includes_the_address() {
     let agent = ApiServer::following();
     let (handle, _ends) = handle(follower(), Authorizer::allow_all());
     let settings = settings(agent.addr, FollowerRequests::Forward);

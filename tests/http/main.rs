@@ -77,7 +77,7 @@ fn leader_is_200_on_the_leader_only() {
 }
 
 #[test]
-fn a_head_request_gets_the_head_only() {
+fn a_head_response_has_no_body() {
     let agent = ApiServer::leading();
     for path in ["/leader", "/v1/status"] {
         let mut stream = TcpStream::connect(agent.addr).unwrap();
@@ -109,7 +109,7 @@ fn metrics_count_requests() {
 }
 
 #[test]
-fn the_command_line_reads_what_the_api_writes() {
+fn the_cli_parses_real_api_responses() {
     let agent = ApiServer::leading();
     let run = |args: &[&str]| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));

@@ -13,7 +13,7 @@ use test_support::free_port;
 use super::{ApiServer, follower, get};
 
 #[test]
-fn cluster_status_is_the_contract_to_the_letter() {
+fn cluster_status_matches_the_api_contract_exactly() {
     let agent = ApiServer::following();
     for path in ["/v1/status/cluster", "/status/cluster"] {
         let answer = agent.get(path);
@@ -38,7 +38,7 @@ fn cluster_status_is_the_contract_to_the_letter() {
 }
 
 #[test]
-fn reasons_and_alarms_are_there_when_there_are_any() {
+fn cluster_status_includes_the_reason_and_alarms_when_present() {
     let agent = ApiServer::following();
     agent.change(|snapshot| {
         snapshot.view.leader = None;
@@ -64,7 +64,7 @@ fn cluster_status_without_high_availability_is_refused_as_in_cts() {
 }
 
 #[test]
-fn answers_about_the_same_cluster_differ_only_in_their_id() {
+fn responses_for_an_unchanged_cluster_differ_only_in_request_id() {
     let agent = ApiServer::following();
     let (mut first, second) = (agent.get("/status/cluster").json(), agent.get("/v1/status/cluster?index=1").json());
     assert_ne!(first["request_id"], second["request_id"]);
@@ -76,7 +76,7 @@ fn answers_about_the_same_cluster_differ_only_in_their_id() {
 }
 
 #[test]
-fn a_long_poll_ends_with_the_change() {
+fn a_long_poll_returns_when_the_index_changes() {
     let agent = ApiServer::following();
     let addr = agent.addr;
     let started = Instant::now();
@@ -88,7 +88,7 @@ fn a_long_poll_ends_with_the_change() {
 }
 
 #[test]
-fn a_long_poll_ends_with_its_wait() {
+fn a_long_poll_returns_when_its_wait_time_expires() {
     let agent = ApiServer::following();
     let started = Instant::now();
     let answer = agent.get("/v1/status/cluster?index=42&wait=300ms");
@@ -156,7 +156,7 @@ fn overall_status_counts_tasks() {
 }
 
 #[test]
-fn task_statuses_have_the_shape_of_cts() {
+fn task_statuses_match_the_cts_format() {
     let agent = ApiServer::leading();
     let body = agent.get("/v1/status/tasks").json();
     assert_eq!(body.as_object().unwrap().len(), 3);

@@ -21,7 +21,7 @@ fn a_task_is_enabled_by_patch() {
 }
 
 #[test]
-fn a_task_is_made_inspected_and_deleted() {
+fn a_task_is_created_inspected_and_deleted() {
     let body = r#"{"task": {"name": "more", "module": "./m", "condition": {"schedule": {"cron": "* * * * *"}}}}"#;
     for (path, mode, plan, status) in [
         ("/v1/tasks", RunMode::Later, None, 201),
@@ -69,7 +69,7 @@ fn tasks_are_shown_as_they_are_defined() {
 }
 
 #[test]
-fn requests_are_checked_against_the_document() {
+fn requests_are_validated_against_the_openapi_spec() {
     let agent = ApiServer::leading();
     let check = |body: &str, part: &str| {
         let answer = agent.call("POST", "/v1/tasks", body);
@@ -87,7 +87,7 @@ fn requests_are_checked_against_the_document() {
 }
 
 #[test]
-fn a_task_is_taken_as_json_only() {
+fn task_creation_requires_a_json_content_type() {
     let agent = ApiServer::leading();
     for headers in ["", "Content-Type: text/plain\r\n", "Content-Type: application/x-www-form-urlencoded\r\n"] {
         let head = format!("POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 2\r\n\r\n{{}}");
@@ -108,7 +108,7 @@ fn a_hundred_mebibytes_are_refused_before_they_are_sent() {
 }
 
 #[test]
-fn the_document_has_every_path() {
+fn the_openapi_spec_matches_the_served_paths() {
     contract::check_paths(|path| {
         let mut agent = ApiServer::leading();
         // Requests that need the agent loop get a response even after the loop exits.
@@ -126,7 +126,7 @@ fn the_document_has_every_path() {
 }
 
 #[test]
-fn a_failed_patch_says_why() {
+fn a_failed_patch_returns_the_cause() {
     let mut agent = ApiServer::leading();
     let client = agent.spawn("PATCH", "/v1/tasks/new", r#"{"enabled":true}"#);
     match agent.asked() {
@@ -143,7 +143,7 @@ fn a_failed_patch_says_why() {
 }
 
 #[test]
-fn bad_patches_are_refused_in_the_shapes_of_cts() {
+fn invalid_patches_are_rejected_in_the_cts_error_format() {
     let agent = ApiServer::leading();
     let check = |path: &str, body: &str, status: u16, with_id: bool, part: &str| {
         let answer = agent.call("PATCH", path, body);
@@ -170,7 +170,7 @@ fn bad_patches_are_refused_in_the_shapes_of_cts() {
 
 /// The Go package marshals a struct without JSON tags, and sends no content type.
 #[test]
-fn the_updates_of_the_clients_of_cts_are_taken() {
+fn task_updates_from_cts_clients_are_accepted() {
     let mut agent = ApiServer::leading();
     for (query, body, expected) in [
         ("", r#"{"Enabled":false}"#, (false, RunMode::Later)),
@@ -191,7 +191,7 @@ fn the_updates_of_the_clients_of_cts_are_taken() {
 }
 
 #[test]
-fn what_the_clients_of_cts_send_for_unset_values_is_left_out() {
+fn unset_value_placeholders_from_cts_clients_are_omitted() {
     let mut agent = ApiServer::leading();
     let sent = json!({"task": {
         "name": "more", "module": "./m", "terraform_version": "", "terraform_cloud_workspace": {"execution_mode": ""},

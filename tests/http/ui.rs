@@ -8,7 +8,7 @@ fn get(agent: &ApiServer, path: &str, headers: &str) -> Answer {
 }
 
 #[test]
-fn the_page_comes_with_a_strict_policy_and_without_a_token() {
+fn the_ui_is_served_with_a_strict_csp_and_needs_no_token() {
     let agent = access::guarded_for_runs();
     assert_eq!(get(&agent, "/v1/cluster", "").status, 401, "the page's data needs a token");
     for (path, media) in [
@@ -35,7 +35,7 @@ fn the_page_comes_with_a_strict_policy_and_without_a_token() {
 }
 
 #[test]
-fn a_browser_is_redirected_to_the_page_and_other_clients_are_not() {
+fn only_browsers_are_redirected_to_the_ui() {
     let agent = ApiServer::following();
     for (path, accept) in [("/", "text/html,application/xhtml+xml;q=0.9"), ("/ui", "*/*")] {
         let answer = get(&agent, path, &format!("Accept: {accept}\r\n"));
@@ -51,7 +51,7 @@ fn a_browser_is_redirected_to_the_page_and_other_clients_are_not() {
 }
 
 #[test]
-fn the_page_is_not_served_under_a_name_that_was_rebound() {
+fn the_ui_rejects_dns_rebinding_requests() {
     let agent = ApiServer::following();
     let request = "GET /ui/ HTTP/1.1\r\nHost: evil.example\r\nAccept: text/html\r\nConnection: close\r\n\r\n";
     assert_eq!(exchange(agent.addr, request.as_bytes()).status, 403);
@@ -71,7 +71,7 @@ fn a_request_for_one_task_returns_only_that_task() {
 }
 
 #[test]
-fn past_leaderships_are_listed() {
+fn past_leadership_terms_are_listed() {
     let details = ApiServer::following().get("/v1/cluster").json()["details"].clone();
     assert_eq!(details["leaderships"][0]["end"], "cts-03 is down");
     assert_eq!(details["leaderships"][0]["until"], "2026-11-23T04:00:00.500Z");

@@ -23,7 +23,7 @@ fn refused(site: &Site, number: usize, reason: &str) -> u64 {
 }
 
 #[test]
-fn unauthenticated_connections_take_no_slots_of_members() {
+fn unauthenticated_connections_do_not_use_member_connection_slots() {
     let mut site = founded();
     let target = site[0].gossip;
     let mut held = Vec::new();
@@ -55,7 +55,7 @@ fn unauthenticated_connections_take_no_slots_of_members() {
 }
 
 #[test]
-fn one_address_has_few_slots_and_slow_connections_are_closed() {
+fn connections_are_limited_per_address_and_slow_ones_are_closed() {
     let site = founded();
     let target = site[1].gossip;
     let mut all: Vec<TcpStream> = (0..20).filter_map(|_| connect(9, target)).collect();
@@ -85,7 +85,7 @@ fn one_address_has_few_slots_and_slow_connections_are_closed() {
 
 /// Other users of a member's host, or of its NAT, have the same address.
 #[test]
-fn an_unauthenticated_peer_at_the_address_of_a_member_takes_no_slots_of_members() {
+fn an_unauthenticated_peer_at_a_members_address_does_not_block_that_member() {
     let mut site = founded();
     let target = site[0].gossip;
     let over = AtomicBool::new(false);

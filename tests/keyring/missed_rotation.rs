@@ -5,7 +5,7 @@ use test_support::{SiteConfig, eventually};
 use crate::support::{all_is_well, founded, install_and_use, keyring, metric, primary, stop, wait_list};
 
 #[test]
-fn a_member_that_was_away_comes_back_by_the_old_key_while_it_is_in_the_ring() {
+fn an_offline_member_rejoins_with_the_old_key_while_it_is_in_the_keyring() {
     let mut site = founded();
     let old = primary(&site, 0);
     stop(&mut site, 2);

@@ -5,7 +5,7 @@ use test_support::{Site, Task, new_key};
 use crate::support::keyring;
 
 #[test]
-fn a_cluster_without_a_key_says_so_and_how_to_encrypt() {
+fn keyring_commands_on_an_unencrypted_cluster_explain_how_to_enable_encryption() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("once")]);
     site.shape.key = None;
     site.bootstrap();

@@ -74,7 +74,7 @@ fn invalid_key_changes_are_refused_with_a_clear_reason() {
 }
 
 #[test]
-fn a_file_with_several_keys_seals_with_the_first_and_opens_with_all() {
+fn the_first_key_in_a_key_file_encrypts_and_all_keys_decrypt() {
     let mut site = founded();
     let old = site.shape.key.clone().unwrap();
     let file = site.path().join("keys");

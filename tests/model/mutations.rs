@@ -49,31 +49,31 @@ mutations! {
     promise_is_durable: PromiseIsDurable in models::disks() => ["I2", "I1"];
     write_is_durable: WriteIsDurable in models::succession() => ["I4"];
     stale_epoch_is_refused: RejectStaleEpoch in models::stale() => ["I4"];
-    a_fence_never_falls: RejectStaleEpoch in models::runs_late() => ["I8"];
+    fencing_token_never_decreases: RejectStaleEpoch in models::runs_late() => ["I8"];
     own_promise_first: OwnPromiseFirst in models::disks() => ["I1", "I2"];
     pre_claim_first: PreClaimFirst in models::restarts() => ["R5"];
-    a_claim_given_up_is_over: DropAbandonedClaim in models::given_up() => ["I6"];
+    abandoned_claim_is_dropped: DropAbandonedClaim in models::given_up() => ["I6"];
     merge_over_quorum: MergeOverQuorum in models::unseen() => ["I4"];
     write_back: WriteBack in models::minority() => ["I5"];
     no_leftovers: NoLeftovers in models::broken_recovery() => ["I16"];
-    whole_recovery: AtomicRecovery in models::broken_recovery() => ["I16"];
+    recovery_is_atomic: AtomicRecovery in models::broken_recovery() => ["I16"];
     majority: Majority in models::disks() => ["I1", "I3", "I4"];
     quiet_period: QuietPeriod in models::renewed() => ["I6"];
-    count_from_sending: LeaseFromSendTime in models::slow_election() => ["I6"];
+    lease_is_measured_from_send_time: LeaseFromSendTime in models::slow_election() => ["I6"];
     rate_margin: RateMargin in models::take_over() => ["I6"];
     highest_voter_set: HighestVoterSet in models::growth() => ["I4"];
     one_voter_at_a_time: OneVoterAtATime in models::removal() => ["I10", "I4"];
-    window_first: LeaseBeforeVoterChange in models::window() => ["I6"];
+    voter_change_requires_a_lease: LeaseBeforeVoterChange in models::window() => ["I6"];
     seeds_in_proposal: SeedsInProposal in models::founding_twice() => ["I11"];
     a_witness_never_leads: WitnessNeverLeads in models::witness() => [WITNESS];
-    a_witness_keeps: WitnessPersists in models::witness() => ["I4"];
-    who_takes_the_register_waits_for_the_lease: SoloWaitsForLease in models::pair() => ["I6"];
-    only_who_is_named_takes_the_register: SoloRequiresListing in models::pair_lost() => ["I4"];
-    who_was_alone_is_so_no_longer_when_both_are_named: ExitSoloMode in models::pair_again() => ["I4"];
-    both_are_named_when_both_have_everything: CatchUpBeforeListing in models::pair_hasty() => ["I4"];
-    both_are_named_after_the_other_has_answered: ResponseAfterRead in models::pair_late() => [ALONE];
-    a_change_without_an_answer_does_not_count: OutcomeIsKnown in models::pair_unheard() => [ALONE];
-    all_founders: UnanimousBootstrap in models::founding_split() => ["I11"];
+    a_witness_persists_writes: WitnessPersists in models::witness() => ["I4"];
+    solo_mode_waits_for_lease_expiry: SoloWaitsForLease in models::pair() => ["I6"];
+    only_a_listed_agent_enters_solo_mode: SoloRequiresListing in models::pair_lost() => ["I4"];
+    solo_mode_ends_when_both_agents_are_listed: ExitSoloMode in models::pair_again() => ["I4"];
+    peer_is_listed_only_after_catching_up: CatchUpBeforeListing in models::pair_hasty() => ["I4"];
+    peer_is_listed_only_after_a_fresh_response: ResponseAfterRead in models::pair_late() => [ALONE];
+    witness_write_with_unknown_outcome_is_not_trusted: OutcomeIsKnown in models::pair_unheard() => [ALONE];
+    bootstrap_is_unanimous: UnanimousBootstrap in models::founding_split() => ["I11"];
 }
 
 macro_rules! driver_bugs {
@@ -89,9 +89,9 @@ driver_bugs! {
     the_successor_waits: NoWait in models::runs_orphaned() => ["I9"];
     the_release_is_sent_when_nothing_runs: EarlyRelease in models::runs_orphaned() => ["I9"];
     the_lease_is_checked_again: NoCheck in models::runs_late() => ["I9"];
-    the_journal_comes_first: JournalLater in models::runs_start() => ["I9"];
-    a_hand_over_waits_for_runs: HandOverAlive in models::runs_handed_over() => ["I9"];
-    a_release_is_of_one_agent: AnyRelease in models::competing_claims() => ["I9"];
-    the_guardian_tells_of_a_death_that_it_saw: EarlyDeath in models::runs_handed_over() => ["I6", "I9"];
+    the_journal_is_written_before_a_run_starts: JournalLater in models::runs_start() => ["I9"];
+    a_leadership_transfer_waits_for_runs: HandOverAlive in models::runs_handed_over() => ["I9"];
+    a_release_applies_to_only_one_agent: AnyRelease in models::competing_claims() => ["I9"];
+    the_guardian_reports_only_an_observed_agent_exit: EarlyDeath in models::runs_handed_over() => ["I6", "I9"];
     the_guardian_has_a_deadline: NoDeadline in models::runs_paused() => ["I9"];
 }

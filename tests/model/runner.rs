@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn with_one_thread_an_exploration_is_the_same_every_time() {
+    fn single_threaded_exploration_is_deterministic() {
         let counts = || {
             let report = explore(models::take_over(), bounds(50_000), None);
             (report.states, report.unique, report.depth, report.reached)

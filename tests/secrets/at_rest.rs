@@ -146,7 +146,7 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
 }
 
 #[test]
-fn keys_installed_at_run_time_seal_and_a_removed_one_is_not_needed_any_more() {
+fn keys_installed_at_runtime_encrypt_data_and_a_removed_key_is_no_longer_needed() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     // First in plaintext, then encrypted with the configured key.
     site.bootstrap();
@@ -199,7 +199,7 @@ fn keys_installed_at_run_time_seal_and_a_removed_one_is_not_needed_any_more() {
 }
 
 #[test]
-fn an_agent_without_the_key_makes_way_for_one_that_has_it_and_says_so() {
+fn an_agent_without_the_key_gives_up_leadership_and_raises_an_alarm() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();

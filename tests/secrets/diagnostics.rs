@@ -17,7 +17,7 @@ const JSON: &str = r#"{
 "#;
 
 #[test]
-fn no_mistake_beside_a_secret_shows_it() {
+fn config_errors_near_a_secret_do_not_leak_it() {
     let sandbox = Sandbox::new();
     let unused = SocketAddr::from(([127, 0, 0, 1], 1));
     let good = planted::configuration(&sandbox, unused, unused, 1);
@@ -53,7 +53,7 @@ fn no_mistake_beside_a_secret_shows_it() {
 }
 
 #[test]
-fn the_search_finds_the_mark_in_every_form() {
+fn the_leak_detector_finds_the_marker_in_every_format() {
     for text in ["a Zq9xKw7v b", "Zq9x\n  │ Kw7v", &format!("{:?}", b"-Zq9xKw7v-")] {
         assert!(has_mark(text), "{text}");
     }

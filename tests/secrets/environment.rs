@@ -16,7 +16,7 @@ fn seen(sandbox: &Sandbox, name: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_command_sees_listed_variables_and_a_module_all_but_those_of_the_agent() {
+fn commands_inherit_only_listed_env_vars_and_modules_all_except_the_agents() {
     let sandbox = Sandbox::new();
     sandbox.file(
         "module/main.tf",

@@ -48,7 +48,7 @@ fn a_command_has_the_ids_of_its_user_and_no_others() {
 }
 
 #[test]
-fn terraform_runs_as_its_user_in_a_directory_of_theirs_also_when_that_was_the_agents_before() {
+fn terraform_runs_as_the_task_user_who_gets_ownership_of_the_task_directory() {
     let sandbox = sandbox();
     sandbox.file(
         "module/main.tf",

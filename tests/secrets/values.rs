@@ -43,7 +43,7 @@ fn proves(out: &Path, texts: &[&str]) -> bool {
 }
 
 #[test]
-fn a_value_is_in_the_run_and_nowhere_else_and_the_next_run_takes_the_next_one() {
+fn a_secret_is_visible_only_to_the_run_and_is_read_again_for_each_run() {
     let sandbox = Sandbox::new();
     let vault = Vault::new(VAULT_TOKEN, FROM_VAULT);
     sandbox.file("module/main.tf", MODULE);

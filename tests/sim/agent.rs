@@ -104,7 +104,7 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
 }
 
 #[test]
-fn seeds_that_once_found_a_defect_of_the_agent_pass() {
+fn agent_regression_seeds_pass() {
     let seeds = [
         // A failover repeated a run that was canceled before its journal entry.
         ("agent-operated-delegated", 1_000_103),
@@ -172,7 +172,7 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
 /// This case is too rare to expect in every seed range. To save time, the search starts at a seed known to reproduce
 /// it.
 #[test]
-fn some_run_of_a_deployment_finds_other_actions_than_those_that_were_shown() {
+fn some_seed_covers_a_deployment_whose_plan_differs_from_its_preview() {
     assert!(
         (82..6_082)
             .any(|seed| run(&Scenario::REVISIONS, Rules::default(), seed, false).stats.get("plans not as shown") > 0)
@@ -180,7 +180,7 @@ fn some_run_of_a_deployment_finds_other_actions_than_those_that_were_shown() {
 }
 
 #[test]
-fn a_run_of_the_agent_is_a_function_of_its_seed() {
+fn the_agent_simulation_is_deterministic_per_seed() {
     let stats = |seed| run(&Scenario::MIXED, Rules::default(), seed, false).stats.to_string();
     assert_eq!(stats(5), stats(5));
     assert_ne!(stats(5), stats(6));
@@ -206,7 +206,7 @@ fn a_leader_that_is_cut_off_as_a_delegated_run_starts_or_ends_delays_no_task() {
 }
 
 #[test]
-fn removing_any_rule_of_the_agent_breaks_a_promise() {
+fn removing_any_agent_rule_breaks_an_invariant() {
     let mutations: [(Rule, &Scenario, &[&str]); _] = [
         (Rule::OrderedWrites, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::RespondAfterCommit, &Scenario::STALLS, &["linearizable"]),
@@ -275,7 +275,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
 }
 
 #[test]
-fn removing_any_rule_or_key_of_a_rollout_breaks_its_promise() {
+fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
     let (site, all) = (Scenario::DEVICES, Rules::default());
     for (scenario, rules, invariant) in [
         (site, Rules::without(Rule::AdditionsForward), "order"),
@@ -295,7 +295,7 @@ fn removing_any_rule_or_key_of_a_rollout_breaks_its_promise() {
 }
 
 #[test]
-fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
+fn removing_guards_or_drift_checks_breaks_their_invariants() {
     let unguarded = Scenario { mutate_task: |task| task.guards = Guards::default(), ..Scenario::OPERATED };
     // After a fault the task usually runs anyway, which also corrects the drift.
     let unchecked = Scenario { mutate_task: |task| task.run.drift = None, faults: &[], ..Scenario::OPERATED };
@@ -308,7 +308,7 @@ fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
 }
 
 #[test]
-fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects() {
+fn each_file_rollout_scenario_ends_with_the_expected_revision() {
     let (from, trace) = (env_number("SIM_SEED").unwrap_or_else(fresh_seed), env_number("SIM_SEED").is_some());
     let mut failures = Vec::new();
     for seed in (from..).take(if trace { 1 } else { stories::ORDERS.len() }) {
@@ -324,7 +324,7 @@ fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects()
 }
 
 #[test]
-fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
+fn the_suggested_commands_resolve_any_two_problems_during_a_pause_or_freeze() {
     use advice::{Problem, Wait};
     let from = env_number("SIM_SEED").unwrap_or_else(fresh_seed);
     let mut failures = Vec::new();
@@ -342,7 +342,7 @@ fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
 }
 
 #[test]
-fn the_advised_operator_is_misled_when_a_rule_is_removed() {
+fn the_suggested_commands_fail_when_a_rule_is_removed() {
     use advice::{Problem, Wait};
     for (rule, expected_error) in
         [(Rule::CompareRevision, "not in sync as it says"), (Rule::SuggestedCommandsAreAllowed, "is refused")]
@@ -353,7 +353,7 @@ fn the_advised_operator_is_misled_when_a_rule_is_removed() {
 }
 
 #[test]
-fn a_story_ends_with_another_revision_when_its_rule_is_removed() {
+fn a_file_rollout_scenario_ends_with_the_wrong_revision_when_its_rule_is_removed() {
     for (rule, story) in [
         (Rule::AdoptRevertedFiles, "back"),
         (Rule::RevisionClosesPendingChanges, "an edit before a deployment"),

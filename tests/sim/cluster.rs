@@ -54,7 +54,7 @@ fn selected_scenarios() -> Vec<Scenario> {
 }
 
 #[test]
-fn seeds_that_once_found_a_defect_pass() {
+fn regression_seeds_pass() {
     for (name, seed) in REGRESSION_SEEDS {
         let scenario = Scenario::all().into_iter().find(|s| s.name == *name).unwrap();
         let outcome = run(&scenario, Rules::default(), *seed, false);
@@ -65,7 +65,7 @@ fn seeds_that_once_found_a_defect_pass() {
 }
 
 #[test]
-fn a_run_is_a_function_of_its_seed() {
+fn the_simulation_is_deterministic_per_seed() {
     let trace = |seed| {
         let outcome = run(&Scenario::mixed(), Rules::default(), seed, false);
         (outcome.simulated, outcome.stats.to_string())

@@ -26,7 +26,7 @@ impl<T> EventQueue<T> {
 }
 
 #[test]
-fn events_come_by_time_and_then_in_the_order_of_adding() {
+fn events_are_ordered_by_time_and_then_by_insertion() {
     let mut queue = EventQueue::new();
     for (at, event) in [(2, 'b'), (3, 'd'), (1, 'a'), (2, 'c')] {
         queue.push(at, event);

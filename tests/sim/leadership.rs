@@ -81,7 +81,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
 ];
 
 #[test]
-fn seeds_that_once_found_a_defect_pass() {
+fn regression_seeds_pass() {
     for (name, seed) in REGRESSION_SEEDS {
         let outcome = run(&Scenario::by_name(name).unwrap(), Rules::default(), *seed, false);
         if let Err(violation) = outcome.result {

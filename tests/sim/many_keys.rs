@@ -6,7 +6,7 @@ use quorate_proto::WriteVersion;
 use quorate_proto::message::Value;
 
 #[test]
-fn a_million_keys_that_are_made_and_deleted_leave_a_bounded_store() {
+fn the_store_stays_bounded_after_creating_and_deleting_a_million_keys() {
     let mut three = cluster_with_leader();
     write_all(&mut three, 0..50, Some(b"stays"));
     for round in 1..=10_000 {

@@ -104,7 +104,7 @@ fn a_state_of_ten_mebibytes_is_kept_and_one_above_sixteen_is_not() {
 }
 
 #[test]
-fn a_body_that_was_damaged_on_its_way_is_refused() {
+fn a_body_with_a_checksum_mismatch_is_rejected() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let agent = StateListener::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));
@@ -246,7 +246,7 @@ fn state_in_files_of_the_task_moves_in_by_itself() {
 }
 
 #[test]
-fn only_the_run_itself_gets_in() {
+fn state_access_requires_the_active_runs_credentials() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let (a1, a2) = (StateListener::start("a1", &cluster), StateListener::start("a2", &cluster));
     let run = a1.begin(&cluster, token(6, 1));
@@ -268,7 +268,7 @@ fn only_the_run_itself_gets_in() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_kept_and_the_reason_is_reported() {
+fn the_state_backend_returns_501_in_alive_mode() {
     let cluster = Cluster::new(LeadershipMode::Alive);
     let agent = StateListener::start("a1", &cluster);
     let run = agent.begin(&cluster, token(6, 1));

@@ -157,7 +157,7 @@ fn parse(text: &str) -> Line {
 }
 
 #[test]
-fn the_check_finds_overlaps_and_falling_epochs() {
+fn the_check_detects_overlapping_runs_and_decreasing_epochs() {
     let judge = |lines: &[&str]| violation(&lines.iter().map(|line| parse(line)).collect::<Vec<_>>());
     let fine = [
         "1.0 t 1 r1 a1 start",

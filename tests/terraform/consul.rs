@@ -17,7 +17,7 @@ const HOSTILE: [&str; 7] = [
 ];
 
 #[test]
-fn services_of_a_regexp_reach_the_module_with_all_attributes() {
+fn services_matching_a_regexp_reach_the_module_with_all_attributes() {
     let mut bench = Bench::new(
         "variable \"services\" {\n  type = map(object({ id = string, port = number, tags = list(string),\n    \
          meta = map(string), cts_user_defined_meta = map(string) }))\n}\n\

@@ -20,7 +20,7 @@ use super::{Bench, found};
 const VALUES: usize = 200;
 
 #[test]
-fn a_module_gets_what_terraform_reads_in_a_variable_file() {
+fn tfvars_parsing_matches_terraform() {
     let mut random = Generator::new(seed());
     for (start, line_end) in [("", "\n"), ("\u{feff}", "\r\n")] {
         let values: Vec<String> = (0..VALUES).map(|_| random.value(2).replace('\n', line_end)).collect();
@@ -30,7 +30,7 @@ fn a_module_gets_what_terraform_reads_in_a_variable_file() {
 }
 
 #[test]
-fn a_module_gets_what_terraform_reads_in_a_variable_file_in_json() {
+fn tfvars_json_parsing_matches_terraform() {
     let mut random = Generator::new(seed());
     let values: Vec<String> = (0..VALUES).map(|_| random.json(2)).collect();
     let lines: Vec<String> = values.iter().enumerate().map(|(i, value)| format!("\"v{i}\": {value}")).collect();
@@ -39,7 +39,7 @@ fn a_module_gets_what_terraform_reads_in_a_variable_file_in_json() {
 
 /// Terraform's `replace` uses Go's library, as CTS does.
 #[test]
-fn a_regular_expression_matches_what_it_matches_in_go() {
+fn regexp_matching_agrees_with_go() {
     const TEXT: &str = "aab-Ab1 é_K\u{212a}٣\u{b}{,2}[&].*<\n~ab,";
     let mut random = Generator::new(seed());
     let texts: Vec<String> = (0..1000).map(|_| random.regexp()).collect();

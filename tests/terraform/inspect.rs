@@ -11,7 +11,7 @@ fn two() -> Bench {
 }
 
 #[test]
-fn an_inspection_says_what_would_change_and_changes_nothing() {
+fn an_inspection_returns_a_plan_and_applies_nothing() {
     let bench = two();
     let plan = bench.inspect(true).plan.unwrap();
     assert!(plan.has_changes && plan.text.contains("Plan: 2 to add, 0 to change, 0 to destroy."), "{}", plan.text);
@@ -38,7 +38,7 @@ fn a_plan_that_fails_is_a_plan_error() {
 }
 
 #[test]
-fn a_preparation_validates_and_stops() {
+fn a_prepare_run_stops_after_validate() {
     let bench = two();
     bench.write();
     let run = Run::new(bench.binary.clone(), "edge", true).init_only();
@@ -65,7 +65,7 @@ fn progress_counts_changes_and_the_log_is_readable() {
 }
 
 #[test]
-fn an_apply_error_names_the_resource_and_its_line() {
+fn an_apply_error_includes_the_resource_and_its_line() {
     let error = Bench::new(&format!("{SERVICES}{}", provisioner("exit 7"))).run().result.unwrap_err();
     assert!(error.contains("with module.edge.terraform_data.it,"), "{error}");
     assert!(error.contains("main.tf line 3, in resource \"terraform_data\" \"it\":"), "{error}");

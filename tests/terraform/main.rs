@@ -28,7 +28,7 @@ mod state;
 const SERVICES: &str = "variable \"services\" {}\n";
 
 #[test]
-fn a_first_run_creates_a_second_changes_nothing_and_begins_at_apply() {
+fn the_first_run_creates_resources_and_the_second_skips_init_and_changes_nothing() {
     let bench = Bench::new(&format!("{SERVICES}resource \"terraform_data\" \"it\" {{ input = var.services }}\n"));
     let first = bench.run();
     assert_eq!(first.result, Ok(()));
@@ -50,7 +50,7 @@ fn a_first_run_creates_a_second_changes_nothing_and_begins_at_apply() {
 }
 
 #[test]
-fn generated_files_are_formatted_as_terraform_does_it() {
+fn generated_files_pass_terraform_fmt() {
     let mut bench = Bench::new(SERVICES);
     bench.settings.providers = vec![Provider {
         name: "fw".into(),
@@ -70,7 +70,7 @@ fn generated_files_are_formatted_as_terraform_does_it() {
 }
 
 #[test]
-fn hostile_values_arrive_as_they_were_sent() {
+fn values_with_special_characters_reach_the_module_unchanged() {
     let hostile = [
         "${file(\"/etc/passwd\")}",
         "%{ if true }x%{ endif }",
@@ -109,7 +109,7 @@ fn hostile_values_arrive_as_they_were_sent() {
 }
 
 #[test]
-fn a_variable_can_have_keys_that_are_no_names() {
+fn a_variable_can_have_keys_that_are_not_identifiers() {
     let mut bench = Bench::new(&format!(
         "{SERVICES}variable \"tags\" {{\n  type = map(string)\n}}\nvariable \"more\" {{}}\n\
          resource \"terraform_data\" \"it\" {{ input = merge(var.tags, var.more.inner[0]) }}\n"
@@ -122,7 +122,7 @@ fn a_variable_can_have_keys_that_are_no_names() {
 }
 
 #[test]
-fn a_module_without_the_services_variable_is_reported_in_plain_words() {
+fn a_module_without_the_services_variable_gets_a_clear_error() {
     let bench = Bench::new("resource \"terraform_data\" \"it\" {}\n");
     let run = bench.run();
     let error = run.result.clone().unwrap_err();
@@ -159,7 +159,7 @@ fn a_missing_module_is_an_init_error() {
 }
 
 #[test]
-fn a_run_that_wrongly_skipped_init_heals_itself() {
+fn a_run_that_wrongly_skipped_init_retries_with_init() {
     let bench = Bench::new(&format!("{SERVICES}module \"inner\" {{ source = \"./inner\" }}\n"));
     fs::create_dir(bench.module().join("inner")).unwrap();
     fs::write(bench.module().join("inner/main.tf"), "resource \"terraform_data\" \"it\" {}\n").unwrap();
@@ -170,7 +170,7 @@ fn a_run_that_wrongly_skipped_init_heals_itself() {
 }
 
 #[test]
-fn lost_state_of_the_chosen_workspace_is_begun_again() {
+fn missing_state_for_the_selected_workspace_is_recreated() {
     let bench = Bench::new(&format!("{SERVICES}resource \"terraform_data\" \"it\" {{}}\n"));
     assert_eq!(bench.run().result, Ok(()));
     fs::remove_dir_all(bench.dir().join("terraform.tfstate.d")).unwrap();
@@ -204,7 +204,7 @@ fn one_interrupt_ends_a_run_with_its_state_saved_and_its_lock_released() {
 }
 
 #[test]
-fn a_foreign_variable_does_not_reach_the_run_and_task_env_does() {
+fn a_run_gets_task_env_but_not_unrelated_environment_variables() {
     let mut bench = Bench::new(&format!(
         "{SERVICES}variable \"zone\" {{ default = \"own\" }}\n{}output \"zone\" {{ value = var.zone }}\n",
         provisioner("printf '%s' \"$FW_KEY $TF_IN_AUTOMATION ${TF_CLI_ARGS-unset}\" > seen").replace("${", "$${")
@@ -222,7 +222,7 @@ fn a_foreign_variable_does_not_reach_the_run_and_task_env_does() {
 }
 
 #[test]
-fn persist_log_leaves_a_trace_in_the_directory() {
+fn persist_log_writes_a_trace_log_to_the_task_directory() {
     let mut bench = Bench::new(SERVICES);
     bench.settings.persist_log = true;
     assert_eq!(bench.run().result, Ok(()));

@@ -13,7 +13,7 @@ fn one() -> Bench {
 }
 
 #[test]
-fn a_local_backend_with_workspace_dir_keeps_state_where_it_says() {
+fn a_local_backend_stores_state_in_workspace_dir() {
     let mut bench = one();
     let dir = bench.root.path().join("states");
     let body = object(&format!("{{\"workspace_dir\": {:?}}}", dir.to_str().unwrap()));
@@ -49,7 +49,7 @@ fn the_consul_backend_is_accepted_and_reads_its_address() {
 }
 
 #[test]
-fn a_backend_of_the_caller_keeps_state_without_workspaces() {
+fn a_caller_provided_backend_stores_state_without_workspaces() {
     let mut bench = one();
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
     let address = serve(Arc::clone(&kept));

@@ -88,7 +88,7 @@ fn a_plan_is_read_and_approved_or_rejected() {
 }
 
 #[test]
-fn a_reader_gets_the_counts_of_a_run_and_no_addresses() {
+fn the_read_role_sees_change_counts_but_no_resource_addresses() {
     let module = tempfile::tempdir().unwrap();
     write(module.path(), &["one"]);
     let net = format!("task {{\n  name = \"net\"\n  module = \"{}\"\n}}\n", module.path().display());

@@ -21,7 +21,7 @@ fn shared(head: &str) -> ApiSite {
 }
 
 #[test]
-fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
+fn the_ui_shows_load_drains_and_tasks_without_an_executor() {
     let site = shared("");
     let third = || site.call(0, "GET", "/v1/cluster/tasks?task=third", None).1["tasks"][0].clone();
     until("one task has run", || third()["events"][0]["success"] == true);
@@ -61,7 +61,7 @@ fn loads_drains_and_tasks_without_an_executor_are_on_the_page() {
 }
 
 #[test]
-fn a_reader_sees_that_it_may_not_drain() {
+fn drain_buttons_are_disabled_for_the_read_role() {
     let site = shared("access { default = \"read\" }\n");
     let browser = Browser::start();
     browser.go(&page(&site, 1, "cluster"));

@@ -50,7 +50,7 @@ fn the_timeline_shows_who_deployed_and_a_failing_revision_is_red() {
 }
 
 #[test]
-fn each_run_has_a_bar_that_shows_its_outcome_and_leads_to_it() {
+fn each_run_has_a_bar_that_shows_its_outcome_and_links_to_it() {
     let site = site(1, "");
     open_gate(&site);
     for (program, status) in [("true", 200), ("false", 500)] {

@@ -7,7 +7,7 @@ use crate::site::{open_gate, page, run_of, site};
 const MARK: &str = "window.mark = 1";
 
 #[test]
-fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
+fn the_ui_on_a_follower_updates_when_the_leader_is_killed() {
     let site = site(3, "");
     open_gate(&site);
     let browser = Browser::start();
@@ -53,7 +53,7 @@ fn the_page_of_a_follower_sees_the_kill_of_the_leader() {
 }
 
 #[test]
-fn a_newly_started_agent_knows_past_leaders() {
+fn a_newly_started_agent_lists_past_leaders() {
     let mut site = site(3, "");
     open_gate(&site);
     site[0].kill();
@@ -115,7 +115,7 @@ fn task_inputs_and_the_changes_of_a_run_are_shown() {
 }
 
 #[test]
-fn the_log_of_a_run_stays_on_the_page_when_its_leader_dies() {
+fn a_run_log_stays_visible_after_a_leader_crash() {
     let site = site(3, "");
     let run = run_of(&site, None, "talk");
     let browser = Browser::start();

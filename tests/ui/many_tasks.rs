@@ -23,7 +23,7 @@ fn site() -> ApiSite {
 }
 
 #[test]
-fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged() {
+fn identical_failures_are_grouped_and_long_lists_are_searched_sorted_and_paged() {
     let site = site();
     let said = |line: &str| stdout(&site.quorate(0, None, &line.split(' ').collect::<Vec<_>>()));
     let reason = task(&site, "lb-31")["sync"]["reason"].clone();

@@ -38,7 +38,7 @@ fn pass(mut client: TcpStream, agent: SocketAddr) -> std::io::Result<()> {
 }
 
 #[test]
-fn the_page_works_below_a_path_prefix() {
+fn the_ui_works_under_a_path_prefix() {
     let site = site(1, "");
     let run = run_of(&site, None, "talk");
     let at = format!("http://{}/net/quorate/", proxy(site[0].addr));

@@ -21,7 +21,7 @@ task { name = "lb"  command = ["true"]  after = ["commit"] }
 "#;
 
 #[test]
-fn the_chain_says_where_it_is_stuck_and_no_secret_output_is_shown() {
+fn the_ui_shows_where_a_task_chain_is_blocked_and_hides_sensitive_outputs() {
     let module = tempfile::tempdir().unwrap();
     std::fs::write(module.path().join("main.tf"), MODULE).unwrap();
     let mut site = ApiSite::new(1, &TASKS.replace("MODULE", module.path().to_str().unwrap()));

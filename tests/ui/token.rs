@@ -13,7 +13,7 @@ fn first(site: &ApiSite) -> String {
 }
 
 #[test]
-fn a_token_is_asked_for_kept_in_the_tab_and_a_refusal_says_what_it_lacks() {
+fn the_ui_prompts_for_a_token_stores_it_per_tab_and_shows_missing_roles() {
     let site = site(1, "access { default = \"deny\" }");
     open_gate(&site);
     let root = first(&site);

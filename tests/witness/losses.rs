@@ -7,7 +7,7 @@ use serde_json::json;
 use test_support::{Consul, Site, Task, eventually};
 
 #[test]
-fn any_one_of_two_agents_and_a_consul_may_be_lost() {
+fn two_agents_and_a_consul_witness_tolerate_any_single_failure() {
     let mut consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
     found(&mut site, &consul);
@@ -58,7 +58,7 @@ fn any_one_of_two_agents_and_a_consul_may_be_lost() {
 }
 
 #[test]
-fn a_pair_is_replaced_under_new_ids_and_a_lower_id_takes_no_healthy_vote() {
+fn both_agents_are_replaced_with_new_ids_and_a_lower_id_displaces_no_healthy_voter() {
     let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
     found(&mut site, &consul);
@@ -81,7 +81,7 @@ fn a_pair_is_replaced_under_new_ids_and_a_lower_id_takes_no_healthy_vote() {
 }
 
 #[test]
-fn an_agent_that_lacks_what_the_other_wrote_alone_waits_for_it() {
+fn an_agent_that_missed_writes_cannot_lead_until_its_peer_returns() {
     let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
     found(&mut site, &consul);
@@ -103,7 +103,7 @@ fn an_agent_that_lacks_what_the_other_wrote_alone_waits_for_it() {
 }
 
 #[test]
-fn a_leader_that_is_lost_again_and_again_is_followed_with_the_vote_of_consul() {
+fn repeated_leader_failures_fail_over_with_the_consul_witness_vote() {
     let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "1h", vec![Task::ticking("tick")]);
     found(&mut site, &consul);

@@ -33,7 +33,7 @@ fn heal(site: &Site, wrote: usize, enabled: bool) {
 }
 
 #[test]
-fn two_agents_that_are_cut_off_from_each_other_have_one_leader() {
+fn two_partitioned_agents_have_at_most_one_leader() {
     let (site, _consul) = site();
     let epoch = site.view(0).unwrap().epoch;
     // Both reach Consul. The leader gets there first.

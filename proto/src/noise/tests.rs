@@ -54,7 +54,7 @@ fn frames_of_any_size_pass_in_both_directions_and_modes() {
 }
 
 #[test]
-fn bytes_sent_right_behind_the_handshake_reach_the_channel() {
+fn bytes_sent_immediately_after_the_handshake_reach_the_channel() {
     for key in [None, Some(key(1))] {
         let mut a = Handshake::initiator("edge", key.as_ref()).unwrap();
         let mut b = Handshake::responder("edge", key.as_ref()).unwrap();
@@ -93,7 +93,7 @@ fn a_handshake_is_not_finished_early() {
 }
 
 #[test]
-fn a_recorded_first_message_gets_no_frame_through() {
+fn frames_after_a_replayed_handshake_fail_to_decrypt() {
     let key = key(1);
     let mut a = Handshake::initiator("edge", Some(&key)).unwrap();
     let first = a.poll_output().unwrap();
@@ -195,7 +195,7 @@ proptest! {
 }
 
 #[test]
-fn a_responder_with_several_keys_finds_the_one_of_the_initiator() {
+fn a_responder_with_a_keyring_selects_the_initiator_key() {
     let ring = Ring::new([key(1), key(2), key(3)]).unwrap();
     for fingerprint in [3, 1, 2] {
         let mut a = Handshake::initiator("edge", Some(&key(fingerprint))).unwrap();

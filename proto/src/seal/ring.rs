@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_has_a_primary_and_no_key_twice() {
+    fn a_keyring_has_a_primary_key_and_rejects_empty_duplicate_or_oversized_key_lists() {
         let ring = Ring::new([key(1), key(2)]).unwrap();
         assert_eq!(ring.primary(), Fingerprint::from_key(&key(1)));
         assert!(ring.contains(Fingerprint::from_key(&key(2))) && !ring.contains(Fingerprint::from_key(&key(3))));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fingerprint_is_read_back_and_a_ring_prints_nothing_else() {
+    fn fingerprints_round_trip_and_keyring_debug_output_shows_only_fingerprints() {
         let fingerprint = Fingerprint::from_key(&key(0x41));
         assert_eq!(fingerprint.to_string().parse(), Ok(fingerprint));
         for wrong in ["", "0123456789abcde", "0123456789abcdeg", "0123456789abcdef0", "+123456789abcdef"] {

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_answered_by_its_key_and_offered_ours() {
+    fn replies_use_the_peer_key_and_occasionally_the_local_primary_key() {
         let ring = Ring::new([key(2), key(1)]).unwrap();
         let mut sender_keys = SenderKeys::default();
         sender_keys.record_received(addr(1), print(1));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_not_heard_yet_is_addressed_by_every_key() {
+    fn all_keys_are_tried_for_an_unknown_peer() {
         let ring = Ring::new([key(3), key(2), key(1)]).unwrap();
         let all = chosen(&mut SenderKeys::default(), &ring, 8);
         assert_eq!(all.iter().filter(|fingerprint| **fingerprint == print(3)).count(), 6);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_no_more_in_the_ring_is_not_used() {
+    fn a_key_removed_from_the_keyring_is_not_used() {
         let mut sender_keys = SenderKeys::default();
         sender_keys.record_received(addr(1), print(1));
         assert_eq!(chosen(&mut sender_keys, &Ring::single(key(2)), 3), [print(2); 3]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_tried_by_our_primary_then_by_the_peers_key_and_then_by_all() {
+    fn connections_try_the_primary_key_then_the_peer_key_then_the_rest() {
         let ring = Ring::new([key(3), key(2), key(1)]).unwrap();
         let mut sender_keys = SenderKeys::default();
         assert_eq!(sender_keys.keys_to_try(addr(1), &ring), [print(3), print(2), print(1)]);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_used_longest_ago_is_forgotten() {
+    fn the_least_recently_used_address_is_evicted() {
         let mut sender_keys = SenderKeys::default();
         for port in 0..=1_024 {
             sender_keys.record_received(addr(port), print(1));

@@ -13,7 +13,7 @@ fn sealed(name: &str, key: Option<&Key>, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_sealed_datagram_opens_in_both_modes() {
+fn datagrams_round_trip_with_and_without_encryption() {
     for key in [None, Some(key(1))] {
         let mut encryptor = Encryptor::new("edge", key.as_ref(), SESSION_A);
         let mut decryptor = Decryptor::new("edge", key.as_ref());
@@ -38,7 +38,7 @@ fn a_sealed_datagram_opens_in_both_modes() {
 }
 
 #[test]
-fn the_envelope_costs_36_bytes_sealed_and_28_plain() {
+fn envelope_overhead_is_36_bytes_encrypted_and_28_plaintext() {
     assert_eq!(sealed("edge", Some(&key(1)), b"12345").len(), 36 + 1 + 5);
     assert_eq!(sealed("edge", None, b"12345").len(), 28 + 1 + 5);
 }
@@ -53,7 +53,7 @@ fn the_largest_body_fits_exactly_and_one_more_does_not() {
 }
 
 #[test]
-fn a_plain_text_without_a_kind_is_not_sealed() {
+fn plaintext_without_a_valid_kind_tag_is_rejected() {
     let mut encryptor = Encryptor::new("edge", None, SESSION_A);
     assert_eq!(encryptor.encrypt_tagged(&[]), Err(SealError::Kind));
     assert_eq!(encryptor.encrypt_tagged(&[9, 1]), Err(SealError::Kind));
@@ -98,7 +98,7 @@ fn foreign_datagrams_are_refused_with_a_reason() {
 }
 
 #[test]
-fn a_name_and_a_session_cannot_be_shifted_into_each_other() {
+fn key_derivation_separates_the_cluster_name_from_the_session_id() {
     let key = key(1);
     let one = ClusterSecret::new("ab", Some(&key)).session_secret(*b"cdefghij");
     let two = ClusterSecret::new("abc", Some(&key)).session_secret(*b"defghij\0");
@@ -111,7 +111,7 @@ fn a_name_and_a_session_cannot_be_shifted_into_each_other() {
 }
 
 #[test]
-fn a_datagram_is_accepted_once_and_a_forged_one_uses_up_nothing() {
+fn replays_are_rejected_and_a_forged_datagram_does_not_consume_its_counter() {
     let key = key(1);
     let mut encryptor = Encryptor::new("edge", Some(&key), SESSION_A);
     let mut decryptor = Decryptor::new("edge", Some(&key));
@@ -178,7 +178,7 @@ fn from(keys: &[u8], fingerprint: u8) -> Vec<u8> {
 }
 
 #[test]
-fn every_key_of_the_ring_opens_and_says_which_it_was() {
+fn any_keyring_key_decrypts_and_its_fingerprint_is_reported() {
     let mut decryptor = Decryptor::with_ring("edge", Some(&ring(&[1, 2, 3])));
     for fingerprint in [3, 1, 2] {
         let opened = decryptor.decrypt(&from(&[1, 2, 3], fingerprint)).unwrap();
@@ -189,7 +189,7 @@ fn every_key_of_the_ring_opens_and_says_which_it_was() {
 }
 
 #[test]
-fn a_removed_key_opens_nothing_any_more_and_a_new_one_does_at_once() {
+fn adding_or_removing_a_key_takes_effect_immediately() {
     let mut encryptors = Encryptors::new("edge", Some(&ring(&[1])), [9; 32]);
     let mut decryptor = Decryptor::with_ring("edge", Some(&ring(&[1])));
     let next = |encryptors: &mut Encryptors| encryptors.encrypt_tagged(&[KIND_GOSSIP], None).unwrap();
@@ -207,7 +207,7 @@ fn a_removed_key_opens_nothing_any_more_and_a_new_one_does_at_once() {
 }
 
 #[test]
-fn a_key_that_comes_back_gets_another_session() {
+fn a_reinstalled_key_gets_a_new_session_id() {
     let mut encryptors = Encryptors::new("edge", Some(&ring(&[1])), [9; 32]);
     let session = |datagram: &[u8]| datagram[SESSION_RANGE].to_vec();
     let first = encryptors.encrypt_tagged(&[KIND_GOSSIP], None).unwrap();
@@ -218,7 +218,7 @@ fn a_key_that_comes_back_gets_another_session() {
 }
 
 #[test]
-fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_attempts() {
+fn datagrams_without_a_key_hint_are_decrypted_within_the_attempt_budget() {
     let mut decryptor = Decryptor::with_ring("edge", Some(&ring(&[1, 2])));
     let old =
         |session: u64| Encryptor::new("edge", Some(&key(2)), session.to_be_bytes()).encrypt(Kind::Gossip, b"").unwrap();
@@ -239,7 +239,7 @@ fn an_older_agent_without_a_hint_is_opened_as_long_as_there_are_attempts() {
 }
 
 #[test]
-fn an_older_agent_opens_a_datagram_with_a_hint() {
+fn an_older_agent_decrypts_a_datagram_with_a_key_hint() {
     // An older agent does not interpret the session.
     let datagram = from(&[1, 2], 1);
     let (header, rest) = datagram.split_first_chunk::<HEADER_LEN>().unwrap();

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_of_the_ring_is_clean_when_the_window_comes_round_again() {
+    fn replay_window_slots_are_cleared_on_wraparound() {
         let mut window = Window::default();
         for counter in 1..5_000 {
             assert!(window.accept(counter));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_that_was_silent_for_longest_is_forgotten() {
+    fn the_least_recently_used_session_is_evicted() {
         let mut sessions = Sessions::default();
         let name = |n: usize| (n as u64).to_be_bytes();
         for n in 0..SESSIONS_MAX {

@@ -77,7 +77,7 @@ fn events_are_sent_in_order_and_once() {
 }
 
 #[test]
-fn a_new_leader_tells_the_former_ends_first_and_which_members_are_not_well() {
+fn a_new_leader_replays_run_end_events_first_and_reports_down_members() {
     let absent = vec![a2(Some(MemberState::Down))];
     let recap = EventReplay {
         end_events: vec![event("ended")],
@@ -101,7 +101,7 @@ fn a_client_that_may_have_missed_the_end_of_a_run_is_notified() {
 }
 
 #[test]
-fn a_lease_that_is_away_for_a_moment_loses_no_event_and_does_not_change_the_numbers() {
+fn a_brief_lease_lapse_preserves_events_and_their_sequence_numbers() {
     let stream = begun(EventReplay::default());
     stream.observe(&ClusterSnapshot { is_leader: false, ..cluster(9, TWO) });
     stream.add(of_task("web"), NOW);

@@ -6,20 +6,20 @@ use super::*;
 use crate::bodies::Severity;
 
 #[test]
-fn an_ordinary_wait_is_no_problem() {
+fn buffer_periods_and_closed_windows_do_not_need_attention() {
     let buffer = json!({"name": "buffer-period", "text": "it gathers", "ends": "at", "chosen": false});
     assert_eq!(list(&json!({}), &[task("a", &[buffer]), task("b", &[window()])]), []);
 }
 
 #[test]
-fn a_chosen_wait_hides_no_obstacle_that_needs_a_person() {
+fn an_intentional_wait_does_not_hide_an_obstacle_that_needs_attention() {
     let found = list(&json!({}), &[task("a", &[window(), by_person("guard", "a")])]);
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(found[0].command.as_deref(), Some("quorate task run a"));
 }
 
 #[test]
-fn equal_problems_form_a_group_and_decisions_come_last() {
+fn identical_problems_are_grouped_and_approvals_are_listed_last() {
     let tasks = [("plan", "approval"), ("a", "guard"), ("b", "parked"), ("c", "guard")];
     let found = list(&json!({}), &tasks.map(|(name, reason)| task(name, &[by_person(reason, name)])));
     let order: Vec<_> = found.iter().map(|problem| (problem.subject.name.as_str(), problem.group)).collect();
@@ -27,7 +27,7 @@ fn equal_problems_form_a_group_and_decisions_come_last() {
 }
 
 #[test]
-fn only_the_files_of_the_leader_can_be_deployed() {
+fn deploy_is_suggested_only_for_differing_files_on_the_leader() {
     let differs = json!({"health_score": 0, "differing_copies": ["fw"]});
     let found = list(&json!({"a1": differs, "a2": differs}), &[]);
     let advice: Vec<_> = found.iter().map(|it| (it.subject.name.as_str(), it.command.as_deref())).collect();
@@ -35,7 +35,7 @@ fn only_the_files_of_the_leader_can_be_deployed() {
 }
 
 #[test]
-fn a_certificate_is_a_problem_from_two_weeks_before_its_end() {
+fn a_certificate_needs_attention_two_weeks_before_it_expires() {
     for (day, expected) in [("25", None), ("23", Some(Severity::Warning)), ("09", Some(Severity::Critical))] {
         let health = json!({"health_score": 0, "certificate_expiry": format!("2026-11-{day}T00:00:00Z")});
         assert_eq!(list(&json!({"a2": health}), &[]).first().map(|problem| problem.severity), expected, "{day}");
@@ -43,7 +43,7 @@ fn a_certificate_is_a_problem_from_two_weeks_before_its_end() {
 }
 
 #[test]
-fn zones_differ_by_their_offsets_and_not_by_their_names() {
+fn time_zones_are_compared_by_utc_offset_rather_than_name() {
     let member = |zone: &str, offset: i32| json!({"health_score": 0, "timezone": zone, "utc_offsets": [offset]});
     let beside_utc = |other: Value| list(&json!({"a1": member("UTC", 0), "a2": other}), &[]);
     assert_eq!(beside_utc(member("Etc/UTC", 0)), []);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sentence_counts_only_where_the_agent_sends_no_code() {
+    fn the_error_code_is_inferred_from_the_message_only_if_absent() {
         let active = "task 'a' is active and cannot be updated at this time";
         for (error, expected) in [
             (json!({"message": "other words", "code": "task-active"}), ErrorCode::TaskActive),

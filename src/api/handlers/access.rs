@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_says_what_is_missing_and_to_whom() {
+    fn an_access_denial_reports_the_required_role_and_the_caller() {
         let permission = RequiredPermission::new(Role::Operate, Scope::Task("web".to_owned()));
         let denial = |identity: &Identity| authorize(identity, &ScopedRoles::default(), &permission).unwrap_err();
         let AccessDenied::Unauthenticated(text) = denial(&Identity::Anonymous) else { panic!("401") };

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plan_that_is_decided_is_named() {
+    fn a_valid_plan_id_parameter_is_required() {
         let id = RunId::from_u128(7);
         assert_eq!(parse_plan_id(&format!("x=1&plan={id}")), Ok(id));
         assert!(

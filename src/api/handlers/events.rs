@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_is_by_task_and_kind() {
+    fn events_are_filtered_by_task_and_kind() {
         let of = |query: &str| Filter::parse(query).unwrap();
         let run =
             |task: &str| EventBody { kind: "run".to_owned(), task: Some(task.to_owned()), ..EventBody::default() };

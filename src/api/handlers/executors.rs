@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_is_short() {
+    fn executor_load_and_labels_are_formatted_compactly() {
         let executor = |drained, here| ExecutorBody {
             id: "a2".to_owned(),
             labels: [("site".to_owned(), "fra".to_owned()), ("rack".to_owned(), "7".to_owned())].into(),

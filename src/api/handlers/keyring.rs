@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_read_and_errors_repeat_nothing_of_them() {
+    fn request_bodies_are_parsed_and_errors_do_not_echo_them() {
         const KEY: &[u8] = br#"{"key": "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="}"#;
         assert!(parse_new_key(KEY).is_ok());
         assert!(matches!(parse_key_reference(KEY), Ok(KeyReference::Key(_))));

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn run_is_given_once_and_known() {
+    fn the_run_parameter_rejects_unknown_and_repeated_values() {
         let mode = |runs: &[&str]| run_mode(runs.iter().map(|run| (*run).to_owned()));
         assert_eq!(mode(&[]), Ok(RunMode::Later));
         assert_eq!(mode(&["now"]), Ok(RunMode::Now));

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_is_yes_or_no() {
+    fn query_flags_are_parsed_as_booleans() {
         let of = |query| flag(query, "force");
         assert_eq!((of(""), of("force"), of("force=true"), of("force=0")), (Ok(false), Ok(true), Ok(true), Ok(false)));
         assert!(of("force=perhaps").is_err());

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_schema_compiles_and_every_reference_leads_somewhere() {
+    fn every_schema_compiles_and_every_reference_resolves() {
         let document: Value = serde_json::from_str(DOCUMENT).unwrap();
         for name in document["components"]["schemas"].as_object().unwrap().keys() {
             compile(&document["components"]["schemas"], name);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn violations_name_the_place_and_the_reason() {
+    fn schema_violations_report_the_path_and_the_reason() {
         let text = refused(r#"{"task": {"name": 1, "module": "./m", "condition": {}}}"#);
         assert_eq!(
             text,

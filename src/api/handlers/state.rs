@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_were_probably_meant_are_similar() {
+    fn similar_task_names_are_suggested() {
         let task_names = ["firewall", "firewall-2", "web", "wall", "db"];
         let near = |name: &str| similar_names(name, task_names.into_iter());
         assert_eq!(near("firewal"), ["firewall", "firewall-2"]);

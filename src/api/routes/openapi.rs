@@ -263,12 +263,12 @@ fn remove_null(field: &mut Map<String, Value>) {
 }
 
 #[test]
-fn the_reference_in_openapi_is_current() {
+fn the_openapi_document_is_up_to_date() {
     generated::check("src/api/openapi.json", &format!("{:#}\n", document()));
 }
 
 #[test]
-fn every_operation_has_its_own_name_and_an_answer() {
+fn every_operation_has_a_unique_id_and_a_success_response() {
     let mut ids = BTreeSet::new();
     for (route, description) in documented_routes() {
         assert!(ids.insert(description.id), "{}: duplicate operation ID", description.id);
@@ -287,7 +287,7 @@ fn old_names_of_schemas_stay_as_deprecated() {
 }
 
 #[test]
-fn a_field_is_required_nullable_or_left_out_as_it_is_written() {
+fn schemas_distinguish_required_nullable_and_optional_fields() {
     let task = &document()["components"]["schemas"]["ClusterTaskBody"];
     let required_and_type =
         |name: &str| (task["required"].as_array().unwrap().contains(&json!(name)), &task["properties"][name]["type"]);

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn no_row_is_hidden_by_an_earlier_one() {
+    fn no_route_is_shadowed_by_an_earlier_one() {
         for route in TABLE {
             let found = Operation::match_route(&TABLE.iter(), route.method, route.path).route;
             assert_eq!((found.method, found.path), (route.method, route.path));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_of_a_path_agree_on_what_they_have_in_common() {
+    fn documented_routes_have_the_same_settings_as_the_matched_route() {
         for (route, _) in documented_routes() {
             let found = Operation::parse(route.method, route.path).route;
             let common = |route: &Route| (route.label, route.error_format, route.body_limits, route.never_redirected);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_has_a_name_for_the_audit_trail() {
+    fn every_mutating_route_has_an_audit_action() {
         for (Route { method, path, .. }, _) in documented_routes() {
             let operation = Operation::parse(method, &path.replace("{name}", "web"));
             // A snapshot contains every cluster secret, so reading one is audited. So is reading a task's history.
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_does_not_offer_has_a_permission_a_label_and_no_action() {
+    fn unsupported_requests_have_a_permission_and_a_label_but_no_audit_action() {
         for (method, path, need, label, is_of_leader) in [
             ("GET", "/x", "read any", "other", false),
             ("DELETE", "/y", "admin whole", "other", false),
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_decoded_as_the_handlers_decode_it() {
+    fn permission_scopes_decode_task_names_like_the_handlers() {
         let scope = |method, path| Operation::parse(method, path).required_permission().scope;
         assert_eq!(scope("GET", "/v1/tasks/"), Scope::Any);
         assert_eq!(scope("GET", "/v1/tasks/%ff"), Scope::Global);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_with_an_empty_part_is_not_plain() {
+    fn a_path_with_an_empty_segment_is_not_canonical() {
         let is_plain = |method, path| Operation::parse(method, path).is_canonical;
         for path in ["/v1/cluster/state//db", "//v1/status", "/v1/tokens/", "/v1/tasks//run", "/v1/tasks/web/"] {
             assert!(!is_plain("GET", path) && !is_plain("POST", path), "{path}");

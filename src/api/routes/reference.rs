@@ -96,7 +96,7 @@ fn statuses(operation: &Map<String, Value>) -> String {
 }
 
 #[test]
-fn the_page_of_the_api_is_current() {
+fn the_api_reference_page_is_up_to_date() {
     let document = openapi::document();
     let (mut table, mut details) = (PAGE_HEADER.to_owned(), String::new());
     for (method, path, operation) in operations(&document) {

@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_and_the_key_it_is_about_are_named_and_no_secret() {
+    fn audit_lines_have_the_token_accessor_or_key_fingerprint_but_no_secret() {
         let mut line = AuditLine { action: "token.create".to_owned(), ..AuditLine::sample() };
         add_from_response(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
         assert_eq!((line.token.as_deref(), line.to_json().contains("qrt_")), (Some("1f2e"), false));
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_switches_of_a_query_are_kept() {
+    fn only_known_query_flags_are_audited() {
         assert_eq!(flags("run=now&cancel=true&secret=x&force=maybe&cancel=1"), ["cancel", "run=now"]);
         assert_eq!(flags("run=s3cret"), Vec::<&str>::new());
         assert_eq!(flags("run=NOW&force=false&force=true"), ["run=now"]);

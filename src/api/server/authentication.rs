@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_in_either_header() {
+    fn the_token_is_read_from_the_authorization_or_consul_token_header() {
         assert_eq!(sent(&[]), Ok(None));
         assert_eq!(sent(&[("authorization", "Bearer qrt_1")]), Ok(Some("qrt_1".to_owned())));
         assert_eq!(sent(&[("authorization", "bearer  qrt_1 ")]), Ok(Some("qrt_1".to_owned())));

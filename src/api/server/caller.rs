@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_known_by_its_number() {
+    fn user_names_are_looked_up_by_uid() {
         let passwd = "root:x:0:0:root:/root:/bin/sh\n# a comment\nweb:x:33:33::/:\n:x:7:7::/:\nwww:x:33:33::/:\n";
         assert_eq!(lookup_user_name(passwd, 0).as_deref(), Some("root"));
         assert_eq!(lookup_user_name(passwd, 33).as_deref(), Some("web"));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_spoil_a_log_are_left_out() {
+    fn names_that_are_unsafe_to_log_are_dropped() {
         let names = ["ops", "a\nb", ""].map(str::to_owned).into_iter().chain(["x".repeat(257)]);
         assert_eq!(valid_names(names.collect()), ["ops"]);
         assert_eq!(valid_names(vec!["n".to_owned(); 99]).len(), NAMES_MAX);

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_an_address_or_a_network() {
+    fn clients_are_identified_by_ipv4_address_or_ipv6_prefix() {
         assert_eq!(client("10.0.0.1"), client("::ffff:10.0.0.1"));
         assert_ne!(client("10.0.0.1"), client("10.0.0.2"));
         assert_eq!(client("2001:db8::1"), client("2001:db8::ffff:1"));
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_with_a_change_is_never_evicted() {
+    fn a_connection_with_a_write_request_is_never_evicted() {
         let mut table = Table::new(2, 1);
         let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         table.set_phase(id, Phase::WriteRequest, at(0));
@@ -366,7 +366,7 @@ mod tests {
         assert_eq!(table.len(), 1);
     }
     #[test]
-    fn a_client_that_the_kernel_gives_up_was_a_slow_reader_if_an_answer_waited() {
+    fn a_tcp_timeout_is_reported_as_slow_reader_only_if_a_response_was_blocked() {
         let mut table = Table::new(10, 10);
         let (waits, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         let (rests, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_not_late_while_an_answer_before_it_waits() {
+    fn the_header_timeout_is_suspended_while_the_previous_response_is_blocked() {
         let mut table = Table::new(10, 10);
         let (id, _) = table.admit(client("10.0.0.1"), at(0)).unwrap();
         table.set_phase(id, Phase::Head, at(1));

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_origins_change_nothing() {
+    fn cross_origin_write_requests_are_rejected() {
         let guard = guard("127.0.0.1:8558");
         let host = "localhost:8558";
         assert!(allows(&guard, Method::POST, host, None));

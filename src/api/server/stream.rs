@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_ends_with_an_empty_line_wherever_it_is_cut() {
+    fn the_end_of_the_headers_is_detected_across_any_chunk_boundary() {
         let text = b"GET / HTTP/1.1\r\nhost: a\r\n\r\nbody";
         for cut in 0..text.len() {
             let mut head = HeadScanner::default();

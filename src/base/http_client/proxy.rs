@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn each_scheme_has_its_variable_and_no_password_is_shown() {
+    fn the_proxy_variable_is_selected_by_scheme_and_its_password_is_redacted() {
         let env = [("http_proxy", "small:1"), ("HTTP_PROXY", "me:secret@big:2"), ("ALL_PROXY", "all:3")];
         let shown = proxy(&env, "http://consul:8500").unwrap();
         assert!(shown.starts_with("the proxy http://big:2 from HTTP_PROXY"), "{shown}");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loopback_and_the_exceptions_are_reached_directly() {
+    fn loopback_and_no_proxy_hosts_bypass_the_proxy() {
         for (list, direct, proxied) in [
             ("", "localhost:8500 LOCALHOST. 127.0.0.1 127.8.9.1 [::1] [::ffff:127.0.0.1]", "localhost.com 10.0.0.1"),
             ("*", "a 10.0.0.1", ""),

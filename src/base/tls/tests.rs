@@ -99,7 +99,7 @@ fn showing(dir: &Path, client: Client, identity: &str) -> Client {
 }
 
 #[test]
-fn a_certificate_that_is_trusted_by_itself_may_be_an_authority() {
+fn a_pinned_self_signed_certificate_may_have_the_ca_flag() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     Own::default().write(dir, "server");
@@ -179,7 +179,7 @@ fn issue(dir: &Path, name: &str, own: Own, by: &Authority, between: &str) {
 }
 
 #[test]
-fn a_certificate_from_a_trusted_authority_may_be_an_authority_itself() {
+fn a_leaf_certificate_from_a_trusted_ca_may_have_the_ca_flag() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     let known = authority(dir, "known");
@@ -239,7 +239,7 @@ fn issue_old(dir: &Path, name: &str, by: &Authority) {
 }
 
 #[test]
-fn clients_may_show_a_certificate_without_extensions() {
+fn client_certificates_without_extensions_are_accepted() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     Own::default().write(dir, "server");
@@ -260,7 +260,7 @@ fn clients_may_show_a_certificate_without_extensions() {
 }
 
 #[test]
-fn a_server_that_hung_up_is_asked_why() {
+fn a_probe_diagnoses_why_the_server_closed_the_connection() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     Own::default().write(dir, "server");
@@ -298,7 +298,7 @@ fn a_server_that_hung_up_is_asked_why() {
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named() {
+fn errors_identify_unusable_certificate_files() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     std::fs::write(dir.join("empty.pem"), "no certificate\n").unwrap();
@@ -313,7 +313,7 @@ fn files_that_cannot_be_used_are_named() {
 }
 
 #[test]
-fn the_names_of_a_certificate_are_read_in_their_order() {
+fn the_common_name_and_sans_are_read_in_order() {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(rcgen::DnType::CommonName, "ops");
@@ -340,7 +340,7 @@ fn an_unsupported_key_is_refused_with_the_supported_kinds() {
 }
 
 #[test]
-fn pem_files_are_read_as_people_save_them() {
+fn pem_parsing_tolerates_common_encodings_and_whitespace() {
     let dir = TempDir::new().unwrap();
     Own::default().write(dir.path(), "own");
     let (cert, key) = (dir.path().join("own.pem"), dir.path().join("own.key"));
@@ -366,7 +366,7 @@ fn pem_files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn the_error_about_a_damaged_key_has_nothing_of_the_key() {
+fn errors_for_a_malformed_key_do_not_leak_key_material() {
     let dir = TempDir::new().unwrap();
     let (text, path) = (KeyPair::generate().unwrap().serialize_pem(), dir.path().join("key"));
     for (damaged, why) in [

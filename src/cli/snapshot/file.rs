@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_module_without_a_state_is_named() {
+    fn a_module_task_without_state_in_the_snapshot_gets_a_warning() {
         let mut scan = TaskScan::default();
         let content = |key| format!("{}{key}", REVISION_CONTENT.register.name);
         for key in [content("here/1").as_str(), "state/here", &content("elsewhere"), "task/command"] {

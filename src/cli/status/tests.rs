@@ -89,7 +89,7 @@ fn an_error_before_the_last_run_is_not_shown() {
 }
 
 #[test]
-fn deleted_tasks_of_the_files_are_named() {
+fn configured_tasks_deleted_at_runtime_are_listed() {
     let (cluster, now) = sample();
     let deleted = vec!["dns".to_owned(), "fw".to_owned()];
     let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, NO_COLOUR);
@@ -112,7 +112,7 @@ fn the_command_for_an_unsaved_state_can_be_copied() {
 }
 
 #[test]
-fn the_load_of_members_that_share_the_runs_is_shown() {
+fn executor_load_is_shown_when_members_execute_runs() {
     let (cluster, now) = sample();
     let mut tasks = ClusterTasksBody { executors: super::samples::executors(), ..sample_tasks() };
     let why = "waits for a member that may run it (labels site=ams): none is here";
@@ -132,7 +132,7 @@ cts-03  down   -      yes    -            10.0.0.3:8558  0.1.0
 }
 
 #[test]
-fn a_witness_is_named() {
+fn witnesses_are_labeled_in_the_status_output() {
     let (mut cluster, now) = sample();
     for member in &mut cluster.members[1..] {
         member.role = "witness".to_owned();
@@ -168,7 +168,7 @@ Tasks    unknown: no agent leads at the moment
 }
 
 #[test]
-fn without_a_leader_the_tasks_are_shown_as_they_were_known_last() {
+fn cached_task_status_is_shown_when_there_is_no_leader() {
     let (mut cluster, now) = sample();
     cluster.leader = None;
     cluster.reason = "2 of 3 voters are down".to_owned();
@@ -183,7 +183,7 @@ fn without_a_leader_the_tasks_are_shown_as_they_were_known_last() {
 }
 
 #[test]
-fn a_long_reason_to_wait_stands_below_its_task() {
+fn a_long_wait_reason_is_printed_below_its_task() {
     let (cluster, now) = sample();
     let mut tasks = sample_tasks();
     tasks.tasks.truncate(2);
@@ -201,7 +201,7 @@ fn a_long_reason_to_wait_stands_below_its_task() {
 }
 
 #[test]
-fn a_founding_is_no_lost_quorum_and_says_once_what_it_waits_for() {
+fn bootstrapping_is_not_shown_as_quorum_loss_and_its_reason_appears_once() {
     let (mut cluster, now) = sample();
     cluster.leader = None;
     cluster.reason = "founding: the seed a:1 is not here yet".to_owned();
@@ -217,7 +217,7 @@ fn a_founding_is_no_lost_quorum_and_says_once_what_it_waits_for() {
 }
 
 #[test]
-fn a_single_agent_and_the_mode_alive_are_named() {
+fn single_agent_mode_and_alive_leadership_mode_are_shown() {
     let (mut cluster, now) = sample();
     if let Some(details) = &mut cluster.details {
         details.high_availability = false;
@@ -262,7 +262,7 @@ fn access_control_is_shown_when_it_is_on() {
 }
 
 #[test]
-fn the_witness_in_consul_is_shown_with_its_current_state() {
+fn the_consul_witness_is_shown_with_its_current_state() {
     let (mut cluster, now) = sample();
     let mut shown = |names: &[&str], error: Option<&str>| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
@@ -293,7 +293,7 @@ fn guard(text: &str, command: &str) -> Value {
 }
 
 #[test]
-fn a_reason_is_whole_and_ends_with_a_command_or_a_time() {
+fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
     let (cluster, now) = sample();
     let command = format!("quorate task run {}", "n".repeat(120));
     let retry =
@@ -326,7 +326,7 @@ fn two_hundred_different_problems_stay_on_one_screen() {
 }
 
 #[test]
-fn no_task_is_shown_with_the_time_of_another() {
+fn grouped_tasks_show_their_own_resume_time() {
     let (cluster, now) = sample();
     let until = |time: &str| {
         let until = format!("2026-11-23T{time}Z");
@@ -344,7 +344,7 @@ fn no_task_is_shown_with_the_time_of_another() {
 }
 
 #[test]
-fn an_agent_that_cannot_work_is_not_called_ready() {
+fn an_ineligible_agent_is_not_shown_as_ready() {
     let (mut cluster, now) = sample();
     let standby = json!({"ready": 4, "pending": 0, "failed": 0});
     let vitals = json!({

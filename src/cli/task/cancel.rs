@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_run_is_its_event_or_that_nothing_runs() {
+    fn a_cancelled_run_is_finished_when_it_has_an_event_or_the_task_is_idle() {
         let mut tasks = sample_tasks().tasks;
         assert_eq!(describe_outcome(&tasks[3], "8f0c"), None, "it runs");
         assert_eq!(describe_outcome(&tasks[2], "8f0c").as_deref(), Some("The run has ended."));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_is_that_of_the_run_that_serves_the_request() {
+    fn follow_returns_the_result_of_the_requested_run() {
         let search = RunSearch::after(&[run("current", None, false), run("old", Some("success"), true)]);
         let finished_run = |runs: &[RunBody], is_idle| search.result(runs, is_idle).map(|run| run.id.clone());
         let mut runs = vec![run("current", Some("success"), true), run("old", Some("success"), true)];

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inputs_are_a_line_each() {
+    fn inputs_are_printed_one_per_line() {
         let inputs = json!({
             "services": {"web.n1.dc1": {"name": "web", "address": "10.0.0.7", "port": 80, "status": "passing", "node": "n1"}},
             "consul_kv": {"cfg/size": "big"},

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_run_with_a_log_is_meant_or_the_one_that_is_named() {
+    fn a_run_is_selected_by_id_prefix_or_defaults_to_the_latest_with_a_log() {
         let runs = [run("1a2b", false), run("1c3d", true), run("9e8f", true)];
         assert_eq!(choose(&runs, None, "web").unwrap().id, "1c3d");
         assert_eq!(choose(&runs, Some("9"), "web").unwrap().id, "9e8f");
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_run_that_went_well_is_a_success() {
+    fn only_success_and_planned_outcomes_are_treated_as_success() {
         let outcomes = ["success", "planned", "failure", "cancelled", "timed-out", "interrupted"];
         let finished_run = |outcome: &str| RunBody { outcome: Some(outcome.to_owned()), ..RunBody::new("1a2b", "web") };
         assert_eq!(

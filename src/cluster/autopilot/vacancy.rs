@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_waits_for_a_vote_only_if_it_will_get_one() {
+    fn a_member_waits_for_promotion_to_voter_only_if_it_will_be_promoted() {
         // Before and after the removal of its old data directory.
         for voters in [3, 2] {
             assert!(waits_for_vote(&view(&[Agent, Agent, Witness], voters)));
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_witness_in_consul_only_the_second_agent_waits() {
+    fn with_a_consul_witness_only_the_second_agent_waits_for_promotion() {
         let consul =
             TiebreakerView { listed_voters: Vec::new(), is_solo: false, leader_needs_me: false, last_error: None };
         let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });

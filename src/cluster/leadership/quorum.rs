@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_needs_both_sets() {
+    fn a_joint_quorum_needs_a_majority_of_both_voter_sets() {
         let joint = Quorum::joint(&voters("abc"), &voters("abcde"));
         assert!(!met(&joint, "ade"), "majority of the new set only");
         assert!(!met(&joint, "ab"), "majority of the old set only");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_reached_is_the_majority_th_largest() {
+    fn the_agreed_value_is_the_highest_that_a_majority_has_reached() {
         let quorum = Quorum::majority(&voters("abcde"));
         let value = |v: &Voter| match v.id.as_str() {
             "a" => Some(9),

@@ -55,12 +55,12 @@ fn leaders_after_silence(late: Duration) -> Vec<u8> {
 }
 
 #[test]
-fn the_next_agent_leads_when_the_lease_ends_without_waiting_for_gossip() {
+fn failover_happens_at_lease_expiry_without_waiting_for_gossip() {
     assert_eq!(leaders_after_silence(Duration::ZERO), [2]);
 }
 
 #[test]
-fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
+fn a_claim_is_retried_as_soon_as_the_lease_expires_on_a_voter() {
     let mut others = cluster_with_leader().split_off(1);
     let (grant, moment) = (settings().timing.lease.grant, Duration::from_millis(3));
     others[1].1.node.acceptor.extend_lease(grant, at(moment).mono);
@@ -71,12 +71,12 @@ fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
 }
 
 #[test]
-fn agents_that_were_paused_themselves_wait_for_the_old_leader() {
+fn agents_that_stalled_wait_for_the_old_leader_before_claiming() {
     assert!(leaders_after_silence(Duration::from_millis(500)).is_empty());
 }
 
 #[test]
-fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() {
+fn new_agents_join_a_cluster_bootstrapped_by_a_single_agent() {
     let three = grown(&[1]);
     for (number, machine) in &three {
         assert_eq!(machine.durable().cluster, three[0].1.durable().cluster, "a{number}");
@@ -86,7 +86,7 @@ fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() 
 }
 
 #[test]
-fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
+fn standalone_agents_that_kept_their_data_report_a_cluster_mismatch() {
     let three = grown(&[1, 2]);
     for (number, other) in [(0, "a2"), (1, "a1")] {
         let reason = three[number].1.reason(at(Duration::from_secs(5)));
@@ -95,7 +95,7 @@ fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
 }
 
 #[test]
-fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
+fn tombstones_are_kept_until_all_voters_support_the_watermark() {
     let mut three = cluster_with_leader();
     let mut mixed = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
     mixed.get_mut(&id("a3")).unwrap().versions.max = 2;
@@ -110,7 +110,7 @@ fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
 }
 
 #[test]
-fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
+fn an_implausible_promised_epoch_does_not_depose_the_leader() {
     let mut three = cluster_with_leader();
     let refuse = Body::Refuse {
         epoch: Epoch(1),
@@ -150,7 +150,7 @@ fn a_follower_that_stops_does_not_release_the_epoch_of_the_leader() {
 }
 
 #[test]
-fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoch_at_once() {
+fn the_lower_id_wins_a_contested_claim_immediately_in_the_next_epoch() {
     let mut both = [(1, machine(1, None)), (2, machine(2, None))];
     // a3 is dead, and a2 believes that it has the lowest live ID.
     both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
@@ -170,7 +170,7 @@ fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoc
 }
 
 #[test]
-fn a_claim_is_not_given_up_for_a_higher_id_nor_once_it_is_won() {
+fn a_won_claim_is_not_abandoned_for_a_competing_claim() {
     let mut both = [(1, machine(1, None)), (2, machine(2, None))];
     both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
     both[1].1.handle_members(peers(&[(1, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
@@ -184,7 +184,7 @@ fn a_claim_is_not_given_up_for_a_higher_id_nor_once_it_is_won() {
 }
 
 #[test]
-fn a_voter_that_missed_a_release_is_told_by_the_claimant_and_asked_again_at_once() {
+fn a_claimant_forwards_a_missed_lease_release_and_retries_immediately() {
     let dead = process(3);
     let promise = Promise { epoch: Epoch(4), holder: dead.clone(), lease: Duration::from_secs(1) };
     let mut both = [(1, machine(1, Some(promise.clone()))), (2, machine(2, Some(promise)))];
@@ -202,7 +202,7 @@ fn a_voter_that_missed_a_release_is_told_by_the_claimant_and_asked_again_at_once
 }
 
 #[test]
-fn a_member_that_came_back_as_another_process_is_a_candidate_again_for_everybody() {
+fn a_restarted_member_becomes_a_candidate_again() {
     let dead = process(1);
     let promise = Promise { epoch: Epoch(4), holder: dead.clone(), lease: Duration::from_secs(1) };
     let mut survivor = machine(3, Some(promise));
@@ -277,7 +277,7 @@ fn led_by_the_second() -> Vec<(u8, Leadership)> {
 }
 
 #[test]
-fn a_lower_id_waits_until_the_leader_has_no_run() {
+fn leadership_transfer_to_a_lower_id_waits_for_active_runs() {
     let mut three = led_by_the_second();
     let second = Duration::from_secs(1);
     assert_eq!(hand_overs(&pass(&mut three, Duration::ZERO, second * 15)), [true], "a1 has settled");
@@ -294,7 +294,7 @@ fn a_lower_id_waits_until_the_leader_has_no_run() {
 }
 
 #[test]
-fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
+fn a_requested_step_down_is_not_postponed_by_active_runs() {
     let mut three = led_by_the_second();
     let now = at(Duration::from_secs(15));
     pass(&mut three, Duration::ZERO, Duration::from_secs(15));
@@ -307,7 +307,7 @@ fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
 }
 
 #[test]
-fn a_follower_that_stops_is_no_candidate() {
+fn a_stopping_follower_is_not_a_candidate() {
     let mut three = cluster_with_leader();
     let now = at(Duration::ZERO);
     three[1].1.step_down("it stops", true, now);
@@ -318,7 +318,7 @@ fn a_follower_that_stops_is_no_candidate() {
 }
 
 #[test]
-fn a_leader_that_has_missed_a_farewell_does_not_hand_over_to_that_follower() {
+fn no_transfer_goes_to_a_stopping_follower_whose_leave_message_was_lost() {
     let mut three = led_by_the_second();
     three[0].1.step_down("it stops", true, at(Duration::ZERO));
     let mut alone = [three.remove(0)];

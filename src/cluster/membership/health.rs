@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_failed_probe_is_the_others_fault_and_two_are_ours() {
+    fn local_health_degrades_only_after_two_consecutive_failed_probes() {
         let mut health = Health::default();
         let now = Duration::ZERO;
         health.handle_probe(now);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn own_lateness_weighs_more_than_reports_of_others() {
+    fn local_timer_delays_scale_timeouts_more_than_refutations() {
         let mut health = Health::default();
         for _ in 0..20 {
             health.handle_refutation();

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_process_is_a_conflict_only_while_it_lives() {
+    fn an_older_process_is_a_conflict_only_while_it_keeps_sending() {
         let (old, new) = (identity("a", 1), identity("a", 2));
         let mut conflicts = IdConflicts::default();
         assert_eq!(conflicts.handle_packet(&old, &new, false, ms(0)), None);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn another_data_directory_under_our_own_name_is_a_conflict_once_our_last_life_is_silent() {
+    fn another_data_directory_with_the_local_id_is_a_conflict_after_a_grace_period() {
         let ours = identity("a", 5);
         let theirs = Identity { instance: Instance([9; 16]), ..identity("a", 3) };
         assert_eq!(IdConflicts::default().handle_own_id(&ours, &theirs, ms(100)), None, "our last life");

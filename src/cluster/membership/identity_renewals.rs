@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_to_five_seconds_and_calm_down() {
+    fn renewal_backoff_doubles_up_to_five_seconds_and_resets_when_idle() {
         let mut renewals = IdentityRenewals::default();
         let mut now = ms(0);
         let mut waits = Vec::new();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_is_adopted_once_and_not_from_the_far_future() {
+    fn generations_are_adopted_one_at_a_time_and_implausible_ones_are_rejected() {
         let mut renewals = IdentityRenewals::default();
         assert_eq!(renewals.adopt(Generation(u64::MAX), ms(0)), None);
         assert_eq!(renewals.adopt(Generation(7), ms(0)), Some(Generation(8)));

@@ -118,20 +118,20 @@ mod tests {
     }
 
     #[test]
-    fn a_guess_ends_when_the_seeds_resolve() {
+    fn a_guessed_address_is_replaced_when_the_seeds_resolve() {
         assert_eq!(choice(&[], &[2], &[1], Recent, 1), Some(addr(2)));
         assert_eq!(choice(&[], &[2, 1], &[], Never, 1), None, "the guess was right");
     }
 
     #[test]
-    fn an_address_that_works_stays_also_through_a_partition() {
+    fn a_working_address_is_kept_during_a_partition() {
         assert_eq!(choice(&[1], &[2], &[], Recent, 60), None);
         assert_eq!(choice(&[1], &[2, 1], &[], Ceased, 60), None);
         assert_eq!(choice(&[1], &[], &[], Ceased, 60), None, "the link is down");
     }
 
     #[test]
-    fn an_address_at_which_nothing_arrives_gives_way_after_its_time() {
+    fn an_address_that_receives_no_traffic_is_replaced_after_a_timeout() {
         assert_eq!(choice(&[1], &[1, 2], &[], Never, 4), None);
         assert_eq!(choice(&[1], &[1, 2], &[], Never, 5), Some(addr(2)));
         assert_eq!(choice(&[1], &[3, 1], &[], Elsewhere, 60), Some(addr(3)));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ack_travels_short_and_comes_back_whole() {
+    fn a_shortened_ack_expands_to_the_original_packet() {
         let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
         let full = packet(&sender, &to, Message::Ack(7));
         let short = ShortProbes::default().shorten(&to, &full);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_is_short_only_after_an_answer_between_the_same_processes() {
+    fn a_ping_is_shortened_only_after_an_ack_between_the_same_processes() {
         let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
         let (local, mut probes) = (Peer::new(sender.clone()), ShortProbes::default());
         let full = packet(&sender, &to, Message::Ping(7));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_travels_in_full() {
+    fn other_messages_are_not_shortened() {
         let (sender, to) = (identity("a", 5), Peer::new(identity("b", 6)));
         let old = Peer::new(Identity { versions: Versions { min: 1, max: 1 }, ..identity("b", 6) });
         let renewed = Identity { bump: 1, ..sender.clone() };

@@ -73,7 +73,7 @@ fn state(agent: &Membership, name: &str) -> Option<MemberState> {
 }
 
 #[test]
-fn the_machine_may_live_on_a_thread_of_its_own() {
+fn membership_is_send() {
     fn is_send<T: Send>() {}
     is_send::<Membership>();
 }
@@ -88,7 +88,7 @@ fn a_silent_member_is_suspected_then_down() {
 }
 
 #[test]
-fn a_late_agent_suspects_no_member() {
+fn a_stalled_agent_does_not_suspect_other_members() {
     let mut agent = agent(&["b"]);
     run(&mut agent, at(260));
     agent.handle_timeout(at(5_000));
@@ -102,7 +102,7 @@ fn a_late_agent_suspects_no_member() {
 }
 
 #[test]
-fn a_suspect_has_all_of_its_time_also_when_the_accuser_sleeps() {
+fn the_suspicion_timeout_is_extended_when_the_local_agent_stalls() {
     let mut agent = agent(&["b", "c"]);
     run(&mut agent, at(1_100));
     let suspicions = agent.timers.suspicions();
@@ -115,7 +115,7 @@ fn a_suspect_has_all_of_its_time_also_when_the_accuser_sleeps() {
 }
 
 #[test]
-fn a_suspect_is_told_at_once_and_again_every_buddy_period() {
+fn a_suspect_is_notified_immediately_and_then_periodically() {
     let mut agent = agent(&["b", "c"]);
     drain(&mut agent);
     hear(&mut agent, "c", Message::Gossip, &[record("b", State::Suspect)], at(10));
@@ -182,7 +182,7 @@ fn gossip_under_our_name_does_not_change_our_identity() {
 }
 
 #[test]
-fn a_newer_generation_is_asked_for_once_and_used_only_when_durable() {
+fn a_newer_generation_is_requested_once_and_used_only_when_durable() {
     let mut agent = agent(&["b"]);
     drain(&mut agent);
     let remembered = agent.swim.identity().with_generation(Generation(500), 0);
@@ -201,7 +201,7 @@ fn a_newer_generation_is_asked_for_once_and_used_only_when_durable() {
 }
 
 #[test]
-fn a_number_without_a_successor_is_refused() {
+fn a_generation_or_bump_that_would_overflow_is_rejected() {
     let mut agent = agent(&["b"]);
     drain(&mut agent);
     let b = identity("b", 10);
@@ -215,7 +215,7 @@ fn a_number_without_a_successor_is_refused() {
 }
 
 #[test]
-fn a_bump_that_others_remember_is_passed() {
+fn the_local_bump_advances_past_the_one_known_to_peers() {
     let mut agent = agent(&["b"]);
     let (b, remembered) = (identity("b", 10), agent.swim.identity().with_generation(Generation(10), 7));
     agent.handle_datagram(b.gossip_addr, &datagram(&remembered, b.clone(), Message::Announce, &[]), at(100));
@@ -224,7 +224,7 @@ fn a_bump_that_others_remember_is_passed() {
 }
 
 #[test]
-fn an_agent_that_refuted_very_often_takes_a_new_bump() {
+fn a_nearly_exhausted_incarnation_number_increments_the_bump() {
     let mut agent = agent(&["b"]);
     let suspect = foca::Member::new(agent.swim.identity().clone(), 65_000, State::Suspect);
     hear(&mut agent, "b", Message::Gossip, &[suspect], at(1));
@@ -247,7 +247,7 @@ fn departed_members_are_forgotten_after_a_day() {
 }
 
 #[test]
-fn a_leave_heard_of_after_the_down_is_still_a_leave() {
+fn a_leave_received_after_down_marks_the_member_as_left() {
     let mut agent = agent(&["b", "c"]);
     agent.handle_process_exit(&id("b"), Generation(10), at(1));
     drain(&mut agent);
@@ -272,7 +272,7 @@ fn an_invalid_packet_is_only_counted() {
 }
 
 #[test]
-fn broadcasts_of_a_later_version_are_let_pass() {
+fn broadcasts_from_a_later_version_are_ignored_without_error() {
     let mut agent = agent(&["b"]);
     let b = identity("b", 10);
     let mut payload = datagram(&agent.swim.identity().clone(), b.clone(), Message::Gossip, &[]);
@@ -285,12 +285,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _accepted = fuzz_datagram(&bytes);
     }
 
     #[test]
-    fn no_damaged_packet_panics(flips in prop::collection::vec((any::<usize>(), any::<u8>()), 0..6), kind in 0..6_usize) {
+    fn corrupt_packets_never_panic(flips in prop::collection::vec((any::<usize>(), any::<u8>()), 0..6), kind in 0..6_usize) {
         let third = Peer::new(identity("c", 10));
         let to = Peer::new(Identity { id: id("fuzz-1"), instance: Instance([1; 16]), ..identity("a", 1_000) });
         let messages = [

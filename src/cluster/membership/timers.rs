@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gossip_timer_rests_until_there_is_something_to_tell() {
+    fn the_gossip_timer_is_suspended_until_there_are_updates() {
         let mut timers = Timers::default();
         timers.suspend_gossip(Timer::PeriodicGossip(0));
         assert!(timers.next().is_none());
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn only_verdicts_that_waited_are_postponed() {
+    fn only_suspicion_timers_set_before_a_stall_are_postponed() {
         let mut timers = Timers::default();
         let suspicion = || Timer::ChangeSuspectToDown { member_id: Peer::OtherReceiver, incarnation: 0, token: 0 };
         timers.submit(suspicion(), ms(100), ms(0));

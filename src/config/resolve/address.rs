@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_half_is_filled_in() {
+    fn a_missing_host_or_port_uses_the_default() {
         let parse = |text| socket(text, IpAddr::from([0, 0, 0, 0]), 8559).map(|addr| addr.to_string());
         for (text, expected) in [
             ("10.0.0.1:1", "10.0.0.1:1"),

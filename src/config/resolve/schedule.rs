@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_advised_zone_has_the_time_that_was_meant() {
+    fn a_suggested_time_zone_has_the_intended_utc_offset() {
         let advised_hours = |configured| {
             let advice = zone_advice(configured);
             let name = advice.strip_prefix("did you mean \"")?.split('"').next()?;

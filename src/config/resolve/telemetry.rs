@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pairs_of_the_environment_are_decoded() {
+    fn key_value_pairs_from_the_environment_are_percent_decoded() {
         let endpoint_url = parse_pairs("x-key=a%20b%2C, Authorization=Basic%20Zg==,odd,=no,c=%zz%");
         let expected = [("x-key", "a b,"), ("Authorization", "Basic Zg=="), ("c", "%zz%")];
         assert_eq!(endpoint_url, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));

@@ -238,7 +238,7 @@ mod tests {
     use crate::tests::{bad, good};
 
     #[test]
-    fn a_lease_that_is_not_given_fits_the_timers_that_are() {
+    fn the_default_lease_duration_adapts_to_the_configured_timers() {
         let text = |timers: &str| format!("high_availability {{ cluster {{ gossip {{ timing {{ {timers} }} }} }} }}");
         for (timers, grant_ms) in [
             ("", 840),

@@ -25,7 +25,7 @@ fn errors(text: &str) -> String {
 }
 
 #[test]
-fn the_advice_for_service_blocks_and_both_json_forms_define_the_same_pool() {
+fn the_suggested_service_block_replacement_and_both_json_forms_define_the_same_pool() {
     let old = r#"service { id = "a" name = "web" datacenter = "fra" }
                  service { id = "b" name = "web" datacenter = "ams" filter = "\"x\" in Service.Tags" }
                  "#;
@@ -160,7 +160,7 @@ fn the_deprecated_list_takes_options_from_service_blocks() {
 }
 
 #[test]
-fn a_policy_changes_retries_and_parks() {
+fn the_policy_block_configures_retries_and_parking() {
     let s = Duration::from_secs;
     let settings = with(
         &("max_parallel = 3\n".to_owned()
@@ -182,7 +182,7 @@ fn a_policy_changes_retries_and_parks() {
 }
 
 #[test]
-fn an_empty_text_counts_as_not_given() {
+fn an_empty_string_is_treated_as_unset() {
     let driver = "driver \"terraform\" { version = \"\" path = \"\" backend \"pg\" {} }";
     let settings = with(&format!("{driver}\n{}", task("")), &[]).terraform;
     assert_eq!((settings.version, settings.path), (None, None));

@@ -16,7 +16,7 @@ fn a_schedule_has_its_own_zone_or_that_of_the_top_level() {
 }
 
 #[test]
-fn the_check_shows_the_next_times_and_doubts_about_a_schedule() {
+fn config_check_shows_next_run_times_and_schedule_warnings() {
     let checked = |inner: &str| Check::new(&Ok(good(&scheduled(inner)))).render(false, 200);
     let text = checked("cron = \"0 9 1 1,7 * 2098,2099\" timezone = \"Asia/Tokyo\"");
     let times = "next: 2098-01-01 09:00:00+09:00, 2098-07-01 09:00:00+09:00, 2099-01-01 09:00:00+09:00\n";
@@ -41,7 +41,7 @@ fn a_filter_that_selects_other_instances_with_a_regexp_is_a_warning() {
 }
 
 #[test]
-fn a_constant_with_the_text_of_a_template_needs_no_source_and_is_no_secret() {
+fn template_syntax_in_a_constant_needs_no_source_and_is_not_sensitive() {
     let job = r#""<<E\n{{ key \"a\" }}{{ env \"HOME\" }}{{ with secret \"b\" }}\nE""#;
     let settings = good(&task(&format!("module = \"m/x\" variables {{ job = {job} }}")));
     assert!(settings.sources.consul.is_none() && settings.tasks[0].run.sensitive.is_empty());

@@ -26,7 +26,7 @@ fn only_the_leader_executes_runs_by_default() {
 }
 
 #[test]
-fn members_share_runs_by_labels_capacity_and_what_tasks_ask_for() {
+fn executor_labels_capacity_and_run_on_settings_are_parsed() {
     let labels = BTreeMap::from([("site".to_owned(), "fra".to_owned()), ("rack".to_owned(), "r7/b".to_owned())]);
     let text = shared(
         "capacity = 4\nlabels = { site = \"fra\" rack = \"r7/b\" }",
@@ -60,7 +60,7 @@ fn json_gives_the_same_settings() {
 }
 
 #[test]
-fn capacity_is_what_the_guardian_takes() {
+fn capacity_is_capped_at_the_guardian_limit() {
     assert_eq!(good(&shared("max_parallel = 200", "")).runs.executor.capacity, 64);
     for capacity in ["0", "65"] {
         let found = bad(&shared(&format!("capacity = {capacity}"), ""));
@@ -91,7 +91,7 @@ fn a_requirement_that_no_member_can_meet_is_refused() {
 }
 
 #[test]
-fn the_executor_mode_has_two_values_and_needs_a_majority() {
+fn the_executor_mode_is_validated_and_members_mode_requires_quorum() {
     let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} }} }}");
     let found = bad(&cluster("executors = \"member\" gossip {}"));
     assert!(found[0].contains("invalid `executors` value \"member\""), "{found:?}");
@@ -102,7 +102,7 @@ fn the_executor_mode_has_two_values_and_needs_a_majority() {
 }
 
 #[test]
-fn the_cluster_version_can_be_held_at_a_known_one() {
+fn the_cluster_version_can_be_pinned_to_a_supported_version() {
     let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} gossip {{}} }} }}");
     let version = |inner: &str| good(&cluster(inner)).cluster.expect("a cluster").cluster.version;
     assert_eq!((version("version = 1"), version("")), (1, quorate_cluster::version::NEWEST));

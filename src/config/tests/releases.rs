@@ -38,13 +38,13 @@ const SECOND: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn definitions_have_the_hashes_of_the_second_release() {
+fn definition_hashes_match_the_second_release() {
     let hashes: Vec<_> = settings().tasks.iter().map(|spec| (spec.name.to_string(), registry::hash(spec))).collect();
     assert_eq!(hashes, SECOND.map(|(name, hash)| (name.to_owned(), hash.to_owned())));
 }
 
 #[test]
-fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
+fn unchanged_files_match_the_hashes_stored_by_the_first_release() {
     let mut files = good(include_str!("first_release.hcl")).tasks;
     let record = |hash| format!(r#"{{"origin": {{"files": {{"hash": "{hash}", "enabled": true}}}}}}"#).into_bytes();
     let stored = StoredTasks::read(
@@ -70,7 +70,7 @@ fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
 }
 
 #[test]
-fn runs_have_the_fingerprints_of_the_second_release() {
+fn run_fingerprints_match_the_second_release() {
     let settings = settings();
     let binary = Binary { path: "/bin/terraform".into(), kind: Kind::Terraform, version: Version::new(1, 11, 4) };
     let member = MemberInput { id: "a1".to_owned(), address: "10.0.0.1".to_owned(), ..MemberInput::default() };

@@ -16,7 +16,7 @@ fn reported(settings: &Settings) -> Vec<(Severity, String)> {
 }
 
 #[test]
-fn an_agent_is_one_that_leads_unless_its_file_or_the_command_line_says_otherwise() {
+fn the_role_defaults_to_agent_and_can_be_set_by_file_or_flag() {
     assert_eq!(good("").role(), AgentRole::Agent);
     assert_eq!(good(&cluster(3, "")).role(), AgentRole::Agent);
     assert_eq!(good(&(cluster(3, "") + "role = \"agent\"")).role(), AgentRole::Agent);
@@ -27,7 +27,7 @@ fn an_agent_is_one_that_leads_unless_its_file_or_the_command_line_says_otherwise
 }
 
 #[test]
-fn a_witness_needs_others_and_their_votes() {
+fn a_witness_requires_a_multi_agent_cluster_in_quorum_mode() {
     let witness = "role = \"witness\"\n";
     let first = |text: String| bad(&text).remove(0);
     assert!(first(witness.to_owned()).contains("a witness needs a cluster to vote in"));
@@ -55,7 +55,7 @@ fn a_witness_ignores_and_reports_unused_settings() {
 }
 
 #[test]
-fn two_founders_are_advised_a_witness() {
+fn a_two_agent_cluster_gets_advice_to_add_a_witness() {
     let advice = |expect| {
         let settings = good(&cluster(expect, ""));
         settings.metadata.warnings.iter().filter_map(|it| it.help.clone()).collect::<Vec<_>>().join("\n")
@@ -65,7 +65,7 @@ fn two_founders_are_advised_a_witness() {
 }
 
 #[test]
-fn a_check_names_a_witness() {
+fn config_check_shows_the_witness_role() {
     let text = cluster(3, "") + "role = \"witness\"";
     let loaded = over(&text, &Overrides::default());
     let rendered = Check::new(&loaded).render(false, 100);

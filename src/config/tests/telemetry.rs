@@ -11,7 +11,7 @@ fn traced(text: &str, env: &[(&str, &str)]) -> Result<Settings, Report> {
 }
 
 #[test]
-fn traces_are_off_until_the_file_or_the_environment_says_where_to() {
+fn tracing_is_disabled_unless_an_endpoint_is_configured() {
     assert_eq!(good("").reporting.telemetry, None);
     assert_eq!(good("telemetry { }").reporting.telemetry, None);
     let base = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://c:4318/");

@@ -10,7 +10,7 @@ fn cluster(witness: &str, gossip: &str) -> String {
 }
 
 #[test]
-fn two_agents_may_have_a_witness_in_consul() {
+fn two_agents_can_use_a_consul_witness() {
     let path = |text: &str| good(text).cluster.unwrap().witness;
     let named = cluster("witness \"consul\" { path = \"a/b\" }", "expect = 2");
     assert_eq!(path(&named), Some("a/b".to_owned()));
@@ -27,7 +27,7 @@ fn two_agents_may_have_a_witness_in_consul() {
 }
 
 #[test]
-fn a_witness_in_consul_is_refused_in_other_setups() {
+fn invalid_consul_witness_configurations_are_rejected() {
     let first = |witness: &str, gossip: &str| bad(&cluster(witness, gossip)).remove(0);
     let consul = "witness \"consul\" {}";
     assert!(first(consul, "expect = 3").contains("`expect` must be 2"));

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_guesses_is_locked_until_the_window_has_passed() {
+    fn repeated_failures_lock_out_an_address_until_the_window_expires() {
         let mut attempts = Lockout::default();
         for token in 0..10 {
             assert_eq!(attempts.check(ip("10.0.0.1"), 77, at(token)), Ok(()));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_of_ipv6_count_together_and_mapped_addresses_are_ipv4() {
+    fn lockout_groups_ipv6_by_prefix_and_treats_mapped_addresses_as_ipv4() {
         let mut attempts = Lockout::default();
         for token in 0..10 {
             attempts.record_failure(ip(&format!("2001:db8:1:2::{token:x}")), token, at(0));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_the_oldest_goes() {
+    fn the_lockout_table_is_bounded_and_evicts_old_entries() {
         let mut attempts = Lockout::default();
         for n in 0..4_500_u32 {
             attempts.record_failure(IpAddr::from(n.to_be_bytes()), 1, at(u64::from(n) / 1000));

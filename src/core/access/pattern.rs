@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_fits_the_whole_text() {
+    fn a_pattern_must_match_the_whole_string() {
         for (pattern, fits, other) in [
             ("web-*", &["web-", "web-1", "web-a-b"][..], &["web", "xweb-1", "Web-1", ""][..]),
             ("*", &["", "x"], &[]),

@@ -157,7 +157,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_token_ends_with_its_second() {
+    fn a_token_expires_exactly_at_its_expiry_time() {
         let ends = TokenRecord { expires: Some(100), ..record(1, Role::Read) };
         assert!(!ends.is_expired(99) && ends.is_expired(100) && !record(1, Role::Read).is_expired(i64::MAX));
     }

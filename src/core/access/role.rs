@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_do_not_mix_over_tasks() {
+    fn a_task_scoped_role_does_not_apply_to_other_tasks() {
         let mixed = roles(&[(Role::Read, &[]), (Role::Operate, &["web-*"])]);
         let task = |role, task: &str| mixed.allows(&RequiredPermission::new(role, Scope::Task(task.to_owned())));
         assert!(task(Role::Operate, "web-1") && task(Role::Read, "db") && !task(Role::Operate, "db"));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn anonymous_grants_do_not_count_where_a_name_is_needed() {
+    fn anonymous_roles_do_not_apply_when_an_identity_is_required() {
         let anybody = ScopedRoles {
             anonymous: vec![ScopedRole::all(Role::Admin)],
             identity_roles: vec![ScopedRole::all(Role::Read)],

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_matrix_of_callers_defaults_and_needs() {
+    fn authorization_is_correct_for_every_caller_default_policy_and_permission() {
         let scopes = [Scope::Task("web-1".to_owned()), Scope::Task("db".to_owned()), Scope::Global];
         for (default, anonymous_roles) in [
             (AnonymousPolicy::Deny, None),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_no_client() {
+    fn a_member_identity_has_no_client_permissions() {
         for default in [AnonymousPolicy::Deny, AnonymousPolicy::Write] {
             let (_, roles) = rules(default).authenticate(&Identity::Member, &tokens(), NOW).unwrap();
             assert!(!roles.allows(&RequiredPermission::new(Role::Read, Scope::Any)));

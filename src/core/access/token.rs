@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_back_and_has_its_form() {
+    fn a_token_round_trips_and_has_the_expected_format() {
         let secret = Secret::new([0xa5; 32]);
         let text = secret.reveal();
         assert_eq!((text.len(), &text[..8]), (TOKEN_LEN, "qrt_a5a5"));
@@ -174,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn neither_secret_nor_hash_shows_itself() {
+    fn debug_output_redacts_the_secret_and_its_hash() {
         let secret = Secret::new([9; 32]);
         assert_eq!(format!("{secret:?} {:?}", secret.hash()), "Secret(..) TokenHash(..)");
     }
 
     proptest! {
         #[test]
-        fn no_text_panics(text in "(qrt_)?\\PC{0,90}") {
+        fn parsing_arbitrary_text_never_panics(text in "(qrt_)?\\PC{0,90}") {
             drop(Secret::parse(&text));
         }
 

@@ -354,7 +354,7 @@ mod tests {
     use crate::records::plans;
 
     #[test]
-    fn only_the_plan_that_waits_can_be_decided() {
+    fn only_the_pending_plan_can_be_approved_or_rejected() {
         let waits = plans::sample(1).view(None);
         let decided = |approved| {
             let decision = ApprovalDecision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };

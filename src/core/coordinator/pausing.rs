@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_that_cannot_be_read_is_a_pause_and_only_an_unused_cluster_is_new() {
+    fn an_unreadable_pause_record_means_paused_and_only_an_unused_cluster_is_new() {
         let read = |key: &str| StoredPause::read(&Values::from([(key.to_owned(), b"?".to_vec())]));
         assert!(matches!(read("pause"), StoredPause::Paused(pause) if pause.until().is_none()));
         assert!(matches!((read("task/a"), read("resumed")), (StoredPause::Running, StoredPause::Running)));

@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_run_has_the_number_of_its_revision() {
+    fn an_interrupted_run_event_has_the_revision_number() {
         let lost = JournalEntry { revision: Some(3), ..entered(1, false) };
         assert_eq!(interrupted_event(&lost, DateTime::UNIX_EPOCH.into()).unwrap().revision_number, Some(3));
     }

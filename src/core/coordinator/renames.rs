@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_task_continues_one_with_its_condition_its_variables_and_its_module() {
+    fn a_rename_is_detected_by_matching_condition_variables_and_module() {
         let removed = Task { revisions: vec![revision("old", "/a/m", "one", "1").into()], ..Task::default() };
         let waits = |new_revision: &TaskRevision| {
             may_be_rename_of(new_revision, new_revision.spec.module().unwrap(), &removed, Rules::default())
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_names_and_a_variable_that_becomes_sensitive_hide_no_rename() {
+    fn rename_detection_ignores_service_order_and_variable_sensitivity() {
         let watching = |names: [&str; 2]| {
             let named = |name: &str| NamedService {
                 query: ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() },

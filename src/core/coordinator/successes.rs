@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_is_told_until_a_leader_could_hear_it_three_times() {
+    fn a_success_is_broadcast_until_sent_three_times_while_a_leader_exists() {
         let mut successes = Successes::default();
         successes.record(success(1), true, DateTime::UNIX_EPOCH.into());
         let mut told = |has_leader, periods| {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_success_is_forgotten() {
+    fn the_oldest_success_is_evicted() {
         let mut successes = Successes::default();
         for number in 0..=MAX_REPORTS as u128 {
             successes.record(success(number), false, DateTime::UNIX_EPOCH.into());

@@ -72,7 +72,7 @@ mod tests {
     use crate::definition::spec::{Buffer, Work};
 
     #[test]
-    fn a_global_min_that_raises_the_own_max_is_no_change_of_the_block() {
+    fn a_global_buffer_min_above_the_task_max_does_not_change_the_block_digest() {
         let digest = |global_min, own_max| {
             let [min, own_max] = [global_min, own_max].map(Duration::from_secs);
             let mut spec = TaskSpec::new("t", Work::Command { argv: Vec::new() });

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_to_consul_has_the_form_of_the_releases() {
+    fn a_consul_query_keeps_its_released_serialization_format() {
         let stored = r#"{"kv":{"path":"a","recurse":false,"datacenter":"","namespace":""}}"#;
         let query = Query::from(KvQuery { path: "a".to_owned(), ..KvQuery::default() });
         assert_eq!(serde_json::to_string(&query).unwrap(), stored);

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_waits_as_the_task_says() {
+    fn the_approval_setting_determines_which_plans_need_approval() {
         let holds = |destroys| Approval::ALL.map(|approval| approval.is_required(destroys));
         assert_eq!((holds(0), holds(1)), ([false, false, true], [false, true, true]));
     }

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn authority_is_counted_from_asking_and_less_than_the_leader_has() {
+    fn a_delegated_lease_starts_at_request_time_and_expires_before_the_leader_lease() {
         let mut delegated = holding();
         assert_eq!(delegated.lease(RUN), None);
         let verdicts = delegated.handle_response(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(100), at(900));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_taken_once_and_its_next_attempt_after_its_end() {
+    fn an_attempt_is_accepted_once_and_the_next_only_after_it_finishes() {
         let mut delegated = holding();
         assert_eq!(delegated.handle_assignment("fw", RUN, 0, Epoch(5)), AssignmentDecision::Duplicate);
         assert_eq!(delegated.handle_assignment("fw", RUN, 1, Epoch(5)), AssignmentDecision::Busy(RUN));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shorter_keep_counts() {
+    fn the_shorter_adoption_window_applies() {
         for (leader, expected) in [(KEEP / 2, KEEP / 2), (KEEP * 2, KEEP)] {
             let mut delegated = holding();
             let response = LeaderResponse { adoption_window: leader, ..answer(5, 1000, &[RUN]) };
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_adopts_and_the_old_one_has_nothing_to_say_any_more() {
+    fn responses_from_the_old_leader_are_ignored_after_adoption() {
         let mut delegated = holding();
         delegated.handle_response(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(0), at(1));
         let verdicts = delegated.handle_response(&answer(6, 1000, &[RUN]), &[(RUN, 0)], at(2), at(3));

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_executor_is_waited_for_until_its_authority_and_w_have_passed() {
+    fn an_unresponsive_executor_times_out_after_its_lease_and_the_exit_wait() {
         let (mut delegations, it) = begun();
         assert!(renew(&mut delegations, &it, at(102)));
         assert_eq!(delegations.poll_timeout(), Some(at(115)));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_withdrawn_run_gets_no_more_authority() {
+    fn a_withdrawn_run_gets_no_further_lease() {
         let (mut delegations, it) = begun();
         assert!(!delegations.withdraw(it.run), "something of it may live");
         assert!(!renew(&mut delegations, &it, at(101)));
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_notice_ends_only_the_runs_of_its_process() {
+    fn an_exit_notification_ends_only_the_runs_of_that_process() {
         let (mut delegations, _) = begun();
         let later = assignment("other", 2, 2);
         assert!(delegations.assign(later));

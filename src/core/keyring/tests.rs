@@ -63,7 +63,7 @@ fn the_register_is_read_back_and_never_fits_a_datagram() {
 }
 
 #[test]
-fn a_removed_key_of_the_configuration_stays_removed_after_any_number_of_rotations() {
+fn a_removed_configured_key_stays_removed_after_any_number_of_rotations() {
     let mut first_seen = FirstSeen::default().after_start(&ring(&[1]), None);
     let mut now = ClusterKeyring::initial(ring(&[1]));
     for new in 2..200 {
@@ -120,7 +120,7 @@ fn a_key_is_used_only_when_all_present_members_have_it() {
 }
 
 #[test]
-fn a_key_is_removed_only_when_no_present_member_seals_with_it() {
+fn a_key_is_removed_only_when_no_available_member_encrypts_with_it() {
     let now = agreed(2, &[2, 1], &[]);
     let wants = KeyringChange::Remove(print(1));
     let why = decide(&now, &wants, &members(&[told(&[2, 1]), told(&[1, 2])]), false).unwrap_err();
@@ -154,7 +154,7 @@ fn a_key_is_found_by_the_beginning_of_its_fingerprint() {
 }
 
 #[test]
-fn an_agent_begins_with_its_configuration_until_something_is_agreed() {
+fn an_agent_uses_its_configured_keys_until_a_cluster_keyring_exists() {
     let (mut own, notes) = LocalKeyring::new(ring(&[1, 2]), None, &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[1, 2]), vec![]));
     assert!(own.apply(agreed(1, &[1, 3], &[])));
@@ -164,7 +164,7 @@ fn an_agent_begins_with_its_configuration_until_something_is_agreed() {
 }
 
 #[test]
-fn agreed_keys_override_the_configuration() {
+fn the_cluster_keyring_overrides_configured_keys() {
     let (own, notes) = LocalKeyring::new(ring(&[1]), Some(agreed(3, &[2], &[1])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[2]), vec![ConfiguredKeyStatus::Removed(print(1))]));
     let (own, notes) = LocalKeyring::new(ring(&[1]), Some(agreed(2, &[2, 1], &[])), &FirstSeen::default());
@@ -178,7 +178,7 @@ fn agreed_keys_override_the_configuration() {
 }
 
 #[test]
-fn a_file_with_nothing_but_new_keys_counts_until_something_else_is_agreed() {
+fn a_file_with_only_new_keys_overrides_the_cluster_keyring_until_it_changes() {
     let (mut own, notes) = LocalKeyring::new(ring(&[7]), Some(agreed(5, &[2, 1], &[])), &FirstSeen::default());
     assert_eq!((own.ring(), notes), (&ring(&[7]), vec![ConfiguredKeyStatus::Overrides(print(7))]));
     assert!(!own.apply(agreed(5, &[2, 1], &[])), "the register as it was brings nothing back");
@@ -373,7 +373,7 @@ fn any_two_agents_can_communicate_throughout_a_rotation() {
 }
 
 #[test]
-fn an_agent_that_missed_the_removal_is_refused_until_it_has_a_key_of_the_ring() {
+fn an_agent_that_missed_a_key_rotation_is_rejected_until_given_a_current_key() {
     let mut world = World::new(1);
     world.agents[0].away = true;
     for value in [agreed(1, &[1, 2], &[]), agreed(2, &[2, 1], &[]), agreed(3, &[2], &[1])] {

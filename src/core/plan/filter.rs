@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_changes_stay_however_the_output_is_cut() {
+    fn the_filter_keeps_only_changes_regardless_of_chunk_size() {
         let (same, changed) = (resource("no-op", "x"), resource("update", r#"\"},"actions":["no-op"]\"#));
         let mut moved = same.clone();
         moved["previous_address"] = "a.old".into();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_still_tells_two_plans_apart() {
+    fn omitted_values_still_distinguish_two_plans() {
         let long =
             |end: &str| json!({"resource_changes": [resource("create", &("x".repeat(MAX_STRING_LEN * 2) + end))]});
         let many = |end: &str| {

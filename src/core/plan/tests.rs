@@ -11,7 +11,7 @@ fn update(id: &str, uptime: u64, port: u64) -> TerraformPlan {
 }
 
 #[test]
-fn an_approval_is_for_values_and_a_destruction_for_objects() {
+fn approval_compares_values_and_destroy_compares_only_objects() {
     let seen = update("i", 1, 443);
     let matches = |plan: TerraformPlan| {
         [Strictness::Objects { task: "web" }, Strictness::Values].map(|it| plan.matches(seen.digest(it), it))
@@ -23,7 +23,7 @@ fn an_approval_is_for_values_and_a_destruction_for_objects() {
 }
 
 #[test]
-fn the_order_of_the_objects_of_a_destruction_does_not_count() {
+fn a_destroy_plan_digest_ignores_resource_order() {
     let digest = |addresses: [&str; 2]| {
         let changes = addresses.map(|address| json!({"address": address, "change": {"actions": ["delete"]}}));
         read(&json!({"resource_changes": changes})).digest(Strictness::Objects { task: "web" })
@@ -32,7 +32,7 @@ fn the_order_of_the_objects_of_a_destruction_does_not_count() {
 }
 
 #[test]
-fn a_deployment_is_for_the_planned_actions() {
+fn deployment_confirmation_compares_only_the_planned_actions() {
     let plan = |drift: &str, action: &str, port: u16| {
         let actions = format!("  # a.b will be {action}\n      port = {port}");
         TerraformPlan::from_text(&format!("  # {drift} has changed\nIt will perform the following actions:\n{actions}"))
@@ -75,7 +75,7 @@ fn a_plan_that_only_changes_the_state_is_counted_and_listed() {
 }
 
 #[test]
-fn a_resource_that_is_moved_and_replaced_counts_for_each() {
+fn a_moved_and_replaced_resource_is_counted_as_both() {
     let change = json!({"actions": ["create", "delete"]});
     let plan = json!({"resource_changes": [{"address": "a.b", "previous_address": "a.a", "change": change}]});
     assert_eq!(ChangeSummary::from_changes(&read(&plan).changes()).to_string(), "+1 ~0 -1, 1 moved");

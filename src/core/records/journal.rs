@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_replaces_the_one_before_in_every_form() {
+    fn an_entry_replaces_the_previous_one_in_every_storage_format() {
         for (before, after) in [(6, 6), (6, 7), (7, 6), (7, 7)] {
             for entry in [delegated(1).into_finished(true), delegated(2), local(2)] {
                 let mut values = written(&delegated(1), before);

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_read_back_and_a_decision_is_of_one_plan_only() {
+    fn a_plan_round_trips_and_a_decision_applies_only_to_that_plan() {
         let record = sample(1);
         let entries = store("web", &record);
         assert_eq!((entries[0].key.as_str(), entries[1].key.as_str()), ("plan/web", "approval/web"));

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_run_counts_until_another_has_followed_it() {
+    fn a_cancellation_applies_until_a_later_run_starts() {
         assert!(counts(2, Some(1), Some(2)), "it is the newest");
         assert!(counts(2, Some(1), Some(1)), "it never came into the journal");
         assert!(counts(2, None, None), "nor did any before it");

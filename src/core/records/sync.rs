@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_of_the_last_release_keeps_its_verdict() {
+    fn a_task_stored_by_the_previous_release_keeps_its_sync_status() {
         assert_eq!(
             read(json!({"watched": 7})),
             Some(DesiredState { watched_data_hash: Some(7), ..DesiredState::default() })
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_under_the_last_release_outdates_the_stored_revision() {
+    fn a_success_under_the_previous_release_invalidates_the_stored_revision() {
         let key = RevisionKey { number: 3, ..RevisionKey::default() };
         let revision = |n| read(json!({"success": {"run": event(n).id, "revision": key}})).unwrap().revision;
         assert_eq!((revision(2), revision(1)), (Some(key), None));

@@ -111,7 +111,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_files_come_first_and_a_name_is_taken_once_regardless_of_its_case() {
+fn configured_tasks_come_first_and_names_are_unique_ignoring_case() {
     let files = [command("z", "1"), command("b", "1")];
     let mut cluster = Cluster::new(&files);
     let created = ["y", "a", "Z"].map(|name| cluster.send(&command(name, "1")));
@@ -122,7 +122,7 @@ fn the_files_come_first_and_a_name_is_taken_once_regardless_of_its_case() {
 }
 
 #[test]
-fn a_flag_that_was_set_at_run_time_ends_only_when_the_files_change_theirs() {
+fn a_runtime_enabled_override_lasts_until_the_configured_value_changes() {
     let mut cluster = Cluster::new(&[command("a", "1")]);
     cluster.roster.set_enabled(&"a".into(), false, String::new(), 1);
     cluster.take_over("a2", &[command("a", "1")]);
@@ -134,7 +134,7 @@ fn a_flag_that_was_set_at_run_time_ends_only_when_the_files_change_theirs() {
 }
 
 #[test]
-fn a_deletion_and_a_task_in_its_place_stand_until_the_files_change() {
+fn a_runtime_deletion_or_replacement_persists_until_the_config_files_change() {
     let mut cluster = Cluster::new(&[command("a", "1")]);
     let first = cluster.roster.id("a");
     cluster.roster.delete(&"a".into(), String::new(), 0).unwrap();
@@ -151,7 +151,7 @@ fn a_deletion_and_a_task_in_its_place_stand_until_the_files_change() {
 }
 
 #[test]
-fn a_task_of_the_api_leaves_nothing_when_it_and_its_state_are_deleted() {
+fn deleting_an_api_task_and_its_state_leaves_no_records() {
     let mut cluster = Cluster::new(&[]);
     cluster.send(&module(&[])).unwrap();
     cluster.run("1");
@@ -163,7 +163,7 @@ fn a_task_of_the_api_leaves_nothing_when_it_and_its_state_are_deleted() {
 }
 
 #[test]
-fn a_removed_task_keeps_the_revision_of_its_files_beside_a_deployed_one() {
+fn a_removed_task_keeps_its_config_file_revision_and_its_deployed_revision() {
     let mut cluster = Cluster::new(&[module(&[("zone", "1")])]);
     for zone in ["2", "3"] {
         cluster.send(&module(&[("zone", zone)])).unwrap();
@@ -176,7 +176,7 @@ fn a_removed_task_keeps_the_revision_of_its_files_beside_a_deployed_one() {
 }
 
 #[test]
-fn files_that_differ_are_named_and_do_not_count() {
+fn differing_config_files_are_reported_and_do_not_take_effect() {
     let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
     let before = cluster.roster.tasks();
     let other = TaskSpec { description: "edited".to_owned(), ..command("other", "2") };
@@ -191,7 +191,7 @@ fn files_that_differ_are_named_and_do_not_count() {
 }
 
 #[test]
-fn an_edit_of_outdated_files_counts_when_nothing_outdated_is_left() {
+fn an_edit_to_outdated_files_takes_effect_once_no_outdated_value_remains() {
     let files = |zone, size| [module(&[("zone", zone), ("size", size)])];
     let mut cluster = Cluster::new(&files("1", "1"));
     cluster.reload(&files("2", "1"));
@@ -216,7 +216,7 @@ fn each_agent_supplies_its_own_secrets_and_directories() {
 }
 
 #[test]
-fn a_deployment_changes_the_directory_of_a_program() {
+fn a_deployment_can_change_the_directory_of_the_command_executable() {
     let [old, new] = ["/v1/render", "/v2/render"]
         .map(|program| [TaskSpec::new("a", Work::Command { argv: vec![program.to_owned()] })]);
     for files in [old.to_vec(), Vec::new()] {
@@ -237,7 +237,7 @@ fn a_deployment_changes_the_directory_of_a_program() {
 }
 
 #[test]
-fn a_roll_back_keeps_the_newest_secret_and_what_confines_the_runs() {
+fn a_rollback_keeps_the_latest_secrets_and_isolation_settings() {
     let confined = |mut spec: TaskSpec| {
         spec.run.no_new_privs = true;
         spec
@@ -253,7 +253,7 @@ fn a_roll_back_keeps_the_newest_secret_and_what_confines_the_runs() {
 }
 
 #[test]
-fn only_an_upgrade_reopens_pins_and_the_history_stays_short() {
+fn only_an_upgrade_updates_pinned_versions_and_revision_history_is_bounded() {
     let mut cluster = Cluster::new(&[module(&[])]);
     for number in 0..3 * REVISIONS_MAX {
         cluster.reload(&[module(&[("zone", &number.to_string())])]);
@@ -265,7 +265,7 @@ fn only_an_upgrade_reopens_pins_and_the_history_stays_short() {
 }
 
 #[test]
-fn the_current_revision_serves_while_the_candidate_is_rejected() {
+fn the_current_revision_stays_active_while_the_candidate_is_rejected() {
     let (good, bad) = ([module(&[])], [module(&[("unknown", "1")])]);
     let mut cluster = Cluster::new(&good);
     cluster.run("1");
@@ -322,7 +322,7 @@ fn a_task_of_an_earlier_release_keeps_the_arguments_of_each_agent() {
 }
 
 #[test]
-fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
+fn a_schedule_starts_when_it_is_set_changed_or_enabled() {
     let on = |cron: &str| TaskSpec {
         condition: Condition::Schedule { cron: cron.to_owned(), timezone: None },
         ..command("a", "1")
@@ -342,7 +342,7 @@ fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
 }
 
 #[test]
-fn a_name_is_taken_in_any_case_until_its_task_is_deleted() {
+fn a_name_is_reserved_case_insensitively_until_its_task_is_deleted() {
     let mut cluster = Cluster::new(&[]);
     cluster.send(&command("Web", "1")).unwrap();
     let free = |registry: &TaskRegistry| {

@@ -169,7 +169,7 @@ mod tests {
     use crate::definition::spec::{ModuleInput, Work};
 
     #[test]
-    fn a_refusal_has_the_names() {
+    fn dependency_errors_list_the_tasks_involved() {
         let refusal = |tasks: &[TaskSpec]| Chains::new(tasks).check(&tasks[0]).unwrap_err().to_string();
         let cycle = [task("a", &["b"]), task("b", &["c", "d"]), task("c", &[]), task("d", &["a"])];
         assert!(refusal(&cycle).ends_with(": a after b after d after a"), "{}", refusal(&cycle));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn two_ways_to_a_task_are_no_cycle_and_a_sibling_is_not_in_the_chain() {
+    fn a_diamond_dependency_is_not_a_cycle_and_siblings_are_not_in_the_chain() {
         let tasks = [task("dns", &["lb", "fw"]), task("lb", &["fw"]), task("fw", &[]), task("log", &["fw"])];
         let chains = Chains::new(&tasks);
         assert_eq!(chains.check_change(&tasks[1]), Ok(()));

@@ -104,7 +104,7 @@ mod tests {
     use crate::rollout::RolloutBlocks;
 
     #[test]
-    fn a_window_has_its_start_and_lacks_its_end() {
+    fn a_window_includes_its_start_and_excludes_its_end() {
         let opens = |now| closed(&["night"], &[], now).map(|closed| closed.until.unwrap());
         assert_eq!(opens("2027-01-04T21:59:59.9+01:00"), Some(time("2027-01-04T22:00:00+01:00")));
         assert_eq!(opens("2027-01-04T22:00:00+01:00"), None);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn never_in_wins_and_any_window_of_only_in_suffices() {
+    fn never_in_takes_precedence_and_any_only_in_window_allows_a_run() {
         let frozen = closed(&["night"], &["new-year"], "2027-01-04T23:00:00+01:00").unwrap();
         assert_eq!((frozen.until, frozen.is_exact), (Some(time("2027-01-06T00:00:00+01:00")), true));
         assert!(frozen.reason.contains("'new-year'"), "{}", frozen.reason);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_may_have_no_opening() {
+    fn a_task_may_have_no_upcoming_open_window() {
         let now = "2027-01-04T12:00:00+01:00";
         assert_eq!(closed(&["past"], &[], now).unwrap().until, None);
         assert!(!closed(&["night"], &["night"], now).unwrap().is_exact);

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_head_is_read_and_the_rest_left_alone() {
+    fn only_state_metadata_is_parsed() {
         let content =
             StateMetadata::parse(br#"{"version":4,"serial":3,"lineage":"l","resources":[{"a":[1,{}]}]}"#).unwrap();
         assert_eq!((content.lineage.as_str(), content.serial, content.size), ("l", 3, 65));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoding_is_named_and_no_value_is_quoted() {
+    fn parse_errors_identify_the_encoding_and_do_not_leak_values() {
         let said =
             |bytes: &[u8]| check_encoding(bytes).and_then(|()| StateMetadata::parse(bytes)).unwrap_err().to_string();
         assert!(said(b"\xef\xbb\xbf{}").contains("byte order mark"));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_no_danger() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = format!(r#"{{"serial":1,"lineage":"l","x":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
         assert!(StateMetadata::parse(deep.as_bytes()).is_ok());
     }

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_run_itself_gets_in_and_only_while_it_lives() {
+    fn credentials_are_valid_only_for_their_task_and_until_revoked() {
         let mut credentials = StateCredentials::default();
         let access = StateAccess {
             task: "fw".into(),

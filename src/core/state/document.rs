@@ -244,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn no_content_is_listed_with_the_indexes() {
+    fn content_keys_are_outside_the_index_prefix() {
         assert!(index_key("fw").starts_with(INDEX_PREFIX));
         assert!(!content_key("fw", 3).starts_with(INDEX_PREFIX));
         assert_eq!(content_key("fw", 13), content_key("fw", 3));
     }
 
     #[test]
-    fn the_command_can_be_pasted() {
+    fn paths_are_shell_quoted_when_needed() {
         assert_eq!(shell_quote("/var/a-b/errored.tfstate"), "/var/a-b/errored.tfstate");
         assert_eq!(shell_quote("/a b'c;d"), "'/a b'\\''c;d'");
     }

@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_those_of_terraform_and_sensitive_outputs_have_no_value() {
+    fn addresses_match_terraform_and_sensitive_output_values_are_omitted() {
         let instances = json!([{"index_key": "a\"b", "status": "tainted"}, {"index_key": 1, "deposed": "00ab"}]);
         let text = json!({
             "version": 4,

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_renamed() {
+    fn an_encrypted_or_malformed_state_cannot_be_renamed() {
         for (content, error) in [(r#"{"encrypted_data":"x"}"#, RenameError::Encrypted), ("[", RenameError::Format)] {
             assert_eq!(for_task(content.as_bytes(), "a", "b"), Err(error));
         }

@@ -155,7 +155,7 @@ mod tests {
     use crate::definition::spec::NamedService;
 
     #[test]
-    fn services_have_each_key_once_and_all_fields_but_the_revision() {
+    fn services_have_unique_keys_and_all_fields_except_the_revision() {
         let instance = |id: &str, name: &str| Instance { id: id.into(), name: name.into(), ..Instance::default() };
         let named = |name: &str| NamedService {
             query: ServiceQuery { name: name.into(), ..ServiceQuery::default() },

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_known_since_it_was_first_seen_and_until_it_is_gone() {
+    fn drift_keeps_its_first_detection_time_until_it_clears() {
         let at = |seconds| DateTime::<Local>::from(DateTime::UNIX_EPOCH) + TimeDelta::seconds(seconds);
         let run = RunId::from_u128;
         let first = DriftState::after_check(None, Ok(Some("one".to_owned())), run(1), at(1));

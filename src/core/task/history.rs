@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_follows_the_newest_and_counts_other_failures() {
+    fn status_depends_on_the_latest_run_and_recent_failures() {
         check(&[], Status::Unknown);
         check(&[true], Status::Successful);
         check(&[false, false, true], Status::Successful);
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hundred_are_kept_and_five_are_shown_newest_first() {
+    fn history_keeps_a_hundred_events_and_shows_the_latest_five() {
         let mut history = History::default();
         for n in 0..107 {
             history.record(RunEvent { epoch: n, ..event(true) }, AttemptBasis::default());
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_success_says_that_nothing_changed() {
+    fn the_success_fingerprint_is_available_only_if_the_latest_run_succeeded() {
         let mut history = History::default();
         assert_eq!(history.latest_success_fingerprint(), None);
         history.record(event(true), AttemptBasis { fingerprint: Some([7; 32]), ..AttemptBasis::default() });
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_error_keeps_its_end() {
+    fn a_long_error_is_truncated_at_the_start() {
         let mut history = History::default();
         let text = "\u{e9}".repeat(ERROR_MAX) + " at the end";
         history.record(RunEvent { error: Some(text), ..event(false) }, AttemptBasis::default());
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_names_its_retries_newest_first() {
+    fn failure_text_lists_retries_newest_first() {
         let errors = ["a", "b", "c"].map(str::to_owned);
         assert_eq!(failure_text(&errors[..1]), "a");
         assert_eq!(failure_text(&errors[..2]), "retry attempt #1 failed 'b'");
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_run_stays_and_is_no_failure() {
+    fn an_interrupted_run_is_recorded_but_not_as_a_failure() {
         let mut history = History::default();
         history.record(event(true), AttemptBasis { fingerprint: Some([7; 32]), ..AttemptBasis::default() });
         let cut_off = RunEvent { result: RunResult::Interrupted, ..event(false) };
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_is_there_already_is_not_counted_twice() {
+    fn a_duplicate_event_is_not_counted_twice() {
         let mut history = History::default();
         history.record(event(true), AttemptBasis::default());
         let latest = event(false);

@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_definition_is_reported_by_its_part() {
+    fn a_definition_change_reports_the_changed_field() {
         let before = run_inputs(&[], Vec::new());
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
         let after = AttemptInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn many_names_are_counted() {
+    fn names_beyond_the_limit_are_omitted_and_counted() {
         let empty = run_inputs(&[], Vec::new());
         let ids: Vec<String> = (0..40).map(|n| format!("m{n:02}")).collect();
         let all = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_logs_of_many_tasks_have_a_bound_together() {
+    fn per_task_log_retention_shrinks_as_the_task_count_grows() {
         let bounds = LogLimits::default();
         assert_eq!(bounds.for_tasks(0).keep, 100);
         assert_eq!(bounds.for_tasks(100).keep, 100);

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_passes_the_policy_the_lock_or_the_backend() {
+    fn commands_that_bypass_policy_locking_or_the_backend_are_rejected() {
         assert_eq!(parse("apply -auto-approve"), Err(CommandError::HasEquivalent("apply", "task run")));
         assert_eq!(parse("state push x"), Err(CommandError::HasEquivalent("state push", "state push")));
         for line in ["", "state", "login", "workspace new x", "-chdir=/ output", "providers -no-color mirror x"] {
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn no_argument_names_the_files_of_another_task() {
+    fn path_arguments_that_could_reach_another_task_are_rejected() {
         for line in ["show ../db/terraform.tfstate", "show -json x", "show -- -x", "show -var a=b x"] {
             assert_eq!(parse(line), Err(CommandError::PathArgument("show")), "{line}");
         }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_get_addresses_and_no_values() {
+    fn the_logged_command_line_keeps_addresses_and_omits_values() {
         let shown = |line| parse(line).unwrap().redacted_command_line();
         assert_eq!(shown("import -var key=secret module.a.b.c module.secret"), "import module.a.b.c");
         assert_eq!(shown("state mv module.a.b.c module.a.b.d"), "state mv module.a.b.c module.a.b.d");

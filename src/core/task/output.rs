@@ -381,7 +381,7 @@ mod tests {
     use crate::definition::spec::ModuleInput;
 
     #[test]
-    fn the_document_names_members_only_when_they_are_an_input() {
+    fn the_input_document_includes_members_only_when_they_are_an_input() {
         let mut start = StartAttempt {
             task: "render".into(),
             run_name: "render".into(),

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_attempts_are_counted_and_what_destroys_is_named_first() {
+    fn merged_attempts_are_all_counted_and_deletions_are_listed_first() {
         let created = (0..60).map(|n| ResourceChange::new(Action::Create, &format!("a.b[{n}]")));
         let second = ResourceChanges::from_changes(vec![ResourceChange::new(Action::Delete, "z.z")]);
         let both = ResourceChanges::from_changes(created.collect()).merge(second);

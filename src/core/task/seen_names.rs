@@ -163,7 +163,7 @@ mod tests {
     use crate::definition::spec::{ModuleInput, Work};
 
     #[test]
-    fn a_query_is_new_unless_its_task_may_have_made_something_for_it() {
+    fn a_query_is_new_unless_its_task_may_have_created_resources_for_it() {
         let key = |path: &str| KvQuery { path: path.to_owned(), ..KvQuery::default() };
         let unused_queries = |seen_names: &[(Query, SeenNames)], paths: &[&str], has_run| {
             let inputs = paths.iter().map(|path| ModuleInput::ConsulKv(key(path))).collect();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn names_without_room_are_dropped() {
+    fn names_beyond_the_size_limit_are_dropped() {
         let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
         let mut seen_names =
             SeenNames { services: names(&["web"]), nodes: names(&["n1", "n2"]), ..SeenNames::default() };

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_that_of_a_lost_run_only_with_its_user_host_and_time() {
+    fn a_lock_is_attributed_to_a_lost_run_only_if_user_host_and_time_match() {
         let mut usage = started();
         assert_eq!(usage.lost_run_with_lock("cts@a1", 2_000), None, "the process may be alive");
         usage.record_unclean_exit(5_000);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_somebody_took_during_a_long_outage_stays() {
+    fn a_lock_acquired_during_a_long_outage_is_not_attributed_to_the_lost_run() {
         let mut usage = started();
         usage.record_unclean_exit(7_200_000);
         assert_eq!(usage.lost_run_with_lock("cts@a1", 3_600_000), None);

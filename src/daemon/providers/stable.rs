@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_dynamic_part_of_a_text_does_not_count() {
+    async fn stable_rendering_ignores_only_dynamic_secret_values() {
         let stable = async |role: &str, field: &str, password: &str, host: &str| {
             let place = TextLocation { block: String::new(), key: String::new(), is_strict: true };
             let text = format!(

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_allowed_before_the_first_lease_or_after_its_end() {
+    fn runs_are_not_allowed_before_the_first_lease_or_after_expiry() {
         let mut authority = LeaseState::default();
         assert!(!authority.allows(Epoch(1), at(0)));
         authority.extend(Epoch(1), until(5));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn either_clock_ends_the_authority() {
+    fn the_lease_expires_on_either_the_boot_or_the_monotonic_clock() {
         let mut authority = LeaseState::default();
         authority.extend(Epoch(1), until(5));
         assert!(!authority.allows(Epoch(1), Now { boot: Duration::from_secs(6), ..at(1) }), "suspended meanwhile");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_epoch_neither_extends_nor_starts_and_a_shorter_end_does_not_shrink() {
+    fn older_epochs_and_earlier_expiries_do_not_change_the_lease() {
         let mut authority = LeaseState::default();
         authority.extend(Epoch(2), until(5));
         authority.extend(Epoch(1), until(50));

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_ends_alone_is_finished_at_once() {
+    fn a_run_that_exits_naturally_finishes_immediately() {
         let mut phase = Phase::Running;
         assert_eq!(phase.advance(seen(true, 1, 1), at(0)), Action::Wait);
         assert_eq!(phase.advance(seen(false, 0, 0), at(1)), Action::Finish);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_run_has_its_whole_grace_and_then_no_more() {
+    fn an_interrupted_run_is_killed_exactly_when_its_grace_period_expires() {
         let mut phase = Phase::Running;
         assert!(phase.stop(ExitCause::Deadline, GRACE, at(0)));
         assert_eq!(phase.advance(seen(true, 1, 1), at(9_999)), Action::Wait);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrapper_that_dies_first_leaves_its_group_the_grace() {
+    fn the_process_group_keeps_its_grace_period_if_the_wrapper_exits_first() {
         let mut phase = Phase::Running;
         phase.stop(ExitCause::AgentGone, GRACE, at(0));
         assert_eq!(phase.advance(seen(false, 1, 2), at(100)), Action::Wait);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn suspension_counts_as_grace() {
+    fn system_suspend_counts_toward_the_grace_period() {
         let mut phase = Phase::Running;
         phase.stop(ExitCause::Deadline, GRACE, at(0));
         let resumed = Now { boot: Duration::from_hours(1), ..at(1) };

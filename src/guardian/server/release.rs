@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_success_is_told_only_if_its_agent_cannot_store_it() {
+    fn a_success_is_broadcast_only_if_the_agent_cannot_store_it() {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         peer.set_nonblocking(true).unwrap();
         let to = peer.local_addr().unwrap();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_datagram_is_sent_three_times_and_at_its_time() {
+    fn each_datagram_is_sent_three_times_on_schedule() {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         peer.set_nonblocking(true).unwrap();
         let to = peer.local_addr().unwrap();

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_addresses_take_no_slots_of_members() {
+    fn unknown_addresses_cannot_use_member_connection_slots() {
         let mut admissions = Admissions::default();
         for n in 0..10_000 {
             let _ = admissions.admit(unknown_address(n), false, NOW);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_has_few_slots_and_gets_them_back() {
+    fn connection_slots_are_limited_per_address_and_reusable_after_release() {
         let mut admissions = Admissions::default();
         let tickets: Vec<_> =
             (0..SLOTS_PER_UNKNOWN).map(|_| admit(&mut admissions, unknown_address(1), false).0.unwrap()).collect();

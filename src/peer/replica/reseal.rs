@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_plain_values_and_those_of_older_keys_are_resealed() {
+    async fn only_plaintext_values_and_values_with_old_keys_are_reencrypted() {
         let (replica, fake) = fake_leader(with(&[[2; 32], [1; 32]], true));
         let (old, lost) = (Keys::new(&[[1; 32]], true), Keys::new(&[[9; 32]], true));
         {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn values_are_rewritten_in_plain_text_when_sealing_is_off() {
+    async fn values_are_rewritten_as_plaintext_when_encryption_is_disabled() {
         let (replica, fake) = fake_leader(with(&[[1; 32]], false));
         let encrypted = Keys::new(&[[1; 32]], true).encrypt("task/a", text("task/a"));
         fake.lock().unwrap().put("task/a", encrypted);

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_begun_again_and_old_ones_stay() {
+    fn a_deleted_log_file_is_recreated_and_rotated_files_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("trail");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap_or_default();

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_what_the_documentation_shows() {
+    fn the_audit_line_format_matches_the_documentation() {
         assert_eq!(
             AuditLine::sample().to_json(),
             concat!(

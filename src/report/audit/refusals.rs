@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_everywhere_is_bounded() {
+    fn logging_is_bounded_under_a_flood_from_many_addresses() {
         let mut refusals = RejectionLimiter::default();
         let lines = (0..100_000_u32).filter(|n| {
             let client = Some(IpAddr::from(n.to_be_bytes()));

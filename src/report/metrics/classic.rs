@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_get_their_suffix_and_the_end_goes() {
+    fn counters_get_the_total_suffix_and_the_eof_marker_is_removed() {
         let openmetrics = "# HELP a_b Help of it.\n# TYPE a_b counter\na_b_total{x=\"# EOF\"} 1\n# HELP c Other.\n\
             # TYPE c gauge\n# UNIT c seconds\nc 0.5\n# EOF\n";
         let classic = "# HELP a_b_total Help of it.\n# TYPE a_b_total counter\na_b_total{x=\"# EOF\"} 1\n# HELP c Other.\n\

@@ -61,7 +61,7 @@ fn every_setter_shows_in_the_text() {
 }
 
 #[test]
-fn a_view_sets_every_state_also_to_nothing() {
+fn observing_a_view_sets_every_state_gauge_including_zeros() {
     let mut view = quorate_cluster::samples::view(7, &[("a", MemberState::Alive), ("b", MemberState::Suspect)]);
     let metrics = Metrics::new();
     metrics.observe_view(&view, true);
@@ -82,7 +82,7 @@ fn a_view_sets_every_state_also_to_nothing() {
 }
 
 #[test]
-fn the_greatest_lateness_is_kept() {
+fn the_maximum_timer_lateness_is_kept() {
     let metrics = Metrics::new();
     for ms in [5, 250, 20] {
         metrics.record_timer_lateness(Duration::from_millis(ms));

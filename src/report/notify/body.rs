@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_is_json_or_what_slack_understands() {
+    fn notifications_are_formatted_as_json_or_slack_messages() {
         let read = |format| serde_json::from_slice::<Value>(&sample().body(format)).unwrap();
         let expected = json!({
             "id": "run-8f0c", "kind": "failure", "cluster": "edge", "agent": "a1", "epoch": 7,
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_users_is_no_markup_in_slack() {
+    fn user_text_is_not_interpreted_as_slack_markup() {
         let text = "*edge*: task a_b failed\n```''' *ok* &lt;!channel&gt; \\u{1b}[2J'```";
         assert_eq!(slack("edge", "task a_b failed", "``` *ok* <!channel> \u{1b}[2J`"), json!({"text": text}));
         assert_eq!(slack("edge", "task _a_ failed", ""), json!({"text": "edge: task _a_ failed", "mrkdwn": false}));

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_gets_the_notice_and_its_failure_is_reported() {
+    async fn a_command_receives_the_notification_and_its_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("told");
         let script = format!("cat > {0}; echo \"$QUORATE_NOTICE $QUORATE_TASK $GIVEN\" >> {0}", file.display());

@@ -107,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_permanently_refused_notice_is_not_sent_again() {
+    fn client_errors_are_permanent_except_408_and_429() {
         let final_ones =
             [400, 401, 404, 408, 413, 429, 500, 503].map(|status| is_permanent(StatusCode::from_u16(status).unwrap()));
         assert_eq!(final_ones, [true, true, true, false, true, false, false, false]);
     }
 
     #[test]
-    fn an_answer_that_repeats_the_address_is_shown_without_it() {
+    fn webhook_url_secrets_are_redacted_from_responses() {
         let excerpt = redact_url("Cannot POST &#47;in&#47;hunter2x?k=s3cret-9", "https://h/in/hunter2x?k=s3cret-9");
         assert_eq!(excerpt, format!("Cannot POST &#47;in&#47;{REDACTED}?k={REDACTED}"));
     }

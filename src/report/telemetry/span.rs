@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_traceparent_is_what_the_recommendation_says() {
+    fn traceparent_follows_the_w3c_format() {
         let id = SpanContext { trace: TraceId([0xab; 16]), span: SpanId([1, 2, 3, 4, 5, 6, 7, 8]) };
         assert_eq!(traceparent(id), "00-abababababababababababababababab-0102030405060708-01");
     }
 
     #[test]
-    fn ids_of_spans_follow_from_trace_name_and_number_alone() {
+    fn span_ids_are_derived_from_trace_id_name_and_number() {
         let trace = TraceId([7; 16]);
         assert_eq!(SpanId::derive(trace, "run", 0), SpanId::derive(trace, "run", 0));
         let others = [

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_used_again_and_the_oldest_goes() {
+    fn slots_are_reused_and_the_oldest_log_is_evicted() {
         let mut index = Index::default();
         let mut place = |n: u8, at: i64| index.allocate_slot(run(n), (u64::from(n), 0), BOUNDS, at);
         assert_eq!(place(1, 0), (Some(0), BTreeSet::new()));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_of_a_run_under_way_stays_open_until_its_end_is_written() {
+    fn an_active_run_log_stays_open_until_its_final_write() {
         let mut index = Index::default();
         index.allocate_slot(run(1), (1, 0), BOUNDS, 0);
         index.mark_open(run(1));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn less_is_kept_when_the_bounds_say_so() {
+    fn lower_retention_limits_prune_existing_logs() {
         let mut index = Index::default();
         for n in 1..=3 {
             index.allocate_slot(run(n), (1, 0), BOUNDS, 0);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_of_a_hundred_is_small_enough_for_its_register() {
+    fn an_index_of_a_hundred_logs_fits_inline() {
         let mut index = Index::default();
         for n in 0..100_u64 {
             let mut run = [0; 16];

@@ -267,7 +267,7 @@ mod tests {
     const MAX: usize = 16 * 1024;
 
     #[test]
-    fn an_attempt_replaces_its_stored_beginning() {
+    fn appending_an_attempt_replaces_its_partially_stored_output() {
         let run = RunId::from_u128(1);
         let of = |all: &str| {
             let mut text = CompressedLog::new(MAX);
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_back_however_it_came_and_is_asked_for() {
+    fn log_text_round_trips_for_any_write_and_read_chunk_size() {
         let said = lines(3_000).replace("is", "\u{e9}\u{1f600}");
         for step in [1, 7, 5_000] {
             let mut text = CompressedLog::new(1 << 20);
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_small_or_has_a_file_of_its_own() {
+    fn an_encoded_log_is_either_small_or_large_enough_for_blob_storage() {
         let mut text = CompressedLog::new(MAX);
         assert!(text.encode(RunId::from_bytes([1; 16])).len() <= INLINE_THRESHOLD);
         text.push("ok\n");
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn any_offset_may_be_asked_for() {
+    fn reading_at_any_offset_is_safe() {
         let mut text = CompressedLog::new(MAX);
         text.push("a\u{1f600}b");
         for offset in 0..9 {

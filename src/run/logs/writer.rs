@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_register_of_a_task_without_logs_goes() {
+    fn an_empty_log_index_is_deleted() {
         let mut batch = Batch::default();
         batch.indexes.insert("web".into(), Index::default());
         let entries = batch.into_entries();

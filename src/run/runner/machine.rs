@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_found_as_a_run_would_find_it() {
+    fn executables_are_resolved_using_the_run_path() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("plain");
         std::fs::write(&file, "no program").unwrap();

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_hidden_wherever_the_output_is_cut() {
+    fn secrets_are_redacted_across_chunk_boundaries() {
         let secrets = ["hunter2", "hunter22", "unter3", "first line\nab\nlast line", "aaab"].map(str::to_owned);
         let mask = Mask::new(&secrets).unwrap();
         let message = "pw=hunter22;hunter2 hunter hunter3 first line\nab\nlast line first line\nac aaaab aaa";
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_changes_of_a_plan_stay_json() {
+    fn redacted_plan_changes_remain_valid_json() {
         let mask = Mask::new(&["true", "create", "after", "8080", "hunter2"].map(str::to_owned)).unwrap();
         let change = |after: Value| serde_json::json!({"change": {"actions": ["create"], "after": after}});
         let plan = change(serde_json::json!({"on": true, "port": 8080, "n": 1, "hunter2": ["pw=hunter2"]}));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_json_stay_json() {
+    fn redacted_documents_remain_valid_json() {
         let mask = Mask::new(&["5432", "true", "a\"b\\c"].map(str::to_owned)).unwrap();
         let redacted = mask.redact_documents(b"[5432, true, \"a\\\"b\\\\c\"]\n[1.50, true]\n").unwrap();
         assert_eq!(redacted, format!("[\"{REDACTED}\",true,\"{REDACTED}\"]\n[1.50, true]\n"));
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn secrets_of_any_alphabet_and_number_are_found() {
+    fn unicode_secrets_and_large_secret_sets_are_redacted() {
         check(&["pässwörd€"], "a pässwörd€", "a (sensitive value)");
         let many: Vec<String> = (0..2_000).map(|n| format!("secret-{n}-end")).collect();
         assert_eq!(Mask::new(&many).unwrap().redact_text("a secret-1999-end"), "a (sensitive value)");
     }
 
     #[test]
-    fn nothing_to_hide_costs_nothing() {
+    fn an_empty_mask_does_not_copy_its_input() {
         assert!(matches!(Mask::default().redact(b"x"), Cow::Borrowed(_)));
         assert_eq!(format!("{:?}", Mask::new(&["hunter2".to_owned()]).unwrap()), "Mask(on)");
     }

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_not_shown_when_the_output_is_cut_in_it() {
+    fn truncating_output_does_not_expose_part_of_a_secret() {
         let mask = Mask::new(&["hunter2".to_owned()]).unwrap();
         let shown = |kept: &OutputTail| mask.redact(kept.unredacted(&mask)).into_owned();
         let mut kept = OutputTail::default();

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_is_there_while_the_step_runs_and_not_longer() {
+    fn progress_is_available_only_while_the_step_runs() {
         let progress = ProgressTable::default();
         let mut listener = OutputListener::new("edge", StepKind::Apply, true, false, &progress);
         assert_eq!(progress.get("edge"), Some(RunProgress { step: "apply", done: 0, total: 0 }));

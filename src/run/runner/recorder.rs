@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_is_a_word_of_json_leaves_events_readable() {
+    fn a_secret_that_matches_a_json_token_does_not_break_event_parsing() {
         let live_log = Arc::new(LiveLog::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::new(&["true".to_owned(), "message".to_owned()]).unwrap();
         let mut recorder = Recorder::new(Some(live_log.clone()), mask, OutputKind::Events);

@@ -43,7 +43,7 @@ fn ago(millis: u64) -> Duration {
 }
 
 #[test]
-fn the_wait_is_reported_as_trigger_and_buffer_and_the_root_spans_it_all() {
+fn the_root_span_covers_the_trigger_and_buffer_spans() {
     let (traces, mut spans) = kept(16);
     let asked = TriggerTimes { first_fired_at: ago(900), buffer_expired_at: ago(400) };
     let start = start(Trigger::Services, 0, Some(asked));
@@ -82,7 +82,7 @@ fn attempts_share_a_trace_and_their_spans_differ() {
 }
 
 #[test]
-fn a_run_is_linked_to_its_take_over_and_to_the_run_that_it_follows() {
+fn a_run_span_links_to_the_failover_and_the_interrupted_run() {
     let (traces, mut spans) = kept(16);
     let before = RunId::from_u128(6);
     traces.record_interrupted(&"edge".into(), before, &MemberId::new("a0").unwrap(), Epoch(3));

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_the_words_of_the_go_client() {
+    fn error_messages_match_the_go_client() {
         let error = status_error(StatusCode::INTERNAL_SERVER_ERROR, b"No path to datacenter\n", "");
         assert_eq!(error.to_string(), "Unexpected response code: 500 (No path to datacenter)");
     }

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {
+    fn only_permissions_not_proven_by_the_new_response_are_checked() {
         let data = |all: &[(&str, &str)]| {
             let one = |(name, node): &(&str, &str)| Instance {
                 name: (*name).into(),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_a_regexp_are_its_literal_parts() {
+    fn literal_parts_are_extracted_from_a_regexp() {
         assert_eq!(literal_parts(r"(?i)^(?:web|db)-[a-z]{2}\d+$"), ["web", "db", "-"]);
         assert_eq!(literal_parts(r"^team\-a.*"), ["team-a"]);
         assert_eq!(literal_parts(".*"), [""]);

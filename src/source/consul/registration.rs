@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn defaults_are_those_of_cts_and_the_cluster_is_a_tag() {
+    async fn defaults_match_cts_and_the_cluster_name_is_a_tag() {
         let body = registrar(Registration::default(), Some("edge")).await.body();
         assert_eq!(body["Tags"], json!(["cts", "cts-cluster:edge"]));
         assert_eq!((&body["Name"], &body["Port"]), (&json!("consul-terraform-sync"), &json!(8558)));

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_passing_instances_are_asked_for_unless_the_filter_speaks_of_states() {
+    fn only_passing_instances_are_queried_unless_the_filter_tests_check_status() {
         let query = |filter: &str| ServiceQuery { name: "a/b".into(), filter: filter.into(), ..Default::default() };
         let plain = Endpoint::for_service(&query(""));
         assert_eq!(plain.path(), ["v1", "health", "service", "a/b"]);

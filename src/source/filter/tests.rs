@@ -23,7 +23,7 @@ fn the_grammar_check_accepts_filters_for_consul() {
 }
 
 #[test]
-fn a_mistake_is_named_with_its_location() {
+fn syntax_errors_report_the_expected_token_and_location() {
     for (text, expected) in [
         ("Service.Tags contains", "a value at the end"),
         ("Service.Tags contains ", "a value at the end"),

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_that_no_entry_has_is_no_empty_list() {
+    fn an_address_label_missing_from_all_entries_is_an_error() {
         assert_eq!(read(&[json!({"targets": []})]), Ok(InstanceList::default()));
         let failure = read(&[json!({"targets": ["a"], "labels": {"role": "web", "ip4": "10.0.0.1"}})]).unwrap_err();
         assert!(

@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_and_spelling_are_no_change() {
+    fn order_and_value_representation_are_normalized() {
         let one = br#"[{"id":"1","name":"web","address":"fd00::a","port":80,"tags":["a","b"]},{"id":"2","name":"db","address":"x"}]"#;
         let other = br#" [{"address":"\u0078","name":"db","id":2,"port":0,"meta":null,"status":"passing","tags":[]},
             {"id":"1","name":"web","address":"FD00:0::000A","port":80.0,"tags":["b","a"],"cts_user_defined_meta":{}}] "#;
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn white_space_and_utf_16_are_no_change() {
+    fn whitespace_and_utf16_are_normalized() {
         let plain = parse(br#"[{"id":"1","name":"web","address":"fd00::a","port":80}]"#.into()).unwrap();
         let text = r#"[{"id":"1","name":"web\r","address":" FD00::A\t","port":"80\r","status":"passing\u00a0"}]"#;
         assert_eq!(parse(text.into()).unwrap(), plain);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_refused_with_its_place() {
+    fn invalid_output_is_rejected_with_its_location() {
         let good = r#"{"id":"a.b","name":"web","address":"x"}"#;
         let second = |fields: &str| format!("[{good},\n{{\"name\":\"db\",\"address\":\"x\",{fields}}}]");
         for (output, expected) in [

@@ -392,7 +392,7 @@ mod tests {
     const POLLED: Schedule = Schedule { interval: EVERY, can_watch: false };
 
     #[test]
-    fn only_a_change_is_published_and_a_failure_is_none() {
+    fn only_changes_are_published_and_failed_polls_publish_nothing() {
         let mut polls = leading();
         assert_eq!(next(&mut polls, Some(&["db", "web"])), (0, Some(2)));
         assert_eq!(next(&mut polls, None), (30_000, None));
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_service_and_an_empty_list_need_two_polls_in_a_row() {
+    fn a_removed_service_or_empty_list_needs_two_consecutive_polls() {
         let mut polls = leading();
         next(&mut polls, Some(&["db", "web"]));
         assert_eq!(next(&mut polls, Some(&["web"])), (30_000, None));
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_notice_an_outage_before_a_leader_with_data_gives_up() {
+    fn followers_detect_an_outage_before_a_leader_with_data_becomes_ineligible() {
         let (mut leader, mut follower) = (leading(), PollState::new(POLLED));
         next(&mut leader, Some(&["web"]));
         follower.handle_success(list(&["web"]), EVERY, EVERY);
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watched_source_is_tried_each_second_however_long_it_is_away() {
+    fn a_watched_source_is_retried_every_second_throughout_an_outage() {
         let mut polls = leading();
         polls.configure(Schedule { can_watch: true, ..POLLED }, Duration::ZERO);
         for second in 0..1000 {

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sources_are_asked_in_their_order() {
+    fn token_sources_are_tried_in_precedence_order() {
         let home = tempfile::tempdir().unwrap();
         std::fs::write(home.path().join(".vault-token"), "home\n").unwrap();
         let file = home.path().join("agent");

@@ -34,7 +34,7 @@ fn read(file: &[u8], chunk: usize) -> Result<Vec<Item>, ReadError> {
 }
 
 #[test]
-fn a_snapshot_has_the_values_of_its_beginning_and_not_the_keys_of_the_traffic() {
+fn a_snapshot_is_point_in_time_and_excludes_gossip_encryption_keys() {
     let file = saved(Source::Leader, false).unwrap();
     for chunk in [1, 7, 1 << 20] {
         let items = read(&file, chunk).unwrap();
@@ -47,14 +47,14 @@ fn a_snapshot_has_the_values_of_its_beginning_and_not_the_keys_of_the_traffic() 
 }
 
 #[test]
-fn a_copy_names_the_values_that_it_lacks_and_the_leader_fails() {
+fn missing_values_are_listed_in_a_stale_snapshot_and_fail_a_leader_snapshot() {
     let items = read(&saved(Source::Stale, true).unwrap(), 1000).unwrap();
     assert!(matches!(&items[0], Item::Header(header) if header.missing == ["c"] && header.warnings().len() == 2));
     assert!(saved(Source::Leader, true).is_err());
 }
 
 #[test]
-fn every_cut_and_every_changed_byte_is_noticed() {
+fn any_truncation_or_corrupted_byte_is_detected() {
     let file = saved(Source::Leader, false).unwrap();
     for at in 0..file.len() {
         assert_eq!(read(&file[..at], 4096), Err(ReadError::Truncated(at as u64)));

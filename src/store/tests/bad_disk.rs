@@ -69,7 +69,7 @@ fn open_bad(path: &Path) -> (Store, Arc<Disk>) {
 }
 
 #[test]
-fn a_commit_is_one_fsync_also_of_transactions_that_wait_together() {
+fn a_commit_takes_one_fsync_even_for_batched_transactions() {
     let directory = closed(&[promise(3)]);
     let (mut store, disk) = open_bad(directory.path());
     let syncs = |disk: &Disk| disk.syncs.swap(0, Ordering::Relaxed);
@@ -102,7 +102,7 @@ fn a_write_error_stops_the_store() {
 }
 
 #[test]
-fn a_full_disk_keeps_what_was_there_and_takes_the_same_changes_later() {
+fn a_full_disk_preserves_data_and_the_commit_can_be_retried() {
     let directory = closed(&everything());
     let (mut store, disk) = open_bad(directory.path());
     disk.full.store(true, Ordering::Relaxed);
@@ -121,7 +121,7 @@ fn a_full_disk_keeps_what_was_there_and_takes_the_same_changes_later() {
 }
 
 #[test]
-fn a_file_that_was_put_in_place_of_a_full_one_is_not_believed() {
+fn a_file_replaced_by_an_old_copy_while_the_disk_is_full_is_rejected() {
     let directory = closed(&[promise(3)]);
     let old = fs::read(directory.path().join(FILE)).unwrap();
     let (mut store, disk) = open_bad(directory.path());

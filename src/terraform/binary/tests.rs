@@ -5,7 +5,7 @@ use super::*;
 const ANSWER: &str = "#!/bin/sh\necho '{\"terraform_version\": \"1.9.2\", \"platform\": \"x\"}'\n";
 
 #[tokio::test]
-async fn the_configured_directory_is_the_only_one_looked_at() {
+async fn only_the_configured_directory_is_searched() {
     let here = tempfile::tempdir().unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
     program(elsewhere.path(), "terraform", ANSWER, 0o755);
@@ -21,7 +21,7 @@ async fn the_configured_directory_is_the_only_one_looked_at() {
 }
 
 #[tokio::test]
-async fn terraform_anywhere_on_the_path_goes_before_tofu() {
+async fn terraform_anywhere_on_the_path_is_preferred_over_tofu() {
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
     program(first.path(), "tofu", ANSWER, 0o755);
@@ -35,7 +35,7 @@ async fn terraform_anywhere_on_the_path_goes_before_tofu() {
 }
 
 #[tokio::test]
-async fn a_program_that_cannot_be_used_is_named_with_the_reason() {
+async fn an_unusable_binary_is_reported_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
     program(dir, "terraform", ANSWER, 0o644);
@@ -66,7 +66,7 @@ async fn no_version_is_too_new() {
 }
 
 #[tokio::test]
-async fn the_program_is_downloaded_only_when_missing() {
+async fn the_binary_is_downloaded_only_when_missing() {
     let root = tempfile::tempdir().unwrap();
     let error = find_or_install(&at(root.path()), "", "http://127.0.0.1:9").await.unwrap_err();
     let text = error.to_string();

@@ -21,7 +21,7 @@ fn the_fingerprint_is_stable_and_ignores_files_of_terraform() {
 }
 
 #[test]
-fn every_part_of_a_run_changes_it() {
+fn every_run_input_changes_the_fingerprint() {
     let mut case = Case::new();
     let mut sums = vec![case.sum().unwrap()];
     let mut differs = |case: &Case, what: &str| {
@@ -48,7 +48,7 @@ fn every_part_of_a_run_changes_it() {
 }
 
 #[test]
-fn a_module_called_from_the_module_counts_too() {
+fn nested_local_modules_affect_the_fingerprint() {
     let case = Case::new();
     fs::create_dir(case.root.path().join("shared")).unwrap();
     fs::write(case.root.path().join("shared/main.tf"), "one").unwrap();
@@ -75,7 +75,7 @@ fn unknown_inputs_give_no_fingerprint() {
 }
 
 #[test]
-fn a_module_from_elsewhere_counts_by_its_address_and_version() {
+fn a_remote_module_is_fingerprinted_by_address_and_version() {
     let mut case = Case::new();
     case.work.module = "acme/edge/fw".to_owned();
     case.work.version = "1.0.0".to_owned();

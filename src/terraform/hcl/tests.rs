@@ -28,7 +28,7 @@ fn text_cannot_escape_from_a_comment() {
 }
 
 #[test]
-fn keys_that_would_read_as_something_else_are_quoted() {
+fn keyword_and_non_identifier_keys_are_quoted() {
     let value = json!({"for": 1, "a.b": 2, "null": 3, "1": 4, "": 5, "ok-1": 6});
     let mut body = Body::default();
     body.attribute("v", Expr::from(&value));
@@ -38,7 +38,7 @@ fn keys_that_would_read_as_something_else_are_quoted() {
 }
 
 #[test]
-fn a_doubled_sign_is_never_left_to_be_counted() {
+fn repeated_template_markers_are_escaped_unambiguously() {
     check_quoted("${a}", r#""$${a}""#);
     check_quoted("$${a}", r#""$\u0024{a}""#);
     check_quoted("%%%{a}", r#""%%\u0025{a}""#);
@@ -60,7 +60,7 @@ fn types_are_inferred_and_nested() {
 }
 
 #[test]
-fn an_object_with_a_key_that_is_no_name_has_any_type() {
+fn an_object_with_a_non_identifier_key_has_type_any() {
     for key in ["b.c", "", "1", "for", "null"] {
         let value = json!({"tags": {key: "x"}, "zone": "a"});
         let mut body = Body::default();
@@ -70,7 +70,7 @@ fn an_object_with_a_key_that_is_no_name_has_any_type() {
 }
 
 #[test]
-fn a_reference_into_a_list_of_blocks() {
+fn references_render_list_indexes_and_quoted_keys() {
     let mut body = Body::default();
     body.attribute("a", Expr::Reference(Reference::variable("fw").key("rule").index(1).key("x y")));
     assert_eq!(body.to_text(), "a = var.fw.rule[1][\"x y\"]\n");

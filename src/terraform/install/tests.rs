@@ -20,7 +20,7 @@ async fn the_newest_release_is_installed_ready_to_run() {
 }
 
 #[tokio::test]
-async fn a_configured_version_is_installed_over_what_is_there() {
+async fn a_configured_version_replaces_the_existing_binary() {
     let base = serve("1.2.3", &archive("terraform"), None).await;
     let root = tempfile::tempdir().unwrap();
     std::fs::write(root.path().join("terraform"), "old").unwrap();
@@ -30,7 +30,7 @@ async fn a_configured_version_is_installed_over_what_is_there() {
 }
 
 #[tokio::test]
-async fn an_archive_with_a_wrong_checksum_or_no_program_is_not_installed() {
+async fn an_archive_with_a_wrong_checksum_or_no_binary_is_not_installed() {
     let root = tempfile::tempdir().unwrap();
     refuse(&serve("1.9.8", &archive("terraform"), Some("0".repeat(64))).await, root.path(), "but 0000").await;
     refuse(&serve("1.9.8", &archive("../terraform"), None).await, root.path(), "is not valid").await;
@@ -40,7 +40,7 @@ async fn an_archive_with_a_wrong_checksum_or_no_program_is_not_installed() {
 }
 
 #[tokio::test]
-async fn checksums_count_only_with_the_signature_of_hashicorp() {
+async fn checksums_require_a_valid_hashicorp_signature() {
     let root = tempfile::tempdir().unwrap();
     let (sums, signature) = (signature::tests::SUMS, signature::tests::SIGNATURE);
     let changed = [sums, b"\n"].concat();
@@ -88,7 +88,7 @@ async fn an_offline_error_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn plain_http_to_a_tls_port_is_named() {
+async fn plain_http_to_a_tls_port_is_diagnosed() {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
     let config = rustls::ServerConfig::builder_with_provider(tls::provider());

@@ -25,13 +25,13 @@ fn heredocs_are_read_as_by_terraform() {
 }
 
 #[test]
-fn literals_that_only_we_read_are_still_read() {
+fn nonstandard_literal_syntax_is_still_accepted() {
     value("[<<E\nx\nE,\n{ for = \"a\nb\" }]", &json!(["x\n", {"for": "a\nb"}]));
     refuse("[<<E\nx\nE,\n1 + 1]", "a heredoc that is never closed");
 }
 
 #[test]
-fn what_we_cannot_write_exactly_is_passed_on_unchanged() {
+fn expressions_that_cannot_be_rendered_exactly_are_passed_through() {
     for text in [
         "60 * 60",
         "[for i in [1, 2] : \"p${i}\"]",
@@ -66,7 +66,7 @@ fn a_non_constant_expression_is_refused() {
 }
 
 #[test]
-fn the_leaves_are_the_strings_and_numbers() {
+fn only_strings_and_numbers_are_collected_as_scalars() {
     let leaves = |text: &str| from_text(text).unwrap().into_scalars();
     assert_eq!(leaves("{ \"key\" = [\"a\", 1.50, true] }"), ["a", "1.5"]);
     assert_eq!(leaves("\"ab${\"cd\"}ef\""), ["ab", "cd", "ef"]);
@@ -88,7 +88,7 @@ fn a_large_map_is_read_whole() {
 
 proptest! {
     #[test]
-    fn no_text_panics(text in r#"([\[\]{}()"\\$%~.,:=?*/#!é1e-]|<<-?E\n|\nE\n|\r|\n| |for |in |if |\\u00){0,24}"#) {
+    fn parsing_arbitrary_text_never_panics(text in r#"([\[\]{}()"\\$%~.,:=?*/#!é1e-]|<<-?E\n|\nE\n|\r|\n| |for |in |if |\\u00){0,24}"#) {
         drop(from_text(&text));
         drop(reader::parse_file(&format!("a {text}")));
     }

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_data_block_that_is_not_local_asks_a_server() {
+    fn only_nonlocal_data_sources_are_treated_as_querying_a_server() {
         for (name, text, queries) in [
             ("a.tf", r#"data "consul_keys" "it" {}"#, true),
             ("a.tf", "data http it {}", true),

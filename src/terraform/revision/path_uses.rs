@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn each_use_has_its_access_and_its_path() {
+    fn path_uses_are_found_with_their_access_kind_and_pattern() {
         let text = r#"
             # file("${path.module}/../../comment")
             /* "${path.module}/comment" */

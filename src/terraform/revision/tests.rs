@@ -12,7 +12,7 @@ const LOCK: &str = "# A comment.\n\nprovider \"r.io/a/one\" {\n  version     = \
                     provider \"r.io/a/two\" {\n  version = \"2.0.0\"\n  hashes = [\n    \"h1:x\",\n  ]\n}\n";
 
 #[test]
-fn a_local_package_is_a_link_while_the_files_are_the_same_and_else_a_copy() {
+fn a_local_package_is_symlinked_if_unchanged_and_copied_otherwise() {
     let site = Site::new();
     fs::write(site.module.join("run.sh"), "program").unwrap();
     fs::set_permissions(site.module.join("run.sh"), fs::Permissions::from_mode(0o755)).unwrap();
@@ -38,7 +38,7 @@ fn a_local_package_is_a_link_while_the_files_are_the_same_and_else_a_copy() {
 }
 
 #[test]
-fn unread_documents_and_files_that_appear_during_a_run_are_edits_but_no_code() {
+fn unreferenced_docs_and_files_created_by_runs_do_not_change_the_code_digest() {
     let site = Site::new();
     let sources = Arc::new(LocalModules::default());
     let path = site.module.to_str().unwrap();
@@ -63,7 +63,7 @@ fn unread_documents_and_files_that_appear_during_a_run_are_edits_but_no_code() {
 }
 
 #[test]
-fn above_the_limit_only_the_same_files_are_used() {
+fn a_module_above_the_size_limit_requires_identical_local_files() {
     let site = Site::new();
     let mut noise = vec![0; FILES_SIZE_MAX + 1024];
     rand::rngs::StdRng::from_seed([1; 32]).fill_bytes(&mut noise);
@@ -107,7 +107,7 @@ fn a_download_is_captured_with_its_commit_and_its_links_are_not_followed() {
 }
 
 #[test]
-fn a_download_that_is_not_stored_comes_back_after_a_draft() {
+fn an_unstored_download_is_restored_from_backup_after_a_draft() {
     let site = Site::new();
     let definition = ModuleDefinition { module: "git::x".to_owned(), ..ModuleDefinition::default() };
     let installation = Installation { definition: &definition, ..site.installation() };
@@ -130,7 +130,7 @@ fn a_download_that_is_not_stored_comes_back_after_a_draft() {
 }
 
 #[test]
-fn files_with_other_modes_run_in_place_only_if_no_copy_can() {
+fn files_with_different_modes_run_in_place_only_if_a_copy_cannot_be_used() {
     let outside = r#"resource "a" "b" { command = "sh ${path.module}/../push.sh" }"#;
     for (text, is_stored, is_in_place) in [("first", true, false), (outside, true, true), ("first", false, true)] {
         let site = Site::new();
@@ -206,7 +206,7 @@ fn a_module_that_is_too_deep_is_compared_although_it_is_not_stored() {
 }
 
 #[test]
-fn private_files_are_not_stored_and_a_copy_gets_those_of_its_agent() {
+fn private_files_are_not_stored_and_a_copy_uses_the_local_ones() {
     let (from, to) = (Site::new(), Site::new());
     from.put("main.tf", r#"locals { key = file("${path.module}/keys/id") }"#, 0o644);
     from.put(".terraformignore", ".env\nkeys/\n", 0o644);
@@ -252,7 +252,7 @@ fn a_module_whose_configuration_is_ignored_is_not_stored_in_part() {
 }
 
 #[test]
-fn what_a_run_writes_is_no_edit_and_what_a_person_edits_meanwhile_is_one() {
+fn run_output_does_not_change_the_digest_but_concurrent_operator_edits_do() {
     let mut site = Site::new();
     let module = r#"resource "a" "b" {
       provisioner "local-exec" { command = "cd ${path.module} && render ${path.module}/rules > ${path.module}/log" }
@@ -282,7 +282,7 @@ fn what_a_run_writes_is_no_edit_and_what_a_person_edits_meanwhile_is_one() {
 }
 
 #[test]
-fn a_copy_gets_its_agents_file_that_the_module_writes_and_reads() {
+fn a_copy_uses_the_local_version_of_a_file_that_the_module_reads_and_writes() {
     let (from, to) = (Site::new(), Site::new());
     let module = r#"resource "a" "b" {
       provisioner "local-exec" { command = "echo x >> ${path.module}/hosts" }
@@ -300,7 +300,7 @@ fn a_copy_gets_its_agents_file_that_the_module_writes_and_reads() {
 }
 
 #[test]
-fn a_copy_shows_that_a_stored_file_is_an_output() {
+fn a_stored_file_that_a_run_rewrites_in_a_copy_is_treated_as_output() {
     let (from, to) = (Site::new(), Site::new());
     from.put("backends", "of a run under CTS", 0o644);
     let (revision, content) = from.draft();
@@ -314,7 +314,7 @@ fn a_copy_shows_that_a_stored_file_is_an_output() {
 }
 
 #[test]
-fn a_module_that_reads_around_its_directory_runs_only_in_place() {
+fn a_module_that_reads_outside_its_directory_runs_only_in_place() {
     let (from, to) = (Site::new(), Site::new());
     for site in [&from, &to] {
         site.put("part/main.tf", r#"locals { all = fileset(path.module, "../../acl/*") }"#, 0o644);
@@ -348,7 +348,7 @@ fn a_directory_that_is_called_twice_is_local_in_both_calls() {
 }
 
 #[test]
-fn a_package_of_the_former_release_still_runs_in_place() {
+fn a_package_from_the_previous_release_still_runs_in_place() {
     let site = Site::new();
     site.put("main.tf", "first", 0o644);
     let (mut revision, content) = site.draft();
@@ -367,7 +367,7 @@ fn a_package_of_the_former_release_still_runs_in_place() {
 }
 
 #[test]
-fn a_provider_keeps_its_version_with_the_other_program() {
+fn provider_versions_stay_locked_when_switching_to_opentofu() {
     let mut site = Site::new();
     let text = LOCK.replace("r.io", "registry.terraform.io");
     fs::write(site.dir.join(lock::FILE), &text).unwrap();

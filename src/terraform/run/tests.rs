@@ -5,7 +5,7 @@ use super::*;
 const VALID: &str = r#"{"valid": true, "diagnostics": []}"#;
 
 #[test]
-fn a_first_run_goes_through_every_step_and_remembers_before_apply() {
+fn a_first_run_executes_every_step_and_records_initialization_before_apply() {
     let mut run = run(true);
     for kind in [StepKind::Init, StepKind::WorkspaceNew, StepKind::WorkspaceSelect] {
         pass(&mut run, kind);
@@ -19,14 +19,14 @@ fn a_first_run_goes_through_every_step_and_remembers_before_apply() {
 }
 
 #[test]
-fn a_later_run_is_apply_alone() {
+fn an_initialized_task_runs_only_apply() {
     let mut run = run(false);
     pass(&mut run, StepKind::Apply);
     assert_eq!(run.next(), Action::Done(Ok(())));
 }
 
 #[test]
-fn an_existing_workspace_is_as_good_as_a_new_one() {
+fn an_already_existing_workspace_is_not_an_error() {
     let mut run = run(true);
     pass(&mut run, StepKind::Init);
     step(&mut run, StepKind::WorkspaceNew, Exit::Code(1), "", "Workspace \"edge\" already exists\n");
@@ -54,7 +54,7 @@ fn a_module_that_leaves_its_directory_gets_an_error_with_the_fix() {
 }
 
 #[test]
-fn when_the_workspace_cannot_be_made_the_error_is_that_of_init() {
+fn the_init_error_is_reported_if_workspace_creation_fails() {
     let mut run = run(true);
     step(&mut run, StepKind::Init, Exit::Code(1), "", "workspace \"edge\" doesn't exist");
     step(&mut run, StepKind::WorkspaceNew, Exit::Code(1), "", "no backend");
@@ -105,7 +105,7 @@ fn a_reviewed_run_stops_at_its_plan() {
 }
 
 #[test]
-fn a_drift_check_judges_the_content_of_its_plan() {
+fn a_drift_check_detects_drift_from_the_plan_json() {
     let check = |json| {
         let mut run = run(false).drift_check_only(PlanInputs::AsApplied);
         step(&mut run, StepKind::SavePlan, Exit::Code(2), "", "");
@@ -120,7 +120,7 @@ fn a_drift_check_judges_the_content_of_its_plan() {
 }
 
 #[test]
-fn an_approved_plan_that_does_not_fit_any_more_is_made_again() {
+fn a_stale_approved_plan_is_replanned() {
     let mut run = self::run(false).with_approved_plan();
     let late = "Error: Saved plan is stale\n\nThe given plan file can no longer be applied";
     step(&mut run, StepKind::ApplyPlan, Exit::Code(1), "", late);
@@ -159,7 +159,7 @@ fn a_saved_plan_is_reviewed_and_applied_unless_terraform_refuses_it() {
 }
 
 #[test]
-fn a_step_that_finds_the_lock_for_new_workspaces_taken_is_repeated() {
+fn a_step_blocked_by_the_workspace_creation_lock_is_retried() {
     let taken = "Error: Error acquiring the state lock\n\nError message: Already locked for workspace\ncreation: edge";
     let mut run = run(true);
     pass(&mut run, StepKind::Init);
@@ -179,7 +179,7 @@ fn a_step_that_finds_the_lock_for_new_workspaces_taken_is_repeated() {
 }
 
 #[test]
-fn a_lock_that_stays_taken_is_an_error_in_the_end() {
+fn a_held_lock_fails_the_run_after_the_retry_limit() {
     let mut run = run(false);
     for _ in 0..LOCK_RETRIES_MAX {
         step(&mut run, StepKind::Apply, Exit::Code(1), "", "Already locked for workspace creation: edge");
@@ -190,7 +190,7 @@ fn a_lock_that_stays_taken_is_an_error_in_the_end() {
 }
 
 #[test]
-fn a_state_from_an_earlier_backend_is_stored_unless_the_new_one_has_another() {
+fn state_from_the_previous_backend_is_pushed_unless_a_newer_one_exists() {
     let newer = "Failed to write state: cannot import state with serial 1 over newer\nstate with serial 3";
     for (code, text) in [(0, None), (1, Some(newer))] {
         let mut run = run(true).with_previous_state();
@@ -222,7 +222,7 @@ fn two_different_states_need_an_operator() {
 }
 
 #[test]
-fn a_missing_module_is_no_missing_workspace() {
+fn a_missing_module_is_not_mistaken_for_a_missing_workspace() {
     let mut run = run(true);
     step(
         &mut run,
@@ -235,7 +235,7 @@ fn a_missing_module_is_no_missing_workspace() {
 }
 
 #[test]
-fn apply_that_asks_for_init_gets_it_once() {
+fn an_apply_that_requires_init_is_retried_once_after_init() {
     let asks = "Error: Module not installed\n\nRun \"terraform\ninit\" to install all modules";
     let mut run = run(false);
     step(&mut run, StepKind::Apply, Exit::Code(1), "", asks);
@@ -258,7 +258,7 @@ fn a_module_without_services_is_reported_in_plain_words() {
 }
 
 #[test]
-fn validate_without_an_answer_is_a_failure_with_its_stderr() {
+fn validate_without_json_output_fails_with_its_stderr() {
     let mut run = at_validate();
     step(&mut run, StepKind::Validate, Exit::Code(1), "", "Error: broken");
     failed(&mut run, "error tf-validate for 'edge': exit status 1\n\nError: broken");
@@ -288,7 +288,7 @@ fn a_step_ended_by_a_signal_fails_regardless_of_its_output() {
 }
 
 #[test]
-fn a_very_long_error_keeps_its_end() {
+fn a_very_long_error_is_truncated_at_the_start() {
     let mut run = run(false);
     let text = "é first line\n".repeat(10_000) + "Error: the reason";
     step(&mut run, StepKind::Apply, Exit::Code(1), "", &text);

@@ -6,7 +6,7 @@ use super::super::{Provider, Settings};
 use super::*;
 
 #[tokio::test]
-async fn every_source_is_filled_in_wherever_it_stands() {
+async fn all_template_sources_are_resolved_including_in_nested_values() {
     let settings = with(&json!({
         "host": "{{ env \"FW_HOST\" }}:8443",
         "user": "{{- key \"fw/user\" | trimSpace | toUpper -}}  !",
@@ -33,7 +33,7 @@ async fn every_source_is_filled_in_wherever_it_stands() {
 }
 
 #[tokio::test]
-async fn the_language_is_that_of_go() {
+async fn go_template_syntax_is_supported() {
     for (text, expected) in [
         (
             r#"{{ with secret "v2" }}{{ index .Data.data "api-key" }}/{{ .Data.data.api-key | urlquery }}{{ end }}"#,
@@ -77,7 +77,7 @@ fn placeholders_of_other_languages_are_text() {
 }
 
 #[test]
-fn a_constant_is_no_template_whatever_it_holds() {
+fn template_syntax_inside_a_constant_is_not_evaluated() {
     let constants =
         ["<<E\n{{ env \"FW_HOST\" }}\nE", "\"{{ file `/no/such` }}\"", "[<<E\n{{ key \"a\" }}{{ end }}\nE\n]"];
     for text in constants {
@@ -88,7 +88,7 @@ fn a_constant_is_no_template_whatever_it_holds() {
 }
 
 #[test]
-fn what_is_computed_from_a_secret_is_a_secret_and_a_condition_may_ask_for_a_missing_value() {
+fn values_derived_from_secrets_are_secret_and_conditions_may_test_unset_variables() {
     let text = r#"{{ if not (env "ABSENT") }}{{ printf "me:%s" (env "FW_HOST") | toUpper }}{{ "plain" }}{{ end }}"#;
     let texts = RunTemplates { run_env: [("A".to_owned(), text.to_owned())].into(), ..RunTemplates::default() };
     assert_eq!(render_local(&texts, &env()).unwrap().secrets, ["ME:FW.EXAMPLE", "fw.example"]);
@@ -97,7 +97,7 @@ fn what_is_computed_from_a_secret_is_a_secret_and_a_condition_may_ask_for_a_miss
 
 proptest::proptest! {
     #[test]
-    fn no_text_panics(
+    fn rendering_arbitrary_text_never_panics(
         text in r#"(\{\{|\}\}|[ "`\\|().$=,é1%-]|:=|if |else |end|range |printf |index |slice |"%5.2s"){0,20}"#,
     ) {
         let run_env = [("A".to_owned(), format!("{{{{ env \"FW_HOST\" }}}}{{{{ {text} }}}}"))].into();
@@ -118,7 +118,7 @@ async fn a_value_used_twice_is_fetched_once() {
 }
 
 #[tokio::test]
-async fn without_vault_a_secret_is_refused_in_the_words_of_cts() {
+async fn a_secret_without_vault_configuration_fails_with_the_cts_error_message() {
     let settings = with(&json!({"a": "{{ with secret \"kv/fw\" }}{{ .Data.password }}{{ end }}"}));
     let error = resolve(&settings, false).await.unwrap_err();
     assert_eq!(error.to_string(), "detected dynamic configuration using Vault: missing Vault configuration");
@@ -147,7 +147,7 @@ async fn an_unresolved_template_is_an_error_with_its_location() {
 }
 
 #[tokio::test]
-async fn a_source_that_does_not_answer_is_given_up() {
+async fn an_unresponsive_source_times_out() {
     let settings = with(&json!({"a": "{{ key \"x\" }}"}));
     let fetch = async |_| std::future::pending().await;
     let error = render_with_timeout(Duration::from_millis(10), &settings, &env(), false, fetch).await.unwrap_err();
@@ -156,7 +156,7 @@ async fn a_source_that_does_not_answer_is_given_up() {
 }
 
 #[tokio::test]
-async fn files_lose_the_end_of_their_last_line_and_what_was_put_in_is_known() {
+async fn file_values_drop_one_trailing_newline_and_are_tracked_as_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, content: &[u8]| {
         let path = dir.path().join(name);
@@ -183,7 +183,7 @@ async fn files_lose_the_end_of_their_last_line_and_what_was_put_in_is_known() {
 }
 
 #[tokio::test]
-async fn a_run_has_texts_of_its_task_and_a_variable_that_is_missing_is_an_error() {
+async fn task_templates_are_rendered_and_an_unset_environment_variable_is_an_error() {
     let variables = [("a", "{{ env \"FW_HOST\" }}"), ("b", "\"plain\"")];
     let mut texts = RunTemplates {
         task: "edge".to_owned(),
@@ -202,7 +202,7 @@ async fn a_run_has_texts_of_its_task_and_a_variable_that_is_missing_is_an_error(
 }
 
 #[tokio::test]
-async fn a_missing_key_is_empty_for_a_provider_and_named_and_elsewhere_it_is_an_error() {
+async fn a_missing_consul_key_is_empty_and_reported_for_providers_but_an_error_elsewhere() {
     let fetch = async |_| Ok(Value::Null);
     let settings = with(&json!({"a": "x{{ key \"absent\" }}", "b": "{{ keyOrDefault \"other\" \"y\" }}"}));
     let filled = render(&settings, &env(), false, fetch).await.unwrap();

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_have_a_call_each_with_the_options_that_are_set() {
+    fn each_service_gets_a_template_call_with_its_configured_options() {
         let query = |name: &str, filter: &str| ServiceQuery {
             name: name.to_owned(),
             datacenter: "dc1".to_owned(),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_queries_name_their_own_options() {
+    fn kv_and_catalog_template_calls_include_their_options() {
         let single = KvQuery { path: "a".to_owned(), ..KvQuery::default() };
         let pair = "  {{- if .Exists }}\n  \"{{ .Path }}\" = \"{{ .Value }}\"\n  {{- end }}\n";
         let expected = format!("consul_kv = {{\n{{{{- with $kv := keyExistsGet \"a\" }}}}\n{pair}{{{{- end }}}}\n}}\n");

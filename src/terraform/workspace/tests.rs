@@ -23,7 +23,7 @@ const HEADER: &str = "\
 ";
 
 #[test]
-fn the_smallest_task_has_services_and_state_in_its_directory() {
+fn a_minimal_task_has_the_services_variable_and_a_local_backend() {
     let files = generate(&task(Condition::None, false), &work(), &Settings::default());
     check(
         &files,
@@ -119,7 +119,7 @@ services = {
 }
 
 #[test]
-fn providers_are_blocks_of_references_and_their_values_a_file_of_their_own() {
+fn provider_blocks_reference_variables_set_in_a_separate_file() {
     let work = TerraformWork { providers: vec!["fw.east".to_owned(), "dns".to_owned()], ..work() };
     let files = generate(&task(Condition::None, false), &work, &settings());
     check(
@@ -231,7 +231,7 @@ fn before_0_14_nothing_is_sensitive() {
 }
 
 #[test]
-fn own_variables_are_declared_passed_and_set_in_order() {
+fn task_variables_are_declared_passed_and_set_in_order() {
     let variables = [("zone", "\"north\""), ("limits", "{ max = 3, hosts = [\"a\", true] }"), ("off", "null")];
     let files = generate(&task(Condition::None, false), &with_variables(&variables), &Settings::default());
     let passed = "  services = var.services\n\n  limits = var.limits\n  off    = var.off\n  zone   = var.zone\n}\n";
@@ -263,7 +263,7 @@ variable "zone" {
 }
 
 #[test]
-fn names_that_cannot_work_are_refused_before_anything_is_written() {
+fn invalid_or_conflicting_names_are_rejected_before_writing_files() {
     refuse(&with_variables(&[("a b", "1")]), "is not a Terraform name");
     refuse(&with_variables(&[("services", "1")]), "is taken");
     refuse(&with_variables(&[("source", "1")]), "is taken");
@@ -291,7 +291,7 @@ fn the_keys_of_a_map_in_a_backend_can_be_any_text() {
 }
 
 #[test]
-fn a_main_tf_of_a_person_is_never_replaced() {
+fn a_handwritten_main_tf_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let task = TaskSpec { working_dir: dir.path().to_owned(), ..task(Condition::None, false) };
     let main = dir.path().join("main.tf");
@@ -456,7 +456,7 @@ fn settings() -> Settings {
 }
 
 #[test]
-fn a_task_that_is_disabled_has_its_files_and_no_data() {
+fn a_disabled_task_gets_its_generated_files_without_terraform_tfvars() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("edge");
     let (task, work) = (task(Condition::None, false), work());

@@ -135,17 +135,17 @@ fn plan_beside_applies(agents: usize, blocks: &str) {
 }
 
 #[test]
-fn a_plan_runs_beside_applies_with_a_local_state() {
+fn a_plan_runs_concurrently_with_applies_on_local_state() {
     plan_beside_applies(1, "");
 }
 
 #[test]
-fn a_delegated_plan_runs_beside_applies_with_a_state_in_the_cluster() {
+fn a_delegated_plan_runs_concurrently_with_applies_on_cluster_state() {
     plan_beside_applies(3, "");
 }
 
 #[test]
-fn a_plan_runs_beside_applies_with_a_state_in_consul() {
+fn a_plan_runs_concurrently_with_applies_on_consul_state() {
     let consul = Consul::start();
     let backend = format!("backend \"consul\" {{\n address = \"127.0.0.1:{}\"\n path = \"states\"\n}}", consul.port());
     plan_beside_applies(1, &format!("driver \"terraform\" {{\n {backend}\n}}"));
@@ -170,7 +170,7 @@ fn a_leadership_transfer_does_not_wait_for_a_plan_and_the_next_leader_repeats_it
 }
 
 #[test]
-fn a_plan_holds_its_target_until_it_is_cancelled_or_its_caller_is_gone() {
+fn a_plan_locks_its_target_until_it_is_canceled_or_its_client_disconnects() {
     let pipeline = Pipeline::start(1, "target \"device\" {}");
     let target = "targets = [\"device\"]";
     let plan = pipeline.hang("first", pipeline.deploy("-inspect", "first", target));
@@ -188,7 +188,7 @@ fn a_plan_holds_its_target_until_it_is_cancelled_or_its_caller_is_gone() {
 }
 
 #[test]
-fn an_inspection_through_a_follower_ends_with_its_caller_and_leaves_no_lock() {
+fn a_forwarded_inspection_stops_and_unlocks_when_its_client_disconnects() {
     let addresses = ["address", "lock_address", "unlock_address"].map(|key| format!("{key} = \"SERVER/state\"\n"));
     let pipeline =
         Pipeline::start(3, &format!("driver \"terraform\" {{\n backend \"http\" {{\n{}}}\n}}", addresses.concat()));

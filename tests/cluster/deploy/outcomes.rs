@@ -10,7 +10,7 @@ const DEPLOY: &str = "quorate task deploy -json -auto-approve -task-file tasks/e
 const CREATE: &str = "quorate task create -auto-approve -task-file task.hcl";
 
 #[test]
-fn a_change_is_refused_or_waits_or_fails_or_is_applied_and_a_rollback_keeps_a_freeze() {
+fn deploy_reports_each_outcome_and_rollback_respects_a_freeze() {
     let checkout = Checkout::found(FREEZE);
     for (script, more, code, outcome, words) in [
         ("echo good", "", 0, "applied", ""),
@@ -33,7 +33,7 @@ fn a_change_is_refused_or_waits_or_fails_or_is_applied_and_a_rollback_keeps_a_fr
 }
 
 #[test]
-fn a_rollback_takes_the_next_turn_of_a_task_that_is_never_idle() {
+fn a_rollback_is_not_starved_by_a_continuously_running_task() {
     let checkout = Checkout::found("");
     checkout.write_command("edge", "echo good", "");
     checkout.shell(0, DEPLOY);
@@ -52,7 +52,7 @@ fn a_rollback_takes_the_next_turn_of_a_task_that_is_never_idle() {
 }
 
 #[test]
-fn a_rejected_revision_fails_each_request_and_causes_one_notice() {
+fn a_rejected_revision_fails_each_request_and_sends_one_notification() {
     let notify = r#"notify "ops" {
   on      = ["failure", "recovery", "behind", "in-sync"]
   command = ["sh", "-c", "echo $(cat) >> DIR/notices"]

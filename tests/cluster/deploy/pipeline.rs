@@ -11,7 +11,7 @@ pub(super) fn deploy(checkout: &Checkout, code: i32) -> String {
 }
 
 #[test]
-fn the_pipeline_of_the_manual_deploys_a_new_chain_from_any_checkout() {
+fn the_documented_pipeline_deploys_new_dependent_tasks_from_any_checkout() {
     let blocks = include_str!("../../../docs/deploying.md").split("```sh\n").skip(1);
     let blocks: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
     let [pull_request, merge] = blocks[..] else { panic!("each shell block needs its step: {blocks:?}") };
@@ -64,7 +64,7 @@ fn the_pipeline_of_the_manual_deploys_a_new_chain_from_any_checkout() {
 }
 
 #[test]
-fn a_directory_stops_at_a_failure_and_leaves_a_rolled_back_task_alone() {
+fn a_directory_deploy_stops_at_a_failure_and_skips_a_rolled_back_task() {
     let checkout = Checkout::found("");
     checkout.write_command("a", "echo a1", "");
     checkout.write_command("b", "cat DIR/b", "policy { retries = 0 }");
@@ -83,7 +83,7 @@ fn a_directory_stops_at_a_failure_and_leaves_a_rolled_back_task_alone() {
 }
 
 #[test]
-fn a_task_that_waits_for_approval_stops_only_those_that_need_it() {
+fn a_task_pending_approval_blocks_only_its_dependents() {
     let checkout = Checkout::found("");
     checkout.write("module/main.tf", &module("a"));
     checkout.write("tasks/a.hcl", "task {\n name = \"a\"\n module = \"./module\"\n approval = \"always\"\n}\n");

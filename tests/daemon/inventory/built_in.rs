@@ -14,7 +14,7 @@ use test_support::{Sandbox, stderr, stdout, until};
 use super::{CONFIG, quorate, runs};
 
 #[test]
-fn kubernetes_is_read_in_pages_and_listed_again_when_its_history_is_gone() {
+fn kubernetes_is_listed_in_pages_and_relisted_when_the_resource_version_expires() {
     let slice = |number: u8| {
         let metadata = json!({"name": format!("web-{number}"), "resourceVersion": "8", "labels": {"kubernetes.io/service-name": "web"}});
         json!({"metadata": metadata, "ports": null, "endpoints": [{"addresses": [format!("10.1.0.{number}")]}]})
@@ -96,7 +96,7 @@ fn nomad_is_watched_with_one_connection_and_a_client_that_hangs_stops_nothing() 
 }
 
 #[test]
-fn mistakes_in_a_block_are_named_and_its_secrets_are_not() {
+fn inventory_block_errors_are_reported_without_leaking_secrets() {
     let server = Server::start(|_, _| Some(json!("hunter2 has expired")));
     let refused = format!("http_sd {{ url = \"{}/?key=hunter2\" authorization = \"Token hunter2\" }}", server.address);
     let sandbox = Sandbox::new();

@@ -42,7 +42,7 @@ fn half_done_swap() -> Fleet {
 }
 
 #[test]
-fn reboots_move_no_vote_to_an_old_spare() -> CheckResult {
+fn voter_reboots_do_not_promote_a_long_standing_non_voter() -> CheckResult {
     let mut fleet = cluster("a c d");
     join(&mut fleet, "b")?;
     fleet.run_for(TEN_MINUTES)?;
@@ -58,7 +58,7 @@ fn reboots_move_no_vote_to_an_old_spare() -> CheckResult {
 }
 
 #[test]
-fn a_learner_stays_new_through_a_restart_and_a_failover() -> CheckResult {
+fn a_new_learner_still_replaces_a_dead_voter_after_a_restart_and_a_failover() -> CheckResult {
     let mut fleet = cluster("a b c");
     join(&mut fleet, "d")?;
     fleet.reboot("d", SECOND)?;
@@ -67,7 +67,7 @@ fn a_learner_stays_new_through_a_restart_and_a_failover() -> CheckResult {
 }
 
 #[test]
-fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> CheckResult {
+fn a_joining_lowest_id_replaces_a_down_voter_or_the_lowest_voter() -> CheckResult {
     for (first, down, joins, voters, leader) in [
         ("b c d", None, "a", "a c d", "a"),
         ("b c d", Some("d"), "a", "a b c", "a"),
@@ -90,7 +90,7 @@ fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> Chec
 }
 
 #[test]
-fn a_busy_leader_keeps_its_vote_until_it_hands_over() -> CheckResult {
+fn a_busy_leader_remains_a_voter_until_it_transfers_leadership() -> CheckResult {
     let mut fleet = half_done_swap();
     wait_for_explanation(&mut fleet, "a has a lower ID, but is waiting for the leader's active runs to finish")?;
     fleet.world.with_cluster(0, |cluster, now| cluster.postpone_transfer(None, now));
@@ -109,7 +109,7 @@ fn any_leader_finishes_a_swap_by_removing_a_down_voter() -> CheckResult {
 }
 
 #[test]
-fn a_dead_voter_does_not_count_towards_five() -> CheckResult {
+fn a_dead_voter_does_not_count_toward_growing_to_five_voters() -> CheckResult {
     let mut fleet = cluster("a b c");
     join(&mut fleet, "d")?;
     fleet.destroy("c", false);
@@ -168,7 +168,7 @@ fn a_flapping_member_does_not_get_its_vote_back() -> CheckResult {
 }
 
 #[test]
-fn a_voter_that_cannot_replicate_is_named_everywhere_and_does_not_count() -> CheckResult {
+fn a_voter_that_cannot_replicate_is_reported_and_excluded_from_failure_tolerance() -> CheckResult {
     type Drops = fn(usize, usize) -> bool;
     let partitions: [(Protocol, Drops, &str); 4] = [
         (Protocol::Tcp, |_, to| to == 1, "b"),
@@ -195,7 +195,7 @@ fn a_voter_that_cannot_replicate_is_named_everywhere_and_does_not_count() -> Che
 }
 
 #[test]
-fn a_voter_whose_disk_hangs_does_not_count() -> CheckResult {
+fn a_voter_whose_disk_hangs_is_excluded_from_failure_tolerance() -> CheckResult {
     let mut fleet = cluster("a b c");
     fleet.world.hosts[2].disk.busy_until = fleet.world.real() + 30 * SECOND;
     fleet.wait_until("the fault is found", 25 * SECOND, |fleet| fleet.tolerates(0))?;
@@ -246,7 +246,7 @@ fn a_leader_that_cannot_replicate_resigns_until_it_is_repaired() -> CheckResult 
 }
 
 #[test]
-fn a_failover_passes_over_a_voter_that_cannot_replicate() -> CheckResult {
+fn a_failover_skips_a_voter_that_cannot_replicate() -> CheckResult {
     let mut fleet = cluster("a b c d e");
     fleet.world.block(Protocol::Tcp, |from, to| from == 1 || to == 1);
     fleet.run_for(20 * SECOND)?;

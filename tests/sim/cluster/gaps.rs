@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_with_a_majority_that_could_lead_is_measured() {
+    fn leaderless_time_is_measured_while_a_quorum_is_available() {
         let mut gaps = Gaps::default();
         let lives = [1, 2, 3];
         assert_eq!(gaps.look(observation(true, 7, &ALL, &lives), 10), 0);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn restarted_or_cut_off_voters_do_not_count() {
+    fn restarted_or_partitioned_voters_do_not_count_toward_an_available_quorum() {
         let mut gaps = Gaps::default();
         gaps.look(observation(false, 3, &ALL, &[1, 2, 3]), 10);
         assert_eq!(gaps.look(observation(false, 3, &ALL, &[1, 4, 3]), 50), 0, "another process");

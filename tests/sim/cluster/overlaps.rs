@@ -88,7 +88,7 @@ mod tests {
     const B: ProcessId = ProcessId { host: 1, disk: 2, life: 2 };
 
     #[test]
-    fn two_runs_of_one_task_are_found() {
+    fn overlapping_runs_of_one_task_are_detected() {
         let mut fine = Overlaps::default();
         assert_eq!(fine.begin(1, 0, Epoch(1), A, |_| false), Ok(()));
         assert_eq!(fine.begin(2, 1, Epoch(1), A, |_| false), Ok(()));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_forgets_a_run_is_found() {
+    fn a_missing_journal_entry_is_detected() {
         let mut journal = Journal::default();
         journal.record_ack(0, Epoch(1), 5);
         let has = |run| BTreeMap::from([(0, (Epoch(1), run))]);

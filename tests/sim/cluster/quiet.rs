@@ -53,28 +53,28 @@ fn with_clocks(rates: [f64; 3], minutes: u64) -> (Option<usize>, usize) {
 }
 
 #[test]
-fn a_follower_with_a_wrong_clock_is_no_reason_to_change_the_leader() {
+fn follower_clock_drift_does_not_change_the_leader() {
     assert_eq!(with_clocks([1.0, 1.0, 1.015], 5), (Some(0), 0));
     assert_eq!(with_clocks([1.0, 0.984, 1.0], 5), (Some(0), 0));
 }
 
 #[test]
-fn a_leader_whose_clock_differs_from_the_others_gives_up() {
+fn a_leader_with_clock_drift_steps_down() {
     let (_, changes) = with_clocks([1.03, 1.0, 1.0], 2);
     assert!(changes > 0);
 }
 
 #[test]
-fn a_calm_local_cluster_keeps_its_leader() {
+fn a_fault_free_local_cluster_keeps_its_leader() {
     check(Profile::Local, 3, 1);
 }
 
 #[test]
-fn a_calm_lan_cluster_keeps_its_leader() {
+fn a_fault_free_lan_cluster_keeps_its_leader() {
     check(Profile::Lan, 5, 1);
 }
 
 #[test]
-fn a_calm_wan_cluster_keeps_its_leader() {
+fn a_fault_free_wan_cluster_keeps_its_leader() {
     check(Profile::Wan, 5, 8);
 }

@@ -92,7 +92,7 @@ fn a_band_of_seeds_replaces_every_machine() {
 }
 
 #[test]
-fn a_voter_that_takes_longer_than_settle_to_stop_does_not_count() -> CheckResult {
+fn a_rollout_tolerates_a_voter_whose_shutdown_exceeds_the_settle_time() -> CheckResult {
     [108, 277].into_iter().try_for_each(|seed| run(seed, Fleet::is_ready).result)
 }
 

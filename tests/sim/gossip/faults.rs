@@ -10,7 +10,7 @@ use super::world::{World, addr, id, ms, secs};
 use crate::net::Link;
 
 #[test]
-fn a_healed_partition_is_whole_again_within_the_reseed_period_and_two_seconds() {
+fn a_healed_partition_converges_within_the_reseed_period_plus_two_seconds() {
     let limit = Profile::Lan.timing().gossip.reseed_period.mul_f64(1.1) + secs(2);
     for (count, seed) in [(5, 1), (5, 2), (6, 3), (6, 4), (3, 5), (7, 6), (2, 7)] {
         let mut world = World::formed(seed, count, Link::LAN.with_loss(0.05));
@@ -42,7 +42,7 @@ fn members_isolated_for_a_day_find_each_other_again() {
 }
 
 #[test]
-fn a_cut_between_two_members_is_bridged_by_the_others() {
+fn a_broken_link_between_two_members_causes_no_false_failures() {
     for both_ways in [false, true] {
         let mut world = World::formed(1, 3, Link::LAN);
         world.net.cut(addr(0), addr(1));
@@ -57,7 +57,7 @@ fn a_cut_between_two_members_is_bridged_by_the_others() {
 }
 
 #[test]
-fn a_link_that_loses_most_in_one_direction_is_bridged_as_well() {
+fn heavy_one_way_packet_loss_causes_no_false_failures() {
     let mut world = World::formed(1, 5, Link::LAN);
     world.net.set_link_between(addr(0), addr(1), Link::LAN.with_loss(0.9));
     world.run_for(secs(120));
@@ -66,7 +66,7 @@ fn a_link_that_loses_most_in_one_direction_is_bridged_as_well() {
 }
 
 #[test]
-fn a_pause_shorter_than_p_plus_s_is_forgiven() {
+fn a_pause_shorter_than_probe_period_plus_suspicion_timeout_is_tolerated() {
     for seed in 0..10 {
         let mut world = World::formed(seed, 3, Link::LAN);
         for _ in 0..20 {
@@ -79,7 +79,7 @@ fn a_pause_shorter_than_p_plus_s_is_forgiven() {
 }
 
 #[test]
-fn an_agent_that_slept_comes_back_and_suspects_no_member() {
+fn a_paused_agent_rejoins_and_declares_no_member_down() {
     for seed in 0..10 {
         let mut world = World::formed(seed, 5, Link::LAN.with_loss(0.1));
         world.clear_events();
@@ -94,7 +94,7 @@ fn an_agent_that_slept_comes_back_and_suspects_no_member() {
 }
 
 #[test]
-fn a_renewed_agent_whose_first_words_were_lost_is_heard_again() {
+fn a_renewed_agent_rejoins_even_if_its_first_messages_are_lost() {
     for seed in 0..10 {
         let mut world = World::formed(seed, 3, Link::LAN);
         declare_down(&mut world, 2);
@@ -109,7 +109,7 @@ fn a_renewed_agent_whose_first_words_were_lost_is_heard_again() {
 }
 
 #[test]
-fn an_agent_that_is_declared_down_over_and_over_renews_ever_more_slowly() {
+fn identity_renewals_back_off_when_an_agent_is_repeatedly_declared_down() {
     let mut world = World::formed(1, 3, Link::LAN);
     for _ in 0..1_200 {
         declare_down(&mut world, 2);

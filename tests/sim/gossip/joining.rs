@@ -21,7 +21,7 @@ fn agents_started_together_all_see_each_other_within_two_seconds() {
 }
 
 #[test]
-fn a_lossy_network_does_not_keep_agents_apart() {
+fn agents_join_despite_packet_loss() {
     for seed in 0..20 {
         let mut world = World::new(seed, Link::LAN.with_loss(0.3));
         world.start_all(5);
@@ -44,7 +44,7 @@ fn one_agent_alone_sends_nothing_and_finds_a_seed_that_starts_later() {
 }
 
 #[test]
-fn islands_that_never_met_merge_when_the_cut_heals() {
+fn groups_partitioned_since_startup_merge_when_the_partition_heals() {
     for seed in 0..10 {
         let mut world = World::new(seed, Link::LAN);
         world.seeds = (0..6).map(addr).collect();
@@ -60,7 +60,7 @@ fn islands_that_never_met_merge_when_the_cut_heals() {
 }
 
 #[test]
-fn an_agent_with_no_seeds_finds_members_of_its_earlier_life() {
+fn an_agent_without_seeds_rejoins_members_known_before_its_restart() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.seeds.clear();
     world.kill(2);
@@ -75,7 +75,7 @@ fn an_agent_with_no_seeds_finds_members_of_its_earlier_life() {
 }
 
 #[test]
-fn seeds_may_be_dialled_at_addresses_that_nobody_advertises() {
+fn seeds_can_be_dialed_at_non_advertised_addresses() {
     let outside = |number: u8| SocketAddr::from(([192, 0, 2, number], 9_000));
     let mut world = World::new(1, Link::LAN);
     for number in 0..3_u8 {
@@ -91,7 +91,7 @@ fn seeds_may_be_dialled_at_addresses_that_nobody_advertises() {
 }
 
 #[test]
-fn a_restart_at_another_address_is_no_down_and_one_restart() {
+fn a_restart_at_a_new_address_is_reported_as_one_restart_and_not_as_a_failure() {
     for seed in 0..20 {
         let mut world = World::formed(seed, 5, Link::LAN);
         world.clear_events();
@@ -106,7 +106,7 @@ fn a_restart_at_another_address_is_no_down_and_one_restart() {
 }
 
 #[test]
-fn an_agent_that_restarts_behind_what_others_remember_takes_a_later_generation() {
+fn an_agent_restarted_with_a_stale_generation_adopts_a_higher_one() {
     for (seed, noticed) in [(1, true), (2, false), (3, true), (4, false)] {
         let mut world = World::formed(seed, 3, Link::LAN);
         world.kill(2);
@@ -120,7 +120,7 @@ fn an_agent_that_restarts_behind_what_others_remember_takes_a_later_generation()
 }
 
 #[test]
-fn a_new_data_directory_whose_clock_is_behind_joins_in_place_of_the_one_that_is_gone() {
+fn a_replacement_with_a_new_data_directory_joins_even_if_its_clock_is_behind() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.kill(2);
     world.run_for(secs(10));
@@ -130,7 +130,7 @@ fn a_new_data_directory_whose_clock_is_behind_joins_in_place_of_the_one_that_is_
 }
 
 #[test]
-fn an_idle_agent_of_three_costs_less_than_800_bytes_a_second() {
+fn an_idle_agent_in_a_cluster_of_three_sends_under_800_bytes_per_second() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.run_for(secs(10));
     world.net.counts = Counts::default();
@@ -140,7 +140,7 @@ fn an_idle_agent_of_three_costs_less_than_800_bytes_a_second() {
 }
 
 #[test]
-fn one_seed_gives_one_run() {
+fn the_simulation_is_deterministic_per_seed() {
     let run = |seed| {
         let mut world = World::formed(seed, 5, Link::LAN.with_loss(0.2));
         world.run_for(secs(60));

@@ -32,7 +32,7 @@ fn a_leave_in_a_large_cluster_reaches_all() {
 }
 
 #[test]
-fn after_a_leave_nothing_brings_it_back_but_a_new_start() {
+fn a_member_that_left_rejoins_only_after_a_restart() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.act(addr(2), Membership::leave);
     world.run_for(secs(60));

@@ -22,7 +22,7 @@ fn no_member_is_declared_down_in_half_an_hour_of_20_percent_loss() {
 }
 
 #[test]
-fn two_agents_alone_survive_loss_as_well() {
+fn a_two_agent_cluster_tolerates_packet_loss() {
     let mut world = World::formed(3, 2, Link::LAN.with_loss(0.2));
     world.run_for(secs(10 * 60));
     assert_eq!(world.false_downs, []);
@@ -41,7 +41,7 @@ fn repeated_and_reordered_packets_change_nothing() {
 }
 
 #[test]
-fn a_death_is_known_to_all_within_p_plus_s_plus_4p() {
+fn all_members_detect_a_failure_within_five_probe_periods_plus_suspicion_timeout() {
     for (count, loss) in [(3, 0.0), (5, 0.0), (3, 0.1), (5, 0.1)] {
         for seed in 0..15 {
             let mut world = World::formed(seed, count, Link::LAN.with_loss(loss));
@@ -57,7 +57,7 @@ fn a_death_is_known_to_all_within_p_plus_s_plus_4p() {
 }
 
 #[test]
-fn every_profile_is_sure_and_as_fast_as_it_promises() {
+fn every_timing_profile_detects_failures_in_time_without_false_positives() {
     let far = Link { delay: ms(40), jitter: ms(30), ..Link::LAN };
     for (profile, link) in [(Profile::Local, Link::LAN), (Profile::Calm, Link::LAN), (Profile::Wan, far)] {
         let timing = profile.timing().gossip;
@@ -78,7 +78,7 @@ fn every_profile_is_sure_and_as_fast_as_it_promises() {
 }
 
 #[test]
-fn a_process_known_to_have_ended_is_down_at_once_everywhere() {
+fn a_reported_process_exit_marks_the_member_down_everywhere_without_suspicion() {
     let mut world = World::formed(1, 5, Link::LAN.with_loss(0.1));
     world.kill(4);
     world.act(super::world::addr(0), |membership, now| {
@@ -89,7 +89,7 @@ fn a_process_known_to_have_ended_is_down_at_once_everywhere() {
 }
 
 #[test]
-fn news_of_an_earlier_process_does_not_touch_the_present_one() {
+fn an_exit_report_for_an_earlier_generation_is_ignored() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.act(super::world::addr(0), |membership, now| {
         membership.handle_process_exit(&id(2), quorate_proto::Generation(999), now);

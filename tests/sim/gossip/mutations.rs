@@ -29,7 +29,7 @@ fn without_rejoining_a_lost_first_message_is_not_repeated() {
 }
 
 #[test]
-fn without_reseeding_islands_stay_islands() {
+fn without_reseeding_partitioned_groups_never_merge() {
     let mut world = World::with_tweak(1, |membership| membership.disable_rule(Rule::Reseed));
     world.seeds = (0..6).map(addr).collect();
     let (side_a, side_b): (Vec<_>, Vec<_>) = ((0..3).map(addr).collect(), (3..6).map(addr).collect());
@@ -42,7 +42,7 @@ fn without_reseeding_islands_stay_islands() {
 }
 
 #[test]
-fn without_the_join_burst_a_large_cluster_is_slow_to_be_whole() {
+fn without_the_join_burst_a_large_cluster_converges_slowly() {
     let mut world = World::with_tweak(1, |membership| {
         membership.disable_rule(Rule::Burst);
         membership.disable_rule(Rule::RetransmitBudget);
@@ -53,7 +53,7 @@ fn without_the_join_burst_a_large_cluster_is_slow_to_be_whole() {
 }
 
 #[test]
-fn without_dropping_refuted_suspicions_healthy_agents_are_turned_out() {
+fn without_dropping_refuted_suspicions_healthy_agents_are_declared_down() {
     let mut world =
         World::formed_with(1, 3, Link::LAN.with_loss(0.2), |membership| membership.disable_rule(Rule::StaleTimer));
     world.run_for(secs(600));
@@ -61,7 +61,7 @@ fn without_dropping_refuted_suspicions_healthy_agents_are_turned_out() {
 }
 
 #[test]
-fn without_a_back_off_renewals_come_at_the_speed_of_the_wire() {
+fn without_backoff_identity_renewals_are_unthrottled() {
     let mut world = World::formed_with(1, 3, Link::LAN, |membership| membership.disable_rule(Rule::Backoff));
     for _ in 0..200 {
         declare_down(&mut world, 2);
@@ -72,7 +72,7 @@ fn without_a_back_off_renewals_come_at_the_speed_of_the_wire() {
 }
 
 #[test]
-fn without_adopting_a_generation_an_agent_behind_its_past_stays_out() {
+fn without_generation_adoption_an_agent_with_a_stale_generation_cannot_rejoin() {
     let mut world = World::formed_with(1, 3, Link::LAN, |membership| membership.disable_rule(Rule::AdoptGeneration));
     world.kill(2);
     world.run_for(secs(10));
@@ -82,7 +82,7 @@ fn without_adopting_a_generation_an_agent_behind_its_past_stays_out() {
 }
 
 #[test]
-fn a_leave_sent_once_is_sometimes_not_heard_in_time() {
+fn a_leave_sent_only_once_sometimes_arrives_late() {
     use quorate_core::cluster::member::MemberState;
     let count_late_leaves = |tweak: fn(&mut Membership)| {
         (0..150)
@@ -100,7 +100,7 @@ fn a_leave_sent_once_is_sometimes_not_heard_in_time() {
 }
 
 #[test]
-fn without_budget_and_buddy_uninformed_suspects_are_declared_down() {
+fn without_retransmit_budget_and_buddy_system_healthy_suspects_are_declared_down() {
     let false_downs = |tweak: fn(&mut Membership)| {
         let mut world = World::formed_with(1, 3, Link::LAN.with_loss(0.2), tweak);
         world.run_for(secs(600));
@@ -131,7 +131,7 @@ fn probing_that_stopped_starts_again_only_with_the_watchdog() {
 }
 
 #[test]
-fn an_agent_that_slept_accuses_others_unless_its_sleep_is_discounted() {
+fn without_pause_compensation_a_paused_agent_suspects_healthy_members() {
     let suspicions = |tweak: fn(&mut Membership)| {
         let mut total = 0;
         for seed in 0..20 {
@@ -152,7 +152,7 @@ fn an_agent_that_slept_accuses_others_unless_its_sleep_is_discounted() {
 }
 
 #[test]
-fn a_member_that_was_cut_off_turns_healthy_ones_out_unless_its_verdicts_are_ignored() {
+fn a_partitioned_member_evicts_healthy_ones_unless_its_down_reports_are_ignored() {
     let count_false_downs = |tweak: fn(&mut Membership)| {
         let mut total = 0;
         for seed in 0..30 {

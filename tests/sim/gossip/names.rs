@@ -16,7 +16,7 @@ fn is_duplicate_agent(event: &Event) -> bool {
 }
 
 #[test]
-fn another_data_directory_under_a_living_name_raises_a_conflict_everywhere() {
+fn a_second_data_directory_with_a_live_members_id_raises_a_conflict_everywhere() {
     for (seed, generation) in [(1, 2_000), (2, 500)] {
         let mut world = World::formed(seed, 3, Link::LAN);
         world.start(Identity { instance: Instance([77; 16]), gossip_addr: addr(5), ..identity(2, generation) });
@@ -34,7 +34,7 @@ fn another_data_directory_under_a_living_name_raises_a_conflict_everywhere() {
 }
 
 #[test]
-fn a_copied_data_directory_raises_an_alarm_and_no_storm() {
+fn a_copied_data_directory_raises_an_alarm_without_a_message_storm() {
     let mut world = World::formed(1, 3, Link::LAN);
     world.start(Identity { gossip_addr: addr(5), ..identity(2, 2_000) });
     world.run_for(secs(60));
@@ -75,7 +75,7 @@ fn a_voter_keeps_its_id_against_another_data_directory() {
 }
 
 #[test]
-fn generations_never_fall() {
+fn generations_never_decrease() {
     let mut world = World::formed(1, 3, Link::LAN.with_loss(0.1));
     let mut last = Generation(0);
     for round in 0..20 {

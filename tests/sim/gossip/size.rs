@@ -19,7 +19,7 @@ fn traffic(world: &mut World) -> u64 {
 }
 
 #[test]
-fn a_large_cluster_forms_stays_quiet_and_notices_a_death() {
+fn a_large_cluster_converges_has_low_idle_traffic_and_detects_a_failure() {
     let size = usize::try_from(env_number("SIM_MEMBERS").unwrap_or(100)).unwrap();
     let mut world = World::new(1, Link::LAN);
     for member in 0..size {

@@ -41,7 +41,7 @@ fn a_correct_history_is_accepted() {
 }
 
 #[test]
-fn a_lost_write_is_found() {
+fn a_lost_write_is_detected() {
     let history = [
         call(Op::Create(1), 0, 10, Answer::Done),
         call(Op::Change(2), 20, 30, Answer::Done),
@@ -51,7 +51,7 @@ fn a_lost_write_is_found() {
 }
 
 #[test]
-fn a_delete_that_comes_back_is_found() {
+fn a_deleted_value_that_reappears_is_detected() {
     let history = [
         call(Op::Create(1), 0, 10, Answer::Done),
         call(Op::Delete, 20, 30, Answer::Done),
@@ -61,7 +61,7 @@ fn a_delete_that_comes_back_is_found() {
 }
 
 #[test]
-fn a_stale_read_after_a_fresh_one_is_found() {
+fn a_stale_read_after_a_fresh_one_is_detected() {
     let history = [
         call(Op::Create(1), 0, 10, Answer::Done),
         unknown(Op::Change(2), 20),
@@ -72,12 +72,12 @@ fn a_stale_read_after_a_fresh_one_is_found() {
 }
 
 #[test]
-fn a_value_that_was_never_written_is_found() {
+fn a_read_of_a_never_written_value_is_detected() {
     assert!(check(&[call(Op::Read, 0, 1, task(9))]).is_err());
 }
 
 #[test]
-fn two_writes_on_one_serial_and_two_holders_of_one_lock_are_found() {
+fn duplicate_serials_and_concurrent_lock_holders_are_detected() {
     let store = |holder, value| Op::Store { holder, serial: 0, value };
     let locked = call(Op::Lock(1), 0, 10, Answer::Done);
     let stored = call(store(1, 5), 20, 30, Answer::Done);
@@ -160,7 +160,7 @@ fn random_history(rng: &mut Rng) -> Vec<Call> {
 }
 
 #[test]
-fn another_implementation_comes_to_the_same_verdicts() {
+fn the_linearizability_checker_agrees_with_stateright() {
     let (mut fine, mut broken) = (0, 0);
     for seed in 0..4_000 {
         let history = random_history(&mut Rng::new(seed));

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fast_clock_gains_and_a_frozen_one_stands() {
+    fn a_fast_clock_runs_ahead_and_a_frozen_clock_does_not_advance() {
         let mut clock = HostClock::new(1.01, Duration::ZERO);
         assert_eq!(clock.now(1_000_000).mono, Duration::from_millis(1010));
         clock.set_state(ClockState::Frozen, 1_000_000);

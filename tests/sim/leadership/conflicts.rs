@@ -36,7 +36,7 @@ fn told_to_stop(follower_is_dead: bool) -> u64 {
 }
 
 #[test]
-fn a_second_agent_of_a_voters_name_is_told_to_stop() {
+fn a_second_agent_with_a_voters_id_is_told_to_stop() {
     assert!(told_to_stop(false) > 0);
 }
 
@@ -64,12 +64,12 @@ fn put_back(use_stale_copy: bool) -> (u64, u64) {
 }
 
 #[test]
-fn an_old_copy_of_a_directory_is_told_to_stop() {
+fn an_agent_with_a_stale_data_directory_copy_is_told_to_stop() {
     let (told, stopped) = put_back(true);
     assert!(told > 0 && stopped > 0, "told {told} times, stopped {stopped} times");
 }
 
 #[test]
-fn a_restart_on_the_true_directory_is_not_told_to_stop() {
+fn an_agent_restarted_with_its_current_data_directory_is_not_told_to_stop() {
     assert_eq!(put_back(false), (0, 0));
 }

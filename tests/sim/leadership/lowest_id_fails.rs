@@ -53,7 +53,7 @@ fn while_the_writes_of_the_lowest_id_get_lost_the_others_lead() {
 }
 
 #[test]
-fn a_lowest_id_that_gets_no_data_leaves_the_leadership_to_others() {
+fn another_agent_leads_when_the_lowest_id_cannot_receive_data() {
     let scenario = Scenario { faults: &[], blocked_tcp: [false, true], ..Scenario::three() };
     for seed in 0..20 {
         let mut world = World::new(scenario.clone(), Rules::default(), seed, false);
@@ -74,7 +74,7 @@ fn a_lowest_id_that_gets_no_data_leaves_the_leadership_to_others() {
 }
 
 #[test]
-fn an_active_leader_whose_writes_get_lost_leaves_the_leadership_to_another() {
+fn an_active_leader_whose_writes_are_dropped_is_replaced() {
     for seed in 0..5 {
         let scenario = Scenario { faults: &[], work_interval: 2 * SECOND, ..Scenario::three() };
         let mut world = World::new(scenario, Rules::default(), seed, false);

@@ -61,17 +61,17 @@ fn check(end: TermEnd, median: SimTime, worst: SimTime) {
 }
 
 #[test]
-fn a_crash_costs_the_lease_and_little_more() {
+fn failover_after_a_crash_takes_about_one_lease_duration() {
     // The lease lasts 1,050 ms.
     check(TermEnd::Crash, 1_000 * MS, 1_150 * MS);
 }
 
 #[test]
-fn a_released_lease_costs_a_few_round_trips() {
+fn failover_after_a_lease_release_takes_a_few_round_trips() {
     check(TermEnd::CrashWithRelease, 40 * MS, 250 * MS);
 }
 
 #[test]
-fn a_hand_over_costs_a_few_round_trips() {
+fn a_leadership_transfer_takes_a_few_round_trips() {
     check(TermEnd::Transfer, 40 * MS, 250 * MS);
 }

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_goes_on_where_the_client_was() {
+    fn an_event_stream_resumes_from_the_last_event_id() {
         let events = Events::new("kind=run&after=1-2&x=y&task=a%20b", Some("7-12")).unwrap();
         assert_eq!(events.target(), "/v1/events?format=json&kind=run&task=a%20b&after=7-12");
         assert_eq!(Events::new("after=1-2", Some("x&y")).unwrap().target(), "/v1/events?format=json&after=1-2");

@@ -213,13 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_that_gets_the_log_again_repeats_nothing() {
+    fn following_a_log_across_failover_does_not_duplicate_output() {
         assert_eq!(followed(&["ab", "abcd", "a", "", "abcde", "abcdef"]), "abcdef");
         assert_eq!(followed(&["abcd", "", "abcdef"]), "abcdef");
     }
 
     #[test]
-    fn the_end_of_an_interrupted_run_follows_the_notice_about_the_lost_part() {
+    fn an_interrupted_run_log_shows_a_lost_output_marker_before_its_final_text() {
         let lost = "\n[... the agent that ran it was lost: the last 3 bytes above are not stored ...]\n";
         assert_eq!(followed(&["abcd", "a", "a end"]), format!("abcd{lost} end"));
         assert_eq!(followed(&["abcd", "a", "a."]), format!("abcd{lost}."));

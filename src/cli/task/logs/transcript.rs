@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_was_not_stored_is_reported_and_hides_nothing() {
+    fn lost_output_is_marked_and_later_output_is_still_printed() {
         let lost_bytes = LogMarker::Lost(3);
         assert_eq!(printed(&["a\nin\n", "a\ninterrupted\n"]), format!("a\nin\n{lost_bytes}interrupted\n"));
         assert_eq!(printed(&["a\nin\n", "a\n"]), format!("a\nin\n{lost_bytes}"));

@@ -151,7 +151,7 @@ mod tests {
     const FAR: u64 = u64::MAX - 1;
 
     #[test]
-    fn every_number_from_the_far_future_is_refused_by_its_name() {
+    fn implausibly_large_numbers_are_rejected_with_the_field_name() {
         let (round, far, nine) = (Round(FAR), Epoch(FAR), Epoch(9));
         let renewed = |epoch, applied, lease_ms| Body::Renewed { epoch, round, lease_ms, clock_ms: FAR, applied };
         let register = |epoch, seq| {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_of_a_header_are_looked_at() {
+    fn implausible_numbers_in_a_header_are_rejected() {
         let body = Body::PreClaim { epoch: Epoch(10), round: Round(1) };
         assert_eq!(refused_field(|header| header.voters.epoch = Epoch(FAR), &body), Some("voters"));
         assert_eq!(refused_field(|header| header.voters.seq = Seq(FAR), &body), Some("voters"));

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_exceeds_all_reported_commit_counts_and_an_old_copy_does_not() {
+    fn commit_counts_distinguish_a_restart_from_a_stale_data_directory_copy() {
         let mut known = Directories::default();
         assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Current);
         assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Current);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn late_messages_of_an_ended_process_do_no_harm() {
+    fn late_messages_from_an_exited_process_are_classified_as_superseded() {
         let mut known = Directories::default();
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_death_notice_is_no_sign_of_life() {
+    fn a_late_exit_notification_does_not_imply_a_duplicate_process() {
         let mut known = Directories::default();
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn two_live_processes_of_one_directory_count_no_more_until_one_is_gone() {
+    fn two_processes_with_one_data_directory_are_duplicates_until_one_exits() {
         let mut known = Directories::default();
         known.classify(&header(1, 10, 12), false, D, D);
         known.classify(&header(2, 13, 13), false, D, D * 2);

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_over_since_the_first_later_leadership_and_not_the_newest() {
+    fn an_epoch_is_superseded_by_the_first_later_term_rather_than_the_latest() {
         let mut heard = PastLeaders::default();
         heard.observe(Epoch(4), at(1));
         assert_eq!(heard.time_since_superseded(Epoch(4), at(9)), Duration::ZERO, "it may still lead");

@@ -183,7 +183,7 @@ mod tests {
     use crate::leadership::fixtures::{peers, process};
 
     #[test]
-    fn each_death_counts_once_even_if_the_lease_ends_first() {
+    fn each_peer_failure_is_counted_once_even_if_the_lease_expires_first() {
         let (id, at) = (process(1).id, Duration::from_secs);
         let mut by_id = Peers::default();
         by_id.replace(peers(&[(1, MemberState::Alive)]), at(0));

@@ -30,14 +30,14 @@ fn after_two_deaths(rules: Rules, messages: usize) -> [bool; 2] {
 }
 
 #[test]
-fn a_batch_returns_whole_or_not_at_all_whenever_the_next_leader_dies() {
+fn batch_recovery_is_atomic_whenever_the_next_leader_crashes() {
     let mut outcomes: Vec<_> = (0..40).map(|messages| after_two_deaths(Rules::default(), messages)).collect();
     outcomes.dedup();
     assert_eq!(outcomes, [[true, true], [false, false]]);
 }
 
 #[test]
-fn a_batch_returns_whole_or_not_at_all_after_a_recovery_of_many_parts() {
+fn batch_recovery_is_atomic_when_split_into_many_parts() {
     let mut outcomes: Vec<_> =
         (0..60).map(|messages| after_two_deaths(Rules::default().with_small_limits(), messages)).collect();
     outcomes.dedup();
@@ -45,13 +45,13 @@ fn a_batch_returns_whole_or_not_at_all_after_a_recovery_of_many_parts() {
 }
 
 #[test]
-fn half_of_the_batch_returns_if_parts_are_stored_one_by_one() {
+fn a_batch_is_partially_recovered_without_the_atomic_recovery_rule() {
     let rules = Rules::without(Rule::AtomicRecovery).with_small_limits();
     assert!((0..60).any(|messages| after_two_deaths(rules, messages) == [false, true]));
 }
 
 #[test]
-fn a_voter_that_restarts_between_two_parts_gets_all_of_them_again() {
+fn a_voter_that_restarts_during_recovery_receives_all_parts_again() {
     let rules = Rules::default().with_small_limits();
     let mut machines: Vec<_> = (1..=3).map(|number| (number, machine_with(number, None, &settings(), rules))).collect();
     run_agents(&mut machines, 0, usize::MAX, |_, _| {});
@@ -73,6 +73,6 @@ fn a_voter_that_restarts_between_two_parts_gets_all_of_them_again() {
 }
 
 #[test]
-fn without_the_rule_half_of_the_batch_returns() {
+fn a_batch_is_partially_recovered_without_the_no_leftovers_rule() {
     assert_eq!(after_two_deaths(Rules::without(Rule::NoLeftovers), usize::MAX), [false, true]);
 }

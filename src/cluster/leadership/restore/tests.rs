@@ -57,7 +57,7 @@ fn leader(machines: &Machines) -> &Leadership {
 }
 
 #[test]
-fn a_restore_is_whole_or_absent_whenever_the_leader_dies_and_stays_so_when_it_returns() {
+fn a_restore_is_atomic_across_a_leader_crash_and_restart() {
     let mut outcomes = Vec::new();
     for messages in 0..60 {
         let mut machines = deciding();
@@ -78,7 +78,7 @@ fn a_restore_is_whole_or_absent_whenever_the_leader_dies_and_stays_so_when_it_re
 }
 
 #[test]
-fn a_voter_that_missed_the_restore_votes_for_its_epochs() {
+fn a_voter_that_missed_the_restore_accepts_post_restore_epochs() {
     let mut machines = deciding();
     let away = machines.pop().unwrap();
     run(&mut machines, 0, usize::MAX);
@@ -108,7 +108,7 @@ fn is_stopped(machine: &mut Leadership) -> bool {
 }
 
 #[test]
-fn an_agent_of_a_replaced_cluster_stops_for_good() {
+fn an_agent_of_a_replaced_cluster_stops_permanently() {
     let mut three = cluster_with_leader();
     assert!(!stops(&mut three[0].1, LOST, EPOCH), "that is about another cluster");
     assert!(stops(&mut three[0].1, ClusterId([7; 16]), EPOCH));
@@ -116,7 +116,7 @@ fn an_agent_of_a_replaced_cluster_stops_for_good() {
 }
 
 #[test]
-fn of_two_restores_of_one_cluster_the_later_one_stays() {
+fn the_later_of_two_restores_of_a_cluster_wins() {
     let mut machines = deciding();
     run(&mut machines, 0, usize::MAX);
     assert!(!stops(&mut machines[0].1, LOST, Epoch(EPOCH.0 - 1)));

@@ -54,7 +54,7 @@ fn the_first_leader_stores_the_lowest_version_of_all() {
 }
 
 #[test]
-fn an_absent_voter_and_a_live_learner_hold_the_version_down() {
+fn an_older_offline_voter_or_live_learner_blocks_raising_the_version() {
     let (mut three, now) = (cluster(&[NEWEST, NEWEST, 1]), at(Duration::ZERO));
     let (a1, a2, a3) = ((1, ALIVE, NEWEST), (2, ALIVE, NEWEST), (3, ALIVE, NEWEST));
     for (members, expected) in [
@@ -72,7 +72,7 @@ fn an_absent_voter_and_a_live_learner_hold_the_version_down() {
 }
 
 #[test]
-fn a_raise_is_in_force_only_when_it_is_committed() {
+fn a_version_increase_takes_effect_only_when_committed() {
     let (mut three, now) = (cluster(&[NEWEST, NEWEST, 1]), at(Duration::ZERO));
     tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, NEWEST)], now);
     assert_eq!((on_disk(&three[0].1.node), three[0].1.version()), (NEWEST, 1));
@@ -81,7 +81,7 @@ fn a_raise_is_in_force_only_when_it_is_committed() {
 }
 
 #[test]
-fn raising_the_version_marks_the_recovery_once_the_version_supports_marks() {
+fn raising_the_version_writes_a_recovery_marker_once_supported() {
     let (mut three, now) = (cluster(&[NEWEST, NEWEST, 1]), at(Duration::ZERO));
     for (version, expected) in [(1, false), (6, false), (7, true), (NEWEST, true)] {
         tell_all(&mut three, &[(1, ALIVE, NEWEST), (2, ALIVE, NEWEST), (3, ALIVE, version)], now);
@@ -119,14 +119,14 @@ fn a_voter_grants_no_epoch_to_an_older_or_unknown_agent() {
 }
 
 #[test]
-fn nobody_waits_for_an_older_agent_with_a_lower_id() {
+fn an_outdated_agent_with_a_lower_id_is_skipped_as_a_candidate() {
     let mut three = cluster(&[NEWEST; 3]);
     tell(&mut three[2].1, &[(1, MemberState::Down, NEWEST), (2, ALIVE, 5)], at(Duration::ZERO));
     assert_eq!(three[2].1.election.succession.first_candidate(&three[2].1.node), Some(id("a3")));
 }
 
 #[test]
-fn older_voters_that_are_a_majority_take_the_features_away() {
+fn a_majority_of_older_voters_lowers_the_effective_cluster_version() {
     let (mut three, now) = (cluster(&[NEWEST; 3]), at(Duration::ZERO));
     tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, 1)], now);
     assert_eq!(three[0].1.version(), NEWEST);
@@ -147,7 +147,7 @@ fn a_cluster_of_version_5_keeps_its_features_while_a_voter_is_unknown() {
 }
 
 #[test]
-fn a_new_cluster_waits_until_gossip_names_all_founders() {
+fn a_new_cluster_waits_until_gossip_reports_all_initial_voters() {
     let (mut two, now): (Machines, _) = (vec![(1, machine(1, None)), (2, machine(2, None))], at(Duration::ZERO));
     let members = [(1, ALIVE, NEWEST), (2, ALIVE, NEWEST), (3, ALIVE, NEWEST)];
     assert!(tell_all(&mut two, &members[..2], now).is_empty());
@@ -156,7 +156,7 @@ fn a_new_cluster_waits_until_gossip_names_all_founders() {
 }
 
 #[test]
-fn a_newer_or_unreadable_version_is_neither_led_nor_overwritten() {
+fn a_newer_or_unreadable_cluster_version_blocks_election_and_is_not_overwritten() {
     for value in [vec![NEWEST + 1, 7], Vec::new()] {
         let mut three: Machines = (1..=3).map(|number| (number, machine(number, None))).collect();
         // Only the others have it, so the claimant finds it in the merge.
@@ -180,7 +180,7 @@ fn the_configuration_does_not_lower_a_stored_version() {
 }
 
 #[test]
-fn nothing_is_forgotten_while_the_leader_holds_the_version_down() {
+fn tombstones_are_kept_while_the_leader_pins_an_old_cluster_version() {
     let mut three = cluster(&[1, NEWEST, NEWEST]);
     write_all(&mut three, 0..5_000, None);
     assert!(three.iter().all(|(_, machine)| machine.tombstone_count() == 5_000));

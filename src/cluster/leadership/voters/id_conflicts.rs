@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alarm_ends_some_time_after_the_second_agent_has_stopped() {
+    fn the_id_conflict_alarm_clears_after_the_duplicate_agent_stops() {
         let mut voter = machine(1, None);
         let agents = [(process(2).instance, address(2)), (OTHER, address(9))];
         assert!(voter.handle_id_conflict(&id("a2"), agents, at(Duration::ZERO)));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn two_agents_that_both_take_themselves_for_the_voter_do_not_answer_each_other_for_ever() {
+    fn agents_with_the_same_voter_id_do_not_exchange_conflict_messages_forever() {
         let mut voter = machine(1, None);
         let from = Process { instance: OTHER, ..process(1) };
         let header = Header { from, ..voter.node.header() };

@@ -41,7 +41,7 @@ fn two_and_a_witness(rules: Rules) -> Vec<(u8, Leadership)> {
 }
 
 #[test]
-fn the_lowest_id_alive_that_is_no_witness_leads() {
+fn the_live_non_witness_with_the_lowest_id_becomes_leader() {
     let mut three = two_and_a_witness(Rules::default());
     let line: Vec<_> =
         three.iter().map(|(_, machine)| machine.election.succession.first_candidate(&machine.node)).collect();
@@ -51,7 +51,7 @@ fn the_lowest_id_alive_that_is_no_witness_leads() {
 }
 
 #[test]
-fn a_witness_never_claims_and_says_why() {
+fn a_witness_never_claims_leadership_and_reports_the_reason() {
     let mut witness = machine_with(1, None, &witness_settings(), Rules::default());
     witness.handle_members(seen(&[(2, Down), (3, Alive)], &[3]), at(Duration::ZERO));
     for seconds in 0..600 {
@@ -72,7 +72,7 @@ fn a_witness_never_claims_and_says_why() {
 }
 
 #[test]
-fn a_leader_hands_over_to_the_other_agent_and_never_to_the_witness() {
+fn leadership_is_transferred_to_the_other_agent_and_never_to_the_witness() {
     let mut three = two_and_a_witness(Rules::default());
     deliver_messages(&mut three, at(Duration::ZERO));
     three[1].1.step_down("asked to", false, at(Duration::ZERO));
@@ -96,7 +96,7 @@ fn a_leader_hands_over_to_the_other_agent_and_never_to_the_witness() {
 }
 
 #[test]
-fn a_role_that_changes_with_a_restart_counts_at_once() {
+fn a_role_change_after_a_restart_takes_effect_immediately() {
     let mut other = machine(3, None);
     other.handle_members(seen(&[(1, Alive), (2, Alive)], &[1]), at(Duration::ZERO));
     assert_eq!(other.election.succession.first_candidate(&other.node), Some(id("a2")));
@@ -211,7 +211,7 @@ fn the_last_voter_that_can_lead_is_not_removed() {
 }
 
 #[test]
-fn witnesses_do_not_found_a_cluster_of_witnesses() {
+fn witnesses_alone_cannot_bootstrap_a_cluster() {
     let initial_voters = voters("abc").0;
     let founder = |members: BTreeMap<MemberId, Peer>, role| {
         let durable = Durable::fresh(id("a"), Instance([b'a'; 16]));

@@ -81,7 +81,7 @@ fn the_bytes_of_a_ping_are_as_specified() {
 }
 
 #[test]
-fn every_message_comes_back_as_it_was() {
+fn every_message_round_trips() {
     let own = Peer::new(cts(2));
     for message in messages() {
         for incarnation in [0, 1, u16::MAX] {
@@ -94,7 +94,7 @@ fn every_message_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_seed_that_is_known_by_address_only_reads_its_own_name() {
+fn only_an_announce_can_be_sent_to_a_seed_known_only_by_address() {
     let seed = Peer::Address("192.0.2.1:8559".parse().unwrap());
     let own = Peer::new(cts(2));
     let bytes = encoded(&header(&seed, Message::Announce));
@@ -115,7 +115,7 @@ fn a_packet_for_another_member_or_data_directory_decodes_as_other_receiver() {
 }
 
 #[test]
-fn the_longest_identity_fits_its_bound_and_survives() {
+fn the_longest_identity_fits_the_size_limit_and_round_trips() {
     let mut out = Vec::new();
     put_identity(&mut out, &longest()).unwrap();
     assert_eq!(out.len(), IDENTITY_MAX);
@@ -152,7 +152,7 @@ fn a_member_that_left_is_down_with_the_highest_incarnation() {
 }
 
 #[test]
-fn an_address_that_leads_nowhere_is_refused() {
+fn an_unusable_gossip_address_is_rejected() {
     for bad in ["0.0.0.0:8559", "10.0.0.1:0", "224.0.0.1:8559", "[::]:8559"] {
         let mut bytes = Vec::new();
         put_identity(&mut bytes, &Identity { gossip_addr: bad.parse().unwrap(), ..cts(1) }).unwrap();
@@ -175,7 +175,7 @@ proptest! {
     }
 
     #[test]
-    fn any_identity_survives(
+    fn any_identity_round_trips(
         id in "[A-Za-z0-9._-]{1,63}", instance: [u8; 16], generation in 0..1_u64 << 48, bump: u32,
         gossip: std::net::SocketAddr, api: std::net::SocketAddr, address in "[a-z.]{0,100}", software: (u16, u16, u16),
         versions: (u8, u8), witness: bool,

@@ -11,7 +11,7 @@ use crate::cluster::leadership::fixtures::{id, process};
 use crate::cluster::view::MemberView;
 
 #[test]
-fn a_leader_that_alone_is_unable_hands_over_to_the_lowest_id_that_is_able() {
+fn an_ineligible_leader_transfers_leadership_to_the_lowest_eligible_id() {
     let mut leader = Leader::new("a1");
     assert_eq!(leader.hear([Unable, Able, Able], 10), []);
     assert_eq!(leader.hear([Unable, Able, Able], 60), [MarkIneligible(id("a1")), TransferLeadership(id("a2"))]);
@@ -26,7 +26,7 @@ fn a_leader_that_alone_is_unable_hands_over_to_the_lowest_id_that_is_able() {
 }
 
 #[test]
-fn an_outage_that_all_notice_within_some_seconds_changes_nothing() {
+fn an_outage_that_affects_all_voters_does_not_change_eligibility() {
     let mut leader = Leader::new("a1");
     let outage = [([Able; 3], 60), ([Unable, Able, Able], 8), ([Unable; 3], 600), ([Unable, Unable, Able], 8)];
     for (reports, seconds) in outage.into_iter().chain([([Able; 3], 60)]) {
@@ -35,7 +35,7 @@ fn an_outage_that_all_notice_within_some_seconds_changes_nothing() {
 }
 
 #[test]
-fn a_voter_that_fails_again_waits_longer_for_the_end_of_its_mark() {
+fn a_flapping_voter_waits_longer_each_time_to_become_eligible() {
     let mut leader = Leader::new("a2");
     for wait in [10, 20, 40, 80, 160, 320, 320] {
         assert_eq!(leader.hear([Unable, Able, Able], 12), [MarkIneligible(id("a1"))]);
@@ -45,7 +45,7 @@ fn a_voter_that_fails_again_waits_longer_for_the_end_of_its_mark() {
 }
 
 #[test]
-fn a_marked_voter_gets_the_leadership_only_if_no_other_is_able() {
+fn a_flagged_voter_becomes_leader_only_if_no_other_is_eligible() {
     for (third, successor) in [(Able, "a3"), (Unable, "a1")] {
         let mut leader = Leader::new("a2");
         leader.abilities.recoveries = vec![(id("a1"), Duration::ZERO); 3];
@@ -56,7 +56,7 @@ fn a_marked_voter_gets_the_leadership_only_if_no_other_is_able() {
 }
 
 #[test]
-fn a_leader_knows_from_the_first_reports_that_no_other_voter_is_able() {
+fn the_first_reports_show_whether_the_leader_is_the_last_eligible_voter() {
     for (reports, is_last) in [
         ([Able, Unable, Unable], true),
         ([Able, Unable, Able], false),
@@ -71,7 +71,7 @@ fn a_leader_knows_from_the_first_reports_that_no_other_voter_is_able() {
 }
 
 #[test]
-fn a_lower_id_waits_until_it_is_known_to_be_able() {
+fn transfer_to_a_lower_id_waits_until_it_is_known_to_be_eligible() {
     for (reports, waits) in [
         ([Unknown, Able, Able], true),
         ([Unable, Unable, Unable], true),
@@ -85,7 +85,7 @@ fn a_lower_id_waits_until_it_is_known_to_be_able() {
 }
 
 #[test]
-fn beside_older_agents_nobody_is_marked_and_their_silence_means_nothing() {
+fn no_voter_is_flagged_ineligible_at_an_older_cluster_version() {
     let mut leader = Leader::new("a2");
     leader.view.version.number = Feature::Eligibility.since() - 1;
     leader.abilities.restore([id("a3")].into());
@@ -94,7 +94,7 @@ fn beside_older_agents_nobody_is_marked_and_their_silence_means_nothing() {
 }
 
 #[test]
-fn a_mark_stays_while_its_voter_is_down_and_goes_with_its_vote() {
+fn the_ineligible_flag_persists_while_a_voter_is_down_and_clears_on_demotion() {
     let mut leader = Leader::new("a1");
     assert_eq!(leader.hear([Able, Unable, Able], 12), [MarkIneligible(id("a2"))]);
     std::sync::Arc::make_mut(&mut leader.view.members)[1].state = MemberState::Down;
@@ -104,7 +104,7 @@ fn a_mark_stays_while_its_voter_is_down_and_goes_with_its_vote() {
 }
 
 #[test]
-fn what_a_task_lacks_moves_the_leadership_only_to_a_voter_that_can_do_more() {
+fn blocked_tasks_move_leadership_only_to_a_voter_that_can_run_more_tasks() {
     for (missing, successor) in [
         (["t", "", ""], Some("a2")),
         (["t", "t", ""], Some("a3")),
@@ -121,7 +121,7 @@ fn what_a_task_lacks_moves_the_leadership_only_to_a_voter_that_can_do_more() {
 }
 
 #[test]
-fn no_successor_hands_over_again() {
+fn a_successor_does_not_transfer_leadership_again_on_the_same_reports() {
     let all: Vec<_> =
         [Able, Unable].iter().flat_map(|it| ["", "t", "u", "t u"].map(|tasks| lacks(*it, tasks))).collect();
     let mut hand_overs = 0;
@@ -136,7 +136,7 @@ fn no_successor_hands_over_again() {
 }
 
 #[test]
-fn a_hand_over_is_expected_from_the_first_reports_that_call_for_it() {
+fn a_leadership_transfer_is_predicted_from_the_first_reports() {
     let mut leader = Leader::new("a1");
     for (missing, is_expected) in [(["t", "", ""], true), (["t", "t", "t"], false), (["t", "u", "u"], false)] {
         assert_eq!(leader.hear_reports(missing.map(|tasks| lacks(Able, tasks)), 2), []);
@@ -145,7 +145,7 @@ fn a_hand_over_is_expected_from_the_first_reports_that_call_for_it() {
 }
 
 #[test]
-fn one_task_stops_no_hand_over() {
+fn one_blocked_task_does_not_prevent_a_leadership_transfer() {
     assert_eq!(successor_of("a1", [lacks(Unable, "t"), lacks(Able, "u"), lacks(Able, "u")]), Some(id("a2")));
     let mut leader = Leader::new("a1");
     let decisions = leader.hear_reports(["", "t", "t"].map(|tasks| lacks(Able, tasks)), 12);
@@ -154,7 +154,7 @@ fn one_task_stops_no_hand_over() {
 }
 
 #[test]
-fn a_task_counts_only_against_an_agent_that_is_known_to_have_it() {
+fn an_unprepared_task_moves_leadership_only_to_an_agent_known_to_have_prepared_it() {
     let report = |blocked| EligibilityReport { eligibility: Able, blocked, ..EligibilityReport::default() };
     let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
     for has_tried_all in [false, true] {
@@ -169,7 +169,7 @@ fn a_task_counts_only_against_an_agent_that_is_known_to_have_it() {
 }
 
 #[test]
-fn a_leader_that_delegates_need_not_be_able_to_execute() {
+fn a_delegating_leader_keeps_leadership_despite_locally_blocked_tasks() {
     let mut leader = Leader { executors: Executors::Members, ..Leader::new("a1") };
     assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| lacks(Able, tasks)), 60), []);
 }

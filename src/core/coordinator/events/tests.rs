@@ -60,7 +60,7 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
 }
 
 #[test]
-fn only_a_run_that_made_something_well_is_a_recovery() {
+fn only_a_success_after_a_failure_is_a_recovery() {
     let (planned, interrupted) = (RunResult::Planned, RunResult::Interrupted);
     let recovers = |outcomes: &[RunResult]| {
         let events: Vec<_> = outcomes.iter().map(|outcome| event(1, 7, *outcome)).collect();
@@ -71,7 +71,7 @@ fn only_a_run_that_made_something_well_is_a_recovery() {
 }
 
 #[test]
-fn each_new_end_is_told_once_however_many_one_write_has() {
+fn each_finished_run_in_a_history_write_emits_exactly_one_event() {
     let all: Vec<_> = (0..9).map(|run| event(run, 9, if run == 0 { BAD } else { GOOD })).collect();
     let (tasks, snapshot) = found(&all[..1]);
     let mut events = leading(&snapshot);
@@ -83,7 +83,7 @@ fn each_new_end_is_told_once_however_many_one_write_has() {
 }
 
 #[test]
-fn a_hold_that_is_released_at_once_is_told_too() {
+fn an_immediately_released_hold_still_emits_events() {
     let (tasks, snapshot) = found(&[]);
     let mut events = leading(&snapshot);
     let holds = [Hold::new("web", Reason::Renamed, String::new())];
@@ -114,7 +114,7 @@ fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
 }
 
 #[test]
-fn a_new_leader_repeats_the_ends_of_the_epoch_before_and_the_plans() {
+fn a_new_leader_replays_run_ends_from_the_previous_epoch_and_pending_plans() {
     let all = [event(1, 3, GOOD), event(4, 7, BAD), event(5, 7, GOOD)];
     let plans = [("web".into(), Arc::new(plans::sample(1).view(None)))].into();
     let recap = EventReplay::new(Epoch(9), &Snapshot { plans, ..found(&all).1 }, &Members::new());
@@ -131,7 +131,7 @@ fn a_new_leader_repeats_the_ends_of_the_epoch_before_and_the_plans() {
 }
 
 #[test]
-fn a_new_leader_begins_with_the_changes_of_members_that_it_heard_as_a_follower() {
+fn a_new_leader_replays_member_changes_that_it_observed_as_a_follower() {
     let change =
         |id, state| MemberChange { id: MemberId::new(id).unwrap(), state, voter: true, gossip_version: (1, 0, 0) };
     let (down, alive) = (Some(MemberState::Down), Some(MemberState::Alive));

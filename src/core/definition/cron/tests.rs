@@ -8,7 +8,7 @@ const START: &str = "2026-11-01 00:00:00";
 const BERLIN: Option<&str> = Some("Europe/Berlin");
 
 #[test]
-fn every_form_of_the_dialect_names_the_right_moments() {
+fn every_cron_syntax_form_yields_the_expected_times() {
     check("*/10 * * * * * *", START, &["2026-11-01 00:00:10", "2026-11-01 00:00:20", "2026-11-01 00:00:30"]);
     check("*/15 * * * *", START, &["2026-11-01 00:15:00", "2026-11-01 00:30:00", "2026-11-01 00:45:00"]);
     check("5/20 * * * *", START, &["2026-11-01 00:05:00", "2026-11-01 00:25:00", "2026-11-01 00:45:00"]);
@@ -65,7 +65,7 @@ fn shorthands_expand_to_their_schedules() {
 }
 
 #[test]
-fn a_schedule_whose_years_are_over_has_no_next_moment() {
+fn an_expired_or_impossible_schedule_has_no_next_time() {
     check("0 0 1 1 * 2026", START, &[]);
     check("0 0 30 2 *", START, &[]);
     check("* * * * *", "2099-12-31 23:59:00", &[]);
@@ -94,7 +94,7 @@ fn an_error_is_reported_with_its_location() {
 }
 
 #[test]
-fn a_repeated_hour_counts_once_when_hours_are_named() {
+fn a_fixed_hour_schedule_fires_once_in_a_repeated_dst_hour() {
     // 02:00 to 03:00 occurs twice on 25 October 2026.
     let found = in_zone("30 2 * * *", (2026, 10, 24, 12), 3);
     assert_eq!(found, ["2026-10-25 02:30:00 +02:00", "2026-10-26 02:30:00 +01:00", "2026-10-27 02:30:00 +01:00"]);
@@ -111,7 +111,7 @@ fn a_repeated_hour_counts_once_when_hours_are_named() {
 }
 
 #[test]
-fn a_skipped_hour_counts_once_and_late_when_hours_are_named() {
+fn a_fixed_hour_schedule_fires_once_after_a_skipped_dst_hour() {
     // 02:00 to 03:00 does not exist on 29 March 2026.
     let found = in_zone("30 2 * * *", (2026, 3, 28, 12), 2);
     assert_eq!(found, ["2026-03-29 03:00:00 +02:00", "2026-03-30 02:30:00 +02:00"]);
@@ -120,7 +120,7 @@ fn a_skipped_hour_counts_once_and_late_when_hours_are_named() {
 }
 
 #[test]
-fn an_interval_keeps_its_pace_when_clocks_change() {
+fn an_interval_stays_constant_across_dst_changes() {
     let found = in_zone("30 * * * *", (2026, 10, 24, 23), 4);
     assert_eq!(
         found,
@@ -147,7 +147,7 @@ fn an_interval_keeps_its_pace_when_clocks_change() {
 /// Compares against a minute-by-minute scan, in zones that shift at midnight, by half an hour, by two hours and by a
 /// day.
 #[test]
-fn every_kind_of_change_gives_the_times_of_a_watched_clock() {
+fn times_around_offset_changes_match_a_minute_by_minute_simulation() {
     for (name, year) in [
         ("Europe/Berlin", 2061),
         ("America/New_York", 2024),
@@ -191,7 +191,7 @@ fn every_zone_can_be_read() {
 }
 
 #[test]
-fn a_schedule_that_never_runs_or_looks_like_another_dialect_is_doubted() {
+fn a_schedule_that_never_runs_or_resembles_another_cron_dialect_gets_a_warning() {
     let now = Utc.with_ymd_and_hms(2026, 11, 1, 0, 0, 0).unwrap();
     let said = |text: &str| -> String {
         schedule_warnings(&Cron::parse(text).unwrap(), &now)
@@ -216,7 +216,7 @@ fn a_schedule_that_never_runs_or_looks_like_another_dialect_is_doubted() {
 }
 
 #[test]
-fn weekdays_that_mean_other_days_to_cts_are_found() {
+fn weekday_fields_that_cts_interprets_differently_are_detected() {
     for days in ["1-7", "0-0", "06", "FRI-SUN", "01-05", "1-7/2", "05L", "03#2"] {
         assert_eq!(super::weekdays_that_cts_misreads(&format!("0 0 * * 2,{days}")), [days]);
         assert_eq!(super::weekdays_that_cts_misreads(&format!("0 0 0 * * {days} *")), [days]);
@@ -228,12 +228,12 @@ fn weekdays_that_mean_other_days_to_cts_are_found() {
 
 proptest! {
     #[test]
-    fn no_text_panics(text in "\\PC{0,40}") {
+    fn parsing_arbitrary_text_never_panics(text in "\\PC{0,40}") {
         drop(Cron::parse(&text));
     }
 
     #[test]
-    fn no_text_of_cron_letters_panics(text in "[0-9*?,/#LWlw@a-c -]{0,30}") {
+    fn arbitrary_cron_characters_never_panic(text in "[0-9*?,/#LWlw@a-c -]{0,30}") {
         if let Ok(cron) = Cron::parse(&text) {
             let start = Utc.with_ymd_and_hms(2026, 1, 1, 0, 0, 0).unwrap();
             prop_assert!(cron.next_after(&start).is_none_or(|next| next > start));
@@ -241,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn the_next_moment_is_later_and_asking_again_agrees(
+    fn the_next_time_is_in_the_future_and_stable(
         text in "(\\*/[1-9]|[0-5]|\\*) (\\*|[0-9]|1-4) (\\*|1|L|15W) \\* (\\*|[0-6])",
         start in 1_767_225_600_i64..1_800_000_000,
     ) {

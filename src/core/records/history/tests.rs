@@ -95,7 +95,7 @@ fn the_first_write_of_version_7_keeps_everything_and_deletes_the_old_registers()
 }
 
 #[test]
-fn the_fields_of_a_later_release_outlive_many_writes() {
+fn unknown_fields_from_a_later_release_are_preserved_across_writes() {
     let later: UnknownFields = serde_json::from_str(r#"{"later": [1]}"#).unwrap();
     let mut leader = Leader::default();
     leader.kept.unknown = later.clone();

@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn no_event_or_outcome_is_lost_whenever_the_form_changes() {
+    fn no_event_or_outcome_is_lost_when_the_storage_format_changes() {
         for period in [7, 13, 25, 41, 200] {
             let (mut saved_history, mut values) = (SavedHistory::default(), Values::new());
             for n in 1..=130 {
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn every_count_of_events_is_read_back_as_it_was_kept() {
+    fn histories_of_any_length_round_trip() {
         let (mut saved_history, mut head, mut others) = (SavedHistory::default(), Vec::new(), BTreeMap::new());
         for n in 1..400 {
             saved_history.count = n;
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn every_register_stays_small_enough_to_be_a_register() {
+    fn every_register_stays_within_the_inline_size_limit() {
         let mut saved_history = SavedHistory::default();
         for n in 1..=200 {
             saved_history.count = n;
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_of_resources_outlast_their_names_and_both_stay_in_their_registers() {
+    fn old_events_keep_resource_counts_but_drop_addresses_to_fit_the_size_limit() {
         use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
         let changes = |count: u64| {
             let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));

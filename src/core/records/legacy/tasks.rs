@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_approval_is_not_taken_for_an_agents_own_value() {
+    fn a_different_approval_setting_is_not_treated_as_a_per_agent_override() {
         let spec = |approval, working_dir: &str| {
             let work = TerraformWork {
                 module: "a/b/c".to_owned(),

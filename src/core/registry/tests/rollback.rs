@@ -9,7 +9,7 @@ use crate::revision::{Package, PackedModule};
 use RevisionOutcome::{Failed, NotRun, Succeeded};
 
 #[test]
-fn a_roll_back_passes_over_any_number_of_failed_revisions() {
+fn a_rollback_skips_any_number_of_failed_revisions() {
     let mut cluster = Cluster::new(&[command("a", "good")]);
     cluster.end_apply("a", Succeeded);
     cluster.end_apply("a", Failed);
@@ -28,7 +28,7 @@ fn a_roll_back_passes_over_any_number_of_failed_revisions() {
 }
 
 #[test]
-fn a_rollback_takes_a_revision_of_release_0_3_that_needed_no_run() {
+fn a_rollback_can_target_a_release_0_3_revision_that_needed_no_run() {
     for (second_port, outcomes, expected) in [
         ("80", [Some(Succeeded), None], 2),
         ("80", [Some(Succeeded), Some(Failed)], 1),
@@ -51,7 +51,7 @@ fn a_rollback_takes_a_revision_of_release_0_3_that_needed_no_run() {
 }
 
 #[test]
-fn a_roll_back_means_the_same_revision_until_it_is_applied() {
+fn a_repeated_rollback_targets_the_same_revision_until_it_is_applied() {
     let mut cluster = Cluster::new(&[command("a", "good")]);
     cluster.reload(&[command("a", "bad")]);
     cluster.end_apply("a", Succeeded);
@@ -64,7 +64,7 @@ fn a_roll_back_means_the_same_revision_until_it_is_applied() {
 }
 
 #[test]
-fn a_failed_roll_back_is_repeated_only_if_its_revision_has_worked() {
+fn a_failed_rollback_is_repeated_only_if_its_target_once_succeeded() {
     for (outcome, expected) in [(Failed, "first"), (NotRun, "first"), (Succeeded, "second")] {
         let mut cluster = Cluster::new(&[command("a", "first")]);
         cluster.end_apply("a", Succeeded);
@@ -80,7 +80,7 @@ fn a_failed_roll_back_is_repeated_only_if_its_revision_has_worked() {
 }
 
 #[test]
-fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
+fn a_global_default_change_does_not_undo_a_rollback_deployment_or_deletion() {
     let inheriting = |argument, seconds| {
         let mut spec = command("a", argument);
         spec.run.warn_behind = Some(Duration::from_secs(seconds));
@@ -109,7 +109,7 @@ fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
 }
 
 #[test]
-fn a_global_default_that_comes_with_the_upgrade_undoes_no_roll_back() {
+fn a_global_default_added_during_an_upgrade_does_not_undo_a_rollback() {
     for (argument, is_edit) in [("bad", false), ("better", true)] {
         let mut cluster = Cluster::new(&[command("a", "good")]);
         cluster.reload(&[command("a", "bad")]);
@@ -136,7 +136,7 @@ fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
 }
 
 #[test]
-fn files_that_appear_during_runs_neither_hide_an_edit_nor_bring_it_back() {
+fn files_created_by_runs_do_not_affect_the_rollback_target_or_undo_a_rollback() {
     let mut cluster = Cluster::new(&[]);
     let good = cluster.apply_module("good", 0);
     for run_files in 0..2 * REVISIONS_MAX {
@@ -148,7 +148,7 @@ fn files_that_appear_during_runs_neither_hide_an_edit_nor_bring_it_back() {
 }
 
 #[test]
-fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
+fn a_readme_added_during_an_upgrade_does_not_undo_a_rollback() {
     for (code, is_edit) in [("bad", false), ("better", true)] {
         let mut cluster = Cluster::new(&[]);
         let good = cluster.apply_module("good", 0);
@@ -160,7 +160,7 @@ fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
 }
 
 #[test]
-fn the_code_hash_of_release_0_4_ends_no_rollback() {
+fn a_release_0_4_code_hash_does_not_undo_a_rollback() {
     for (code, has_listing) in [("bad", true), ("bad", false), ("better", true), ("better", false)] {
         let mut cluster = Cluster::new(&[]);
         let good = cluster.apply_module("good", 0);
@@ -192,7 +192,7 @@ fn making_a_script_executable_ends_a_rollback() {
 }
 
 #[test]
-fn a_task_upgrade_takes_a_rolled_back_module_only_after_an_edit() {
+fn a_task_upgrade_uses_a_rolled_back_module_only_after_an_edit() {
     let mut cluster = Cluster::new(&[]);
     let good = cluster.apply_module("good", 0);
     cluster.apply_module("bad", 0);

@@ -88,7 +88,7 @@ impl Site {
 }
 
 #[test]
-fn each_agent_keeps_its_own_through_edits_of_other_keys() {
+fn per_agent_overrides_survive_edits_to_other_settings() {
     for mut site in sites(["a", "b", "c"]) {
         site.runs(["a", "b", "c"], 1);
         assert_eq!(site.roster_of(1).missing_value("t"), None);
@@ -106,7 +106,7 @@ fn each_agent_keeps_its_own_through_edits_of_other_keys() {
 }
 
 #[test]
-fn an_edit_that_has_reached_some_agents_is_no_variant() {
+fn a_partially_distributed_edit_is_not_a_per_agent_override() {
     for mut site in sites(["a", "a", "c"]) {
         site.edit(1, "new");
         site.runs(["a", "a", "c"], 1);
@@ -120,7 +120,7 @@ fn an_edit_that_has_reached_some_agents_is_no_variant() {
 }
 
 #[test]
-fn an_agent_may_get_another_path_with_each_start() {
+fn a_per_agent_path_may_change_on_every_restart() {
     for mut site in sites(["a", "b", "c"]) {
         for start in 0..10 {
             site.edit(1, &format!("b{start}"));
@@ -135,7 +135,7 @@ fn an_agent_may_get_another_path_with_each_start() {
 }
 
 #[test]
-fn a_deployment_and_a_roll_back_set_the_command_everywhere_and_leave_the_environment() {
+fn deploy_and_rollback_replace_per_agent_commands_but_keep_per_agent_env() {
     let expected = [(["sent:2"; 3], ["a"; 3]), (["a:2", "b:2", "c:2"], ["a", "b", "c"])];
     for (mut site, (deployed, rolled_back)) in sites(["a", "b", "c"]).into_iter().zip(expected) {
         site.lead(1);
@@ -160,7 +160,7 @@ fn a_new_task_may_reach_the_followers_first() {
 }
 
 #[test]
-fn variants_end_when_all_agents_agree() {
+fn per_agent_overrides_are_dropped_when_all_agents_agree() {
     for mut site in sites(["a", "b", "b"]) {
         site.edit(0, "b");
         site.replace_machine(2, "a");
@@ -169,7 +169,7 @@ fn variants_end_when_all_agents_agree() {
 }
 
 #[test]
-fn agents_that_differed_before_the_upgrade_run_their_own_after_it() {
+fn differences_from_before_an_upgrade_become_per_agent_overrides() {
     for mut site in sites(["a"; 3]) {
         site.files[1] = task(site.setting, "b");
         let [first, second] = [0, 1].map(|agent| Files {

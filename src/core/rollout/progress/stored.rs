@@ -134,7 +134,7 @@ mod tests {
     use crate::rollout::Effect;
 
     #[test]
-    fn both_forms_keep_what_is_certain_and_what_is_possible() {
+    fn progress_round_trips_in_packed_and_unpacked_form() {
         for (count, is_packed) in [(20, false), (3_000, true)] {
             let progress = after_a_failure(count);
             let stored = json!(progress);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn packed_instances_are_unknown_to_an_older_leader_and_void_after_its_change() {
+    fn an_older_leader_ignores_packed_instances_and_its_writes_invalidate_them() {
         let mut stored = json!(after_a_failure(3_000));
         assert_eq!(stored["basis"], "restored");
         stored["epoch"] = 2.into();

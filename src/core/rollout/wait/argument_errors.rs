@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_ids_and_addresses_are_no_mistakes() {
+    fn ordinary_ids_and_addresses_are_accepted_and_malformed_ones_are_classified() {
         for (mistake, texts) in [
             (None, "web-1|shop/web/1|host:web:80|10.0.0.1:web:80|10.0.0.1/web|10.0.0.1:80|[fd00::1]:80|::1|17|1.2.3"),
             (Some(InstanceArgError::List), "web-1,web-2|web-1 web-2|web-1\nweb-2|a;b|10.0.0.1:80,10.0.0.2:80"),

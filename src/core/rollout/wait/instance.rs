@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_an_id_a_key_or_an_address() {
+    fn an_instance_is_matched_by_id_key_or_address() {
         for (address, fitting, others) in [
             ("10.0.0.1", "web:1 web:1.n1 10.0.0.1 10.0.0.1:80", "web web:10 web:1.n2 10.0.0.11 10.0.0.1:81"),
             ("fd00::1", "fd00:0::1 [fd00::1] [FD00::1]:80", "fd00::1:80 [fd00::1]:81"),

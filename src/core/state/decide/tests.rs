@@ -211,7 +211,7 @@ fn lineage_and_serial_decide_whether_a_write_is_accepted() {
 }
 
 #[test]
-fn force_puts_anything_that_is_a_state() {
+fn a_forced_push_accepts_any_valid_state() {
     let mut world = locked();
     world.finish();
     for content in [state("a", 4, ""), state("b", 1, ""), state("b", 1, "x")] {
@@ -222,7 +222,7 @@ fn force_puts_anything_that_is_a_state() {
 }
 
 #[test]
-fn a_state_without_lineage_is_named_when_a_person_pushes_it() {
+fn a_state_without_lineage_is_assigned_one_on_operator_push() {
     let nameless = state("", 0, "x");
     let mut world = World::new();
     world.lock(token(1, 1), "l");
@@ -262,7 +262,7 @@ fn a_repeated_write_makes_no_second_version() {
 }
 
 #[test]
-fn ten_versions_are_kept_and_the_oldest_gives_way() {
+fn only_the_latest_ten_versions_are_retained() {
     let mut world = locked();
     for serial in 6..=20 {
         assert_eq!(world.put(token(1, 1), "l", state("a", serial, "")), StateResponse::Done);
@@ -278,7 +278,7 @@ fn ten_versions_are_kept_and_the_oldest_gives_way() {
 }
 
 #[test]
-fn an_old_version_comes_back_as_a_new_one() {
+fn restoring_an_old_version_creates_a_new_version() {
     let mut world = locked();
     for serial in 6..=15 {
         world.put(token(1, 1), "l", state("a", serial, ""));
@@ -353,7 +353,7 @@ fn a_dead_runs_lock_is_taken_over_by_the_next_run() {
 }
 
 #[test]
-fn a_draining_run_saves_through_the_new_leader_until_the_fence_moves_on() {
+fn a_draining_run_can_save_state_through_the_new_leader_until_it_is_fenced() {
     // `World` responds as a9 in epoch 9; the run is from epoch 1.
     let mut world = locked();
     assert_eq!(world.put(token(1, 1), "l", state("a", 6, "")), StateResponse::Done);
@@ -370,7 +370,7 @@ fn a_draining_run_saves_through_the_new_leader_until_the_fence_moves_on() {
 }
 
 #[test]
-fn a_run_that_is_over_or_unknown_is_refused() {
+fn a_finished_or_unknown_run_is_fenced() {
     let mut over = locked();
     over.finish();
     let mut unknown = locked();
@@ -383,7 +383,7 @@ fn a_run_that_is_over_or_unknown_is_refused() {
 }
 
 #[test]
-fn the_document_itself_remembers_the_fence() {
+fn the_state_index_fences_old_runs_even_if_the_journal_is_lost() {
     let mut world = locked();
     world.start(token(5, 5));
     world.lock(token(5, 5), "m");
@@ -406,7 +406,7 @@ fn operator_requests_wait_for_runs_and_clear_their_locks() {
 }
 
 #[test]
-fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
+fn an_unsaved_state_is_listed_until_it_is_pushed_or_dismissed() {
     let mut world = locked();
     let unsaved_record = |serial: u64, path: &str| {
         let content = StateMetadata::parse(&state("a", serial, "")).unwrap();
@@ -488,7 +488,7 @@ fn invalid_names_do_not_become_keys() {
 }
 
 #[test]
-fn a_damaged_content_is_not_handed_out() {
+fn corrupt_or_missing_state_content_is_an_error() {
     for damage in [Some(b"x".to_vec()), None] {
         let mut world = locked();
         match damage {

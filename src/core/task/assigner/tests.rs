@@ -22,7 +22,7 @@ fn run(n: u128) -> RunId {
 }
 
 #[test]
-fn tasks_are_shared_and_few_move_when_a_member_goes() {
+fn tasks_are_balanced_and_only_those_of_a_departed_member_move() {
     let mut three = shared(1000, &["a2", "a3"]);
     let tasks: Vec<String> = (0..300).map(|n| format!("task-{n}")).collect();
     let index = |assigner: &mut Assigner, task: &str| assigner.find(task, &RunOn::default(), NOW).unwrap();
@@ -39,7 +39,7 @@ fn tasks_are_shared_and_few_move_when_a_member_goes() {
 }
 
 #[test]
-fn a_task_stays_where_it_ran_last_until_it_cannot() {
+fn a_task_stays_on_its_last_executor_unless_that_is_full_or_drained() {
     let mut three = shared(1, &["a2", "a3"]);
     let other = |index: &MemberId| ["a1", "a2", "a3"].map(id).into_iter().find(|member| member != index).unwrap();
     let first = three.find("t", &RunOn::default(), NOW).unwrap();
@@ -61,7 +61,7 @@ fn a_task_stays_where_it_ran_last_until_it_cannot() {
 }
 
 #[test]
-fn a_new_leader_waits_a_moment_for_members_that_are_alive() {
+fn a_new_leader_waits_briefly_for_live_members_to_report() {
     let mut three = shared(8, &["a2", "a3"]);
     let last_executors = BTreeMap::from([("here".into(), id("a1")), ("there".into(), id("a3"))]);
     three.start_term(last_executors, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
@@ -131,7 +131,7 @@ fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
 }
 
 #[test]
-fn a_full_cluster_takes_nothing_more() {
+fn a_cluster_at_capacity_accepts_no_more_runs() {
     let mut two = shared(1, &["a2"]);
     for (n, task) in ["t", "u"].into_iter().enumerate() {
         let index = two.find(task, &RunOn::default(), NOW).unwrap();
@@ -143,7 +143,7 @@ fn a_full_cluster_takes_nothing_more() {
 }
 
 #[test]
-fn after_a_change_of_the_members_all_waiting_tasks_are_tried_again() {
+fn waiting_tasks_are_retried_after_a_membership_change() {
     let mut two = shared(1, &["a2"]);
     for (n, task) in ["t", "u"].into_iter().enumerate() {
         let index = two.find(task, &RunOn::default(), NOW).unwrap();
@@ -171,7 +171,7 @@ fn an_idle_member_causes_no_retry_until_a_waiting_task_may_move_to_it() {
 }
 
 #[test]
-fn a_task_leaves_a_member_that_lacks_something_only_for_one_that_may_run_it() {
+fn a_task_moves_off_an_ineligible_member_only_to_an_eligible_one() {
     let any = RunOn::default();
     let mut two = shared(4, &["a2"]);
     two.assign("t", run(1), id("a2"));
@@ -189,7 +189,7 @@ fn a_task_leaves_a_member_that_lacks_something_only_for_one_that_may_run_it() {
 }
 
 #[test]
-fn the_last_member_has_no_substitute_and_so_must_try() {
+fn a_rejecting_or_ineligible_member_is_not_an_alternative_executor() {
     let mut two = shared(4, &["a2"]);
     let has_substitute = |two: &Assigner, now| two.has_other_executor("t", &RunOn::default(), &id("a1"), now);
     assert!(has_substitute(&two, NOW));

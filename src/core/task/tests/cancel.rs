@@ -58,7 +58,7 @@ fn a_cancelled_run_counts_as_cancelled_unless_it_succeeded() {
 }
 
 #[test]
-fn a_trigger_behind_a_cancelled_run_starts_a_run() {
+fn a_trigger_queued_behind_a_cancelled_run_starts_a_new_run() {
     let mut world = World::idle_leader(vec![on_members("a", None)]);
     world.members(&["a", "b"]);
     let first = world.started();
@@ -73,7 +73,7 @@ fn a_trigger_behind_a_cancelled_run_starts_a_run() {
 }
 
 #[test]
-fn between_two_attempts_the_run_ends_at_once() {
+fn cancelling_between_attempts_ends_the_run_immediately() {
     let mut world = World::idle_leader(vec![command("a")]);
     world.request("a").unwrap();
     let start = world.started();
@@ -109,7 +109,7 @@ fn a_run_that_took_too_long_is_not_tried_again() {
 }
 
 #[test]
-fn cancelled_runs_do_not_park_a_task_and_late_ones_do() {
+fn timeouts_park_a_task_but_cancellations_do_not() {
     let park = Park { after: 2, base: Duration::from_mins(1), cap: Duration::from_hours(1) };
     for (outcome, parked) in [(Outcome::Cancelled(BY.to_owned()), false), (Outcome::TimedOut("late".to_owned()), true)]
     {
@@ -141,7 +141,7 @@ fn next_leader(spec: TaskSpec, cancelling: &PendingCancellation, before: &[&str]
 }
 
 #[test]
-fn a_take_over_does_not_start_a_cancelled_run_again_and_makes_its_event() {
+fn failover_records_a_cancelled_run_without_restarting_it() {
     let mut world = World::idle_leader(vec![command("a")]);
     world.request("a").unwrap();
     let cancelling = world.cancel("a").unwrap();
@@ -163,7 +163,7 @@ fn a_take_over_does_not_start_a_cancelled_run_again_and_makes_its_event() {
 }
 
 #[test]
-fn a_take_over_runs_what_was_triggered_after_the_cancelled_run_began() {
+fn failover_runs_a_task_that_was_triggered_after_its_cancelled_run_started() {
     let mut world = World::idle_leader(vec![on_members("a", None)]);
     world.members(&["x"]);
     world.started();
@@ -178,7 +178,7 @@ fn a_take_over_runs_what_was_triggered_after_the_cancelled_run_began() {
 }
 
 #[test]
-fn a_task_that_is_disabled_while_it_runs_comes_to_its_end_and_starts_nothing_more() {
+fn disabling_a_running_task_lets_the_attempt_finish_and_starts_no_more() {
     let mut world = World::idle_leader(vec![on_members("a", None)]);
     world.members(&["x"]);
     let start = world.started();

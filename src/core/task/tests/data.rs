@@ -49,7 +49,7 @@ impl World {
 }
 
 #[test]
-fn a_take_over_waits_for_the_first_answer_of_every_query() {
+fn a_failover_run_waits_for_the_first_response_to_every_query() {
     let mut world = World::new(vec![on_services("a", &["web", "db"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1"]));
@@ -63,7 +63,7 @@ fn a_take_over_waits_for_the_first_answer_of_every_query() {
 }
 
 #[test]
-fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
+fn a_query_error_is_not_attributed_to_another_query_for_the_same_service() {
     let of = |filter: &str, namespace: &str| {
         let (filter, namespace) = (filter.to_owned(), namespace.to_owned());
         ServiceQuery { name: "web".to_owned(), filter, namespace, ..ServiceQuery::default() }
@@ -90,7 +90,7 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
 }
 
 #[test]
-fn a_change_runs_the_tasks_whose_condition_it_concerns_and_feeds_the_others() {
+fn a_change_triggers_matching_conditions_and_only_updates_module_inputs() {
     let run_inputs =
         TaskSpec { inputs: vec![ModuleInput::Services(Services::Names(vec![named("web")]))], ..command("fed") };
     let mut world = World::new(vec![on_services("a", &["web"]), on_services("b", &["db"]), run_inputs]);
@@ -111,7 +111,7 @@ fn a_change_runs_the_tasks_whose_condition_it_concerns_and_feeds_the_others() {
 }
 
 #[test]
-fn changes_during_a_run_make_one_more_with_the_newest() {
+fn changes_during_a_run_cause_one_more_run_with_the_latest_data() {
     let mut world = World::new(vec![on_services("a", &["web"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1"]));
@@ -126,7 +126,7 @@ fn changes_during_a_run_make_one_more_with_the_newest() {
 }
 
 #[test]
-fn only_catalog_names_and_any_key_change_trigger_a_run() {
+fn catalog_name_changes_and_kv_changes_trigger_runs_but_tag_changes_do_not() {
     let catalog = CatalogQuery { regexp: "web".to_owned(), ..CatalogQuery::default() };
     let kv = KvQuery { path: "a".to_owned(), ..KvQuery::default() };
     let condition = Condition::CatalogServices { catalog: catalog.clone(), use_as_module_input: true };
@@ -154,7 +154,7 @@ fn only_catalog_names_and_any_key_change_trigger_a_run() {
 }
 
 #[test]
-fn the_instances_of_a_new_service_are_in_the_run_that_its_name_triggers() {
+fn a_run_triggered_by_a_new_service_includes_its_instances() {
     let catalog = CatalogQuery { regexp: "web".to_owned(), ..CatalogQuery::default() };
     let condition = Condition::CatalogServices { catalog: catalog.clone(), use_as_module_input: true };
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
@@ -173,7 +173,7 @@ fn the_instances_of_a_new_service_are_in_the_run_that_its_name_triggers() {
 }
 
 #[test]
-fn a_tick_without_news_is_a_success_without_a_run() {
+fn a_tick_without_changes_records_an_event_without_running() {
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
     let mut world = World::new(vec![module(TaskSpec { inputs, ..on_schedule("a", "* * * * *") })]);
     world.lead(1);
@@ -190,7 +190,7 @@ fn a_tick_without_news_is_a_success_without_a_run() {
 }
 
 #[test]
-fn a_scheduled_command_runs_at_every_tick_also_without_news() {
+fn a_scheduled_command_runs_on_every_tick_even_without_changes() {
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
     let mut world = World::new(vec![TaskSpec { inputs, ..on_schedule("a", "* * * * *") }]);
     world.lead(1);
@@ -202,7 +202,7 @@ fn a_scheduled_command_runs_at_every_tick_also_without_news() {
 }
 
 #[test]
-fn data_that_only_triggers_a_task_is_known_apart_from_its_inputs() {
+fn trigger_only_data_is_kept_separate_from_module_inputs() {
     let condition = |use_as_module_input| Condition::Services {
         services: Services::Names(vec![named("web")]),
         use_as_module_input,
@@ -217,7 +217,7 @@ fn data_that_only_triggers_a_task_is_known_apart_from_its_inputs() {
 }
 
 #[test]
-fn a_lost_lease_forgets_the_data_only_when_told() {
+fn a_regained_lease_waits_for_fresh_data_after_results_are_cleared() {
     let mut world = World::new(vec![on_services("a", &["web"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1"]));
@@ -231,7 +231,7 @@ fn a_lost_lease_forgets_the_data_only_when_told() {
 }
 
 #[test]
-fn too_few_instances_are_not_acted_on() {
+fn min_instances_blocks_a_run_with_too_few_instances() {
     let guards = Guards { min_instances: Some(2), max_change_percent: None };
     let mut world = World::new(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.lead(1);
@@ -250,7 +250,7 @@ fn too_few_instances_are_not_acted_on() {
 }
 
 #[test]
-fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
+fn max_change_percent_blocks_a_large_loss_even_after_failover() {
     let guards = Guards { min_instances: None, max_change_percent: Some(50) };
     let spec = TaskSpec { guards, ..on_services("a", &["web"]) };
     let mut world = World::new(vec![spec.clone()]);
@@ -275,7 +275,7 @@ fn guarded() -> TaskSpec {
 }
 
 #[test]
-fn a_new_guard_compares_with_the_success_before_it() {
+fn a_new_guard_uses_the_previous_success_as_its_baseline() {
     let mut world = World::new(vec![on_services("a", &["web"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1", "w2", "w3"]));
@@ -288,7 +288,7 @@ fn a_new_guard_compares_with_the_success_before_it() {
 }
 
 #[test]
-fn a_guard_does_not_compare_with_a_plan() {
+fn a_guard_does_not_use_an_unapplied_plan_as_its_baseline() {
     let mut world = World::new(vec![guarded()]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1", "w2", "w3", "w4"]));
@@ -304,7 +304,7 @@ fn a_guard_does_not_compare_with_a_plan() {
 }
 
 #[test]
-fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
+fn a_run_request_does_not_override_a_guard_for_a_later_loss() {
     let mut world = World::new(vec![guarded()]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1", "w2", "w3"]));
@@ -326,7 +326,7 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
 }
 
 #[test]
-fn a_request_overrules_a_guard_only_for_the_loss_that_it_has_seen() {
+fn a_run_request_overrides_a_guard_only_for_the_loss_at_request_time() {
     let min = Guards { min_instances: Some(4), max_change_percent: None };
     let share = Guards { min_instances: None, max_change_percent: Some(40) };
     let cases: [(_, &[&str], _); 5] = [
@@ -352,7 +352,7 @@ fn a_request_overrules_a_guard_only_for_the_loss_that_it_has_seen() {
 }
 
 #[test]
-fn a_guard_that_comes_together_with_the_loss_stops_it() {
+fn a_guard_added_at_the_same_time_as_a_loss_blocks_the_run() {
     let mut world = World::new(vec![on_services("a", &["web"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1", "w2", "w3"]));
@@ -363,7 +363,7 @@ fn a_guard_that_comes_together_with_the_loss_stops_it() {
 }
 
 #[test]
-fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
+fn a_confirmation_accepts_only_the_loss_shown_by_its_inspection() {
     for (shown, runs) in [(&["w1"][..], 1), (&["w1", "w2"], 0)] {
         let mut world = World::idle_leader(vec![guarded()]);
         world.data(&service("web"), instances(&["w1", "w2", "w3"]));
@@ -382,7 +382,7 @@ fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
 }
 
 #[test]
-fn a_request_before_the_first_answer_overrules_no_guard() {
+fn a_run_request_before_the_first_response_does_not_override_a_guard() {
     let guards = Guards { min_instances: Some(2), max_change_percent: None };
     let mut world = World::new(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.lead(1);
@@ -395,7 +395,7 @@ fn a_request_before_the_first_answer_overrules_no_guard() {
 }
 
 #[test]
-fn a_tick_is_skipped_only_while_the_last_run_still_counts() {
+fn a_tick_is_not_skipped_after_the_task_is_reenabled_or_changed() {
     let condition = on_schedule("a", "* * * * *").condition;
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
     let spec = module(TaskSpec { condition, inputs, ..command("a") });
@@ -418,7 +418,7 @@ fn a_tick_is_skipped_only_while_the_last_run_still_counts() {
 }
 
 #[test]
-fn a_guard_compares_with_an_adopted_run() {
+fn a_guard_uses_an_adopted_run_as_its_baseline() {
     for (ends_first, is_stored) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut former = World::new(vec![guarded()]);
         former.lead(1);
@@ -487,7 +487,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
 }
 
 #[test]
-fn a_reload_runs_what_it_changed() {
+fn a_reload_runs_only_the_changed_tasks() {
     let mut world = World::idle_leader(vec![command("a"), command("b")]);
     world.tasks.definitions().handle_reload(&["a".into()], world.now);
     world.drain();

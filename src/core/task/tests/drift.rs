@@ -108,7 +108,7 @@ fn drift_is_not_checked_after_a_failure_with_a_waiting_plan_or_while_disabled() 
 }
 
 #[test]
-fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
+fn a_new_leader_checks_drift_on_schedule_rather_than_at_failover() {
     let mut world = applied(looking(false));
     world.pass(HOUR);
     let look = world.started();

@@ -53,7 +53,7 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
 }
 
 #[test]
-fn each_obstacle_stops_the_runs_of_its_row_and_those_without_a_row_stop_none() {
+fn each_obstacle_blocks_exactly_the_run_kinds_listed_in_the_table() {
     let rows: Vec<Vec<&str>> = TABLE.lines().skip(2).map(|line| line.split_whitespace().collect()).collect();
     for &obstacle in ObstacleKind::ALL {
         let requests = [false, true].map(|force| (RunKind::Apply, Some(force)));
@@ -65,7 +65,7 @@ fn each_obstacle_stops_the_runs_of_its_row_and_those_without_a_row_stop_none() {
 }
 
 #[test]
-fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
+fn a_hold_blocks_create_and_destroy_even_with_force() {
     let mut world = World::idle_leader(vec![module(command("old"))]);
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
@@ -77,7 +77,7 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
 }
 
 #[test]
-fn a_cancellation_names_what_the_task_waits_for() {
+fn cancelling_a_blocked_task_suggests_the_command_that_unblocks_it() {
     let guards = Guards { min_instances: Some(2), max_change_percent: None };
     let mut world = World::idle_leader(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));

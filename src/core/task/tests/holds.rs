@@ -32,7 +32,7 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
 }
 
 #[test]
-fn a_hold_outlasts_a_new_lease_and_a_new_definition() {
+fn a_hold_persists_across_a_new_lease_and_a_new_definition() {
     let mut world = World::new(Vec::new());
     world.hold("net", &[unsaved()]);
     world.replace(vec![module(command("net")), command("other")]);
@@ -41,7 +41,7 @@ fn a_hold_outlasts_a_new_lease_and_a_new_definition() {
 }
 
 #[test]
-fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
+fn a_lost_apply_warning_stops_retries_of_that_run_only() {
     let mut world = World::idle_leader(vec![module(command("net"))]);
     world.request("net").unwrap();
     let start = world.started();
@@ -57,7 +57,7 @@ fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
 }
 
 #[test]
-fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
+fn a_hold_allows_inspection_but_blocks_a_first_apply() {
     let spec = module(command("net"));
     let mut world = World::idle_leader(vec![spec.clone()]);
     world.hold("net", &[unsaved()]);

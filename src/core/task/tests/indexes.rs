@@ -100,7 +100,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
 
 proptest! {
     #[test]
-    fn a_look_at_all_tasks_finds_nothing_more(
+    fn incremental_scheduling_matches_a_full_scan(
         inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
     ) {
@@ -159,7 +159,7 @@ proptest! {
 }
 
 #[test]
-fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
+fn a_finished_run_updates_only_its_task_and_the_next_queued_task() {
     let mut world = World::new((0..100).map(|number| command(&format!("t{number}"))).collect());
     world.lead(1);
     let before = world.tasks.reports();

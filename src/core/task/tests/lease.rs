@@ -15,7 +15,7 @@ fn nothing_starts_without_a_lease() {
 }
 
 #[test]
-fn a_take_over_runs_every_enabled_task_once_in_order_and_at_once() {
+fn failover_immediately_runs_every_enabled_task_once_in_order() {
     let off = TaskSpec { enabled: false, ..command("off") };
     let buffered = on_members("m", Some((5, 20)));
     let mut world = World::new(vec![command("z"), off, buffered, module(on_schedule("a", "0 0 1 1 *"))]);
@@ -43,7 +43,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
 }
 
 #[test]
-fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
+fn an_unfinished_previous_run_blocks_only_its_task_until_the_deadline() {
     let mut world = World::new(vec![command("a"), command("b")]);
     let until = world.now.mono + Duration::from_secs(30);
     let unfinished = |task: &str| PreviousRunWait { task: task.into(), until, text: "run of cts-01".to_owned() };
@@ -60,7 +60,7 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
 }
 
 #[test]
-fn a_result_that_arrives_ends_the_hold_early() {
+fn the_wait_for_a_previous_run_ends_early_when_its_result_arrives() {
     let mut world = World::new(vec![command("a")]);
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![PreviousRunWait { task: "a".into(), until, text: String::new() }]);
@@ -70,7 +70,7 @@ fn a_result_that_arrives_ends_the_hold_early() {
 }
 
 #[test]
-fn a_lost_lease_forgets_triggers_timers_and_retries_but_not_events() {
+fn losing_the_lease_clears_triggers_timers_and_retries_but_keeps_events() {
     let specs = vec![on_members("gathers", Some((5, 20))), command("retries"), on_schedule("ticks", "* * * * *")];
     let mut world = World::idle_leader(specs);
     world.members(&["a", "b"]);
@@ -89,7 +89,7 @@ fn a_lost_lease_forgets_triggers_timers_and_retries_but_not_events() {
 }
 
 #[test]
-fn a_regained_lease_waits_for_the_old_run_that_still_ends() {
+fn a_regained_lease_waits_for_the_previous_run_to_exit() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let old = world.started();
@@ -104,7 +104,7 @@ fn a_regained_lease_waits_for_the_old_run_that_still_ends() {
 }
 
 #[test]
-fn a_run_that_succeeds_after_the_lease_is_still_recorded() {
+fn a_run_that_finishes_after_lease_loss_is_still_recorded() {
     let mut world = World::new(vec![command("a"), command("b")]);
     world.lead(1);
     let [a, b] = [world.starts[0].clone(), world.starts[1].clone()];
@@ -117,7 +117,7 @@ fn a_run_that_succeeds_after_the_lease_is_still_recorded() {
 }
 
 #[test]
-fn a_run_that_never_began_is_no_event_and_runs_again_after_a_pause_while_leading() {
+fn a_run_that_never_started_records_no_event_and_is_retried_after_a_delay() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
@@ -154,7 +154,7 @@ fn an_interrupted_run_does_not_run_again_without_a_lease() {
 }
 
 #[test]
-fn during_a_hand_over_nothing_starts_not_even_retries() {
+fn no_run_or_retry_starts_during_a_leadership_transfer() {
     let mut world = World::new(vec![command("a"), command("b")]);
     world.lead(1);
     let [a, b] = [world.starts[0].clone(), world.starts[1].clone()];
@@ -204,7 +204,7 @@ fn disabling_drops_waiting_triggers() {
 }
 
 #[test]
-fn a_task_that_is_disabled_between_two_attempts_has_failed() {
+fn disabling_a_task_between_attempts_records_the_failure() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
@@ -259,7 +259,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
 }
 
 #[test]
-fn a_task_configured_off_by_a_new_configuration_stops_trying() {
+fn disabling_a_task_in_the_configuration_stops_its_retries() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
@@ -302,7 +302,7 @@ fn single_tasks_are_added_and_removed_while_others_run() {
 }
 
 #[test]
-fn an_interrupted_run_that_had_begun_is_an_event_and_runs_again() {
+fn a_run_interrupted_after_starting_is_recorded_and_rerun() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();

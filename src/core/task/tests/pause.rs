@@ -45,7 +45,7 @@ fn a_retry_waits_for_the_end_of_a_pause_unless_it_is_forced() {
 }
 
 #[test]
-fn a_tick_behind_the_trigger_of_a_new_leader_is_not_lost() {
+fn a_tick_queued_behind_a_failover_trigger_is_not_lost() {
     let mut world = World::idle_leader(vec![module(on_schedule("a", "*/10 * * * * * *"))]);
     set_paused(&mut world, true);
     world.lead(2);
@@ -56,7 +56,7 @@ fn a_tick_behind_the_trigger_of_a_new_leader_is_not_lost() {
 }
 
 #[test]
-fn a_change_behind_the_trigger_of_a_new_leader_reaches_the_data_sources() {
+fn a_change_queued_behind_a_failover_trigger_still_considers_data_sources() {
     let mut world = World::idle_leader(vec![module(on_members("a", None))]);
     set_paused(&mut world, true);
     world.lead(2);

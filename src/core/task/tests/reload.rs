@@ -24,7 +24,7 @@ impl World {
 }
 
 #[test]
-fn a_trigger_of_the_former_condition_does_not_run_a_scheduled_command() {
+fn a_trigger_from_a_replaced_condition_does_not_run_a_scheduled_command() {
     for (former, is_requested) in [on_schedule("a", "* * * * *"), on_members("a", None)]
         .into_iter()
         .flat_map(|it| [(it.clone(), false), (it, true)])
@@ -43,7 +43,7 @@ fn a_trigger_of_the_former_condition_does_not_run_a_scheduled_command() {
 }
 
 #[test]
-fn a_request_between_two_attempts_outlives_the_former_condition() {
+fn a_request_between_attempts_survives_a_condition_change() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let first = world.started();
@@ -56,7 +56,7 @@ fn a_request_between_two_attempts_outlives_the_former_condition() {
 }
 
 #[test]
-fn a_waiting_tick_stays_while_its_schedule_does() {
+fn a_pending_tick_survives_a_reload_that_keeps_the_schedule() {
     let spec = on_schedule("a", "* * * * *");
     let mut world = World::idle_leader(vec![spec.clone()]);
     world.set_pause(true);
@@ -87,7 +87,7 @@ fn a_tick_of_the_former_schedule_is_neither_retried_nor_repeated() {
 }
 
 #[test]
-fn the_run_of_a_deleted_task_is_no_run_of_the_next_one_with_its_name() {
+fn a_run_of_a_deleted_task_is_not_attributed_to_a_recreated_task() {
     for outcome in [Outcome::Success, Outcome::Failure("no".to_owned()), Outcome::Interrupted("gone".to_owned())] {
         let spec = on_schedule("a", YEARLY);
         let mut world = World::idle_leader(vec![spec.clone()]);
@@ -105,7 +105,7 @@ fn the_run_of_a_deleted_task_is_no_run_of_the_next_one_with_its_name() {
 }
 
 #[test]
-fn a_repaired_task_does_not_wait_for_the_failures_of_the_old_one() {
+fn changing_a_task_definition_clears_its_backoff_and_parking() {
     let hour = Duration::from_hours(1);
     let backs_off = TaskSpec { retry: Retry { retries: 1, base: hour, cap: hour }, ..command("a") };
     let parks = without_retry(TaskSpec { park: Some(Park { after: 1, base: hour, cap: hour }), ..command("a") });

@@ -4,7 +4,7 @@ use super::report::Status;
 use super::*;
 
 #[test]
-fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
+fn a_failed_run_is_retried_twice_with_backoff_and_then_recorded() {
     let mut world = World::idle_leader(vec![command("a")]);
     world.request("a").unwrap();
     let started_at = world.now.wall;
@@ -31,7 +31,7 @@ fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
 }
 
 #[test]
-fn a_retry_that_succeeds_is_one_good_event() {
+fn a_successful_retry_records_a_single_success_event() {
     let mut world = World::idle_leader(vec![command("a")]);
     world.request("a").unwrap();
     let first = world.started();
@@ -75,7 +75,7 @@ fn a_run_whose_retry_never_begins_has_an_event() {
 }
 
 #[test]
-fn only_the_last_attempt_makes_the_event() {
+fn only_the_final_attempt_records_an_event() {
     let mut world = World::idle_leader(vec![command("a")]);
     let ticket = world.request("a").unwrap();
     let first = world.started();
@@ -92,7 +92,7 @@ fn only_the_last_attempt_makes_the_event() {
 }
 
 #[test]
-fn a_run_at_take_over_is_tried_again_too() {
+fn a_failover_run_is_retried() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
@@ -102,7 +102,7 @@ fn a_run_at_take_over_is_tried_again_too() {
 }
 
 #[test]
-fn without_retries_the_cause_stands_alone() {
+fn without_retries_the_error_has_no_retry_prefix() {
     let mut world = World::new(vec![without_retry(command("a"))]);
     world.lead(1);
     let start = world.started();
@@ -112,7 +112,7 @@ fn without_retries_the_cause_stands_alone() {
 }
 
 #[test]
-fn pauses_are_capped() {
+fn retry_backoff_is_capped() {
     let retry = Retry { retries: 50, base: Duration::from_secs(1), cap: Duration::from_secs(4) };
     let mut world = World::new(vec![TaskSpec { retry, ..command("a") }]);
     world.lead(1);
@@ -125,7 +125,7 @@ fn pauses_are_capped() {
 }
 
 #[test]
-fn a_paused_run_frees_its_slot_and_its_task_queues_again() {
+fn a_run_in_backoff_frees_its_slot_and_is_requeued() {
     let specs = vec![command("a"), command("b")];
     let mut world = World::with(specs, SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() });
     world.lead(1);
@@ -154,7 +154,7 @@ fn a_request_between_attempts_begins_the_next_attempt() {
 }
 
 #[test]
-fn the_next_attempt_takes_the_newest_members_and_serves_their_change() {
+fn a_retry_uses_the_latest_members_and_consumes_their_trigger() {
     let mut world = World::idle_leader(vec![on_members("a", Some((5, 20)))]);
     world.request("a").unwrap();
     let first = world.started();

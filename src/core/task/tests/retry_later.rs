@@ -74,7 +74,7 @@ fn a_timeout_counts_and_a_cancelled_run_does_not() {
 }
 
 #[test]
-fn the_next_leader_keeps_the_time() {
+fn the_next_retry_time_survives_failover() {
     let spec = with(Some(true), on_schedule("a", "0 0 1 1 * 2090"));
     let mut old = failed(spec.clone());
     old.pass(60.0);

@@ -11,7 +11,7 @@ use crate::rollout::{Outputs, RolloutBlocks, RolloutOrder, Target, Targets, Wind
 use crate::rules::Rules;
 
 #[test]
-fn the_task_that_has_waited_longest_takes_all_its_targets() {
+fn the_longest_waiting_task_acquires_all_its_targets() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["y"]), at("both", &["x", "y"])], 0);
     for task in ["a", "b", "both", "a"] {
         world.pass(1.0);
@@ -45,7 +45,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
 }
 
 #[test]
-fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
+fn a_blocked_task_does_not_reserve_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
     world.tasks.obstacles().set_obstacle(&"a".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));
     world.request("a").unwrap();
@@ -55,7 +55,7 @@ fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
 }
 
 #[test]
-fn the_first_change_starts_at_once_and_later_ones_do_not_push_a_start_back() {
+fn min_interval_delays_later_runs_and_new_changes_do_not_extend_it() {
     let mut world = site(vec![TaskSpec { condition: on_members("", None).condition, ..at("a", &["x"]) }], 30);
     world.pass(30.0);
     world.members(&["b"]);
@@ -103,7 +103,7 @@ fn no_retry_starts_after_the_window_and_the_task_catches_up_in_the_next() {
 }
 
 #[test]
-fn additions_flow_forward_and_removals_backward() {
+fn additions_apply_in_chain_order_and_removals_in_reverse() {
     let mut world = chain(&["fw", "lb", "dns"]);
     world.register("a:1 b:1");
     assert_eq!(world.apply_all(), ["fw a:1 b:1", "lb a:1 b:1", "dns a:1 b:1"]);
@@ -124,7 +124,7 @@ fn an_instance_that_moves_is_removed_and_then_added() {
 }
 
 #[test]
-fn a_broken_firewall_delays_additions_and_no_removal() {
+fn a_failing_upstream_task_delays_additions_but_not_removals() {
     let mut world = chain(&["fw", "lb"]);
     world.register("a:1 z:1");
     world.apply_all();
@@ -139,7 +139,7 @@ fn a_broken_firewall_delays_additions_and_no_removal() {
 }
 
 #[test]
-fn a_guard_in_a_chain_asks_for_a_person_only_once_and_only_for_a_real_loss() {
+fn a_guard_in_a_chain_needs_attention_only_once_and_only_for_a_real_loss() {
     let mut tasks = linked(&["fw", "lb"]);
     tasks[1].guards.min_instances = Some(2);
     let mut world = site(tasks, 0);
@@ -158,7 +158,7 @@ fn a_guard_in_a_chain_asks_for_a_person_only_once_and_only_for_a_real_loss() {
 }
 
 #[test]
-fn a_new_firewall_does_not_empty_a_working_balancer() {
+fn a_new_upstream_task_does_not_remove_existing_downstream_instances() {
     let mut world = chain(&["lb"]);
     world.replace(linked(&["fw", "lb"]));
     world.register("a:1 b:1");
@@ -168,7 +168,7 @@ fn a_new_firewall_does_not_empty_a_working_balancer() {
 }
 
 #[test]
-fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_before_the_balancer() {
+fn chain_order_for_additions_and_removals_is_enforced_after_a_restore() {
     let mut world = chain(&["fw", "lb"]);
     let mut stored = BTreeMap::new();
     while let Some((task, progress)) = world.tasks.poll_unsaved_progress() {
@@ -186,7 +186,7 @@ fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_befo
 }
 
 #[test]
-fn with_different_queries_an_instance_waits_until_it_is_clear_whether_both_watch_it() {
+fn an_instance_waits_until_it_is_known_whether_the_upstream_query_matches_it() {
     let mut tasks = linked(&["fw", "lb"]);
     let Condition::Services { services: Services::Names(names), .. } = &mut tasks[0].condition else { panic!() };
     names[0].query.filter = "public in Service.Tags".to_owned();
@@ -205,7 +205,7 @@ fn with_different_queries_an_instance_waits_until_it_is_clear_whether_both_watch
 }
 
 #[test]
-fn a_later_task_waits_for_the_first_outputs_and_runs_after_each_success_under_steady_change() {
+fn a_downstream_task_waits_for_outputs_and_runs_after_each_upstream_success() {
     let mut commit = TaskSpec { inputs: vec![ModuleInput::Outputs(["fw".into()].into())], ..command("commit") };
     commit.run.rollout.after.insert("fw".into());
     let mut world = World::new(vec![commit, without_retry(module(on_members("fw", None)))]);

@@ -32,7 +32,7 @@ fn ticks_during_a_run_are_skipped() {
 }
 
 #[test]
-fn a_tick_during_a_run_by_hand_is_lost_and_logged() {
+fn a_tick_during_a_manual_run_is_skipped_and_logged() {
     let mut world = World::idle_leader(vec![on_schedule("a", EVERY_TEN_SECONDS)]);
     world.pass(5.0);
     world.request("a").unwrap();
@@ -56,7 +56,7 @@ fn a_change_of_the_members_does_not_run_a_scheduled_task() {
 }
 
 #[test]
-fn a_clock_set_forward_makes_the_tick_come_once_and_late() {
+fn a_forward_clock_jump_fires_one_late_tick() {
     let mut world = World::idle_leader(vec![on_schedule("a", "0 * * * *")]);
     world.now.wall += TimeDelta::hours(5);
     world.pass(30.0);
@@ -81,7 +81,7 @@ fn a_clock_set_back_by_an_hour_repeats_no_tick() {
 }
 
 #[test]
-fn a_clock_corrected_by_years_begins_the_schedule_again() {
+fn setting_the_clock_back_by_years_restarts_the_schedule() {
     let mut world = World::idle_leader(vec![on_schedule("a", EVERY_TEN_SECONDS)]);
     world.pass(10.0);
     let start = world.started();
@@ -112,13 +112,13 @@ fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
 }
 
 #[test]
-fn the_wall_clock_is_looked_at_again_before_a_distant_tick() {
+fn the_wall_clock_is_rechecked_before_a_distant_tick() {
     let world = World::idle_leader(vec![on_schedule("a", "0 0 1 1 *")]);
     assert_eq!(world.tasks.poll_timeout(), Some((world.now.mono + Duration::from_secs(30), "check the wall clock")));
 }
 
 #[test]
-fn a_schedule_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
+fn a_module_with_an_expired_or_invalid_schedule_still_runs_at_failover() {
     let specs = [on_schedule("over", "0 0 1 1 * 2020"), on_schedule("wrong", "often")].map(module);
     let mut world = World::new(specs.to_vec());
     assert!(world.logged("has an invalid schedule: missing field(s)"));
@@ -141,7 +141,7 @@ fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, 
 }
 
 #[test]
-fn a_tick_that_is_left_to_the_successor_runs_once_with_or_without_the_hand_over() {
+fn a_deferred_tick_runs_once_with_or_without_the_leadership_transfer() {
     for hands_over in [true, false] {
         let mut world = World::idle_leader(vec![on_schedule("a", EVERY_TEN_SECONDS), command("b")]);
         world.pass(10.0);
@@ -190,7 +190,7 @@ fn a_tick_missed_without_a_leader_runs_once() {
 }
 
 #[test]
-fn a_command_runs_at_its_times_and_not_because_the_leader_changes() {
+fn a_scheduled_command_runs_on_schedule_and_not_on_failover() {
     let mut world = World::new(vec![on_schedule("a", "30 3 * * *"), command("other")]);
     let added = world.now.wall;
     world.lead(1);
@@ -233,7 +233,7 @@ fn a_command_with_a_schedule_runs_again_if_it_was_interrupted() {
 }
 
 #[test]
-fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
+fn a_tick_is_not_repeated_if_the_next_leader_has_a_slower_clock() {
     let mut world = World::idle_leader(vec![on_schedule("a", "0 * * * *")]);
     world.pass(3600.0);
     let start = world.started();

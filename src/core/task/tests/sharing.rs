@@ -86,7 +86,7 @@ fn a_full_cluster_leaves_no_timer_behind() {
 }
 
 #[test]
-fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
+fn an_adopted_run_completes_the_request_that_it_was_started_for() {
     for (of_run, served) in [(vec![41], true), (vec![40], false)] {
         let mut world = shared(vec![without_retry(command("t"))], &["a2", "a3"]);
         world.tasks.failover().restore_run_request("t", 41, Some("token b".to_owned()), AcceptedLoss::Everything);
@@ -113,7 +113,7 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
 }
 
 #[test]
-fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
+fn a_task_waits_for_an_unadopted_run_to_exit() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
     let until = world.now.mono + Duration::from_secs(1);
     world.lead_after(2, vec![PreviousRunWait { task: "t".into(), until, text: String::new() }]);
@@ -126,7 +126,7 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
 }
 
 #[test]
-fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
+fn an_adopted_run_with_unknown_instances_keeps_the_previous_guard_baseline() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
     let kept = SavedHistory {
         last_success: LastSuccess { instances: Some(BTreeSet::from([7])), ..LastSuccess::default() },
@@ -216,7 +216,7 @@ fn a_trigger_before_or_after_an_adoption_is_not_lost() {
 }
 
 #[test]
-fn an_adopted_run_with_the_present_inputs_does_not_serve_a_new_revision() {
+fn a_new_revision_still_runs_after_an_adopted_run_with_current_inputs() {
     let mut world = adopting(on_members("t", None), &["a1"]);
     world.tasks.definitions().handle_reload([&"t".into()], world.now);
     world.drain();

@@ -55,7 +55,7 @@ impl World {
 }
 
 #[test]
-fn a_guard_is_told_once_and_its_time_survives_a_take_over() {
+fn a_guard_notifies_once_and_its_start_time_survives_failover() {
     let buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(5) });
     let mut world = World::in_sync(TaskSpec { buffer, ..balancer() });
     let changed = world.now.wall;
@@ -75,7 +75,7 @@ fn a_guard_is_told_once_and_its_time_survives_a_take_over() {
 }
 
 #[test]
-fn a_quiet_service_is_not_behind_under_any_leader() {
+fn a_task_with_an_unchanged_service_stays_in_sync_across_failover() {
     let mut world = World::in_sync(balancer());
     world.pass(7_200.0);
     let mut next = world.successor();
@@ -85,7 +85,7 @@ fn a_quiet_service_is_not_behind_under_any_leader() {
 }
 
 #[test]
-fn a_success_serves_only_the_changes_before_its_start() {
+fn a_success_covers_only_changes_from_before_the_run_started() {
     let mut world = World::in_sync(balancer());
     let first = world.now.wall;
     world.web(&["w1", "w2"]);
@@ -101,7 +101,7 @@ fn a_success_serves_only_the_changes_before_its_start() {
 }
 
 #[test]
-fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
+fn paused_time_is_shown_but_excluded_from_the_behind_warning() {
     let mut world = World::in_sync(balancer());
     world.tasks.obstacles().set_pause(Some(pause()));
     for (ids, reason) in [(&["w1", "w2"][..], Some("paused")), (&["w1"], None), (&["w1", "w3"], Some("paused"))] {
@@ -117,7 +117,7 @@ fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
 }
 
 #[test]
-fn a_task_that_nothing_will_run_names_the_command() {
+fn a_failed_or_cancelled_task_suggests_the_run_command() {
     let why = || "why".to_owned();
     for (outcome, reason) in [(Outcome::Failure(why()), "failed"), (Outcome::Cancelled(why()), "cancelled")] {
         let mut world = World::in_sync(without_retry(on_services("a", &["web"])));
@@ -160,7 +160,7 @@ fn a_tick_is_skipped_only_if_no_input_has_changed_since_the_newest_apply() {
 }
 
 #[test]
-fn an_inherited_baseline_guards_each_next_task_of_its_name() {
+fn an_inherited_guard_baseline_applies_to_each_recreated_task() {
     let mut world = World::idle_leader(Vec::new());
     world.tasks.histories().set_inherited_baseline(&"a".into(), Some([1, 2].into()));
     for _ in 0..2 {
@@ -172,7 +172,7 @@ fn an_inherited_baseline_guards_each_next_task_of_its_name() {
 }
 
 #[test]
-fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
+fn a_tick_puts_a_task_behind_while_a_guard_blocks_its_failover_run() {
     let Condition::Services { services, .. } = balancer().condition else { panic!("it watches services") };
     let (inputs, condition) = (vec![ModuleInput::Services(services)], on_schedule("a", "*/5 * * * *").condition);
     let mut next = World::in_sync(TaskSpec { condition, inputs, ..balancer() }).successor();
@@ -209,7 +209,7 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
 }
 
 #[test]
-fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
+fn a_failing_source_puts_tasks_behind_without_blocking_runs() {
     let mut world = World::in_sync(balancer());
     world.tasks.inputs().handle_faults([(service("web"), QueryFault::new("refused".to_owned()))].into());
     world.request("a").unwrap();
@@ -221,7 +221,7 @@ fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
 }
 
 #[test]
-fn a_skipped_trigger_has_an_event_and_does_not_put_off_the_drift_check() {
+fn a_skipped_trigger_records_an_event_and_does_not_delay_the_drift_check() {
     let mut spec = balancer();
     spec.run.drift = Some(Drift { every: Duration::from_secs(30), corrects: false });
     let mut world = World::in_sync(spec);
@@ -241,7 +241,7 @@ fn a_skipped_trigger_has_an_event_and_does_not_put_off_the_drift_check() {
 }
 
 #[test]
-fn every_other_reason_to_run_stays() {
+fn unchanged_inputs_do_not_skip_a_run_that_is_needed_for_another_reason() {
     let (mut as_cts, mut only_watches) = (balancer(), balancer());
     as_cts.run.applies_unchanged = true;
     let Condition::Services { use_as_module_input, .. } = &mut only_watches.condition else {
@@ -262,7 +262,7 @@ fn every_other_reason_to_run_stays() {
 }
 
 #[test]
-fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
+fn an_unapplied_revision_puts_its_task_behind_without_a_trigger() {
     let revision = |number| RevisionKey { number, ..RevisionKey::default() };
     let mut world = World::in_sync(balancer());
     world.tasks.definitions().set_revision("a", revision(1));
@@ -284,7 +284,7 @@ fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
 }
 
 #[test]
-fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
+fn a_guard_is_shown_while_paused_and_an_accepted_loss_applies_on_resume() {
     let mut world = World::in_sync(balancer());
     world.tasks.obstacles().set_pause(Some(pause()));
     world.web(&["green"]);
@@ -298,7 +298,7 @@ fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
 }
 
 #[test]
-fn a_failure_in_a_pause_needs_a_person_only_if_no_retry_follows() {
+fn a_failure_while_paused_needs_attention_only_if_no_retry_follows() {
     for (spec, reason) in [(balancer(), "paused"), (without_retry(on_services("a", &["web"])), "failed")] {
         let mut world = World::in_sync(spec);
         world.web(&["w1", "w2"]);
@@ -310,7 +310,7 @@ fn a_failure_in_a_pause_needs_a_person_only_if_no_retry_follows() {
 }
 
 #[test]
-fn drift_that_waits_for_its_correction_survives_a_take_over() {
+fn a_pending_drift_correction_survives_failover() {
     let mut spec = balancer();
     spec.run.drift = Some(Drift { every: Duration::from_secs(30), corrects: true });
     let mut world = World::in_sync(spec);
@@ -324,7 +324,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
 }
 
 #[test]
-fn an_instance_is_certain_only_if_the_last_success_and_all_attempts_since_agree() {
+fn instance_presence_is_known_only_if_the_last_success_and_later_attempts_agree() {
     use Presence::{Absent, Present, Unknown};
     let presence = |world: &World| {
         ["w1", "w2", "w3"].map(|id| world.tasks.task_states().get("a").unwrap().applied().presence(|it| it.id == id))

@@ -31,7 +31,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
 }
 
 #[test]
-fn an_inspection_is_no_event_has_no_retry_and_serves_no_trigger() {
+fn an_inspection_records_no_event_is_not_retried_and_consumes_no_trigger() {
     let mut world = World::idle_leader(vec![on_members("a", None)]);
     let inspection = try_out(&mut world, on_members("a", None), RunKind::Inspect);
     world.members(&["a", "b"]);
@@ -42,7 +42,7 @@ fn an_inspection_is_no_event_has_no_retry_and_serves_no_trigger() {
 }
 
 #[test]
-fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_lives() {
+fn a_provisional_task_is_dropped_on_lease_loss_but_reserves_its_name_until_exit() {
     let mut world = World::idle_leader(Vec::new());
     let first = try_out(&mut world, command("new"), RunKind::FirstApply);
     world.lose();
@@ -65,7 +65,7 @@ fn a_new_schedule_starts_now_and_not_at_the_last_input() {
 }
 
 #[test]
-fn the_repeat_of_an_interrupted_run_has_its_tick() {
+fn a_rerun_of_an_interrupted_run_keeps_its_scheduled_time() {
     let mut world = World::idle_leader(vec![on_schedule("backup", "* * * * *")]);
     let tick = (world.now.wall + TimeDelta::minutes(1)).to_utc();
     world.pass(60.5);
@@ -85,7 +85,7 @@ fn the_repeat_of_an_interrupted_run_has_its_tick() {
 }
 
 #[test]
-fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() {
+fn a_manual_terraform_command_is_shown_while_running_but_not_recorded_in_history() {
     let mut world = World::idle_leader(vec![module(on_members("a", None))]);
     let before = world.tasks.view().history("a").unwrap().clone();
     let run = manual(&mut world, ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()));
@@ -103,7 +103,7 @@ fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() 
 }
 
 #[test]
-fn a_destruction_is_an_event_unless_it_was_refused_and_matches_no_inputs() {
+fn a_destroy_records_an_event_unless_rejected_and_clears_the_fingerprint() {
     let mut world = World::idle_leader(vec![module(on_members("a", None))]);
     let destroy = || ManualRun::Destroy { plan: String::new(), deletes_task: false };
     let refused = manual(&mut world, destroy());

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn a_change_of_the_members_runs_the_tasks_that_watch_them_and_no_other() {
+fn a_membership_change_triggers_only_tasks_with_a_members_condition() {
     let run_inputs = TaskSpec { inputs: vec![ModuleInput::Members], ..command("fed") };
     let mut world = World::idle_leader(vec![on_members("watches", None), run_inputs, command("other")]);
     world.members(&["a"]);
@@ -15,7 +15,7 @@ fn a_change_of_the_members_runs_the_tasks_that_watch_them_and_no_other() {
 }
 
 #[test]
-fn the_newest_members_are_fed_at_any_start_to_those_who_take_them() {
+fn only_tasks_with_a_members_input_receive_the_latest_member_list() {
     let run_inputs = TaskSpec { inputs: vec![ModuleInput::Members], ..command("fed") };
     let deaf = TaskSpec { condition: Condition::Members { use_as_module_input: false }, ..command("deaf") };
     let mut world = World::idle_leader(vec![run_inputs, deaf]);
@@ -31,7 +31,7 @@ fn the_newest_members_are_fed_at_any_start_to_those_who_take_them() {
 }
 
 #[test]
-fn a_task_that_takes_members_waits_until_they_are_known() {
+fn a_task_that_uses_members_waits_for_the_initial_member_list() {
     let mut world = World::new(vec![on_members("a", None), command("b")]);
     world.lead(1);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
@@ -43,7 +43,7 @@ fn a_task_that_takes_members_waits_until_they_are_known() {
 }
 
 #[test]
-fn the_buffer_gathers_changes_and_each_restarts_it() {
+fn each_change_restarts_the_buffer_period() {
     let mut world = World::idle_leader(vec![on_members("a", Some((5, 20)))]);
     world.members(&["a", "b"]);
     assert_eq!(world.activity("a"), Activity::Buffering(world.in_seconds(5.0)));
@@ -58,7 +58,7 @@ fn the_buffer_gathers_changes_and_each_restarts_it() {
 }
 
 #[test]
-fn the_buffer_never_outlasts_its_maximum() {
+fn the_buffer_period_never_exceeds_its_maximum() {
     let mut world = World::idle_leader(vec![on_members("a", Some((5, 20)))]);
     for n in 0..7 {
         world.members(if n % 2 == 0 { &["a", "b"] } else { &["a"] });
@@ -79,7 +79,7 @@ fn a_maximum_below_the_minimum_wins() {
 }
 
 #[test]
-fn a_request_does_not_wait_for_the_buffer_and_serves_what_it_gathered() {
+fn a_run_request_skips_the_buffer_period_and_includes_buffered_changes() {
     let mut world = World::idle_leader(vec![on_members("a", Some((5, 20)))]);
     world.members(&["a", "b"]);
     world.request("a").unwrap();
@@ -124,7 +124,7 @@ fn requests_during_a_run_make_one_further_run() {
 }
 
 #[test]
-fn a_report_tells_what_runs_and_why() {
+fn a_report_includes_the_task_source_providers_and_run_trigger() {
     let terraform = Work::Terraform(TerraformWork {
         module: "/modules/net".to_owned(),
         version: String::new(),

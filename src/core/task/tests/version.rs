@@ -6,7 +6,7 @@ use super::*;
 use crate::cluster::ClusterVersion;
 
 #[test]
-fn a_task_with_approval_waits_for_the_old_agent_and_then_runs() {
+fn a_task_with_approval_waits_until_the_cluster_version_supports_it() {
     let mut reviewed = module(command("reviewed"));
     reviewed.run.review.approval = Approval::Always;
     let mut world = World::new(vec![reviewed.clone(), command("plain")]);

@@ -5,7 +5,7 @@ use super::*;
 use crate::state::StateFile;
 
 #[test]
-fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
+fn the_task_directory_backend_is_trusted_only_if_it_matches_the_cluster_record() {
     let [old, new, third] = ["old", "new", "third"].map(|path| consul("a", path));
     let record = used(&old);
     let found = [
@@ -22,7 +22,7 @@ fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
 }
 
 #[test]
-fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
+fn state_is_copied_only_if_it_exists_and_does_not_conflict() {
     let record = used(&consul("a", "old"));
     let moving = SearchInputs { recorded: Some(consul("a", "old")), ..places(&record, &consul("a", "new"), None) };
     for (own, recorded, expected) in [
@@ -46,7 +46,7 @@ fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
 }
 
 #[test]
-fn another_address_must_show_each_version_that_was_written_through_another_one() {
+fn a_different_backend_address_must_return_the_latest_written_state_version() {
     let [first, second] = ["a", "b"].map(|address| consul(address, "p"));
     let record = used(&first);
     let with =
@@ -85,7 +85,7 @@ fn resources_from_before_the_upgrade_need_a_state() {
 }
 
 #[test]
-fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
+fn an_older_or_unrelated_state_is_rejected_after_migrating_out_of_the_cluster() {
     let record = Workspace::default();
     let moved = SearchInputs {
         cluster: ClusterStorage::MigratedOut(version("l", 5)),
@@ -130,7 +130,7 @@ fn no_plan_is_made_with_the_resources_of_another_task() {
 }
 
 #[test]
-fn another_url_in_the_environment_must_show_the_state() {
+fn a_changed_backend_url_in_the_environment_holds_the_task_if_state_is_missing() {
     let record = used(&empty_http_block(Some("old")));
     for own in [empty_http_block(Some("new")), empty_http_block(None)] {
         let places = SearchInputs { is_initialized: true, ..places(&record, &own, Some(&own)) };

@@ -18,7 +18,7 @@ fn entry(node: &str, id: &str, checks: &Value) -> Value {
 }
 
 #[test]
-fn the_nodes_address_stands_in_and_tags_are_sorted() {
+fn the_address_defaults_to_the_node_address_and_tags_are_sorted() {
     let found = service(&json!([entry("n1", "web", &json!([]))]));
     let Instance { address, tags, port, status, node_id, node_datacenter, meta, .. } = &found[0];
     assert_eq!((address.as_str(), *port, status.as_str()), ("10.0.0.1", 80, "passing"));
@@ -30,7 +30,7 @@ fn the_nodes_address_stands_in_and_tags_are_sorted() {
 }
 
 #[test]
-fn the_worst_check_decides_and_maintenance_before_all() {
+fn status_is_the_worst_check_and_maintenance_takes_precedence() {
     let check = |id: &str, status: &str| json!({"CheckID": id, "Status": status});
     let status = |checks: Value| service(&json!([entry("n", "i", &checks)])).remove(0).status;
     assert_eq!(status(json!([check("a", "passing"), check("b", "warning")])), "warning");
@@ -42,7 +42,7 @@ fn the_worst_check_decides_and_maintenance_before_all() {
 }
 
 #[test]
-fn instances_are_sorted_and_a_change_that_is_not_shown_changes_the_revision() {
+fn instances_are_sorted_and_check_output_changes_the_revision() {
     let check = |output: &str| json!([{"CheckID": "c", "Status": "passing", "Output": output}]);
     let (a, b) = (entry("n2", "a", &check("")), entry("n1", "b", &check("")));
     let found = service(&json!([a, b]));
@@ -54,7 +54,7 @@ fn instances_are_sorted_and_a_change_that_is_not_shown_changes_the_revision() {
 }
 
 #[test]
-fn the_way_in_which_a_backend_writes_empty_values_is_no_change() {
+fn null_and_empty_values_are_equivalent() {
     let plain =
         json!([{"Node": {"Node": "n", "Meta": null}, "Service": {"Tags": null, "ModifyIndex": 5}, "Checks": null}]);
     let mut streamed =
@@ -71,7 +71,7 @@ fn an_instance_with_several_ports_has_its_default_port() {
 }
 
 #[test]
-fn an_absent_key_is_empty_and_a_value_that_is_not_text_is_replaced_where_it_is_not() {
+fn a_missing_key_is_empty_and_invalid_utf8_is_replaced() {
     let kv = Endpoint::Kv(KvQuery { path: "a".into(), ..KvQuery::default() });
     assert_eq!(parse(&kv, 404, b""), Ok(Content::Kv(Arc::default())));
     let body = br#"[{"Key":"a","Value":"aP8h"},{"Key":"a/b","Value":null}]"#;
@@ -90,7 +90,7 @@ fn the_catalog_sorts_tags() {
 }
 
 #[test]
-fn checks_are_told_apart_by_service() {
+fn checks_are_hashed_per_service() {
     let check = |service: &str, index: u64| {
         json!({"Node": "n", "CheckID": service, "ServiceName": service,
         "Status": "passing", "ModifyIndex": index})

@@ -137,7 +137,7 @@ impl Bench {
 }
 
 #[test]
-fn an_index_is_waited_for_and_one_that_goes_back_is_not() {
+fn queries_block_on_the_last_index_and_reset_it_if_it_decreases() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     assert_eq!(bench.index(&at(&web)), None);
@@ -211,7 +211,7 @@ fn a_watch_that_consul_refuses_is_repeated_every_few_seconds() {
 }
 
 #[test]
-fn a_refusal_is_reported_and_asked_again_slowly() {
+fn a_rejected_query_is_reported_and_retried_slowly() {
     let mut bench = Bench::new(&[key("a")]);
     let refusal = ConsulError::Response { status: 400, body: "Invalid query parameter".into() };
     bench.reply(&at(&key("a")), Err(refusal.clone()));
@@ -223,7 +223,7 @@ fn a_refusal_is_reported_and_asked_again_slowly() {
 }
 
 #[test]
-fn a_refresh_asks_without_an_index_and_waits_for_an_answer_that_is_held_back() {
+fn a_refresh_is_nonblocking_and_waits_for_a_response_pending_confirmation() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.reply(&at(&web), Ok((7, instances(&["a"]))));
@@ -241,7 +241,7 @@ fn a_refresh_asks_without_an_index_and_waits_for_an_answer_that_is_held_back() {
 }
 
 #[test]
-fn an_empty_service_is_believed_within_a_second_after_a_second_look() {
+fn an_empty_service_is_accepted_within_a_second_after_a_confirming_read() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.reply(&at(&web), Ok((7, instances(&["a"]))));
@@ -260,7 +260,7 @@ fn an_empty_service_is_believed_within_a_second_after_a_second_look() {
 }
 
 #[test]
-fn an_empty_answer_of_a_restarted_consul_is_not_believed_at_once() {
+fn an_empty_response_from_a_restarted_consul_is_not_accepted_immediately() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.reply(&at(&web), Ok((700, instances(&["a"]))));
@@ -281,7 +281,7 @@ fn an_empty_answer_of_a_restarted_consul_is_not_believed_at_once() {
 }
 
 #[test]
-fn without_a_leader_nothing_is_believed_to_be_gone() {
+fn empty_responses_are_not_accepted_while_consul_has_no_leader() {
     let web = service("web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     bench.reply(&at(&web), Ok((7, instances(&["a"]))));
@@ -442,7 +442,7 @@ fn with_a_connection_for_each_service_a_change_costs_one_request() {
 }
 
 #[test]
-fn a_change_while_its_read_is_out_is_read_again() {
+fn a_change_during_an_in_flight_read_causes_another_read() {
     let regexp = ConsulQuery::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
     let mut bench = Bench::together(std::slice::from_ref(&regexp));
     answer_all(&mut bench, 5, &names(&["consul", "web"]), &checks(&[("web", 1)]), |_| instances(&["a"]));
@@ -461,7 +461,7 @@ fn a_change_while_its_read_is_out_is_read_again() {
 }
 
 #[test]
-fn a_regexp_takes_in_new_names_and_drops_old_ones() {
+fn a_regexp_query_tracks_added_and_removed_services() {
     let regexp = ConsulQuery::Services(RegexpQuery { regexp: "^web".into(), ..RegexpQuery::default() });
     let mut bench = Bench::new(std::slice::from_ref(&regexp));
     answer_all(&mut bench, 5, &names(&["consul"]), &checks(&[]), |_| instances(&["a"]));
@@ -480,7 +480,7 @@ fn a_regexp_takes_in_new_names_and_drops_old_ones() {
 }
 
 #[test]
-fn a_sentinel_that_failed_marks_everything_when_it_is_back() {
+fn all_services_are_reread_when_a_failed_sentinel_recovers() {
     let regexp = ConsulQuery::Services(RegexpQuery::default());
     let mut bench = Bench::together(std::slice::from_ref(&regexp));
     let catalog = names(&["a", "b"]);
@@ -499,7 +499,7 @@ fn a_sentinel_that_failed_marks_everything_when_it_is_back() {
 }
 
 #[test]
-fn equal_queries_share_a_watch_and_those_no_longer_wanted_end() {
+fn unused_watches_are_stopped_and_an_invalid_regexp_is_reported() {
     let (web, other) = (service("web"), key("k"));
     let mut bench = Bench::new(&[web.clone(), other.clone()]);
     assert_eq!(bench.out.len(), 2);

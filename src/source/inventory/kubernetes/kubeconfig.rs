@@ -294,7 +294,7 @@ users:
     }
 
     #[test]
-    fn the_first_definition_wins_and_paths_begin_at_their_file() {
+    fn the_first_definition_wins_and_paths_are_relative_to_their_file() {
         let dir = tempfile::tempdir().unwrap();
         let files = [("first", FIRST), ("second", SECOND), ("token", "hunter2\n")].map(|(name, text)| {
             std::fs::write(dir.path().join(name), text).unwrap();

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn inventories_take_turns_at_a_client_and_share_its_timeout() {
+    async fn inventories_serialize_requests_per_nomad_client_and_share_its_backoff() {
         let budget = ConnectionBudget::<()>::new();
         let mut turn = budget.lock_node("a").await;
         assert!(budget.lock_node("a").now_or_never().is_none());

@@ -319,7 +319,7 @@ mod tests {
     const START: Duration = Duration::ZERO;
 
     #[test]
-    fn a_failing_check_counts_for_its_service_however_the_job_names_it() {
+    fn a_failing_check_matches_literal_and_interpolated_service_names() {
         for (service, task, counts) in [
             ("web", "", true),
             ("db", "web", false),
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_keeps_the_last_health_or_else_that_of_the_deployment() {
+    fn an_unreachable_client_falls_back_to_last_known_or_deployment_health() {
         let catalog = catalog(&[(Running, Some(true)), (Running, Some(false)), (Running, None), (Pending, None)]);
         let mut health = Health::default();
         assert_eq!(passing(&mut health, &catalog), [true, false, false, false]);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_check_keeps_the_last_verdict() {
+    fn a_pending_check_keeps_the_last_known_health() {
         for (what, steps) in [
             ("new allocation", &[("pending", false), ("success pending", false), ("success success", true)][..]),
             ("edited", &[("success", true), ("pending", true), ("pending", true), ("failure", false)]),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_that_are_set_up_late_are_told_from_added_ones() {
+    fn late_initial_checks_are_distinguished_from_checks_added_by_a_job_update() {
         for (job_version, expected) in [(0, false), (1, true)] {
             let mut catalog = catalog(&[(Pending, None)]);
             let mut health = Health::default();
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn inherited_verdicts_last_until_a_check_has_a_result() {
+    fn inherited_health_is_used_until_a_check_has_a_result() {
         let catalog = catalog(&[(Running, None), (Running, Some(true)), (Running, None)]);
         let verdicts = [(0, true), (1, false)].map(|(number, it)| (SeenNames::hash_id(&registration(number).id), it));
         let mut health = Health { last_known: verdicts.into(), ..Health::default() };
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_allocations_stay_only_while_their_service_has_no_other() {
+    fn unknown_allocations_are_kept_only_if_their_service_has_no_running_one() {
         let all = |first| catalog(&[first, Unknown, Unknown, Ended].map(|status| (status, Some(true))));
         let mut health = Health::default();
         assert_eq!(passing(&mut health, &all(Running)), [true, false, false, false]);
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_between_polls_are_bounded_and_a_client_that_hangs_is_left_alone() {
+    fn requests_between_polls_are_bounded_and_unresponsive_clients_are_backed_off() {
         let mut health = Health::default();
         health.handle_catalog(&catalog(&[(Running, None); 100]), START);
         for allocation in health.unqueried_allocations(START).concat() {

@@ -8,7 +8,7 @@ use super::*;
 use crate::consul::settings::{Tls, Transport};
 
 #[tokio::test]
-async fn a_secret_of_the_first_kv_version_is_read_with_token_and_namespace() {
+async fn a_kv_v1_secret_is_read_with_token_and_namespace() {
     let vault = Vault::start().await;
     let client = Client::connect(&Settings { namespace: "team".to_owned(), ..vault.settings() }).await.unwrap();
     let response = client.read("kv/fw").await.unwrap().body;
@@ -21,7 +21,7 @@ async fn a_secret_of_the_first_kv_version_is_read_with_token_and_namespace() {
 }
 
 #[tokio::test]
-async fn a_path_of_the_second_version_may_leave_out_data() {
+async fn a_kv_v2_path_may_omit_the_data_segment() {
     let vault = Vault::start().await;
     let client = Client::connect(&vault.settings()).await.unwrap();
     for path in ["secret/fw", "/secret/data/fw", "secret/fw?version=2"] {
@@ -45,7 +45,7 @@ async fn a_wrapping_token_is_unwrapped_before_anything_is_read() {
 }
 
 #[tokio::test]
-async fn refusals_say_why_and_no_token() {
+async fn errors_give_the_reason_without_leaking_the_token() {
     let vault = Vault::start().await;
     let client = Client::connect(&Settings { token: "s.other".into(), ..vault.settings() }).await.unwrap();
     let error = client.read("kv/fw").await.unwrap_err();
@@ -63,7 +63,7 @@ async fn refusals_say_why_and_no_token() {
 }
 
 #[tokio::test]
-async fn a_sealed_vault_is_asked_again_and_one_that_is_away_is_named() {
+async fn a_sealed_vault_is_retried_and_an_unreachable_one_is_reported() {
     let vault = Vault::start().await;
     let client = Client::connect(&vault.settings()).await.unwrap();
     assert_eq!(client.read("kv/sealed").await.unwrap().body["data"]["x"], 1, "the second answer counts");
@@ -73,7 +73,7 @@ async fn a_sealed_vault_is_asked_again_and_one_that_is_away_is_named() {
 }
 
 #[tokio::test]
-async fn a_socket_is_as_good_as_an_address() {
+async fn unix_socket_addresses_are_supported() {
     let vault = Vault::start().await;
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("vault.sock");
@@ -95,7 +95,7 @@ async fn a_socket_is_as_good_as_an_address() {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_errors() {
+async fn invalid_address_and_tls_settings_are_errors() {
     let vault = Vault::start().await;
     let wrong = Settings { address: "nowhere".to_owned(), ..vault.settings() };
     assert!(Client::connect(&wrong).await.unwrap_err().to_string().contains("nowhere"));

@@ -82,7 +82,7 @@ fn services_are_rendered_as_cts_does() {
 }
 
 #[test]
-fn parts_follow_the_condition_then_the_inputs_and_entries_stand_alone() {
+fn the_condition_is_rendered_before_the_module_inputs() {
     let catalog = CatalogQuery { regexp: "^w".to_owned(), ..CatalogQuery::default() };
     let kv = KvQuery { path: "edge".to_owned(), recurse: true, ..KvQuery::default() };
     let condition = Condition::CatalogServices { catalog: catalog.clone(), use_as_module_input: true };
@@ -123,7 +123,7 @@ fn a_query_that_is_only_watched_renders_nothing_and_needs_no_data() {
 }
 
 #[test]
-fn without_an_answer_nothing_is_rendered() {
+fn rendering_fails_without_query_data() {
     let kv = KvQuery { path: "edge".to_owned(), ..KvQuery::default() };
     let task = task(Condition::ConsulKv { kv: kv.clone(), use_as_module_input: true }, Vec::new());
     let error = body(&task, &Inputs::default()).unwrap_err();

@@ -157,7 +157,7 @@ mod tests {
     ];
 
     #[test]
-    fn an_acknowledged_write_that_the_next_leader_lacks_is_found() {
+    fn an_acknowledged_write_missing_on_the_next_leader_is_detected() {
         let [seven, eight] = WRITTEN;
         let acknowledged = Fact::Acknowledged { key: "k", value: 8 };
         let (old, new) = (registers(7), registers(8));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_value_that_comes_back_is_found_and_one_that_is_gone_is_not() {
+    fn a_deleted_value_is_a_violation_only_if_it_reappears() {
         let [seven, eight] = WRITTEN;
         let deleted = Fact::Deleted { key: "k", value: 9, stamp: stamp(1, 3) };
         let acknowledged = |value| Fact::Acknowledged { key: "k", value };
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_served_and_is_gone_is_found() {
+    fn losing_a_previously_served_value_is_detected() {
         let [seven, eight] = WRITTEN;
         let old = registers(7);
         let served = Fact::Served { key: "k", value: 8, epoch: Epoch(2) };

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_a_batch_is_found_unless_a_later_one_has_replaced_the_rest() {
+    fn a_partial_batch_is_detected_unless_a_later_batch_replaced_the_rest() {
         let stamp = |seq| WriteVersion { epoch: Epoch(1), seq: Seq(seq) };
         let first = [0, 1].map(second_write);
         let second = [4, 5].map(second_write);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_recovery_without_a_mark_may_split_a_batch() {
+    fn only_a_later_recovery_at_an_older_cluster_version_may_split_a_batch() {
         let stamp = |epoch| WriteVersion { epoch: Epoch(epoch), seq: Seq(1) };
         let batch = [0, 1].map(second_write);
         let registers = Registers::from_iter([

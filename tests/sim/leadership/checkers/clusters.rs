@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_cluster_is_found() {
+    fn a_second_bootstrapped_cluster_is_detected() {
         let fact = |n| Fact::Formed { cluster: ClusterId([n; 16]) };
         assert_eq!(finds(&mut Clusters::default(), &[fact(1), fact(1)]), None);
         assert_eq!(finds(&mut Clusters::default(), &[fact(1), fact(2)]), Some("I11"));

@@ -24,7 +24,7 @@ mod tests {
     use quorate_proto::Epoch;
 
     #[test]
-    fn a_leader_without_the_contents_is_found() {
+    fn a_leader_missing_value_contents_on_disk_is_detected() {
         let fact = |on_disk| Fact::Contents { key: "k", epoch: Epoch(2), on_disk };
         assert_eq!(finds(&mut Contents, &[fact(true), fact(true)]), None);
         assert_eq!(finds(&mut Contents, &[fact(true), fact(false)]), Some("contents"));

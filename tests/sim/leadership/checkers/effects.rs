@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_effect_of_a_lapsed_or_older_epoch_is_found() {
+    fn a_side_effect_from_an_expired_or_older_epoch_is_detected() {
         let who = ProcessId { host: 0, disk: 0, life: 0 };
         let fact = |epoch, live, excused| Fact::Effect { epoch: Epoch(epoch), who, live, excused };
         assert_eq!(finds(&mut Effects::default(), &[fact(1, true, false), fact(2, true, false)]), None);

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoch_that_falls_is_found() {
+    fn a_decreasing_epoch_is_detected() {
         let fact = |life, epoch| Fact::HighestEpoch { life, epoch: Epoch(epoch) };
         assert_eq!(finds(&mut Epochs::default(), &[fact(1, 5), fact(2, 1), fact(1, 5)]), None);
         assert_eq!(finds(&mut Epochs::default(), &[fact(1, 5), fact(1, 4)]), Some("epoch"));

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_token_that_was_accepted_is_found() {
+    fn accepting_an_older_fencing_token_is_detected() {
         let fact = |token| Fact::Accepted { token: Epoch(token) };
         assert_eq!(finds(&mut Fence::default(), &[fact(1), fact(2), fact(2)]), None);
         assert_eq!(finds(&mut Fence::default(), &[fact(2), fact(1)]), Some("I8"));

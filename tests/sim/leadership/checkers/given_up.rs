@@ -33,7 +33,7 @@ mod tests {
     use crate::leadership::facts::ProcessId;
 
     #[test]
-    fn a_leader_of_a_claim_that_it_gave_up_is_found() {
+    fn leading_under_an_abandoned_claim_is_detected() {
         let who = |life| ProcessId { host: 0, disk: 1, life };
         let leads = |epoch, life| Fact::Leads { epoch: Epoch(epoch), who: who(life) };
         let gives_up = Fact::ClaimAbandoned { epoch: Epoch(3), who: who(7) };

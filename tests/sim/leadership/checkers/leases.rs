@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_that_is_too_long_is_found() {
+    fn a_lease_that_is_too_long_is_detected() {
         assert_eq!(finds(&mut Leases, &[Fact::Lease { left: 9, longest: 9 }]), None);
         assert_eq!(finds(&mut Leases, &[Fact::Lease { left: 10, longest: 9 }]), Some("lease"));
     }

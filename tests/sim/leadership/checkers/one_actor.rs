@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_processes_of_one_agent_under_one_epoch_are_found() {
+    fn two_processes_of_one_agent_leading_in_one_epoch_are_detected() {
         let who = |life| ProcessId { host: 0, disk: 1, life };
         let fact = |epoch, life| Fact::Leads { epoch: Epoch(epoch), who: who(life) };
         assert_eq!(finds(&mut OneActor::default(), &[fact(1, 1), fact(1, 1), fact(2, 2)]), None);

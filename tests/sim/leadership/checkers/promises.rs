@@ -42,13 +42,13 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_that_falls_is_found() {
+    fn a_decreasing_promised_epoch_is_detected() {
         assert_eq!(finds(&mut Promises::default(), &[on_disk(1), on_disk(3), on_disk(3)]), None);
         assert_eq!(finds(&mut Promises::default(), &[on_disk(3), on_disk(2)]), Some("I2"));
     }
 
     #[test]
-    fn an_answer_that_was_not_on_disk_is_found_after_the_crash() {
+    fn a_response_with_an_unpersisted_promise_is_detected_after_a_crash() {
         let answered = Fact::VoterResponded { disk: 1, epoch: Epoch(4) };
         assert_eq!(finds(&mut Promises::default(), &[on_disk(3), answered, on_disk(3)]), Some("I2"));
     }

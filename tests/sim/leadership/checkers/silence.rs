@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_after_the_end_is_found() {
+    fn output_after_a_fatal_error_is_detected() {
         let (fatal, output) = (Fact::Fatal { life: 1 }, Fact::Output { life: 1 });
         let others = [fatal.clone(), Fact::Output { life: 2 }];
         assert_eq!(finds(&mut Silence::default(), &others), None);

@@ -30,7 +30,7 @@ mod tests {
     use quorate_proto::{Epoch, Seq};
 
     #[test]
-    fn two_values_under_one_stamp_are_found() {
+    fn two_values_with_the_same_version_are_detected() {
         let stamp = WriteVersion { epoch: Epoch(2), seq: Seq(3) };
         let [a, b] = [b"a", b"b"].map(|text| Value::Inline(text.to_vec()));
         let fact = |value| Fact::RegisterWritten { key: "k", stamp, value: Some(value) };

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_storm_is_found() {
+    fn a_timer_storm_is_detected() {
         let spin = Fact::PastDeadline { life: 1, reason: "a reason" };
         let mut history = vec![spin.clone(); IN_A_ROW_MAX as usize];
         assert_eq!(finds(&mut Timers::default(), &history), None);

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn two_voters_at_once_are_found() {
+    fn changing_two_voters_at_once_is_detected() {
         let (three, four, five) = (voters("abc"), voters("abcd"), voters("abcde"));
         let on_disk: BTreeMap<Voter, WriteVersion> = three.0.iter().map(|v| (v.clone(), stamp(1, 1))).collect();
         let sent = |stamp, voters| Fact::VotersSent { stamp, voters, on_disk: &on_disk };

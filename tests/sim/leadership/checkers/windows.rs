@@ -31,7 +31,7 @@ mod tests {
     use quorate_proto::Epoch;
 
     #[test]
-    fn two_open_windows_are_found() {
+    fn overlapping_leader_leases_are_detected() {
         let one = (Epoch(1), ProcessId { host: 0, disk: 0, life: 0 });
         let two = (Epoch(2), ProcessId { host: 1, disk: 1, life: 1 });
         assert_eq!(finds(&mut Windows, &[Fact::Windows { open: &[] }, Fact::Windows { open: &[one] }]), None);

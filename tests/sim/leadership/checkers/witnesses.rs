@@ -26,7 +26,7 @@ mod tests {
     use crate::leadership::facts::ProcessId;
 
     #[test]
-    fn a_witness_that_claims_is_found() {
+    fn a_witness_that_claims_leadership_is_detected() {
         let who = ProcessId { host: 1, disk: 1, life: 1 };
         let leads = Fact::Leads { epoch: Epoch(1), who };
         assert_eq!(finds(&mut Witnesses, &[leads.clone(), leads.clone()]), None);

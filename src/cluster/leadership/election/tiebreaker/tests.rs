@@ -23,13 +23,13 @@ fn settled() -> Pair {
 }
 
 #[test]
-fn the_first_leader_that_both_elect_names_both() {
+fn the_first_leader_records_both_agents_in_the_consul_witness() {
     let pair = settled();
     assert!(pair.machines.values().all(|machine| machine.alarms().count() == 0 && machine.node.uses_consul_witness()));
 }
 
 #[test]
-fn a_leader_whose_follower_is_lost_leads_on_under_its_epoch_and_names_both_when_it_is_back() {
+fn a_leader_keeps_its_epoch_without_its_follower_and_relists_it_on_rejoin() {
     let mut pair = settled();
     pair.stop(2);
     assert!(pair.writes(1, "alone"));
@@ -46,7 +46,7 @@ fn a_leader_whose_follower_is_lost_leads_on_under_its_epoch_and_names_both_when_
 }
 
 #[test]
-fn a_follower_takes_over_from_a_dead_leader_when_its_lease_is_over_and_not_before() {
+fn failover_happens_only_after_the_leader_lease_expires() {
     let mut pair = settled();
     pair.stop(1);
     pair.pass(600);
@@ -57,7 +57,7 @@ fn a_follower_takes_over_from_a_dead_leader_when_its_lease_is_over_and_not_befor
 }
 
 #[test]
-fn one_agent_leads_on_when_the_two_do_not_hear_each_other() {
+fn exactly_one_agent_leads_during_a_partition() {
     let mut pair = settled();
     pair.cut(2);
     pair.pass(5_000);
@@ -77,7 +77,7 @@ fn one_agent_leads_on_when_the_two_do_not_hear_each_other() {
 }
 
 #[test]
-fn an_agent_that_lacks_what_the_other_wrote_alone_never_leads() {
+fn an_agent_that_missed_solo_writes_cannot_become_leader_alone() {
     let mut pair = settled();
     pair.stop(2);
     assert!(pair.writes(1, "alone"));
@@ -93,7 +93,7 @@ fn an_agent_that_lacks_what_the_other_wrote_alone_never_leads() {
 }
 
 #[test]
-fn a_consul_that_is_away_costs_nothing_until_an_agent_is_lost_too_and_is_an_alarm() {
+fn a_consul_outage_only_raises_an_alarm_until_an_agent_also_fails() {
     let mut pair = settled();
     pair.without_consul.extend([1, 2]);
     pair.pass(60_000);
@@ -113,7 +113,7 @@ fn a_consul_that_is_away_costs_nothing_until_an_agent_is_lost_too_and_is_an_alar
 }
 
 #[test]
-fn a_missing_or_foreign_register_elects_no_leader() {
+fn a_missing_or_foreign_witness_record_prevents_failover() {
     for is_invalid in [None, Some(ClusterId([8; 16]))] {
         let mut pair = settled();
         let before = pair.record.clone().unwrap();
@@ -135,7 +135,7 @@ fn a_missing_or_foreign_register_elects_no_leader() {
 }
 
 #[test]
-fn an_agent_that_lost_its_disk_is_a_voter_again_after_it_has_copied_everything() {
+fn an_agent_that_lost_its_disk_becomes_a_voter_again_after_catching_up() {
     let mut pair = settled();
     pair.stop(2);
     assert!(pair.writes(1, "alone"));
@@ -158,7 +158,7 @@ fn an_agent_that_lost_its_disk_is_a_voter_again_after_it_has_copied_everything()
 }
 
 #[test]
-fn a_voter_that_leaves_for_good_is_removed_and_a_third_agent_only_takes_the_place_of_a_second() {
+fn a_removed_voter_is_also_removed_from_the_consul_witness() {
     let mut pair = settled();
     let now = pair.now();
     assert_eq!(pair.machines.get_mut(&1).unwrap().remove_voter(&process(2).id, now), Ok(()));
@@ -168,7 +168,7 @@ fn a_voter_that_leaves_for_good_is_removed_and_a_third_agent_only_takes_the_plac
 }
 
 #[test]
-fn two_agents_with_different_keys_never_lead_at_the_same_time() {
+fn agents_with_different_witness_keys_never_lead_at_the_same_time() {
     for hand_overs in 0..4 {
         // a2 gets another path first, and a1 keeps the old one.
         let mut pair = settled();
@@ -194,7 +194,7 @@ fn two_agents_with_different_keys_never_lead_at_the_same_time() {
 }
 
 #[test]
-fn a_leader_that_waits_for_its_runs_before_it_stops_names_the_other_agent_again() {
+fn a_draining_leader_relists_a_rejoined_follower_in_the_witness() {
     let mut pair = settled();
     let now = pair.now();
     pair.machines.get_mut(&1).unwrap().step_down("it stops", true, now);
@@ -210,7 +210,7 @@ fn a_leader_that_waits_for_its_runs_before_it_stops_names_the_other_agent_again(
 }
 
 #[test]
-fn an_agent_that_stops_waits_until_the_key_names_its_successor() {
+fn graceful_shutdown_waits_until_the_witness_lists_the_successor() {
     for (has_consul, asked_before) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut pair = settled();
         pair.stop(2);
@@ -232,7 +232,7 @@ fn an_agent_that_stops_waits_until_the_key_names_its_successor() {
 }
 
 #[test]
-fn an_agent_that_only_the_key_names_can_leave() {
+fn the_only_agent_listed_in_the_witness_can_be_removed() {
     let mut pair = settled();
     pair.stop(2);
     pair.pass(1_000);
@@ -251,7 +251,7 @@ fn an_agent_that_only_the_key_names_can_leave() {
 }
 
 #[test]
-fn a_voter_that_grants_but_whose_registers_do_not_arrive_counts_as_away() {
+fn a_voter_that_grants_but_fails_to_send_its_registers_is_treated_as_unavailable() {
     let mut pair = settled();
     pair.stop(2);
     assert!(pair.writes(1, "alone"));
@@ -266,7 +266,7 @@ fn a_voter_that_grants_but_whose_registers_do_not_arrive_counts_as_away() {
 }
 
 #[test]
-fn an_agent_that_restarts_again_and_again_does_not_keep_the_other_one_from_leading() {
+fn a_crash_looping_agent_does_not_prevent_the_other_from_leading() {
     let mut pair = settled();
     for _ in 0..30 {
         pair.crash(1);
@@ -276,7 +276,7 @@ fn an_agent_that_restarts_again_and_again_does_not_keep_the_other_one_from_leadi
 }
 
 #[test]
-fn old_reads_cause_no_fast_loop_of_requests() {
+fn stale_reads_do_not_cause_a_busy_loop_of_requests() {
     let mut pair = settled();
     pair.stale = true;
     pair.pass(20_000);

@@ -28,7 +28,7 @@ fn an_epoch_is_promised_to_one_process_only() {
 }
 
 #[test]
-fn a_running_lease_refuses_others_until_it_ends() {
+fn an_active_lease_blocks_other_claims_until_it_expires() {
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &process("a", 1), D, D).unwrap();
     let refusal = voter.promise(Epoch(2), &process("b", 1), D, D + D / 2).unwrap_err();
@@ -37,7 +37,7 @@ fn a_running_lease_refuses_others_until_it_ends() {
 }
 
 #[test]
-fn after_a_restart_the_recorded_lease_is_waited_for() {
+fn a_restarted_voter_waits_for_the_persisted_lease_to_expire() {
     let promise = Promise { epoch: Epoch(4), holder: process("a", 1), lease: D * 3 };
     let voter = acceptor(Some(promise));
     let other = process("a", 2);
@@ -47,7 +47,7 @@ fn after_a_restart_the_recorded_lease_is_waited_for() {
 }
 
 #[test]
-fn a_renewal_is_never_longer_than_what_a_restart_waits_for() {
+fn a_renewal_never_exceeds_the_persisted_lease_duration() {
     let a = process("a", 1);
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &a, D / 2, D).unwrap();
@@ -66,7 +66,7 @@ fn a_late_claim_does_not_shorten_a_renewed_lease() {
 }
 
 #[test]
-fn an_ended_lease_is_not_extended_by_messages_in_flight() {
+fn a_released_lease_is_not_extended_by_in_flight_messages() {
     let (a, b) = (process("a", 1), process("b", 1));
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &a, D, D).unwrap();
@@ -79,7 +79,7 @@ fn an_ended_lease_is_not_extended_by_messages_in_flight() {
 }
 
 #[test]
-fn a_stale_write_is_refused_and_a_newer_one_is_a_promise() {
+fn a_stale_write_is_rejected_and_a_newer_write_implies_a_promise() {
     let (a, b) = (process("a", 1), process("b", 1));
     let mut voter = acceptor(None);
     voter.promise(Epoch(3), &a, D, D).unwrap();
@@ -89,7 +89,7 @@ fn a_stale_write_is_refused_and_a_newer_one_is_a_promise() {
 }
 
 #[test]
-fn a_write_of_the_winner_ends_a_promise_of_the_same_epoch_to_another() {
+fn a_write_from_the_election_winner_replaces_a_promise_for_the_same_epoch() {
     let (a, b) = (process("a", 1), process("b", 1));
     let mut voter = acceptor(None);
     voter.promise(Epoch(3), &a, D, D).unwrap();
@@ -102,7 +102,7 @@ fn a_write_of_the_winner_ends_a_promise_of_the_same_epoch_to_another() {
 }
 
 #[test]
-fn applied_counts_without_gaps() {
+fn the_applied_sequence_number_does_not_advance_past_gaps() {
     let a = process("a", 1);
     let mut voter = acceptor(None);
     voter.promise(Epoch(1), &a, D, D).unwrap();
@@ -116,7 +116,7 @@ fn applied_counts_without_gaps() {
 }
 
 #[test]
-fn a_rogue_epoch_is_not_believed() {
+fn an_implausible_epoch_is_rejected() {
     let promise = Promise { epoch: Epoch(7), holder: process("a", 1), lease: Duration::ZERO };
     let mut voter = acceptor(Some(promise));
     for rogue in [u64::MAX, u64::MAX - 1, EPOCH_MAX, 8 + JUMP_MAX] {
@@ -140,7 +140,7 @@ fn a_reported_epoch_raises_the_next_claim_only_within_the_plausible_range() {
 }
 
 #[test]
-fn a_new_data_directory_joins_a_cluster_of_any_age() {
+fn a_new_data_directory_accepts_any_valid_initial_epoch() {
     let mut learner = acceptor(None);
     assert!(learner.write(Epoch(1 << 40), Seq(1), &[], &process("a", 1)).is_ok());
     assert!(learner.write(Epoch(1 << 62), Seq(1), &[], &process("a", 1)).is_err(), "from now on it knows");

@@ -141,14 +141,14 @@ fn a_claim_wins_although_all_keys_of_the_voter_are_older() {
 }
 
 #[test]
-fn a_claim_wins_although_its_data_takes_many_leases_and_sends_nothing_twice() {
+fn a_claim_succeeds_without_resending_when_recovery_spans_many_lease_periods() {
     let sent = elected(1, 2).sent;
     // One pull and one write-back.
     assert!(sent < 2 * KEYS * (VALUE_BYTES + 100), "{sent} bytes");
 }
 
 #[test]
-fn a_follower_catches_up_although_each_bucket_has_keys_that_the_leader_lacks() {
+fn a_follower_with_extra_uncommitted_keys_in_every_bucket_catches_up() {
     let mut cluster = elected(2, 2);
     cluster.start(3, "uncommitted", 1);
     cluster.run_until(|cluster| cluster.machines[&3].node.acceptor.applied() > Seq(0));
@@ -170,7 +170,7 @@ fn a_claim_wins_with_an_older_voter_that_ignores_the_cursor() {
 }
 
 #[test]
-fn a_claim_uses_nothing_of_a_voter_whose_last_part_is_missing() {
+fn a_claim_ignores_data_from_a_voter_whose_transfer_is_incomplete() {
     let arrives = |from, body: &mut Body| from != 3 || !matches!(body, Body::Values { complete: true, .. });
     let mut cluster = SlowCluster { filter: Some(arrives), ..SlowCluster::default() };
     cluster.start(1, "task", 0);
@@ -203,7 +203,7 @@ fn a_recovery_keeps_the_keys_of_a_batch_together() {
 }
 
 #[test]
-fn a_claimant_that_hears_nothing_any_more_gives_up_after_two_leases() {
+fn a_claim_without_responses_is_abandoned_after_two_lease_periods() {
     let mut cluster = SlowCluster::default();
     cluster.start(1, "task", 1);
     cluster.start(2, "task", 2);

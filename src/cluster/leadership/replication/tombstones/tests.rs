@@ -66,14 +66,14 @@ fn forgotten() -> (Acceptor, Acceptor) {
 }
 
 #[test]
-fn forgotten_registers_are_removed_and_live_ones_stay() {
+fn tombstones_are_purged_and_live_registers_are_kept() {
     let (here, _) = forgotten();
     assert_eq!(here.registers().keys().collect::<Vec<_>>(), ["kept", VOTERS_KEY]);
     assert_eq!(here.tombstone_count(), 0);
 }
 
 #[test]
-fn an_old_value_of_a_member_that_was_away_stays_deleted() {
+fn a_stale_value_from_an_offline_member_does_not_undo_a_deletion() {
     let (here, away) = forgotten();
     for merged in [merged(&here, &away), merged(&away, &here)] {
         assert!(!lives(&merged, "gone") && lives(&merged, "kept"));
@@ -81,7 +81,7 @@ fn an_old_value_of_a_member_that_was_away_stays_deleted() {
 }
 
 #[test]
-fn a_late_copy_of_an_old_write_brings_nothing_back() {
+fn a_delayed_old_write_does_not_restore_a_deleted_key() {
     let (mut here, _) = forgotten();
     write(&mut here, 1, 2, put("gone", Some(b"old")));
     assert!(!lives(here.registers(), "gone"));
@@ -94,7 +94,7 @@ fn a_late_copy_of_an_old_write_brings_nothing_back() {
 }
 
 #[test]
-fn a_member_that_comes_back_removes_what_was_forgotten_when_it_catches_up() {
+fn a_rejoining_member_removes_purged_keys_when_it_catches_up() {
     let (here, mut away) = forgotten();
     let all = here.registers().iter().map(|(key, (write_version, value))| Register {
         key: key.clone(),
@@ -112,7 +112,7 @@ fn a_member_that_comes_back_removes_what_was_forgotten_when_it_catches_up() {
 /// never finds that watermark, and crashes when the same disk has its voter set and no other disk has a register that
 /// it recovered.
 #[test]
-fn a_deletion_that_is_forgotten_before_its_horizon_is_on_a_majority_comes_back() {
+fn purging_a_tombstone_before_the_watermark_commits_undoes_the_deletion() {
     for at_once in [false, true] {
         let (mut first, mut away) = (store(), store());
         for store in [&mut first, &mut away] {
@@ -130,7 +130,7 @@ fn a_deletion_that_is_forgotten_before_its_horizon_is_on_a_majority_comes_back()
 }
 
 #[test]
-fn an_agent_that_knows_no_horizon_finds_no_voters_behind_one() {
+fn an_agent_without_watermark_support_cannot_read_a_voter_set_with_a_watermark() {
     let (here, away) = forgotten();
     let older = Rules::default().without_watermark();
     assert!(registers::voters(&merged(&here, &away), older).is_none());

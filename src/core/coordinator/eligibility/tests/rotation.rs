@@ -17,7 +17,7 @@ fn each_voter_tries_once_when_only_the_leader_hits_a_limit() {
 }
 
 #[test]
-fn a_leader_with_a_fault_of_its_own_resigns_after_the_rotation_has_stopped() {
+fn a_leader_with_a_local_fault_resigns_after_rotation_has_stopped() {
     let mut both = failing("terraform");
     both.failures.hit_limit = true;
     for fault in [failing("consul"), both, lacks(Able, "t")] {
@@ -68,7 +68,7 @@ fn a_fault_that_begins_well_after_a_transfer_moves_leadership_without_delay() {
 }
 
 #[test]
-fn nothing_is_stored_beside_older_agents() {
+fn resignations_are_not_stored_at_an_older_cluster_version() {
     let mut site = Site::new();
     site.leader.view.version.number = 7;
     assert_eq!(site.run(14, |_, leads| if leads { at_limit() } else { healthy() }), ["a2"]);

@@ -51,7 +51,7 @@ impl World {
 }
 
 #[test]
-fn an_unsaved_state_is_pushed_when_nobody_has_written_since() {
+fn an_unsaved_state_is_pushed_if_there_was_no_later_write() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
     world.put(token(1, 1), "i", with(1, &["old"]));
@@ -77,7 +77,7 @@ fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
 }
 
 #[test]
-fn the_orphans_of_a_refused_state_are_listed_if_every_agent_can_read_that_index() {
+fn orphaned_resources_are_listed_only_if_all_agents_support_the_index_format() {
     for lists_orphans in [true, false] {
         let mut world = World { lists_orphans, ..World::new() };
         world.begin_apply(token(2, 2));
@@ -96,7 +96,7 @@ fn the_orphans_of_a_refused_state_are_listed_if_every_agent_can_read_that_index(
 }
 
 #[test]
-fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
+fn an_unsaved_state_does_not_overwrite_an_operator_push() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
     world.put(token(1, 1), "i", with(1, &["a"]));
@@ -109,7 +109,7 @@ fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
 }
 
 #[test]
-fn an_unsaved_state_does_not_erase_that_of_an_earlier_run_which_came_late() {
+fn an_unsaved_state_does_not_overwrite_state_recovered_from_an_earlier_run() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
     world.put(token(1, 1), "i", with(1, &["a"]));
@@ -120,7 +120,7 @@ fn an_unsaved_state_does_not_erase_that_of_an_earlier_run_which_came_late() {
 }
 
 #[test]
-fn a_file_from_the_time_of_another_backend_is_not_the_first_state() {
+fn an_unsaved_state_from_a_previous_backend_is_rejected_as_the_initial_state() {
     let mut world = World::new();
     assert!(matches!(world.rescue(token(0, 9), with(5, &["a"])), StateResponse::Conflict(_)));
     world.begin_apply(token(1, 1));
@@ -128,7 +128,7 @@ fn a_file_from_the_time_of_another_backend_is_not_the_first_state() {
 }
 
 #[test]
-fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
+fn a_lock_left_by_an_exited_apply_adds_one_warning() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
     world.start(token(2, 2));
@@ -140,7 +140,7 @@ fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
 }
 
 #[test]
-fn sizes_near_the_limit_mark_and_sizes_above_it_hold() {
+fn a_state_near_the_size_limit_adds_a_warning_and_one_above_it_adds_a_hold() {
     let mut world = World::new();
     world.finish();
     let sized = |serial, size| with(serial, &[&"x".repeat(size - with(serial, &[""]).len())]);

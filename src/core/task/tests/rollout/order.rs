@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn every_change_of_three_instances_arrives_without_a_person_and_empties_nothing() {
+fn every_transition_of_three_instances_converges_unattended_without_an_empty_pool() {
     let forms = |id| [String::new(), format!("{id}:1"), format!("{id}:2")];
     let mut sources = vec![String::new()];
     for id in ["a", "b", "c"] {
@@ -38,7 +38,7 @@ fn every_change_of_three_instances_arrives_without_a_person_and_empties_nothing(
 }
 
 #[test]
-fn each_service_keeps_its_last_instances_until_their_successors_come() {
+fn each_service_keeps_its_last_instances_until_replacements_are_added() {
     let mut tasks = linked(&["fw", "lb"]);
     for task in &mut tasks {
         task.condition = on_services("", &["db", "web"]).condition;
@@ -67,7 +67,7 @@ fn a_failing_instance_does_not_replace_the_last_healthy_one() {
 }
 
 #[test]
-fn remove_within_counts_for_each_instance_and_keeps_the_firewall_behind_the_balancer() {
+fn remove_within_applies_per_instance_and_preserves_upstream_removal_order() {
     let mut tasks = linked(&["fw", "lb", "dns"]);
     tasks[1].run.rollout.remove_within = Some(Duration::from_secs(5));
     let mut world = site(tasks, 0);
@@ -84,7 +84,7 @@ fn remove_within_counts_for_each_instance_and_keeps_the_firewall_behind_the_bala
 }
 
 #[test]
-fn an_instance_that_moves_is_no_loss_for_max_change_percent() {
+fn a_moved_instance_is_not_a_loss_for_max_change_percent() {
     let mut tasks = linked(&["fw", "lb"]);
     tasks[1].guards.max_change_percent = Some(30);
     let mut world = site(tasks, 0);
@@ -108,7 +108,7 @@ fn a_skipped_run_does_not_apply_a_waiting_plan() {
 }
 
 #[test]
-fn a_task_lets_its_supplier_make_one_attempt_first() {
+fn a_task_waits_for_one_attempt_of_its_upstream_task() {
     for outcome in [Outcome::Success, failure()] {
         let mut world = diamond();
         world.request("net").unwrap();
@@ -120,7 +120,7 @@ fn a_task_lets_its_supplier_make_one_attempt_first() {
 }
 
 #[test]
-fn neither_a_removal_nor_a_run_that_hangs_keeps_a_task_waiting_for_its_supplier() {
+fn a_task_stops_waiting_for_upstream_outputs_on_a_removal_or_a_hung_run() {
     let mut world = diamond();
     world.register("a:1");
     assert_eq!(world.active(), ["rules", "pool"]);

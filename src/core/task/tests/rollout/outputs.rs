@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_supplier_that_can_start_goes_first() {
+fn a_runnable_upstream_task_starts_first() {
     for period in [None, Some(buffer(5))] {
         let mut world = pair(0, |firewall, balancer| (firewall.buffer, balancer.buffer) = (period, period));
         world.register("a:1 b:1");
@@ -15,14 +15,14 @@ fn a_supplier_that_can_start_goes_first() {
 }
 
 #[test]
-fn nobody_waits_for_the_buffer_period_of_a_supplier() {
+fn an_output_consumer_does_not_wait_for_the_upstream_buffer_period() {
     let mut world = pair(0, |firewall, _| firewall.buffer = Some(buffer(300)));
     world.register("a:1 b:1");
     assert_eq!(world.active(), ["balancer"]);
 }
 
 #[test]
-fn nobody_waits_for_the_min_interval_of_a_supplier() {
+fn an_output_consumer_does_not_wait_for_the_upstream_min_interval() {
     let mut world = pair(900, |firewall, _| firewall.run.rollout.targets = ["y".to_owned()].into());
     world.register("a:1 b:1");
     assert_eq!(world.active(), ["balancer"]);
@@ -44,7 +44,7 @@ fn a_busy_target_delays_only_the_tasks_that_use_it() {
 }
 
 #[test]
-fn with_after_a_task_also_waits_for_the_buffer_period() {
+fn an_after_dependency_also_waits_for_the_upstream_buffer_period() {
     let mut world = pair(0, |firewall, balancer| {
         firewall.buffer = Some(buffer(300));
         balancer.run.rollout.after = ["firewall".into()].into();

@@ -34,7 +34,7 @@ fn every_block_triggers_the_task_and_blocks_of_one_kind_share_a_variable() {
 }
 
 #[test]
-fn the_first_block_wins_a_key_with_a_warning() {
+fn the_first_block_wins_a_key_conflict_with_a_warning() {
     let mut world = site(vec![pool("lb", vec![on_key("fra"), on_key("ams")])], 0);
     world.set_key("fra", "blue");
     world.set_key("ams", "green");
@@ -75,7 +75,7 @@ fn a_new_leader_keeps_the_last_applied_instances_of_a_dead_site() {
 }
 
 #[test]
-fn a_source_that_was_never_applied_and_a_silent_key_block_the_task() {
+fn an_unavailable_kv_query_or_never_applied_source_blocks_the_task() {
     let mut world = two_sites("x:1");
     world.replace(vec![pool("lb", vec![on_web("fra"), on_web("lon")])]);
     world.request("lb").unwrap();
@@ -93,7 +93,7 @@ fn a_source_that_was_never_applied_and_a_silent_key_block_the_task() {
 }
 
 #[test]
-fn guards_count_a_stale_site_and_judge_the_deletion_of_its_block() {
+fn guards_count_stale_site_instances_and_treat_block_removal_as_a_loss() {
     let guarded =
         |blocks| TaskSpec { guards: Guards { min_instances: Some(2), max_change_percent: None }, ..pool("lb", blocks) };
     let mut world = two_sites("x:1");
@@ -108,7 +108,7 @@ fn guards_count_a_stale_site_and_judge_the_deletion_of_its_block() {
 }
 
 #[test]
-fn an_earlier_task_of_a_dead_site_holds_back_no_instance_of_another_site() {
+fn an_upstream_task_on_an_unreachable_site_does_not_block_other_sites() {
     let mut balancer = pool("lb", vec![on_web("fra"), on_web("ams")]);
     balancer.run.rollout.after.insert("fw".into());
     let mut world = site(vec![pool("fw", vec![on_web("ams")]), balancer], 0);
@@ -122,7 +122,7 @@ fn an_earlier_task_of_a_dead_site_holds_back_no_instance_of_another_site() {
 }
 
 #[test]
-fn the_last_instances_of_a_site_stay_until_their_successors_arrive() {
+fn a_site_keeps_its_last_instances_until_replacements_are_added() {
     let [firewall, mut balancer] = ["fw", "lb"].map(|task| pool(task, vec![on_web("fra"), on_web("ams")]));
     balancer.run.rollout.after.insert("fw".into());
     let mut world = site(vec![firewall, balancer], 0);
@@ -166,7 +166,7 @@ fn a_wait_gives_up_on_a_site_that_hangs_without_an_error() {
 }
 
 #[test]
-fn an_instance_whose_key_an_earlier_block_has_is_not_added() {
+fn an_instance_shadowed_by_an_earlier_block_is_not_reported_as_added() {
     let mut world = site(vec![pool("lb", vec![on_web("ams"), on_web("fra")])], 0);
     for (datacenter, address) in [("ams", "10.0.0.1"), ("fra", "10.0.0.2")] {
         let instance = Instance { address: address.to_owned(), ..listed("a:1").instances()[0].clone() };

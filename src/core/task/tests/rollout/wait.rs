@@ -7,7 +7,7 @@ use crate::access::ScopedRoles;
 use crate::rollout::wait::{Goal, InstanceName, WaitError, WaitPoll, WaitStage, WaitStatus};
 
 #[test]
-fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
+fn concurrent_waits_share_reads_but_never_use_one_that_predates_them() {
     let mut world = chain(&["lb"]);
     let callers: Vec<_> = (0..100).map(|id| WaitPoll { id: id.to_string(), ..question(Goal::Applied, &[]) }).collect();
     let mut reads = Vec::new();
@@ -27,7 +27,7 @@ fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
 }
 
 #[test]
-fn later_changes_starve_no_wait_and_a_change_that_is_held_back_is_not_applied() {
+fn a_wait_ignores_later_changes_but_waits_for_deferred_ones() {
     let mut world = chain(&["fw", "lb"]);
     let all = question(Goal::Applied, &[]);
     world.pass(1.0);
@@ -44,7 +44,7 @@ fn later_changes_starve_no_wait_and_a_change_that_is_held_back_is_not_applied() 
 }
 
 #[test]
-fn an_instance_is_added_when_the_commit_has_followed() {
+fn a_wait_for_an_added_instance_includes_the_downstream_commit_task() {
     let mut commit = without_retry(command("commit"));
     commit.run.rollout.after.insert("fw".into());
     let mut world = site([vec![commit], linked(&["fw"])].concat(), 0);
@@ -65,7 +65,7 @@ fn an_instance_is_added_when_the_commit_has_followed() {
 }
 
 #[test]
-fn a_failed_apply_may_have_added_an_instance_and_a_task_of_another_service_does_not_count() {
+fn a_removal_wait_covers_failed_applies_and_ignores_unrelated_tasks() {
     for names in [&["fw"][..], &["fw", "lb"]] {
         let mut world = site([linked(names), vec![on_services("without-answer", &["db"])]].concat(), 0);
         world.register("a:1");
@@ -82,7 +82,7 @@ fn a_failed_apply_may_have_added_an_instance_and_a_task_of_another_service_does_
 }
 
 #[test]
-fn a_wait_says_that_a_module_input_triggers_no_run() {
+fn a_wait_reports_that_a_module_input_does_not_trigger_a_run() {
     let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
     let mut world = site(vec![TaskSpec { inputs, ..command("fed") }], 0);
     world.register("a:1");

@@ -43,7 +43,7 @@ impl Bench {
 }
 
 #[test]
-fn an_answer_from_the_time_without_rights_never_counts() {
+fn a_response_received_without_acl_permissions_is_never_published() {
     let (mut bench, web) = watching();
     bench.rights = Err(hidden());
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
@@ -56,7 +56,7 @@ fn an_answer_from_the_time_without_rights_never_counts() {
 }
 
 #[test]
-fn what_vanished_during_a_refusal_counts_when_the_rights_are_back() {
+fn a_removal_during_an_acl_denial_is_published_once_permissions_return() {
     let (mut bench, web) = watching();
     bench.rights = Err(hidden());
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));
@@ -66,7 +66,7 @@ fn what_vanished_during_a_refusal_counts_when_the_rights_are_back() {
 }
 
 #[test]
-fn cached_rights_do_not_clear_an_answer_that_looks_filtered() {
+fn a_possibly_filtered_response_is_withheld_until_the_acl_cache_expires() {
     for (index, is_filtered, is_held) in [(7, false, true), (8, true, true), (8, false, false)] {
         let (mut bench, web) = watching();
         let content = on_nodes(&["a"]);
@@ -79,7 +79,7 @@ fn cached_rights_do_not_clear_an_answer_that_looks_filtered() {
 }
 
 #[test]
-fn a_lower_index_of_the_streaming_backend_is_no_restart_and_its_older_data_is_not_used() {
+fn a_lower_streaming_backend_index_is_not_a_restart_and_its_data_is_ignored() {
     let (mut bench, web) = watching();
     let streamed =
         |index, nodes| Reply { index, content: Some(on_nodes(nodes)), is_filtered: false, is_streamed: true };
@@ -102,7 +102,7 @@ fn taking_over() -> (Bench, ConsulQuery) {
 }
 
 #[test]
-fn a_first_answer_that_lacks_what_the_last_run_had_needs_the_rights() {
+fn a_first_response_missing_previously_applied_entries_requires_an_acl_check() {
     for (nodes, permissions, counts) in [
         (&["a", "b", "c"][..], Err(hidden()), true),
         (&["a", "c"], Err(hidden()), false),
@@ -116,7 +116,7 @@ fn a_first_answer_that_lacks_what_the_last_run_had_needs_the_rights() {
 }
 
 #[test]
-fn an_empty_first_answer_is_confirmed_if_the_last_run_had_something() {
+fn an_empty_first_response_needs_confirmation_if_the_last_run_had_instances() {
     let (mut bench, web) = taking_over();
     bench.reply(&at(&web), Ok((7, on_nodes(&[]))));
     assert_eq!(bench.news(), []);
@@ -125,7 +125,7 @@ fn an_empty_first_answer_is_confirmed_if_the_last_run_had_something() {
 }
 
 #[test]
-fn an_answer_that_was_held_back_counts_when_less_is_expected() {
+fn a_withheld_response_is_published_when_the_baseline_shrinks() {
     let (mut bench, web) = watching();
     bench.rights = Err(hidden());
     bench.reply(&at(&web), Ok((8, on_nodes(&["a"]))));

@@ -33,14 +33,14 @@ fn watching(single_max: usize) -> Bench {
 }
 
 #[test]
-fn a_node_leaves_all_services_of_a_regexp_at_once() {
+fn a_node_removal_updates_all_regexp_matched_services_at_once() {
     for single_max in [0, 32] {
         assert_eq!(serve(&mut watching(single_max), 1000, 71, [1; 3]), [3]);
     }
 }
 
 #[test]
-fn a_service_of_a_regexp_counts_as_empty_after_a_second_look() {
+fn an_empty_regexp_matched_service_needs_a_confirming_read() {
     for single_max in [0, 32] {
         let mut bench = watching(single_max);
         assert!(serve(&mut bench, 400, 71, [0, 2, 2]).is_empty());
@@ -50,7 +50,7 @@ fn a_service_of_a_regexp_counts_as_empty_after_a_second_look() {
 }
 
 #[test]
-fn a_regexp_does_not_join_the_answers_of_two_consuls() {
+fn a_regexp_query_does_not_mix_responses_across_a_consul_restart() {
     for single_max in [0, 32] {
         assert_eq!(serve(&mut watching(single_max), 2000, 5, [3; 3]), [9], "the index went back");
         let mut bench = watching(single_max);
@@ -62,7 +62,7 @@ fn a_regexp_does_not_join_the_answers_of_two_consuls() {
 }
 
 #[test]
-fn a_refused_service_that_had_instances_is_named_and_keeps_them() {
+fn a_rejected_service_query_is_reported_and_keeps_its_instances() {
     let mut bench = watching(32);
     bench.reply(&matched("b"), Err(ConsulError::Response { status: 400, body: String::new() }));
     let faults: Vec<String> = bench.watches.faults().values().map(ToString::to_string).collect();
@@ -71,7 +71,7 @@ fn a_refused_service_that_had_instances_is_named_and_keeps_them() {
 }
 
 #[test]
-fn a_retry_that_is_under_way_is_not_lost_to_a_confirmation() {
+fn a_confirmation_does_not_discard_an_in_flight_retry() {
     let mut bench = watching(32);
     bench.reply(&matched("a"), Err(away()));
     bench.pass(2000);

@@ -57,7 +57,7 @@ fn services_are_watched_together_when_consul_refuses_connections() {
 }
 
 #[test]
-fn an_outage_is_not_a_limit_but_a_refusal_after_it_is() {
+fn a_connection_limit_is_inferred_only_after_consul_recovers_from_an_outage() {
     let mut bench = nine_and(&[]);
     let refused = at(&service("s8"));
     for _ in 0..600 {
@@ -81,7 +81,7 @@ fn an_outage_is_not_a_limit_but_a_refusal_after_it_is() {
 }
 
 #[test]
-fn refused_watches_of_keys_and_of_the_catalog_count_too() {
+fn refused_kv_and_catalog_watches_also_indicate_a_connection_limit() {
     let scope = Scope { datacenter: "dc2".into(), ..Scope::default() };
     let catalog = CatalogQuery { datacenter: "dc2".into(), ..CatalogQuery::default() };
     let queries = [key("k"), ConsulQuery::Catalog(catalog)];
@@ -93,7 +93,7 @@ fn refused_watches_of_keys_and_of_the_catalog_count_too() {
 }
 
 #[test]
-fn only_errors_of_a_connection_limit_count() {
+fn only_connection_limit_errors_switch_to_shared_watches() {
     let response = |status, body: &str| ConsulError::Response { status, body: body.into() };
     let timeout = ConsulError::Unreachable { address: "c".into(), why: "timed out".into(), is_closed: false };
     let check = |error: &ConsulError, expected: bool| {
@@ -109,7 +109,7 @@ fn only_errors_of_a_connection_limit_count() {
 }
 
 #[test]
-fn few_services_are_watched_one_by_one_all_the_time() {
+fn a_small_number_of_services_is_always_watched_individually() {
     let keys: Vec<ConsulQuery> = (0..20).map(|n| key(&format!("k{n}"))).collect();
     let mut bench = Bench::new(&[&keys[..], &[service("s0"), service("s1")]].concat());
     answer_watches(&mut bench);
@@ -119,7 +119,7 @@ fn few_services_are_watched_one_by_one_all_the_time() {
 }
 
 #[test]
-fn the_configured_number_is_tried_again_at_growing_intervals() {
+fn individual_watches_are_retried_with_exponential_backoff() {
     let mut bench = nine_and(&[]);
     let refused = at(&service("s8"));
     let mut minutes = Vec::new();

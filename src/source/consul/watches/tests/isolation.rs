@@ -88,7 +88,7 @@ fn hanging_reads_delay_no_change_or_refresh_in_another_datacenter() {
 }
 
 #[test]
-fn hanging_inquiries_do_not_delay_a_loss_in_another_datacenter() {
+fn hanging_acl_checks_do_not_delay_a_loss_in_another_datacenter() {
     for (healthy, failing) in SITES {
         let (mut bench, web) = watching(32, healthy, failing);
         bench.hanging = Some(failing);
@@ -107,7 +107,7 @@ fn queries_that_keep_failing_do_not_starve_a_loss_in_the_same_datacenter() {
 }
 
 #[test]
-fn an_empty_answer_after_a_long_failure_gets_the_long_pause() {
+fn an_empty_response_after_a_long_failure_uses_the_long_confirmation_delay() {
     let web = service_in("dc2", "web");
     let mut bench = Bench::new(std::slice::from_ref(&web));
     serve(&mut bench, 500, |it| Some(Ok(state(it, 7, &["a"]))));

@@ -93,7 +93,7 @@ fn a_dump_that_costs_more_than_all_reads_is_not_used() {
 }
 
 #[test]
-fn a_service_that_the_dump_lacks_is_read_after_every_change() {
+fn a_service_missing_from_the_dump_is_read_after_every_change() {
     let mut site = Site::new();
     site.dump.as_mut().unwrap().services.remove("s7");
     site.change("s1");

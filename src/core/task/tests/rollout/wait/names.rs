@@ -56,7 +56,7 @@ fn an_allocation_is_found_in_the_service_ids_that_nomad_registers() {
 }
 
 #[test]
-fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
+fn an_invalid_instance_argument_is_rejected_unless_it_is_a_current_or_recent_id() {
     for (text, mistake) in [
         ("a,b", InstanceArgError::List),
         ("10.0.0.1/32", InstanceArgError::Address),
