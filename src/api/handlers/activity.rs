@@ -39,7 +39,7 @@ fn drift_body(drift: &DriftState) -> DriftBody {
 
 /// Returns a schedule's upcoming run times. Too expensive to compute for a list of thousands of tasks.
 pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<ScheduleBody> {
-    let spec = tasks.specs.get(&name)?;
+    let spec = tasks.specs.get(name)?;
     let Upcoming { cron, timezone, local, next, warnings } =
         Upcoming::for_task(spec, &clock::local_zone().name, &clock::wall())?;
     Some(ScheduleBody { cron, timezone, local, next, warnings })

@@ -45,7 +45,7 @@ fn cancelled_body(report: &CancellationReport, request_id: &str) -> Cancelled {
 /// The current run of a task, for responses.
 fn current_run(handle: &Handle, name: &str) -> Option<CurrentRun> {
     let tasks = handle.tasks();
-    let run = tasks.tasks.get(&name)?.run.as_ref()?;
+    let run = tasks.tasks.get(name)?.run.as_ref()?;
     Some(CurrentRun {
         id: run.id.to_string(),
         start_time: rfc3339_nanos(run.start_time),

@@ -77,7 +77,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
         )
     };
     let request = request.map(|handle| handle.ok_or_else(invalid_request)).transpose()?;
-    let is_visible = |task: &str| context.tasks.tasks.contains(&task);
+    let is_visible = |task: &str| context.tasks.tasks.contains(task);
     let mut runs: Vec<RunBody> = Vec::new();
     for report in
         context.tasks.tasks.iter().filter(|report| task_filter.as_ref().is_none_or(|task| report.name == *task))
@@ -158,7 +158,7 @@ async fn find(context: &LeaderContext<'_>, id: RunId) -> Result<Option<RunBody>,
     if let Some((task, run)) = active {
         return Ok(Some(RunBody { log, ..active_run_body(task, run, context) }));
     }
-    let is_visible = |task: &str| context.tasks.tasks.contains(&task);
+    let is_visible = |task: &str| context.tasks.tasks.contains(task);
     let Some(stored_run) = stored_run.filter(|run| is_visible(&run.task)) else { return Ok(None) };
     let body = match &stored_run.event {
         Some(event) => finished_run_body(&stored_run.task, event, context.roles),

@@ -74,7 +74,7 @@ pub(crate) async fn handle_on_leader(context: &LeaderContext<'_>, call: &Call<'_
 
 /// Rejects a name that has no task, no state and no hold. States and holds outlive their task.
 async fn check_exists(context: &LeaderContext<'_>, service: &dyn StateService, task: &TaskName) -> ApiResult<()> {
-    if context.tasks.specs.contains(&task) {
+    if context.tasks.specs.contains(task) {
         return Ok(());
     }
     let response = service
@@ -128,7 +128,7 @@ fn hide_addresses(state: &mut quorate_core::state::StateSummary, roles: &ScopedR
 /// Returns a warning if no task has this state's name. The task may be created later, or the name may be a typo.
 fn unknown_task_warning(request: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<String> {
     let name = &request.task;
-    if !matches!(request.request, StateRequest::Push { .. }) || tasks.specs.contains(&name) {
+    if !matches!(request.request, StateRequest::Push { .. }) || tasks.specs.contains(name) {
         return None;
     }
     Some(format!("the state is stored, but there is no task '{name}'{}", suggestion(name, tasks, roles)))

@@ -102,7 +102,7 @@ struct StateStore<'a> {
 impl StateStore<'_> {
     /// Fails if the task is running or enabled. Without its state, the next run would recreate every resource.
     fn check_unused(&self, task: &str) -> ApiResult<()> {
-        let message = match self.context.tasks.tasks.get(&task) {
+        let message = match self.context.tasks.tasks.get(task) {
             Some(it) if it.run.is_some() => format!("task '{task}' is running: wait for the run to finish"),
             Some(it) if it.enabled => format!(
                 "task '{task}' is enabled and would create its resources again: disable it first (quorate \

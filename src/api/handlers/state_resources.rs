@@ -75,7 +75,7 @@ pub(crate) async fn list(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiRes
 /// Returns the secrets in consumed outputs that Terraform does not mark as sensitive. The module may have used them as
 /// resource keys.
 async fn unmarked_secrets(context: &LeaderContext<'_>, task: &str) -> ApiResult<Vec<String>> {
-    let Some(spec) = context.tasks.specs.get(&task) else { return Ok(Vec::new()) };
+    let Some(spec) = context.tasks.specs.get(task) else { return Ok(Vec::new()) };
     let upstream_tasks: Vec<_> = spec.output_dependencies().cloned().collect();
     let mut secrets: Vec<String> = Vec::new();
     for upstream in upstream_tasks {

@@ -141,7 +141,7 @@ fn relevant_obstacles(stage: WaitStage, mut obstacles: Vec<ObstacleBody>) -> Vec
 }
 
 fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
-    let report = reports.tasks.get(&task);
+    let report = reports.tasks.get(task);
     report.iter().flat_map(|report| &report.obstacles).map(obstacle_body).collect()
 }
 

@@ -264,7 +264,7 @@ impl Inner {
                 tokio::time::timeout(limits::READ_TIMEOUT, last_known).await.ok()?.ok()?;
             tasks = std::sync::Arc::new(local_tasks);
         }
-        tasks.tasks.get(&name).map(|task| task.enabled)
+        tasks.tasks.get(name).map(|task| task.enabled)
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Body, LearnerShard};
-use quorate_proto::{Epoch, MemberId, Seq, WriteVersion};
+use quorate_proto::{Epoch, MemberId, WriteVersion};
 
 use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::node::Node;
