@@ -159,7 +159,7 @@ fn a_new_machine_gets_the_same_seeds_and_other_agents_as_contacts() {
 }
 
 #[test]
-fn a_certificate_that_ends_soon_is_renewed_by_any_call() {
+fn a_certificate_that_expires_soon_is_renewed_by_any_call() {
     let dir = tempfile::tempdir().unwrap();
     let mut long_ago = isolated("faketime");
     long_ago.args(["-f", "-700d"]).arg(binary()).args(["config", "init", "a=10.0.0.1", "-out"]).arg(dir.path());

@@ -323,7 +323,7 @@ resource "terraform_data" "second" {
 
 /// The cluster keeps the state. The run writes it under the old and the new leader, with one lock.
 #[test]
-fn an_apply_goes_on_under_the_next_leader_and_saves_its_state() {
+fn an_apply_continues_under_the_next_leader_and_saves_its_state() {
     let mut site = Site::new(3, "lan", "3200ms", Vec::new());
     let (module, made) = (site.path().join("module"), site.path().join("made"));
     std::fs::create_dir_all(&module).unwrap();

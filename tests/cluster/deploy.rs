@@ -268,7 +268,7 @@ fn plans_are_delegated_when_the_leader_is_ineligible_for_the_task() {
 }
 
 #[test]
-fn a_preview_does_not_change_the_archive_of_a_plan_that_waits() {
+fn an_inspection_does_not_change_the_archive_of_a_pending_plan() {
     let home = tempfile::tempdir().unwrap();
     let net = Net::found_with("", &crate::standby::mirror(home.path()));
     let archive = r#"

@@ -53,7 +53,7 @@ impl Drop for Tmpfs {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_room() {
+fn a_leader_with_a_full_disk_steps_down_and_recovers_when_space_is_freed() {
     let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
     let data = site[0].data();
     let _small = Tmpfs::mount(&data, 24);

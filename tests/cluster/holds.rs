@@ -173,7 +173,7 @@ fn a_lost_apply_hold_fails_run_now_and_moves_with_the_state() {
 }
 
 #[test]
-fn a_cut_off_agent_pushes_its_state_when_it_is_back_and_that_releases_the_task() {
+fn a_partitioned_agent_pushes_its_state_on_rejoining_and_releases_the_hold() {
     let site = Site::on_hosts(3, "lan", "1h", Vec::new());
     let site = applying(site, "grace = \"8s\"\n  policy { lost_apply = \"hold\" }");
     for other in [1, 2] {

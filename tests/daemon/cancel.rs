@@ -63,7 +63,7 @@ fn a_command_that_ignores_sigint_is_killed_after_its_grace_period() {
 
 /// Simulates a hung file system: the kernel delays executing a leased file for up to 45 s.
 #[test]
-fn a_command_whose_program_does_not_begin_can_be_cancelled() {
+fn a_command_that_hangs_on_startup_can_be_canceled() {
     const HOLD: &str = "$SIG{IO} = 'IGNORE'; open(F, '<', 'held') or die; fcntl(F, 1024, 1) or die $!; sleep 100";
     let sandbox = Sandbox::new();
     let program = script(&sandbox, "held", "#!/bin/sh\n: > ran\n");
@@ -204,7 +204,7 @@ resource "terraform_data" "slow" {
 "#;
 
 #[test]
-fn terraform_writes_its_state_and_gives_its_lock_back_when_its_run_is_cancelled() {
+fn a_canceled_terraform_run_writes_its_state_and_releases_its_lock() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", MODULE);
     let go = sandbox.path("go");

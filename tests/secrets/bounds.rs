@@ -9,7 +9,7 @@ fn task(name: &str, script: &str, limits: &str) -> String {
 }
 
 #[test]
-fn a_run_that_needs_more_memory_is_killed_and_reported_and_others_have_their_bounds() {
+fn run_limits_are_enforced_and_an_out_of_memory_kill_is_reported() {
     let sandbox = Sandbox::new();
     let hungry = "echo eats; head -c 300m /dev/zero | tail -c 299m > /dev/null; exit 9";
     let cpu = "grep -E 'cpu' /proc/self/cgroup >&2; cat /proc/self/cgroup >&2; \

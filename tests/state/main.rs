@@ -30,7 +30,7 @@ const SLOW: &str = "resource \"terraform_data\" \"it\" {\n  provisioner \"local-
                     -e go ]; do sleep 0.05; done\"\n  }\n}\n";
 
 #[test]
-fn a_second_run_on_another_agent_begins_at_apply_and_changes_nothing() {
+fn a_second_run_on_another_agent_skips_init_and_changes_nothing() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let (a1, a2) = (StateListener::start("a1", &cluster), StateListener::start("a2", &cluster));
     let module = Module::new(ONE);
@@ -83,7 +83,7 @@ fn a_second_holder_of_the_lock_is_refused() {
 }
 
 #[test]
-fn a_state_of_ten_mebibytes_is_kept_and_one_above_sixteen_is_not() {
+fn a_10_mib_state_is_stored_and_one_above_16_mib_is_rejected() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let agent = StateListener::start("a1", &cluster);
     // Input and output of the resource: five mebibytes each.
@@ -122,7 +122,7 @@ fn a_body_with_a_checksum_mismatch_is_rejected() {
 }
 
 #[test]
-fn a_deposed_run_keeps_its_state_aside_and_a_person_pushes_it() {
+fn a_fenced_run_saves_its_state_locally_for_an_operator_to_push() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let agent = StateListener::start("a1", &cluster);
     let module = Module::new(SLOW);
@@ -226,7 +226,7 @@ fn the_lock_of_a_killed_run_is_taken_over_by_the_next() {
 }
 
 #[test]
-fn state_in_files_of_the_task_moves_in_by_itself() {
+fn local_state_files_are_migrated_automatically() {
     let cluster = Cluster::new(LeadershipMode::Quorum);
     let agent = StateListener::start("a1", &cluster);
     let module = Module::new(ONE);

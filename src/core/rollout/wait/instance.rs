@@ -11,7 +11,7 @@ use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Query};
 
 /// The maximum number of instances that are remembered after they leave their source.
-pub(super) const MAX_DEPARTURES: usize = 1_024;
+pub(super) const MAX_REMOVED_INSTANCES: usize = 1_024;
 /// The maximum number of instances listed in the error for an ambiguous ID.
 const MAX_LISTED: usize = 5;
 /// The `meta` keys that identify a workload. They are set by the Nomad inventory, Consul's service mesh and its catalog
@@ -228,7 +228,7 @@ impl Departures {
         for instance in
             before[prefix_len..before.len() - suffix_len].iter().filter(|it| !remaining.contains(&identity(it)))
         {
-            self.0.truncate(MAX_DEPARTURES - 1);
+            self.0.truncate(MAX_REMOVED_INSTANCES - 1);
             self.0.push_front((query.clone(), instance.clone()));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::instance::MAX_DEPARTURES;
+use super::instance::MAX_REMOVED_INSTANCES;
 use crate::definition::{PodEndpoint, PodEndpoints, Query, SourceId};
 
 /// The current and recently deleted endpoints of each inventory that reports pods.
@@ -21,7 +21,7 @@ impl PodIndex {
         let Endpoints { current, deleted } = self.0.entry(source).or_default();
         for old in current.difference(&endpoints) {
             if !endpoints.contains(&PodEndpoint { is_ready: !old.is_ready, ..old.clone() }) {
-                deleted.truncate(MAX_DEPARTURES - 1);
+                deleted.truncate(MAX_REMOVED_INSTANCES - 1);
                 deleted.push_front(PodEndpoint { is_ready: false, ..old.clone() });
             }
         }
