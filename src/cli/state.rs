@@ -48,7 +48,7 @@ pub(super) enum StateCommand {
     /// Delete a state and all its versions, without destroying resources
     #[command(override_usage = "quorate state delete [-help] [options] <task name>")]
     Delete(rename::DeleteArgs),
-    /// Let a held task run again and clear its warnings. Fix the cause first, such as an unsaved Terraform state
+    /// Unblock a task by releasing its holds and clearing its warnings. Fix the cause first, such as an unsaved Terraform state
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
 }

@@ -115,7 +115,8 @@ pub(super) enum TaskCommand {
     /// Upgrade a task's module and providers within their version constraints, after showing the plan
     #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]
     Upgrade(upgrade::UpgradeArgs),
-    /// Run a task with only the data that the Consul token can still read. This destroys the resources for the rest
+    /// Resume a task after its Consul token lost permissions. This destroys the resources for the services, nodes and
+    /// keys that ACLs now hide
     #[command(override_usage = "quorate task accept-hidden [-help] [options] <task name>")]
     AcceptHidden(hidden::AcceptArgs),
     /// Print the outputs of a task's last successful run
