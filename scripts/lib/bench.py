@@ -102,12 +102,15 @@ class Server:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return int(status.split(field)[1].split()[0]) / 1024
 
+    def check_running(self) -> None:
+        if self.process.poll() is not None:
+            sys.exit(f"{sys.argv[0]}: the agent exited with status {self.process.returncode}")
+
     def await_runs(self, count: int) -> None:
         """Reads the log, because requests would cost the agent CPU time."""
 
         def is_done() -> bool:
-            if self.process.poll() is not None:
-                sys.exit(f"{sys.argv[0]}: the agent exited with status {self.process.returncode}")
+            self.check_running()
             return self.log.read_bytes().count(b"task completed") >= count
 
         until(f"{count} runs", is_done, 0.3, 300 + count / 20)
@@ -149,11 +152,13 @@ class Site:
         agent.await_runs(count)
         return agent
 
-    def member(self, number: int, text: str = "") -> Server:
+    def member(self, number: int, text: str = "", cluster: str = "") -> Server:
+        """`text` is added to the top level of the configuration, and `cluster` to the `cluster` block."""
         join = json.dumps([f"127.0.0.1:{seed}" for seed in self.seeds])
         port = self.seeds[number] if number < 3 else next(PORTS)
         gossip = f'bind = "127.0.0.1:{port}"\njoin = {join}\nexpect = 3\nencrypt = "{self.key}"\n'
-        return self.agent(f"n{number:03}", f"high_availability {{ cluster {{ gossip {{\n{gossip}}} }} }}\n{text}")
+        block = f"high_availability {{ cluster {{\n{cluster}\ngossip {{\n{gossip}}}\n}} }}\n"
+        return self.agent(f"n{number:03}", block + text)
 
     def serf(self, count: int) -> list[Server]:
         """Agents of Serf that all know each other. Their gossip is encrypted, as ours is."""
@@ -172,10 +177,33 @@ class Site:
         until("all agents of Serf know all", lambda: all(map(knows_all, agents)), 1)
         return agents
 
-    def founders(self, text: str = "") -> list[Server]:
-        agents = [self.member(number, text) for number in range(3)]
-        until("the first agent leads", lambda: call(agents[0].port, "/status/cluster")["leader"] == "n000")
+    def founders(self, text: str = "", cluster: str = "") -> list[Server]:
+        agents = [self.member(number, text, cluster) for number in range(3)]
+
+        def first_agent_leads() -> bool:
+            agents[0].check_running()
+            return bool(call(agents[0].port, "/status/cluster")["leader"] == "n000")
+
+        until("the first agent leads", first_agent_leads)
         return agents
+
+
+def register_services(consul: Server, count: int) -> None:
+    """Registers one instance each of svc-0, svc-1 and so on."""
+    call(consul.port, "/v1/catalog/register", "PUT", {"Node": "n", "Address": "10.0.0.1"})
+    services = [{"ID": f"svc-{n}", "Service": f"svc-{n}", "Port": 80} for n in range(count)]
+    operations = [{"Service": {"Verb": "set", "Node": "n", "Service": service}} for service in services]
+    # Consul limits the size of a transaction.
+    for first in range(0, count, 50):
+        call(consul.port, "/v1/txn", "PUT", operations[first : first + 50])
+
+
+def consul_settings(consul: Server) -> str:
+    """The configuration of an agent that watches this Consul and applies changes immediately."""
+    return (
+        f'consul {{\naddress = "127.0.0.1:{consul.port}"\nservice_registration {{ enabled = false }}\n}}\n'
+        "buffer_period { enabled = false }\n"
+    )
 
 
 def wrk(server: Server, path: str, seconds: int = 4) -> tuple[float, str]:
