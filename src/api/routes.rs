@@ -61,7 +61,7 @@ routes! {
     GET "/v1/cluster", GET_CLUSTER => agent async cluster::overview, READ =>
         describe("getClusterDetails", "Read detailed cluster status, including on a standalone agent")
             .long_poll()
-            .one_of("full", &["true"],
+            .enum_param("full", &["true"],
                 "Also query member health (vitals), and return the stored leadership history (leaderships).")
             .ok::<Cluster>()
             .errors(&[400]);
@@ -188,7 +188,7 @@ routes! {
                  both. If the revision is stored but its run is waiting (409) or fails (500), the error \
                  includes the normal response in `change`.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
-            .one_of("run", &["inspect"], "Only create the plan.")
+            .enum_param("run", &["inspect"], "Only create the plan.")
             .text("plan", "The plan ID. Returns 409 if the task, its inputs, its state or the leader has changed since.")
             .flag("speculative", "With run=inspect, plan concurrently with the task's runs, using a copy of its state.")
             .text("change_id", "A unique string, sent with the planning request. The history shows it on the new revision.")
@@ -200,7 +200,7 @@ routes! {
         describe("rollBackTask", "Roll back a task to an earlier revision (not in CTS)")
             .query("revision", json!({"type": "integer", "minimum": 1}), "The revision number. Defaults to the last working revision.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
-            .one_of("run", &["inspect"], "Only create the plan.")
+            .enum_param("run", &["inspect"], "Only create the plan.")
             .text("plan", "The plan ID. Returns 409 if the task, its inputs, its state or the leader has changed since.")
             .flag("speculative", "With run=inspect, plan concurrently with the task's runs, using a copy of its state.")
             .text("change_id", "A unique string, sent with the planning request. The history shows it on the new revision.")
@@ -245,7 +245,7 @@ routes! {
                 "Send the request with run=inspect first, then again with the plan ID. Nothing changes if \
                  the task's resources differ by then, or its policy rejects the plan. Returns when the run \
                  finishes.")
-            .one_of("run", &["inspect"], "Only create the plan.")
+            .enum_param("run", &["inspect"], "Only create the plan.")
             .text("plan", "The plan ID. Required without run=inspect.")
             .flag("delete", "Delete the task afterwards.")
             .responds::<DestroyResult>(200, "The plan, and whether it was applied.")
@@ -333,7 +333,7 @@ routes! {
                  callers with the operate role for the task.")
             .text("task", "Only runs of this task.")
             .text("request", "With task: only the runs that fulfill the request with this handle.")
-            .one_of("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],
+            .enum_param("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],
                 "With this outcome only; can be repeated.")
             .text("trigger", "With this trigger only; can be repeated.")
             .flag("changes", "Only runs that changed resources, or whose plan would.")
@@ -352,7 +352,7 @@ routes! {
                  for the run's task.")
             .flag("follow", "Stream until the run finishes, even across leader changes.").may_be_empty()
             .query("offset", json!({"type": "integer", "minimum": 0, "default": 0}), "Start at this byte offset.")
-            .one_of("format", &["json"], "Return one JSON chunk of up to about 256 KiB. The next chunk starts at `next`.")
+            .enum_param("format", &["json"], "Return one JSON chunk of up to about 256 KiB. The next chunk starts at `next`.")
             .responds::<LogPiece>(200, "The log.").or_text("text/plain").or_text("text/event-stream")
             .errors(&[404, 500]);
     GET "/v1/runs/{run}", GET_RUN => leader async runs::show, READ, [slashes, stale_if_found] =>
@@ -371,7 +371,7 @@ routes! {
             .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift, hold, sync.")
             .query("after", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"}),
                 "Equivalent to the Last-Event-ID header.")
-            .one_of("format", &["json"], "Return the existing events, at most 500, instead of a stream.")
+            .enum_param("format", &["json"], "Return the existing events, at most 500, instead of a stream.")
             .responds::<EventsBody>(200, "Events.").or_text("text/event-stream")
             .errors(&[500]);
 

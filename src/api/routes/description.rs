@@ -76,12 +76,12 @@ impl Description {
         self.query(name, json!({"type": "string"}), text)
     }
 
-    pub(super) fn one_of(self, name: &str, values: &[&str], text: &str) -> Self {
+    pub(super) fn enum_param(self, name: &str, values: &[&str], text: &str) -> Self {
         self.query(name, json!({"type": "string", "enum": values}), text)
     }
 
     pub(super) fn flag(self, name: &str, text: &str) -> Self {
-        self.one_of(name, &["", "true", "false", "1", "0"], text)
+        self.enum_param(name, &["", "true", "false", "1", "0"], text)
     }
 
     /// Marks the last parameter as required.
@@ -102,12 +102,12 @@ impl Description {
     }
 
     pub(super) fn status_filter(self) -> Self {
-        self.one_of("include", &["events"], "")
+        self.enum_param("include", &["events"], "")
             .text("status", "successful, errored, critical or unknown (case-insensitive).")
     }
 
     pub(super) fn run_mode(self) -> Self {
-        self.one_of("run", &["", "now", "inspect"], "now: run it and wait; inspect: only plan.")
+        self.enum_param("run", &["", "now", "inspect"], "now: run it and wait; inspect: only plan.")
     }
 
     pub(super) fn body<T: JsonSchema>(self) -> Self {

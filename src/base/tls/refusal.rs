@@ -26,14 +26,14 @@ pub(super) fn root_cause(
         Error::InvalidCertificate(CertificateError::Other(_)) if pinned::is_self_issued(certificate) => {}
         _ => return error,
     }
-    let has_short_root = |certificate: &CertificateDer<'_>| {
+    let has_short_root_key = |certificate: &CertificateDer<'_>| {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
         let issuer = der_value(parsed.issuer().as_raw()).map(|(name, _)| name);
         roots.roots.iter().any(|root| Some(root.subject.as_ref()) == issuer && is_short(&root.subject_public_key_info))
     };
     let mut chain = intermediates.iter().chain([certificate]);
-    // Otherwise, a bad signature means a CA with the same name but a different key.
-    if chain.any(|it| has_short_key(it) || has_short_root(it)) {
+    // If no key is too short, a bad signature means a CA with the same name but a different key.
+    if chain.any(|it| has_short_key(it) || has_short_root_key(it)) {
         short_key_error()
     } else {
         CertificateError::UnknownIssuer.into()

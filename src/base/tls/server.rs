@@ -39,7 +39,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The key of the `tls` block that is wrong.
+    /// The name of the invalid `tls` setting.
     pub fn key(&self) -> &'static str {
         match self {
             Self::File(file) => file.key,

@@ -30,9 +30,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// Lowest epoch (election number) for the restored cluster. A restore derives the epoch from the system clock. If
-    /// the clock is wrong, or was during an earlier restore, set this above the highest QUORATE_EPOCH that your devices
-    /// have seen, so they accept new runs
+    /// Lowest epoch (election number) for the restored cluster. A restore derives the epoch from the system clock. Use
+    /// this if the clock is or has been wrong and your tasks pass QUORATE_EPOCH to devices as a fencing token: set it
+    /// above the highest value passed so far
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

@@ -45,7 +45,7 @@ impl Membership {
         self.call(|foca, effects| foca.handle_timer(timer, effects), now);
     }
 
-    /// Handles the effects of a call into foca, whether it failed or not, and the changes of the members.
+    /// Processes foca's pending output and any membership changes after a call, even a failed one.
     pub(super) fn process_effects(&mut self, result: Result<(), foca::Error>, now: Duration) {
         if let Err(error) = result {
             self.stats.count_foca_error(&error);

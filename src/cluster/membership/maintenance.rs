@@ -52,14 +52,14 @@ const SUSPECT_NOTIFIERS: u32 = 10;
 
 /// The state of the periodic work: its progress, the addresses to try, and its random choices.
 pub(super) struct Maintenance {
-    pub(super) rounds: Rounds,
+    pub(super) rounds: PeriodicJobs,
     pub(super) join_addresses: JoinAddresses,
     pub(super) rng: StdRng,
 }
 
 impl Maintenance {
     pub(super) fn new(rng: StdRng) -> Self {
-        Self { rounds: Rounds::default(), join_addresses: JoinAddresses::default(), rng }
+        Self { rounds: PeriodicJobs::default(), join_addresses: JoinAddresses::default(), rng }
     }
 
     /// Retains `count` random items.
@@ -81,7 +81,7 @@ impl Maintenance {
 
 /// The progress of each periodic job.
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
+pub(super) struct PeriodicJobs {
     /// How many times the leave was sent.
     pub(super) leaves_sent: u8,
     /// The highest rejoin counter that peers remember for this agent.

@@ -214,7 +214,7 @@ impl EligibilityTracker {
         self.recoveries.retain(|(_, at)| now < *at + FLAP_WINDOW);
         let mut flagged = BTreeSet::new();
         let mut successor = None;
-        // A leader on an older release would transfer leadership back to a voter that is flagged as ineligible.
+        // Skip this until all agents support it: an older leader would transfer leadership back to an ineligible voter.
         if self.voters.contains_key(&view.observer) && view.version.allows(Feature::Eligibility) {
             flagged = self.next_ineligible_voters(view, now);
             successor = self.choose_successor(&view.observer, &mut flagged, now);

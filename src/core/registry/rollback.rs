@@ -119,7 +119,7 @@ impl Task {
         }
     }
 
-    /// Returns the latest revision, ignoring upgrades, which may only have updated pinned versions.
+    /// Returns the latest revision, ignoring upgrades, which might have changed nothing but pinned versions.
     fn last_change(&self) -> Option<&Arc<TaskRevision>> {
         self.latest()?;
         self.revisions.iter().rfind(|revision| revision.cause != RevisionCause::Upgrade)

@@ -76,7 +76,7 @@ impl Submission {
         self.base.latest()
     }
 
-    /// Whether the local module comes from the leader's disk.
+    /// Whether the module is read from the leader's disk instead of being uploaded.
     fn uses_local_module(&self) -> bool {
         self.files.is_some() || matches!(self.source, Source::Uploaded { module: None, .. })
     }

@@ -77,7 +77,7 @@ impl Phase {
         true
     }
 
-    /// The time until an interrupted run is due a second SIGINT: after a second, or half of a shorter grace period.
+    /// Returns the time until SIGINT is resent, which is min(1 s, grace / 2) after the first.
     pub(super) fn until_second_interrupt(&self, now: Now) -> Option<Duration> {
         let Self::Interrupted { since, grace, .. } = self else { return None };
         Some(Duration::from_secs(1).min(*grace / 2).saturating_sub(now.since(*since)))
