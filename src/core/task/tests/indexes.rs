@@ -10,6 +10,9 @@ use super::*;
 use crate::cluster::ClusterVersion;
 use crate::hold::{Hold, Reason};
 
+const SET_VERSION: u8 = 23;
+const JOIN_CHAIN: u8 = 33;
+
 fn specs() -> Vec<TaskSpec> {
     let mut elsewhere = command("elsewhere");
     elsewhere.run.run_on.ids = ["a2".to_owned()].into();
@@ -79,7 +82,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         20 => drop(tasks.requests().cancel_one_off(&task, "me")),
         21 => tasks.executors().set_members(yes.then(|| (other, executor())).into_iter().collect()),
         22 => tasks.executors().handle_rejection(&task, &other, why(), at),
-        23 => {
+        SET_VERSION => {
             tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() });
         }
         24..=31 if !world.starts.is_empty() => {
@@ -89,7 +92,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), at);
         }
         32 => tasks.definitions().update(if yes { on_services(&task, &["cache"]) } else { spec }, at),
-        33 => tasks.definitions().update(after(spec, ["parks", "guarded"][b % 2]), at),
+        JOIN_CHAIN => tasks.definitions().update(after(spec, ["parks", "guarded"][b % 2]), at),
         _ => {
             world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
             world.tasks.handle_timeout(world.now);
@@ -103,6 +106,7 @@ proptest! {
     fn incremental_scheduling_matches_a_full_scan(
         inputs in proptest::collection::vec((0..40_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
+        has_chains in any::<bool>(),
     ) {
         let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
         if delegates {
@@ -110,7 +114,9 @@ proptest! {
                 world.tasks.enable_delegation(Assigner::new(MemberId::new("a1").unwrap(), executor()));
             }
         }
-        for (epoch, input) in (1..).zip(inputs) {
+        // A cluster with chains never returns to a version without them.
+        let excluded = if has_chains { SET_VERSION } else { JOIN_CHAIN };
+        for (epoch, input) in (1..).zip(inputs).filter(|(_, input)| input.0 != excluded) {
             all.tasks.mark_all_dirty();
             apply(&mut few, input, epoch);
             apply(&mut all, input, epoch);
