@@ -96,6 +96,7 @@ impl TaskStates {
     fn insert(&mut self, id: TaskStateId, task_state: TaskState) {
         let previous = self.by_name.insert(task_state.name().clone(), id);
         debug_assert!(previous.is_none(), "two tasks have the name {}", task_state.name());
+        self.mark_dependents_dirty(task_state.name());
         self.by_dependency.extend(task_state.definition.spec.depends_on().map(|name| (name.clone(), id)));
         if !id.is_removed {
             for query in &task_state.definition.queries {
@@ -116,6 +117,7 @@ impl TaskStates {
         for name in task_state.definition.spec.depends_on() {
             self.by_dependency.remove(&(name.clone(), id));
         }
+        self.mark_dependents_dirty(task_state.name());
         for query in &task_state.definition.queries {
             self.changed_queries.insert(query.clone());
             if let Some(task_ids) = self.by_query.get_mut(query)
@@ -285,9 +287,9 @@ impl TaskStates {
     }
 
     /// Returns the tasks that directly depend on this name.
-    pub(super) fn dependents(&self, task: &TaskName) -> impl Iterator<Item = &TaskState> {
+    pub(super) fn dependent_ids(&self, task: &TaskName) -> Vec<TaskStateId> {
         let first = (task.clone(), TaskStateId { is_removed: false, number: 0 });
-        self.by_dependency.range(first..).take_while(move |(name, _)| name == task).map(|(_, id)| &self[*id])
+        self.by_dependency.range(first..).take_while(|(name, _)| name == task).map(|(_, id)| *id).collect()
     }
 
     /// Returns the tasks that had a pending or started one-off run in their last scheduling pass.
@@ -320,6 +322,13 @@ impl TaskStates {
     pub(super) fn mark_dirty(&mut self, id: TaskStateId) {
         self.dirty.insert(id);
         self.stale_reports.insert(id);
+    }
+
+    /// Marks the tasks that depend on this name as dirty, because a missing dependency is an obstacle.
+    fn mark_dependents_dirty(&mut self, task: &TaskName) {
+        for id in self.dependent_ids(task) {
+            self.mark_dirty(id);
+        }
     }
 
     pub(super) fn mark_all_dirty(&mut self) {

@@ -85,6 +85,7 @@ impl InputHandler<'_> {
         for query in self.sources.set_faults(faults) {
             self.mark_query_users_dirty(&query);
         }
+        self.mark_one_offs_dirty();
         self.task_states.request_scheduling();
     }
 

@@ -66,7 +66,7 @@ impl<'a> TasksView<'a> {
 
     /// Returns the definitions in [`Self::all_specs`] that directly depend on this task.
     pub(crate) fn dependents(self, task: &'a TaskName) -> impl Iterator<Item = &'a TaskSpec> {
-        self.task_states.dependents(task).map(|task_state| &*task_state.definition.spec)
+        self.task_states.dependent_ids(task).into_iter().map(|id| &*self.task_states[id].definition.spec)
     }
 
     /// Looks up a definition in [`Self::all_specs`] by name.
