@@ -61,6 +61,8 @@ pub struct RolloutOrder {
     now: Duration,
     /// Tasks whose inputs must be chosen again.
     outdated: BTreeSet<TaskName>,
+    /// The last inputs of the outdated tasks that have left their chain.
+    unchained_results: BTreeMap<TaskName, ResultsByQuery>,
     /// Tasks whose progress must be written, or deleted.
     unsaved: BTreeSet<TaskName>,
 }
@@ -156,7 +158,8 @@ impl RolloutOrder {
         let consumers = positions.iter().filter(|(_, position)| !position.output_providers.is_empty());
         self.output_consumers = consumers.map(|(task, _)| task.clone()).collect();
         self.timers.retain(|(_, task)| positions.contains_key(task));
-        for (task, _) in self.nodes.extract_if(.., |task, _| !positions.contains_key(task)) {
+        for (task, node) in self.nodes.extract_if(.., |task, _| !positions.contains_key(task)) {
+            self.unchained_results.extend(node.choice.map(|choice| (task.clone(), choice.results)));
             self.outdated.insert(task.clone());
             self.unsaved.insert(task);
         }
@@ -264,6 +267,12 @@ impl RolloutOrder {
                 self.nodes.get(&task).map(|node| (chooser.choose(node), self.successes(&node.position.after)));
             let fallbacks_changed = changed_pools.contains(&task);
             let mut changed = ChangedInputs { task, fallbacks_changed, ..ChangedInputs::default() };
+            // A task that leaves its chain receives the changes that were held back.
+            for (query, old) in self.unchained_results.remove(&changed.task).unwrap_or_default() {
+                if results.get(&query).is_some_and(|new| new.data != old.data) {
+                    changed.queries.push(query);
+                }
+            }
             if let Some((node, (choice, successes))) = self.nodes.get_mut(&changed.task).zip(evaluation) {
                 if let Some((choice, previous)) = choice.as_ref().zip(node.choice.as_ref()) {
                     (changed.queries, changed.instances_changed) = choice.differences(previous);

@@ -156,3 +156,28 @@ impl World {
         self.end(task, outcome);
     }
 }
+
+#[test]
+fn a_task_that_leaves_its_chain_applies_the_changes_that_were_held_back() {
+    for (disabled, is_deleted, listed, expected) in [
+        ("lb", true, "a:1", vec!["fw a:1"]),
+        ("lb", false, "a:1", vec!["fw a:1"]),
+        ("fw", false, "a:1 b:1 c:1", vec!["lb a:1 b:1 c:1"]),
+        ("lb", true, "a:1 b:1", vec![]),
+    ] {
+        let mut world = site(linked(&["fw", "lb"]), 0);
+        world.register("a:1 b:1");
+        world.apply_all();
+        world.enable(disabled, false).unwrap();
+        world.register(listed);
+        assert_eq!(world.apply_all(), [""; 0]);
+        if is_deleted {
+            world.tasks.definitions().remove("lb", world.now);
+        } else {
+            let unchained = TaskSpec { enabled: disabled != "lb", ..linked(&["lb"]).remove(0) };
+            world.tasks.definitions().update(unchained, world.now);
+        }
+        world.drain();
+        assert_eq!(world.apply_all(), expected, "{disabled} is disabled, and the source lists {listed}");
+    }
+}
