@@ -1,7 +1,7 @@
 //! An agent whose event loop is busy for longer than its lease lasts.
 
 use serde_json::json;
-use test_support::{ApiSite, until};
+use test_support::{ApiSite, SiteConfig, until};
 
 #[test]
 fn a_reload_that_adds_thousands_of_tasks_does_not_interrupt_a_run() {
@@ -9,7 +9,10 @@ fn a_reload_that_adds_thousands_of_tasks_does_not_interrupt_a_run() {
     let dir = site.dir.path().to_owned();
     let script = format!("cd {}; echo >>starts; until [ -e finish ]; do sleep 0.05; done", dir.display());
     let long = format!("task {{\n name = \"long\"\n command = {}\n}}\n", json!(["sh", "-c", script]));
-    let config = std::fs::read_to_string(site[0].config()).unwrap() + &long;
+    // A standalone agent has a much longer lease.
+    let gossip = site[0].gossip;
+    let cluster = SiteConfig::new("busy", 1, "lan", "3200ms").high_availability(gossip, &[gossip.to_string()]);
+    let config = std::fs::read_to_string(site[0].config()).unwrap() + &cluster + &long;
     std::fs::write(site[0].config(), &config).unwrap();
     site.bootstrap();
     until("the run has started", || dir.join("starts").exists());

@@ -92,7 +92,7 @@ working_dir = "{dir}/tasks"
     }
 
     /// Renders the `high_availability` block.
-    pub(crate) fn high_availability(&self, gossip: SocketAddr, join: &[String]) -> String {
+    pub fn high_availability(&self, gossip: SocketAddr, join: &[String]) -> String {
         let mode = match self.mode {
             Mode::Quorum => "quorum",
             Mode::Alive => "alive",
