@@ -35,6 +35,10 @@ fn a_task_follows_consul_after_a_failover_and_a_restart() {
     }});
     let (status, answer) = site[2].post("/v1/tasks", &task.to_string());
     assert_eq!(status, 201, "{answer}");
+    // The first response triggers no run, so the change must come after it.
+    until("Consul has responded", || {
+        site[0].json("/v1/cluster/tasks")["tasks"][0]["sync"]["reason"]["name"] == "not-run"
+    });
     let follows = |id: &str| {
         consul.register("web", id, "10.0.0.1");
         until(id, || fs::read_to_string(&file).unwrap_or_default().contains(id));
