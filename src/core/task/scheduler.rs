@@ -275,9 +275,9 @@ fn next_with_executor(
     task_states: &mut TaskStates,
     at: Moment,
 ) -> Option<(TaskStateId, Option<MemberId>)> {
-    let is_full = !assigner.must_retry_waiting(at.mono);
+    let skip_waiting = !assigner.must_retry_waiting(at.mono);
     let mut cursor = None;
-    while let Some(ready_key) = task_states.next_ready(cursor, is_full) {
+    while let Some(ready_key) = task_states.next_ready(cursor, skip_waiting) {
         cursor = Some(ready_key);
         let task_state = &task_states[ready_key.id];
         let run_on = &task_state.next_spec().run.run_on;

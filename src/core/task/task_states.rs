@@ -310,9 +310,9 @@ impl TaskStates {
         self.indexes.ticks.first().map(|(tick, _)| *tick)
     }
 
-    /// Returns the next ready task. If `is_full` is set, skips tasks that are known to be waiting for capacity.
-    pub(super) fn next_ready(&self, after: Option<ReadyQueueKey>, is_full: bool) -> Option<ReadyQueueKey> {
-        let queue = if is_full { &self.indexes.ready_queue_when_full } else { &self.indexes.ready_queue };
+    /// Returns the next ready task. If `skip_waiting` is set, skips tasks that are known to be waiting for capacity.
+    pub(super) fn next_ready(&self, after: Option<ReadyQueueKey>, skip_waiting: bool) -> Option<ReadyQueueKey> {
+        let queue = if skip_waiting { &self.indexes.untried_queue } else { &self.indexes.ready_queue };
         queue.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).next().copied()
     }
 
@@ -485,7 +485,8 @@ struct Indexes {
     timers: BTreeSet<(Timer, TaskStateId)>,
     ticks: BTreeSet<(DateTime<Local>, TaskStateId)>,
     ready_queue: BTreeSet<ReadyQueueKey>,
-    ready_queue_when_full: BTreeSet<ReadyQueueKey>,
+    /// The ready tasks that are not known to be waiting for capacity.
+    untried_queue: BTreeSet<ReadyQueueKey>,
 }
 
 impl Indexes {
@@ -497,7 +498,7 @@ impl Indexes {
         self.ticks.extend(keys.tick.map(|tick| (tick, id)));
         self.ready_queue.extend(keys.ready_key);
         if !keys.waits_for_capacity {
-            self.ready_queue_when_full.extend(keys.ready_key);
+            self.untried_queue.extend(keys.ready_key);
         }
     }
 
@@ -515,7 +516,7 @@ impl Indexes {
         }
         if let Some(ready_key) = keys.ready_key {
             self.ready_queue.remove(&ready_key);
-            self.ready_queue_when_full.remove(&ready_key);
+            self.untried_queue.remove(&ready_key);
         }
     }
 }
