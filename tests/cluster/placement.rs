@@ -105,6 +105,36 @@ fn placement_respects_constraints_and_drains_across_failover() {
 }
 
 #[test]
+fn a_new_leader_counts_its_inherited_runs_against_its_capacity() {
+    let names = ["one", "two", "three"];
+    let started = tempfile::tempdir().unwrap();
+    let tasks = names.map(|name| {
+        let script = format!("touch {}/{name}; exec sleep 600", started.path().display());
+        format!(
+            "task {{\n name = {name:?}\n command = [\"sh\", \"-c\", {script:?}]\n run_on {{ ids = [\"a2\"] }}\n}}\n"
+        )
+    });
+    let start_count = || started.path().read_dir().unwrap().count();
+    let site = &mut shared(&tasks.concat());
+    let running = |site: &Site| -> Vec<&str> {
+        names.into_iter().filter(|name| now(site, 1, name).is_some_and(|it| it.activity.state == "running")).collect()
+    };
+    // Let every task start once: a new leader assigns a task to its last executor without waiting for other members.
+    eventually("a2 is at capacity", || start_count() == 2 && running(site).len() == 2);
+    let cancelled = running(site)[0];
+    says(site, 1, &["task", "cancel", cancelled]);
+    eventually("the third task runs", || running(site).iter().filter(|name| **name != cancelled).count() == 2);
+    eventually("a2 started three processes", || start_count() == 3);
+    run(site, 1, cancelled);
+    let before = running(site);
+
+    site[0].kill();
+    eventually("a2 adopts both runs", || site[1].log().matches("adopted run from the previous leader").count() == 2);
+    eventually("both runs are listed", || before.iter().all(|name| running(site).contains(name)));
+    assert_eq!(running(site), before);
+}
+
+#[test]
 fn a_failed_task_keeps_its_executor_and_a_binary_missing_everywhere_is_reported() {
     let task =
         |name: &str| format!("task {{\n name = \"{name}\"\n command = [\"{name}\"]\n policy {{ retries = 0 }}\n}}\n");

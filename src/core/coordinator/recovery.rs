@@ -249,6 +249,7 @@ impl Recovery {
 
         super::rollout::recover(stored.progress, &journal, epoch, state);
         let unfinished = self.load_previous_runs(epoch, journal, state);
+        state.tasks.failover().reserve_capacity(self.adoptable_runs(now.mono));
         definitions::finish_failover(runs, self, state);
         let since = self.lease_started_at;
         let tasks = state.tasks.view().all_specs().count();
@@ -290,6 +291,13 @@ impl Recovery {
         self.close_succeeded(state);
         unfinished.retain(|it| it.until > state.time.now.mono && self.previous_runs.contains_key(&it.task));
         unfinished
+    }
+
+    /// Returns the delegated runs that may continue under this leader, with their executors.
+    fn adoptable_runs(&self, now: Duration) -> BTreeMap<RunId, MemberId> {
+        let active = self.previous_runs.values().filter(|it| it.exit_deadline > now).map(|it| &it.run);
+        let delegated = active.filter(|entry| entry.placement.is_some() && !is_inspection(entry));
+        delegated.map(|entry| (entry.run, entry.agent.clone())).collect_map()
     }
 
     /// Returns the previous leader's run that a task with this name must wait for.

@@ -89,6 +89,8 @@ pub struct Assigner {
     last_executors: BTreeMap<TaskName, MemberId>,
     /// The current runs, with their executors.
     runs: BTreeMap<RunId, MemberId>,
+    /// The previous leader's runs that have not been adopted yet. They use capacity until `report_deadline`.
+    inherited_runs: BTreeMap<RunId, MemberId>,
     /// When each task started waiting for capacity on its last executor.
     waiting_since: BTreeMap<TaskName, Duration>,
     /// The tasks in `waiting_since`, by when their [`AFFINITY_WAIT`] expires.
@@ -119,6 +121,7 @@ impl Assigner {
             drained: BTreeSet::new(),
             last_executors: BTreeMap::new(),
             runs: BTreeMap::new(),
+            inherited_runs: BTreeMap::new(),
             waiting_since: BTreeMap::new(),
             affinity_deadlines: BTreeSet::new(),
             unreported_members: BTreeSet::new(),
@@ -159,6 +162,11 @@ impl Assigner {
         self.last_executors = last_executors;
         self.drained = drained;
         self.mark_drained();
+    }
+
+    /// Reserves capacity for the previous leader's runs while their executors have time to report them.
+    pub(super) fn set_inherited_runs(&mut self, runs: BTreeMap<RunId, MemberId>) {
+        self.inherited_runs = runs;
     }
 
     /// Sets the list of remote executors. Returns whether it changed.
@@ -276,6 +284,11 @@ impl Assigner {
         self.runs.values().filter(|member| *member == id).count()
     }
 
+    fn used_capacity(&self, id: &MemberId, now: Duration) -> usize {
+        let reserved = self.inherited_runs.values().filter(|member| now < self.report_deadline && *member == id);
+        self.active_run_count(id) + reserved.count()
+    }
+
     /// Whether the tasks that wait for capacity must be tried again. A member that already had free capacity when they
     /// were last tried is of no use to them until a timer expires.
     pub(super) fn must_retry_waiting(&self, now: Duration) -> bool {
@@ -301,7 +314,7 @@ impl Assigner {
     /// Returns the member on which a task would run now. The only side effect is tracking how long the task has waited
     /// for its last executor.
     pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
-        let result = self.choose(task, run_on, |id| self.active_run_count(id), now);
+        let result = self.choose(task, run_on, |id| self.used_capacity(id, now), now);
         match (&result, self.last_executors.get(task)) {
             (Err(NoExecutor::AtCapacity(_)), Some(_)) => {
                 if !self.waiting_since.contains_key(task) {
@@ -386,7 +399,8 @@ impl Assigner {
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
         let after_now = (now.saturating_add(Duration::from_nanos(1)), TaskName::default());
         let affinity_deadlines = self.affinity_deadlines.range(after_now..).take(1).map(|(at, _)| *at);
-        let report_deadline = (!self.unreported_members.is_empty()).then_some(self.report_deadline);
+        let expects_reports = !self.unreported_members.is_empty() || !self.inherited_runs.is_empty();
+        let report_deadline = expects_reports.then_some(self.report_deadline);
         let backoff_deadlines = self.rejections.values().map(|rejection| rejection.until);
         affinity_deadlines.chain(report_deadline).chain(backoff_deadlines).filter(|at| *at > now).min()
     }
@@ -395,6 +409,7 @@ impl Assigner {
     pub fn assign(&mut self, task: &str, run: RunId, member: MemberId) {
         self.end_affinity_wait(task);
         self.last_executors.insert(task.into(), member.clone());
+        self.inherited_runs.remove(&run);
         self.runs.insert(run, member);
     }
 

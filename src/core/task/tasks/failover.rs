@@ -121,6 +121,13 @@ impl FailoverHandler<'_> {
         assigner.handle_members(reported_executors);
     }
 
+    /// Counts the previous leader's delegated runs against their executors' capacity until they are adopted.
+    pub(crate) fn reserve_capacity(&mut self, runs: BTreeMap<RunId, MemberId>) {
+        if let Some(assigner) = &mut self.scheduler.assigner {
+            assigner.set_inherited_runs(runs);
+        }
+    }
+
     // With the lease.
 
     /// Makes tasks wait for their unfinished runs, and triggers those that a new leader must run.

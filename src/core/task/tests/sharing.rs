@@ -245,3 +245,19 @@ fn an_inspection_goes_to_its_member_even_if_that_is_full_and_to_the_leader_if_it
         assert_eq!(world.started().executor, executor);
     }
 }
+
+#[test]
+fn an_inherited_run_uses_capacity_until_its_executor_had_time_to_report_it() {
+    for is_adopted in [false, true] {
+        let mut world = shared(["t", "u", "v"].map(|name| on(name, "a2")).into(), &["a2", "a3"]);
+        world.tasks.failover().reserve_capacity([(RunId::from_u128(7), id("a2"))].into());
+        let until = world.now.mono + Duration::from_secs(30);
+        world.lead_after(2, vec![PreviousRunWait { task: "t".into(), until, text: String::new() }]);
+        assert_eq!(world.starts.len(), 1);
+        if is_adopted {
+            assert!(world.tasks.failover().adopt(adopted("t", &[]), Epoch(2), world.now));
+        }
+        world.pass(1.0);
+        assert_eq!(world.starts.len(), if is_adopted { 1 } else { 2 });
+    }
+}
