@@ -66,6 +66,7 @@ pub use self::node::peer::{Assessment, Peer};
 use self::node::{AfterPersist, Node};
 use self::replication::{Batch, Replication};
 pub use self::rules::{Rule, Rules};
+pub use self::voters::RemoveVoterError;
 use self::voters::bootstrap::{BootstrapMachine, BootstrapMessage};
 use self::voters::id_conflicts;
 use super::Now;
@@ -361,9 +362,9 @@ impl Leadership {
     /// Removes a voter before it leaves permanently (docs/protocol.md, "Voter changes"). Only the leader can do this,
     /// and it never removes the last voter. The removal is complete when `voters` no longer lists the member. The
     /// request is lost if the leadership term ends first, so the caller must check and retry.
-    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
         let leader_state = self.election.leader_state_mut().filter(|_| self.node.acceptor.voters().is_some());
-        let (leader_state, _) = leader_state.ok_or("this agent is not the leader")?;
+        let (leader_state, _) = leader_state.ok_or(RemoveVoterError::NotLeader)?;
         if leader_state.remove_voter(&self.node, id)? {
             self.advance(now);
         }
@@ -371,11 +372,11 @@ impl Leadership {
     }
 
     /// Like [`Self::remove_voter`], but fails while the replacement learner is still fetching data.
-    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
         if let Some((leader_state, succession)) = self.election.leader_state_mut()
             && !leader_state.prepare_replacement(&self.node, succession, id, now)
         {
-            return Err("its replacement does not have all data yet");
+            return Err(RemoveVoterError::ReplacementNotReady);
         }
         self.remove_voter(id, now)
     }

@@ -47,7 +47,7 @@ use dispatch::MemberViewInputs;
 pub use durable::Durable;
 use encoding::{Renewals, encode_control};
 use leadership::registers::Registers;
-use leadership::{Leadership, PastLeaders, Peer, Postponement, ReleasedEpochs, Rules};
+use leadership::{Leadership, PastLeaders, Peer, Postponement, ReleasedEpochs, RemoveVoterError, Rules};
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
@@ -341,14 +341,14 @@ impl Cluster {
     }
 
     /// Removes a voter that is leaving permanently (leader only).
-    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
         let response = self.leadership.remove_voter(id, now);
         self.process_outputs(now);
         response
     }
 
     /// Removes a voter, but only once its replacement learner has all data (leader only).
-    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
         let response = self.leadership.replace_voter(id, now);
         self.process_outputs(now);
         response

@@ -245,7 +245,7 @@ impl Core {
             }
             Command::AllRunsEnded => self.cluster.report_runs_ended(now),
             Command::RemoveVoter(id, reply) => {
-                drop(reply.send(self.cluster.replace_voter(&id, now).map_err(str::to_owned)));
+                reply.send(self.cluster.replace_voter(&id, now)).ok();
             }
             // `run` handles this.
             Command::Halt => {}

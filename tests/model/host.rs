@@ -234,7 +234,7 @@ impl Host {
             }
             Input::Remove(agent) => {
                 let result = self.machine.remove_voter(&member(*agent), now);
-                assert_ne!(result, Err("this agent is not the leader"));
+                assert_ne!(result, Err(quorate_cluster::leadership::RemoveVoterError::NotLeader));
             }
             Input::StartRun | Input::RunEnds | Input::RunDies(_) | Input::TellOfDeath(_) | Input::SendRelease(_) => {
                 self.run_input(input, config, outcome);

@@ -26,8 +26,8 @@ use super::replication::recovery_parts;
 use super::replication::tombstones::TombstoneCollector;
 use super::replication::writes::Writes;
 use super::voters;
-use super::voters::VoterChanges;
 use super::voters::selection::{Selection, Step};
+use super::voters::{RemoveVoterError, VoterChanges};
 use super::{Rule, recovery_marker, registers, restore, version, witness};
 use crate::Now;
 use crate::clock::earliest;
@@ -495,7 +495,7 @@ impl LeadershipTerm {
     }
 
     /// Records that a member is leaving permanently. Returns whether it is a voter.
-    pub(crate) fn remove_voter(&mut self, node: &Node, id: &MemberId) -> Result<bool, &'static str> {
+    pub(crate) fn remove_voter(&mut self, node: &Node, id: &MemberId) -> Result<bool, RemoveVoterError> {
         self.voter_changes.remove(node, id, self.followers.get(id).map(|follower| follower.boot))
     }
 

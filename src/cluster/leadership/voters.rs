@@ -19,6 +19,26 @@ use quorate_proto::{BootNonce, MemberId};
 use super::node::Node;
 use super::{version, witness};
 
+/// Why a voter cannot be removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RemoveVoterError {
+    /// Only the leader changes the voters.
+    #[error("this agent is not the leader")]
+    NotLeader,
+    /// The learner that replaces the voter is still catching up.
+    #[error("its replacement does not have all data yet")]
+    ReplacementNotReady,
+    /// No voter would remain.
+    #[error("the last voter cannot leave: stop it instead")]
+    LastVoter,
+    /// Only witnesses would remain.
+    #[error("the last voter that can lead cannot leave, because the others are witnesses: stop it instead")]
+    OthersAreWitnesses,
+    /// No remaining voter supports the cluster version.
+    #[error("the last voter that can lead cannot leave, because the others are too old: upgrade them first")]
+    OthersAreTooOld,
+}
+
 /// The voter changes requested from a leader.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct VoterChanges {
@@ -33,22 +53,25 @@ pub(crate) struct VoterChanges {
 
 impl VoterChanges {
     /// Records that a member is leaving permanently. Returns whether it is a voter.
-    pub(crate) fn remove(&mut self, node: &Node, id: &MemberId, boot: Option<BootNonce>) -> Result<bool, &'static str> {
+    pub(crate) fn remove(
+        &mut self,
+        node: &Node,
+        id: &MemberId,
+        boot: Option<BootNonce>,
+    ) -> Result<bool, RemoveVoterError> {
         let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
         if !voters.iter().any(|v| v.id == *id) {
             return Ok(false);
         }
         if voters.len() == 1 {
-            return Err("the last voter cannot leave: stop it instead");
+            return Err(RemoveVoterError::LastVoter);
         }
         let is_possible_successor = |voter: &&Voter| voter.id != *id && witness::is_leader_capable(node, &voter.id);
         if !voters.iter().any(|voter| is_possible_successor(&voter)) {
-            return Err("the last voter that can lead cannot leave, because the others are witnesses: stop it instead");
+            return Err(RemoveVoterError::OthersAreWitnesses);
         }
         if voters.iter().filter(is_possible_successor).all(|voter| version::is_too_old(node, &voter.id)) {
-            return Err(
-                "the last voter that can lead cannot leave, because the others are too old: upgrade them first",
-            );
+            return Err(RemoveVoterError::OthersAreTooOld);
         }
         self.leaving_voters.insert(id.clone(), boot);
         Ok(true)

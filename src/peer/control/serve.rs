@@ -99,7 +99,8 @@ impl Control {
             Frame::RemoveVoter(id) => {
                 let (reply, reply_rx) = oneshot::channel();
                 drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
-                if let Ok(Err(reason)) = reply_rx.await {
+                if let Ok(Err(error)) = reply_rx.await {
+                    let reason = error.to_string();
                     debug!(member = %id, %id, reason = reason, why = reason, "failed to remove voter");
                 }
             }

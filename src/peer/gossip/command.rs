@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use quorate_cluster::leadership::RemoveVoterError;
 use quorate_cluster::membership::Routes;
 use quorate_cluster::tiebreaker::WitnessResponse;
 use quorate_cluster::{RunSuccess, Ticket};
@@ -98,7 +99,7 @@ pub enum Command {
     /// Encrypt and decrypt with these keys from now on.
     SetKeyring(Ring),
     /// Removes a voter that is leaving permanently.
-    RemoveVoter(MemberId, oneshot::Sender<Result<(), String>>),
+    RemoveVoter(MemberId, oneshot::Sender<Result<(), RemoveVoterError>>),
     /// Stops the thread immediately, without a leave message, because the process must no longer vote or be the leader
     /// (R6).
     Halt,

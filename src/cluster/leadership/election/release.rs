@@ -22,8 +22,30 @@ const RELEASE_TRANSMISSIONS: u8 = 3;
 /// The maximum number of released epochs to retain.
 const RELEASED_MAX: usize = 64;
 
-/// The human-readable reason for a leadership term that ended because its process exited.
-const PROCESS_ENDED: &str = "its process exited";
+/// Why a leader's lease ended before it expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReleaseReason {
+    /// The leader's process exited.
+    ProcessExited,
+    /// The leader shut down and chose a successor.
+    Stopped,
+    /// The leader transferred leadership and keeps running.
+    Transferred,
+    /// The leader released its lease before its runs exited.
+    LeaseReleased,
+}
+
+impl ReleaseReason {
+    /// Returns the reason as shown in the leader history.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::ProcessExited => "its process exited",
+            Self::Stopped => "it was stopped and transferred leadership",
+            Self::Transferred => "it transferred leadership",
+            Self::LeaseReleased => "it released its lease",
+        }
+    }
+}
 
 /// Released epochs, each with the releasing agent, which has no runs left under that epoch. The entry includes the
 /// agent because a failed claim is also released, while the winner of the same epoch still has runs.
@@ -194,9 +216,9 @@ impl Releases {
             node.outputs.event(Event::Released { epoch, holder: holder.id.clone(), is_final: leaving });
         }
         let reason = match (leaving, &successor) {
-            (true, None) => PROCESS_ENDED,
-            (true, Some(_)) => "it was stopped and transferred leadership",
-            (false, _) => "it transferred leadership",
+            (true, None) => ReleaseReason::ProcessExited,
+            (true, Some(_)) => ReleaseReason::Stopped,
+            (false, _) => ReleaseReason::Transferred,
         };
         let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
         if !self.end_granted_lease(node, epoch, holder, body, reason, now) {
@@ -217,7 +239,7 @@ impl Releases {
     pub(crate) fn handle_lease_ended(&mut self, node: &mut Node, epoch: Epoch, holder: &Process, dead: bool, now: Now) {
         if holder.id != node.me.id {
             let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
-            let reason = if dead { PROCESS_ENDED } else { "it released its lease" };
+            let reason = if dead { ReleaseReason::ProcessExited } else { ReleaseReason::LeaseReleased };
             self.end_granted_lease(node, epoch, holder, body, reason, now);
         }
     }
@@ -229,16 +251,16 @@ impl Releases {
         epoch: Epoch,
         holder: &Process,
         message: Body,
-        reason: &'static str,
+        reason: ReleaseReason,
         now: Now,
     ) -> bool {
         if !node.acceptor.release(epoch, holder, now.mono) {
             return false;
         }
         self.last_received = Some(message);
-        self.last_release = Some((holder.id.clone(), reason));
+        self.last_release = Some((holder.id.clone(), reason.as_str()));
         let is_current = !node.processes.is_superseded(holder);
-        if reason == PROCESS_ENDED && is_current && node.processes.is_latest(holder) {
+        if reason == ReleaseReason::ProcessExited && is_current && node.processes.is_latest(holder) {
             node.outputs.event(Event::ProcessEnded { id: holder.id.clone() });
         }
         true

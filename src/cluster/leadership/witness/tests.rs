@@ -206,7 +206,7 @@ fn the_last_voter_that_can_lead_is_not_removed() {
     deliver_messages(&mut three, at(Duration::ZERO));
     three[1].1.handle_members(seen(&[(1, Alive), (3, Alive)], &[1, 3]), at(Duration::ZERO));
     let refused = three[1].1.remove_voter(&id("a2"), at(Duration::ZERO));
-    assert!(refused.unwrap_err().starts_with("the last voter that can lead cannot leave"));
+    assert_eq!(refused, Err(crate::leadership::RemoveVoterError::OthersAreWitnesses));
     assert_eq!(three[1].1.remove_voter(&id("a3"), at(Duration::ZERO)), Ok(()));
 }
 
