@@ -251,7 +251,7 @@ fn adopt_module_edit(
         return;
     }
     registry.add_missing_module(task, leader);
-    if is_edited || !registry.entry(task).record.pending_changes.is_settled() {
+    if is_edited || registry.entry(task).has_unadopted_files() {
         Reconciler::new(registry, adoption, leader).record_local_config(task, ReporterRole::Leader);
     }
     if is_edited && let Some(name) = adoption.first_outdated_item(task) {

@@ -68,9 +68,7 @@ impl<'a> Reconciler<'a> {
 
     /// Re-evaluates all pending changes after an agent that can become the leader joins, leaves or dies.
     pub fn handle_agents_changed(&mut self) {
-        for (name, _) in
-            self.registry.tasks.clone().iter().filter(|(_, task)| !task.record.pending_changes.is_settled())
-        {
+        for (name, _) in self.registry.tasks.clone().iter().filter(|(_, task)| task.has_unadopted_files()) {
             self.registry.mark_changed(name);
             self.decide_and_apply(name, &self.leader.agents.leader);
         }

@@ -62,7 +62,7 @@ pub struct TaskRecord {
     /// Each agent's files, and the pending changes.
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(rename = "offers")]
-    pub pending_changes: PendingChanges,
+    pub(crate) pending_changes: PendingChanges,
     /// The secrets supplied through the API. They are not versioned, so a rollback never restores an old password.
     #[serde(default, skip_serializing_if = "is_default")]
     pub secrets: Secrets,

@@ -24,6 +24,16 @@ pub struct Task {
 }
 
 impl Task {
+    /// Whether an agent's files for this task differ from those in effect.
+    pub(crate) fn has_unadopted_files(&self) -> bool {
+        !self.record.pending_changes.is_settled()
+    }
+
+    /// Returns the digest of a module package in the files that last took effect.
+    pub fn adopted_package_digest(&self, key: &str) -> Option<Digest> {
+        self.record.pending_changes.files_in_effect().parts.get(key).copied()
+    }
+
     /// Returns the last validated revision, or the only one that can run. `None` if the task does not exist.
     pub fn current(&self) -> Option<&Arc<TaskRevision>> {
         self.revision_by_number(self.record.current)

@@ -199,7 +199,7 @@ impl LocalModuleReader {
     /// Returns the digest that the cluster has stored for a module package. This is the locally computed digest, unless
     /// release 0.2 hashed the files.
     fn stored_digest(&self, request: &ModuleScanRequest, key: &str, local_digest: Digest) -> Digest {
-        let effective_digest = request.task.record.pending_changes.files_in_effect().parts.get(key).copied();
+        let effective_digest = request.task.adopted_package_digest(key);
         let mut candidates =
             effective_digest.into_iter().chain(request.stored_packages(key).map(|package| package.digest));
         let is_legacy =

@@ -24,6 +24,7 @@ const RULES: &[(&str, &[Step], Answer, u64)] = &[
     ("two followers wait for the leader", &[Reload(2, "zone=2"), Reload(3, "zone=2")], Wait("a1"), 1),
     ("the last agent completes a change", &[Reload(2, "zone=2"), Reload(3, "zone=2"), Elect(2), Reload(1, "zone=2")], Adopt, 2),
     ("no wait for an agent that was down", &[Down(3), Reload(2, "zone=2")], Wait("a1"), 1),
+    ("a change completes without an agent that was down", &[Down(3), Reload(1, "size=2"), Elect(2), Reload(2, "zone=2"), Reload(1, "zone=2")], Adopt, 3),
     ("an agent that fails later is waited for", &[Reload(2, "zone=2"), Down(3), Elect(2)], Wait("a1 a3"), 1),
     ("a leader that missed a change waits", &[Reload(1, "zone=2"), Elect(2), Reload(2, "size=2")], Wait("a1 a3"), 2),
     ("unless it edits all that it missed", &[Reload(1, "zone=2"), Elect(2), Reload(2, "zone=3")], Adopt, 3),
@@ -60,6 +61,7 @@ const RULES: &[(&str, &[Step], Answer, u64)] = &[
     ("an edit of outdated files", &[Reload(2, "size=2"), Reload(1, "zone=2"), Reload(2, "size=3")], Ignore(Outdated), 2),
     ("`task deploy` takes outdated files", &[Reload(1, "zone=2"), Elect(2), DeployFiles, Read(2)], Ignore(Unchanged), 3),
     ("a new machine waits for agents that are down", &[Down(3), Replace(2, "zone=2")], Wait("a1 a3"), 1),
+    ("new machines' files take effect once all have them", &[Replace(2, "zone=2"), Replace(3, "zone=2"), Elect(2), Replace(1, "zone=2")], Adopt, 2),
     ("without stored modules each leader uses its own files", &[Reload(1, "zone=2"), OwnFilesOnly, Elect(2)], Adopt, 3),
 ];
 
