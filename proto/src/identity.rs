@@ -38,7 +38,7 @@ impl Versions {
     }
 
     /// Whether a member supports the rules for changing voters while a Consul witness has a vote.
-    pub const fn has_tiebreaker(self) -> bool {
+    pub const fn has_consul_witness(self) -> bool {
         self.max >= 4
     }
 

@@ -182,7 +182,7 @@ impl MemberHealthService {
     fn local_eligibility(&self) -> Eligibility {
         let health = self.health.borrow();
         match health.dependency_checks.eligibility() {
-            Eligibility::Able | Eligibility::Unneeded if health.not_ready_reason.is_some() => Eligibility::Unknown,
+            Eligibility::Eligible | Eligibility::Unneeded if health.not_ready_reason.is_some() => Eligibility::Unknown,
             eligibility => eligibility,
         }
     }

@@ -11,7 +11,7 @@ pub use quorate_core::coordinator::Mode;
 use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
 use quorate_core::rollout::RolloutBlocks;
 use quorate_core::task::LogLimits;
-use quorate_peer::{at_rest, tiebreaker};
+use quorate_peer::{at_rest, consul_witness};
 use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
 use quorate_run::Secrets;
@@ -89,7 +89,7 @@ pub struct Settings {
     /// Notifications and traces.
     pub reporting: Reporting,
     /// The Consul witness, which is the tiebreaker in a two-agent cluster.
-    pub tiebreaker: Option<tiebreaker::Settings>,
+    pub consul_witness: Option<consul_witness::Settings>,
 }
 
 /// The agent's HTTP API settings.

@@ -106,13 +106,13 @@ mod tests {
     }
 
     #[test]
-    fn program_output_keeps_only_its_colour_sequences() {
+    fn program_output_keeps_only_its_color_sequences() {
         let said = "\x1b[1;31mred\x1b[0m\tx\r\n\x1b[2J\x1b]0;title\x07\x1b[";
         assert_eq!(clean_output(said), "\x1b[1;31mred\x1b[0m\tx \n [2J ]0;title  [");
     }
 
     #[test]
-    fn colour_is_optional() {
+    fn color_is_optional() {
         assert_eq!(Color { enabled: false }.apply(Style::Bad, "x"), "x");
         assert_eq!(Color { enabled: true }.apply(Style::Bad, "x"), "\x1b[31mx\x1b[0m");
     }

@@ -316,7 +316,7 @@ mod tests {
     use super::super::status::samples::sample;
     use super::*;
 
-    const NO_COLOUR: Color = Color { enabled: false };
+    const NO_COLOR: Color = Color { enabled: false };
 
     fn version(version: u64, epoch: Option<u64>) -> VersionSummary {
         VersionSummary {
@@ -370,14 +370,14 @@ fw    8       3f0c8b1e-2d7a-4c55-9e53-0b7f7d6e4a11  32.0 MiB  03:00:00  2       
     task fw: a run of cts-02 could not save its state
 db    -       -                                     -         -         0         -
 ";
-        assert_eq!(render_list(&[state(), empty], now, NO_COLOUR), expected);
-        assert_eq!(render_list(&[], now, NO_COLOUR), "the cluster stores no state yet\n");
+        assert_eq!(render_list(&[state(), empty], now, NO_COLOR), expected);
+        assert_eq!(render_list(&[], now, NO_COLOR), "the cluster stores no state yet\n");
     }
 
     #[test]
     fn the_history_shows_the_writer_of_each_version() {
         let (_, now) = sample();
-        let text = render_history(&state(), now, NO_COLOUR);
+        let text = render_history(&state(), now, NO_COLOR);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].starts_with("5 (current)  8"), "{text}");
         assert!(lines[1].contains("an operator, via"), "{text}");

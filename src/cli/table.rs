@@ -182,14 +182,14 @@ pub(super) fn yes_no(flag: bool) -> &'static str {
 mod tests {
     use super::*;
 
-    const NO_COLOUR: Color = Color { enabled: false };
+    const NO_COLOR: Color = Color { enabled: false };
 
     #[test]
     fn an_appended_column_truncates_nothing() {
         let mut table = Table::new(&["A"]).truncate_last_column_only();
         table.row(vec![plain("x".repeat(WIDTH))]);
         table.append_column("B", vec![plain("needs approval")]);
-        assert!(table.render(NO_COLOUR).ends_with("x  needs approval\n"));
+        assert!(table.render(NO_COLOR).ends_with("x  needs approval\n"));
     }
 
     #[test]
@@ -199,20 +199,20 @@ mod tests {
         table.row(vec![plain("longer"), plain("up"), plain("x")]);
         table.note(Style::Bad, "why\nnot", 3);
         let expected = "ID      STATE    NOTE\na       suspect\nlonger  up       x\n    why not\n";
-        assert_eq!(table.render(NO_COLOUR), expected);
+        assert_eq!(table.render(NO_COLOR), expected);
     }
 
     #[test]
     fn the_widest_column_shrinks() {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![plain("x".repeat(300)), plain("short")]);
-        let text = table.render(NO_COLOUR);
+        let text = table.render(NO_COLOR);
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
         assert!(text.contains("…  short"));
     }
 
     #[test]
-    fn colour_does_not_move_columns() {
+    fn color_does_not_move_columns() {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![cell(Style::Bad, "x"), plain("y")]);
         assert_eq!(table.render(Color { enabled: true }).lines().last(), Some("\x1b[31mx\x1b[0m  y"));

@@ -424,7 +424,7 @@ mod tests {
     use super::list::list_table;
     use super::*;
 
-    const NO_COLOUR: Color = Color { enabled: false };
+    const NO_COLOR: Color = Color { enabled: false };
 
     #[test]
     fn the_list_has_the_expected_text() {
@@ -436,7 +436,7 @@ db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
 new   no       unknown     never                 disabled                ./new
 dns   yes      unknown     never                 running for 12s         ./dns
 ";
-        assert_eq!(list_table(&sample_tasks().tasks, now).render(NO_COLOUR), expected);
+        assert_eq!(list_table(&sample_tasks().tasks, now).render(NO_COLOR), expected);
     }
 
     #[test]
@@ -455,11 +455,11 @@ db    yes      errored     04:01:13 (2m0s ago)   -       waits                  
 new   no       unknown     never                 -       disabled                ./new
 dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
-        assert_eq!(list_table(&tasks, now).render(NO_COLOUR), expected);
-        assert!(render_task(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
-        assert!(render_task(&tasks[3], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-01\n"));
+        assert_eq!(list_table(&tasks, now).render(NO_COLOR), expected);
+        assert!(render_task(&tasks[0], &BTreeMap::new(), now, NO_COLOR).contains("\nWhere      cts-02 ran it last\n"));
+        assert!(render_task(&tasks[3], &BTreeMap::new(), now, NO_COLOR).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_task(&tasks[1], &BTreeMap::new(), now, NO_COLOUR);
+        let text = render_task(&tasks[1], &BTreeMap::new(), now, NO_COLOR);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
@@ -480,7 +480,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
             &task,
             &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
             now,
-            NO_COLOUR,
+            NO_COLOR,
         );
         assert!(text.contains(&format!("\nChanged    disabled by {requester}, 04:02:00\n")), "{text}");
         assert!(
@@ -498,7 +498,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_task(&task, &BTreeMap::new(), sample().1, NO_COLOUR);
+        let text = render_task(&task, &BTreeMap::new(), sample().1, NO_COLOR);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -520,7 +520,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
 8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
     exit status 1 [31mcannot reach the firewall
 ";
-        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, NO_COLOUR), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, NO_COLOR), expected);
     }
 
     #[test]

@@ -292,9 +292,9 @@ impl Cluster {
         let voters_alive =
             if members_unchanged { self.view.voters_alive } else { members.iter().filter(is_live_voter).count() };
         let version = self.version_view(&members);
-        let tiebreaker = self.leadership.tiebreaker();
+        let consul_witness = self.leadership.consul_witness();
         let quorum_size = match self.settings.mode {
-            settings::LeadershipMode::Quorum if tiebreaker.as_ref().is_some_and(|it| it.is_solo) => 1,
+            settings::LeadershipMode::Quorum if consul_witness.as_ref().is_some_and(|it| it.is_solo) => 1,
             settings::LeadershipMode::Quorum => voter_count / 2 + 1,
             settings::LeadershipMode::Alive => 1,
         };
@@ -329,7 +329,7 @@ impl Cluster {
                 .chain(self.membership.address_alarms(now))
                 .chain(version.alarm())
                 .collect(),
-            tiebreaker,
+            consul_witness,
             version,
             removed_voters: if members_unchanged {
                 self.view.removed_voters.clone()

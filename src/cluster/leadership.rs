@@ -57,7 +57,7 @@ use rand::{RngExt, SeedableRng};
 
 use self::admission::{replaced, stale_copies};
 pub use self::election::release::{DeathNotification, ReleasedEpochs};
-use self::election::{Election, Grant, RejectionMessage, tiebreaker};
+use self::election::{Election, Grant, RejectionMessage, consul_witness};
 pub use self::leading::transfer::Postponement;
 use self::leading::{LeadershipTerm, RenewalAck};
 pub use self::node::leaderships::PastLeaders;
@@ -71,10 +71,10 @@ use self::voters::bootstrap::{BootstrapMachine, BootstrapMessage};
 use self::voters::id_conflicts;
 use super::Now;
 use super::clock::earliest;
+use super::consul_witness::WitnessResponse;
 use super::durable::Durable;
 use super::output::{Event, Ticket, WriteId};
 use super::settings::Settings;
-use super::tiebreaker::WitnessResponse;
 use crate::RunId;
 use crate::RunSuccess;
 
@@ -258,7 +258,7 @@ impl Leadership {
 
     /// Handles the Consul witness's response to request `id`.
     pub fn handle_witness_response(&mut self, id: u64, response: WitnessResponse, now: Now) {
-        if tiebreaker::handle_response(&mut self.node, &mut self.election, id, response, now) {
+        if consul_witness::handle_response(&mut self.node, &mut self.election, id, response, now) {
             self.advance(now);
         }
     }

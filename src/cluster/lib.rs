@@ -12,6 +12,7 @@
 pub mod autopilot;
 pub mod clock;
 pub mod collections;
+pub mod consul_witness;
 mod contact;
 mod dispatch;
 pub mod durable;
@@ -26,7 +27,6 @@ mod run_id;
 #[cfg(feature = "testing")]
 pub mod samples;
 pub mod settings;
-pub mod tiebreaker;
 pub mod tolerance;
 pub mod version;
 pub mod view;
@@ -270,7 +270,7 @@ impl Cluster {
     }
 
     /// Handles the Consul witness's response to request `id`.
-    pub fn handle_tiebreaker(&mut self, id: u64, response: tiebreaker::WitnessResponse, now: Now) {
+    pub fn handle_consul_witness(&mut self, id: u64, response: consul_witness::WitnessResponse, now: Now) {
         self.leadership.handle_witness_response(id, response, now);
         self.process_outputs(now);
     }

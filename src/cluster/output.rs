@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use quorate_proto::{BlobHash, BootNonce, Epoch, MemberId};
 
+use super::consul_witness::Request;
 use super::durable::Change;
 use super::lease::Lease;
-use super::tiebreaker::Request;
 use super::view::MemberChange;
 use crate::RunId;
 
@@ -62,7 +62,7 @@ pub enum Output {
         /// The hash of the blob.
         hash: BlobHash,
     },
-    /// Query the Consul witness, then call `handle_tiebreaker`. A new request supersedes the previous one, whose
+    /// Query the Consul witness, then call `handle_consul_witness`. A new request supersedes the previous one, whose
     /// response is no longer needed.
     QueryWitness {
         /// The request ID.

@@ -56,7 +56,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         caught_up: true,
         reason: String::new(),
         alarms: Vec::new(),
-        tiebreaker: None,
+        consul_witness: None,
         version: ClusterVersion::default(),
     }
 }

@@ -148,7 +148,7 @@ pub struct Settings {
     pub role: AgentRole,
     /// Whether this agent is configured with a Consul witness (`witness "consul"`), the third vote in a two-agent
     /// cluster.
-    pub tiebreaker: bool,
+    pub consul_witness: bool,
     /// `cluster { version }`: the cluster version does not rise above this while this agent is a member.
     pub version: u8,
 }

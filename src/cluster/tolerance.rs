@@ -18,7 +18,7 @@ pub struct Tolerance {
     agents: usize,
     witnesses: usize,
     /// Whether a Consul witness provides the third vote for two voters.
-    has_tiebreaker: bool,
+    has_consul_witness: bool,
 }
 
 impl Tolerance {
@@ -30,8 +30,8 @@ impl Tolerance {
             alive: view.voters_alive.saturating_sub(voters().filter(|it| is_live(it) && !is_healthy(view, it)).count()),
             agents: voters().filter(|member| is_healthy(view, member) && member.role == AgentRole::Agent).count(),
             witnesses: voters().filter(|member| member.role == AgentRole::Witness).count(),
-            has_tiebreaker: view
-                .tiebreaker
+            has_consul_witness: view
+                .consul_witness
                 .as_ref()
                 .is_some_and(|it| it.last_error.is_none() && it.listed_voters.len() == 2),
         })
@@ -63,7 +63,7 @@ impl Tolerance {
     /// Returns the learner that would be promoted to fill this member's vacancy.
     pub fn replacement<'a>(view: &'a View, id: &MemberId) -> Option<&'a MemberView> {
         let remaining = Self::without(view, id)?;
-        let is_pair = view.tiebreaker.is_some() && view.voters <= 2;
+        let is_pair = view.consul_witness.is_some() && view.voters <= 2;
         let is_incomplete = if is_pair { remaining.voters < 2 } else { remaining.voters.is_multiple_of(2) };
         let is_eligible = |member: &&MemberView| {
             (member.state == MemberState::Alive && !member.voter && member.id != *id)
@@ -81,7 +81,7 @@ impl Tolerance {
 
     /// Returns how many more voter failures the cluster tolerates in the worst case.
     pub fn tolerated_failures(self) -> usize {
-        let quorum_size = if self.has_tiebreaker && self.voters == 2 { 1 } else { self.voters / 2 + 1 };
+        let quorum_size = if self.has_consul_witness && self.voters == 2 { 1 } else { self.voters / 2 + 1 };
         self.alive.saturating_sub(quorum_size).min(self.agents.saturating_sub(1))
     }
 }
@@ -113,8 +113,8 @@ mod tests {
 
     #[test]
     fn failure_tolerance_requires_quorum_and_a_voter_that_can_lead() {
-        let survived = |voters, alive, agents, has_tiebreaker| {
-            Tolerance { voters, alive, agents, witnesses: 0, has_tiebreaker }.tolerated_failures()
+        let survived = |voters, alive, agents, has_consul_witness| {
+            Tolerance { voters, alive, agents, witnesses: 0, has_consul_witness }.tolerated_failures()
         };
         assert_eq!([1, 2, 3, 4, 5].map(|all| survived(all, all, all, false)), [0, 0, 1, 1, 2]);
         assert_eq!([4, 3, 2].map(|alive| survived(5, alive, alive, false)), [1, 0, 0]);

@@ -173,7 +173,7 @@ pub struct View {
     /// The messages of the active alarms, for example about IDs or clocks.
     pub alarms: Vec<String>,
     /// The state of the Consul witness, or `None` if this agent has none configured.
-    pub tiebreaker: Option<TiebreakerView>,
+    pub consul_witness: Option<ConsulWitnessView>,
     /// The cluster version, and the agents that prevent raising it.
     pub version: ClusterVersion,
     /// The most recently removed voters. Only a leader's list is current.
@@ -211,7 +211,7 @@ impl View {
             caught_up: false,
             reason: String::new(),
             alarms: Vec::new(),
-            tiebreaker: None,
+            consul_witness: None,
             version: ClusterVersion::default(),
             removed_voters: [].into(),
             readiness_obstacle: None,
@@ -233,7 +233,7 @@ impl View {
 
 /// The state of the Consul witness (`witness "consul"`), as one agent knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TiebreakerView {
+pub struct ConsulWitnessView {
     /// The agents that can continue without the other one.
     pub listed_voters: Vec<MemberId>,
     /// Whether this agent is currently operating without the other one.

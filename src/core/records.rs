@@ -40,7 +40,7 @@ pub use self::resignation::Resignations;
 pub use self::restore_point::RestorePoint;
 pub use self::sync::SyncRecord;
 pub use self::terraform_runs::TerraformRuns;
-use crate::cluster::leadership::registers::{INELIGIBLE_PREFIX, RECOVERED_KEY, TIEBREAKER_KEY};
+use crate::cluster::leadership::registers::{CONSUL_WITNESS_KEY, INELIGIBLE_PREFIX, RECOVERED_KEY};
 use crate::cluster::leadership::restore;
 pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
@@ -167,7 +167,7 @@ pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encodin
 /// The voter set.
 pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
 /// When the Consul witness took effect.
-pub const TIEBREAKER: Register = Register::new(TIEBREAKER_KEY, 4, Encoding::Binary).unencrypted();
+pub const CONSUL_WITNESS: Register = Register::new(CONSUL_WITNESS_KEY, 4, Encoding::Binary).unencrypted();
 /// The epoch of the last complete recovery.
 pub const RECOVERED: Register = Register::new(RECOVERED_KEY, 7, Encoding::Binary).unencrypted();
 /// A restore that is committed but not yet complete.
@@ -224,7 +224,7 @@ pub const ALL: &[&[Register]] = &[
     &[REVISION_CONTENT.register],
     &[LAST_APPLY.register],
     &[PART, STAGED.register],
-    &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],
+    &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, CONSUL_WITNESS],
 ];
 
 /// Decrypted values, by key.

@@ -27,7 +27,7 @@ const EXCLUDED_REGISTERS: &[Register] =
 /// Registers that describe cluster membership. The restoring cluster keeps its own.
 const MEMBERSHIP_REGISTERS: &[Register] = &[
     records::VOTERS,
-    records::TIEBREAKER,
+    records::CONSUL_WITNESS,
     records::KEYRING,
     records::PAST_LEADER,
     records::DRAINED.register,

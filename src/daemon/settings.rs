@@ -9,7 +9,7 @@ use quorate_agent::settings::{
 };
 use quorate_cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
 use quorate_peer::at_rest::Source;
-use quorate_peer::tiebreaker;
+use quorate_peer::consul_witness;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::{Key, Ring, RingError};
 
@@ -80,7 +80,7 @@ pub(super) fn for_agent(
         contacts: Vec::new(),
         bootstraps_paused: false,
         role: AgentRole::Agent,
-        tiebreaker: false,
+        consul_witness: false,
         version: quorate_cluster::version::NEWEST,
     };
     let ring = settings.cluster.as_ref().map(|ha| build_keyring(&ha.keys)).transpose()?.flatten();
@@ -89,10 +89,10 @@ pub(super) fn for_agent(
     let secrets = RunTemplateRenderer::new(&settings, env::utf8_vars(), clients);
     let consul = settings.sources.consul_for_tasks().cloned();
     let witness_path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
-    let tiebreaker = consul
+    let consul_witness = consul
         .clone()
         .zip(witness_path)
-        .map(|(consul, witness_path)| tiebreaker::Settings { consul, path: witness_path });
+        .map(|(consul, witness_path)| consul_witness::Settings { consul, path: witness_path });
     let at_rest = settings.cluster.as_ref().and_then(|ha| ha.at_rest.as_ref());
     let at_rest = at_rest.map_or(Source::Off, |at_rest| match at_rest.file_keys() {
         Some(keys) => Source::File(keys),
@@ -119,7 +119,7 @@ pub(super) fn for_agent(
             run_all_on_failover: settings.cluster.as_ref().is_some_and(|ha| ha.run_all_on_failover),
             max_parallel: usize::from(settings.runs.max_parallel),
         },
-        tiebreaker,
+        consul_witness,
         reporting: Reporting { notify: settings.reporting.notify, telemetry: settings.reporting.telemetry },
         runs: RunSettings {
             executors: settings.runs.executors,

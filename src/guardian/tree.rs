@@ -105,14 +105,14 @@ pub(super) struct Tree {
     root: i32,
     runs: BTreeMap<RunKey, RunProcesses>,
     /// Whether an unattributed descendant is treated as part of every run.
-    claim_unknown: bool,
+    adopts_orphans: bool,
 }
 
 impl Tree {
-    /// Tracks the descendants of `root`. With `claim_unknown`, all of them belong to runs (the guardian has no other
+    /// Tracks the descendants of `root`. With `adopts_orphans`, all of them belong to runs (the guardian has no other
     /// children).
-    pub(super) fn new(root: i32, claim_unknown: bool) -> Self {
-        Self { root, runs: BTreeMap::new(), claim_unknown }
+    pub(super) fn new(root: i32, adopts_orphans: bool) -> Self {
+        Self { root, runs: BTreeMap::new(), adopts_orphans }
     }
 
     /// Starts tracking a run with its main process, which is a process group leader.
@@ -201,7 +201,7 @@ impl Tree {
                         members.entry(run.clone()).or_default().push(process);
                     }
                 }
-                Owner::Unknown if self.claim_unknown && !process.zombie => {
+                Owner::Unknown if self.adopts_orphans && !process.zombie => {
                     for run_members in members.values_mut() {
                         run_members.push(process);
                     }

@@ -263,7 +263,7 @@ pub const HEADER_SIZE: usize = KEY_PREFIX_LEN;
 
 #[cfg(test)]
 mod tests {
-    use quorate_cluster::leadership::registers::{TIEBREAKER_KEY, VERSION_KEY};
+    use quorate_cluster::leadership::registers::{CONSUL_WITNESS_KEY, VERSION_KEY};
     use quorate_core::keyring::REGISTER;
     use quorate_proto::message::VOTERS_KEY;
     use quorate_proto::seal::{Key, Ring};
@@ -304,7 +304,7 @@ mod tests {
         for key in ["task/a", "history/a", "history-0/a", "applied/a", "asked/a", "cancelled/a", "state/a", "new/a"] {
             assert!(is_encrypted(key), "{key}");
         }
-        for key in [VOTERS_KEY, TIEBREAKER_KEY, VERSION_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
+        for key in [VOTERS_KEY, CONSUL_WITNESS_KEY, VERSION_KEY, REGISTER, "run/a", "token/a", "access/bootstrap"] {
             assert!(!is_encrypted(key), "{key}");
         }
         let at_rest = of_cluster(&[1], None);

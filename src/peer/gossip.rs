@@ -42,10 +42,10 @@ use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
 use super::blobs::Blobs;
+use super::consul_witness::WitnessRequest;
 use super::control::OutgoingMessage;
 use super::fetch::FetchRequest;
 use super::persist::Store;
-use super::tiebreaker::WitnessRequest;
 
 /// Maximum number of commands per wake-up. Commands are handled on every wake-up, so that a datagram flood cannot delay
 /// them.
@@ -231,7 +231,7 @@ impl Core {
             Command::BlobFailed { hash, from, is_missing } => {
                 self.cluster.handle_blob_failed(hash, from, is_missing, now);
             }
-            Command::WitnessResponse { id, response } => self.cluster.handle_tiebreaker(id, response, now),
+            Command::WitnessResponse { id, response } => self.cluster.handle_consul_witness(id, response, now),
             Command::DiskFull(reason) => self.cluster.handle_disk_full(&reason, now),
             Command::DiskOk => self.cluster.handle_disk_ok(now),
             Command::DataCorrupted(text) => drop(self.notifications.send(PeerEvent::Event(Event::Fatal { text }))),

@@ -156,11 +156,11 @@ impl DependencyChecks {
                 .filter(|(dependency, _)| !self.delegates_runs || Dependency::SOURCES.contains(dependency))
         };
         if leader_checks().any(|(_, result)| matches!(result, CheckResult::Failed(_))) {
-            Eligibility::Unable
+            Eligibility::Ineligible
         } else if !self.tasks_loaded || leader_checks().any(|(_, result)| *result == CheckResult::Pending) {
             Eligibility::Unknown
         } else if leader_checks().any(|(dependency, _)| *dependency != Dependency::WorkingDir) {
-            Eligibility::Able
+            Eligibility::Eligible
         } else {
             Eligibility::Unneeded
         }

@@ -51,7 +51,7 @@ pub enum Expr {
     /// A reference such as `var.a.b[0]`, built from validated parts.
     Reference(Reference),
     /// A user's expression, verbatim, as validated by [`reader`]. Only valid as the entire value of an attribute.
-    Source(String),
+    Verbatim(String),
     /// A type: `string`, `map(..)`.
     Type(Type),
 }
@@ -133,7 +133,7 @@ impl Type {
             | Expr::Entries(_)
             | Expr::Null
             | Expr::Reference(_)
-            | Expr::Source(_)
+            | Expr::Verbatim(_)
             | Expr::Type(_) => Self::Keyword("any"),
         }
     }

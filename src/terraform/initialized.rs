@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn every_input_of_init_is_noticed() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, module) = initialised(root.path());
+        let (dir, module) = initialized(root.path());
         check_forgets(&dir, &module.join("main.tf"), "an edited module");
         check_forgets(&dir, &module.join("more.tf.json"), "a new file in a module");
         check_forgets(&dir, &dir.join("main.tf"), "a changed configuration");
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn changes_that_init_does_not_read_are_ignored() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, module) = initialised(root.path());
+        let (dir, module) = initialized(root.path());
         fs::write(module.join("README.md"), "new").unwrap();
         fs::write(dir.join("variables.auto.tfvars"), "zone = 1").unwrap();
         fs::write(dir.join("terraform.tfvars"), "services = {}").unwrap();
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_changed_binary_or_workspace_or_a_removed_directory_requires_init() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, _) = initialised(root.path());
+        let (dir, _) = initialized(root.path());
         assert!(!is_initialized(&dir, Some("edge"), &binary(12)));
         assert!(!is_initialized(&dir, Some("other"), &binary(11)));
         fs::write(dir.join(".terraform/environment"), "default").unwrap();
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn fifos_and_symlinks_in_the_task_directory_are_not_read() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, module) = initialised(root.path());
+        let (dir, module) = initialized(root.path());
         for file in ["environment", FILE, "modules/modules.json"].map(|name| dir.join(DATA_DIR).join(name)) {
             let (kept, name) = (root.path().join("kept"), file.display());
             fs::rename(&file, &kept).unwrap();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     /// Creates what `init` would leave behind: a module symlink, the module list and the selected workspace.
-    fn initialised(root: &Path) -> (std::path::PathBuf, std::path::PathBuf) {
+    fn initialized(root: &Path) -> (std::path::PathBuf, std::path::PathBuf) {
         let (dir, module) = (root.join("edge"), root.join("module"));
         fs::create_dir_all(dir.join(".terraform/modules")).unwrap();
         fs::create_dir_all(&module).unwrap();

@@ -52,7 +52,7 @@ impl Constant {
 
     /// Returns the expression to write to a generated file.
     pub fn to_expr(&self) -> Expr {
-        self.value.as_ref().map_or_else(|| Expr::Source(self.text.clone()), sorted_expr)
+        self.value.as_ref().map_or_else(|| Expr::Verbatim(self.text.clone()), sorted_expr)
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         caught_up: true,
         reason: String::new(),
         alarms: Vec::new(),
-        tiebreaker: None,
+        consul_witness: None,
         version: ClusterVersion::default(),
     };
     ClusterSnapshot {

@@ -114,7 +114,7 @@ pub(crate) struct Config {
     /// A bitmask of the agents that are witnesses.
     pub(crate) witnesses: u8,
     /// Whether an external register provides the third vote.
-    pub(crate) tiebreaker: bool,
+    pub(crate) consul_witness: bool,
     /// Whether each agent uses a different register.
     pub(crate) split: bool,
     /// The states that must be reachable.
@@ -165,7 +165,7 @@ impl Config {
             max_voters: 5,
             runs: false,
             witnesses: 0,
-            tiebreaker: false,
+            consul_witness: false,
             split: false,
             sometimes: &[],
             stop_on_rule_violation: false,
@@ -232,7 +232,7 @@ impl Config {
             contacts: Vec::new(),
             bootstraps_paused: false,
             role: self.role(agent),
-            tiebreaker: self.tiebreaker,
+            consul_witness: self.consul_witness,
             version: NEWEST,
         }
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::cluster::tiebreaker::{Record, Request, WitnessContents, WitnessResponse};
+use quorate_core::cluster::consul_witness::{Record, Request, WitnessContents, WitnessResponse};
 use quorate_proto::MemberId;
 
 use crate::input::hash64;

@@ -110,7 +110,7 @@ impl Host {
             pending: VecDeque::new(),
             clock: 0,
             step: match config.clocks {
-                Clocks::Free { .. } if config.tiebreaker => FAST,
+                Clocks::Free { .. } if config.consul_witness => FAST,
                 Clocks::Free { .. } => config.grant_ms(),
                 Clocks::Bound { .. } if fast => FAST,
                 Clocks::Bound { .. } => SLOW,

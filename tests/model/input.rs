@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_core::cluster::tiebreaker::WitnessResponse;
+use quorate_core::cluster::consul_witness::WitnessResponse;
 use quorate_proto::message::{Message, Voters};
 use quorate_proto::{ClusterId, Epoch, Instance, WriteVersion};
 

@@ -1,14 +1,17 @@
 //! Small, named models. Each one documents what it omits, and `checker.rs` documents what all of them omit.
 
+mod consul_witness;
 mod core;
 mod founding;
 mod lease;
 mod runs;
-mod tiebreaker;
 mod voters;
 
 use quorate_proto::message::Body;
 
+pub(crate) use self::consul_witness::{
+    pair, pair_again, pair_back, pair_free, pair_hasty, pair_late, pair_lost, pair_split, pair_unheard,
+};
 pub(crate) use self::core::{
     broken_recovery, contention, core, disks, given_up, leadership_transfer, minority, network, restarts, stale,
     succession, unseen, witness,
@@ -17,9 +20,6 @@ pub(crate) use self::founding::{bootstrap, bootstrap_disk_loss, founding_split, 
 pub(crate) use self::lease::{lease, pauses, renewed, slow_election, take_over};
 pub(crate) use self::runs::{
     competing_claims, runs, runs_death_reported, runs_handed_over, runs_late, runs_orphaned, runs_paused, runs_start,
-};
-pub(crate) use self::tiebreaker::{
-    pair, pair_again, pair_back, pair_free, pair_hasty, pair_late, pair_lost, pair_split, pair_unheard,
 };
 pub(crate) use self::voters::{
     growth, growth_in_time, late_joiner, removal, replacement, replacement_without_tcp, shrinking, window,

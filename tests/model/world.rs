@@ -148,7 +148,10 @@ fn sometimes_property(name: &'static str) -> Property<World> {
         CHANGED => |w, s| w.record_reached(CHANGED, s.invariants.distinct_set_sizes() > 1),
         CHANGED_TWICE => |w, s| w.record_reached(CHANGED_TWICE, s.invariants.distinct_sets() > 2),
         ALONE => |w, s| {
-            w.record_reached(ALONE, s.hosts.iter().any(|host| host.machine.tiebreaker().is_some_and(|it| it.is_solo)))
+            w.record_reached(
+                ALONE,
+                s.hosts.iter().any(|host| host.machine.consul_witness().is_some_and(|it| it.is_solo)),
+            )
         },
         RUN => |w, s| w.record_reached(RUN, s.invariants.runs > 1),
         _ => panic!("no property {name}"),
@@ -309,7 +312,7 @@ impl World {
 
 /// See [`R_ALONE`].
 fn alone_violation(state: &State) -> Option<&'static str> {
-    let is_alone = |host: &&Arc<Host>| host.machine.tiebreaker().is_some_and(|it| it.is_solo);
+    let is_alone = |host: &&Arc<Host>| host.machine.consul_witness().is_some_and(|it| it.is_solo);
     let alone: Vec<_> = state.hosts.iter().filter(is_alone).collect();
     let unnamed = alone.iter().any(|host| !state.consul.lists_only(host.id, &member(host.id)));
     (unnamed || alone.len() > 1).then_some(R_ALONE)

@@ -19,7 +19,7 @@ fn an_inspection_returns_a_plan_and_applies_nothing() {
     assert!(bench.terraform(&["state", "list"]).stdout.is_empty());
 
     let run = bench.run();
-    assert_eq!((run.kinds(), run.result.clone()), (vec![StepKind::Apply], Ok(())), "the inspection has initialised");
+    assert_eq!((run.kinds(), run.result.clone()), (vec![StepKind::Apply], Ok(())), "the inspection has initialized");
     let plan = bench.inspect(false).plan.unwrap();
     assert!(!plan.has_changes && plan.text.contains("No changes"), "{}", plan.text);
 }

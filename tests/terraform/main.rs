@@ -45,7 +45,7 @@ fn the_first_run_creates_resources_and_the_second_skips_init_and_changes_nothing
 
     fs::write(bench.module().join("more.tf"), "resource \"terraform_data\" \"more\" {}\n").unwrap();
     let third = bench.run();
-    assert_eq!(third.kinds()[0], StepKind::Init, "an edited module is initialised again");
+    assert_eq!(third.kinds()[0], StepKind::Init, "an edited module is initialized again");
     assert!(third.printed().contains("1 added"), "{}", third.printed());
 }
 

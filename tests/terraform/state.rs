@@ -23,7 +23,7 @@ fn a_local_backend_stores_state_in_workspace_dir() {
 }
 
 #[test]
-fn a_changed_backend_is_initialised_again_and_its_state_moves() {
+fn a_changed_backend_is_initialized_again_and_its_state_moves() {
     let mut bench = one();
     assert_eq!(bench.run().result, Ok(()));
     let dir = bench.root.path().join("states");
@@ -62,7 +62,7 @@ fn a_caller_provided_backend_stores_state_without_workspaces() {
     assert_eq!(first.kinds(), [StepKind::Init, StepKind::Validate, StepKind::Apply]);
     let state = String::from_utf8(kept.lock().unwrap().clone()).unwrap();
     assert!(state.contains("terraform_data"), "{state}");
-    assert_eq!(bench.run().kinds(), [StepKind::Apply], "it counts as initialised");
+    assert_eq!(bench.run().kinds(), [StepKind::Apply], "it counts as initialized");
 }
 
 /// Stores state over HTTP, with GET and POST, for clients with the password.

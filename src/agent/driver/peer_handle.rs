@@ -21,7 +21,7 @@ use quorate_peer::gossip::encryption::Encryption;
 use quorate_peer::gossip::{Core, KeyringRegister, LargeValues, Network, PeerEvent, Storage};
 use quorate_peer::gossip_keys::GossipKeys;
 use quorate_peer::replica::Replica;
-use quorate_peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
+use quorate_peer::{blobs, consul_witness, fetch, gossip, persist, resolve};
 use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
 use quorate_proto::{Identity, WriteVersion};
@@ -263,8 +263,8 @@ fn start_core(
     let (fetch, fetch_queue) = mpsc::unbounded_channel();
     runtime::spawn(fetch::run(fetch_queue, control.clone(), blobs.clone(), store.clone(), commands.clone()));
     let (witness_tx, witness_rx) = mpsc::unbounded_channel();
-    if let Some(register) = settings.tiebreaker.clone() {
-        runtime::spawn(tiebreaker::run(register, witness_rx, commands.clone()));
+    if let Some(register) = settings.consul_witness.clone() {
+        runtime::spawn(consul_witness::run(register, witness_rx, commands.clone()));
     }
     let (now, rules) = (clock::now(), Rules::default());
     let mut cluster =

@@ -86,7 +86,7 @@ fn describe_leader(view: &View) -> String {
 fn quorum_check(view: &View, bootstrapping: Option<String>) -> Check {
     let voter_summary = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.quorum_size);
     // Only the leader of a pair knows that it has the vote of the Consul witness.
-    let has_witness_vote = view.tiebreaker.is_some() && view.leader.as_ref().is_some_and(|it| *it != view.observer);
+    let has_witness_vote = view.consul_witness.is_some() && view.leader.as_ref().is_some_and(|it| *it != view.observer);
     let below_quorum = view.mode == LeadershipMode::Quorum && view.voters_alive < view.quorum_size && !has_witness_vote;
     check(
         "majority",

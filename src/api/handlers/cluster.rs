@@ -16,7 +16,7 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::tolerance::Tolerance;
 use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
-use quorate_cluster::view::{MemberView, TiebreakerView, View};
+use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::Role;
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::duration;
@@ -137,7 +137,7 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         losses_survived_after_leave: Tolerance::after_leave(&snapshot.view, &snapshot.view.observer)
             .map(Tolerance::tolerated_failures),
         replication_faults: replication_faults(&snapshot.view),
-        witness: snapshot.view.tiebreaker.as_ref().map(witness_body),
+        witness: snapshot.view.consul_witness.as_ref().map(witness_body),
         cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
     }
 }
@@ -172,9 +172,9 @@ fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
     Some(format!("data is stored in plain text for now: {version_error}"))
 }
 
-fn witness_body(tiebreaker: &TiebreakerView) -> WitnessBody {
-    let names = tiebreaker.listed_voters.iter().map(ToString::to_string).collect();
-    WitnessBody { names, alone: tiebreaker.is_solo, error: tiebreaker.last_error.clone() }
+fn witness_body(consul_witness: &ConsulWitnessView) -> WitnessBody {
+    let names = consul_witness.listed_voters.iter().map(ToString::to_string).collect();
+    WitnessBody { names, alone: consul_witness.is_solo, error: consul_witness.last_error.clone() }
 }
 
 /// Uses the leader's own record of when and why it was elected. This agent may have learned of the election later, for

@@ -15,7 +15,7 @@ pub(super) fn is_promotion_pending(view: &View, is_swapping: bool) -> bool {
     // A voter that is missing from the member list has lost its data directory.
     let listed_voters = || view.members.iter().filter(|member| member.voter);
     // A complete voter set is a pair with a Consul witness, or has an odd size.
-    let full_size = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
+    let full_size = if view.consul_witness.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
     let witnesses = listed_voters().filter(|member| member.role == AgentRole::Witness).count();
     listed_voters().count() < full_size && (local_member.role == AgentRole::Agent || witnesses < (full_size - 1) / 2)
 }
@@ -24,7 +24,7 @@ pub(super) fn is_promotion_pending(view: &View, is_swapping: bool) -> bool {
 mod tests {
     use super::*;
     use crate::leadership::fixtures::{process, settings};
-    use crate::view::{MemberView, TiebreakerView};
+    use crate::view::{ConsulWitnessView, MemberView};
     use AgentRole::{Agent, Witness};
     use quorate_proto::message::Voter;
 
@@ -56,8 +56,9 @@ mod tests {
     #[test]
     fn with_a_consul_witness_only_the_second_agent_waits_for_promotion() {
         let consul =
-            TiebreakerView { listed_voters: Vec::new(), is_solo: false, leader_needs_me: false, last_error: None };
-        let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });
+            ConsulWitnessView { listed_voters: Vec::new(), is_solo: false, leader_needs_me: false, last_error: None };
+        let waits =
+            |roles, voters| waits_for_vote(&View { consul_witness: Some(consul.clone()), ..view(roles, voters) });
         assert!(waits(&[Agent; 2], 2) && waits(&[Agent; 2], 1) && !waits(&[Agent; 3], 2));
     }
 }

@@ -1,15 +1,15 @@
 //! Leader election: this agent's role, its grants to other agents, and the end of its leadership term.
 //!
 //! [`succession`] decides when this agent may claim, [`claimant`] drives a claim from the pre-claim to the win, and
-//! [`release`] ends leases early. [`tiebreaker`] provides the third vote in a two-agent cluster.
+//! [`release`] ends leases early. [`consul_witness`] provides the third vote in a two-agent cluster.
 
 mod claim;
 mod claimant;
+pub(super) mod consul_witness;
 pub(super) mod known_leader;
 mod pre_claim;
 pub(super) mod release;
 pub(super) mod succession;
-pub(super) mod tiebreaker;
 pub(super) mod window;
 
 use std::net::SocketAddr;
@@ -21,11 +21,11 @@ use rand::rngs::StdRng;
 
 pub(crate) use self::claim::{Claiming, Grant};
 pub(crate) use self::claimant::RejectionMessage;
+use self::consul_witness::ConsulWitness;
 use self::known_leader::KnownLeader;
 use self::pre_claim::PreClaiming;
 use self::release::Releases;
 use self::succession::Succession;
-use self::tiebreaker::ConsulWitness;
 use self::window::millis;
 use super::leading::{LeadershipLost, LeadershipTerm};
 use super::node::acceptor::Rejection;
@@ -53,7 +53,7 @@ pub(crate) struct Election {
     pub(crate) succession: Succession,
     pub(crate) releases: Releases,
     pub(crate) leader: KnownLeader,
-    tiebreaker: ConsulWitness,
+    consul_witness: ConsulWitness,
 }
 
 impl Election {
@@ -63,7 +63,7 @@ impl Election {
             succession: Succession::new(rng, now),
             releases: Releases::default(),
             leader: KnownLeader::default(),
-            tiebreaker: ConsulWitness::new(settings),
+            consul_witness: ConsulWitness::new(settings),
         }
     }
 
@@ -97,7 +97,7 @@ impl Election {
     pub(crate) fn advance(&mut self, node: &mut Node, now: Now) {
         self.succession.track_lease_expiry(node, now);
         self.check_disk_timeout(node, now);
-        let may_transfer = self.tiebreaker.may_transfer_leadership(node);
+        let may_transfer = self.consul_witness.may_transfer_leadership(node);
         let leader_result = self.with_leader_state(node, now, |leader_state, node, succession| {
             leader_state.advance(node, succession, may_transfer, now)
         });
@@ -105,7 +105,7 @@ impl Election {
             witness::update_alarm(node, false);
         }
         self.advance_claim(node, now);
-        tiebreaker::advance(node, self, now);
+        consul_witness::advance(node, self, now);
     }
 
     /// Reports changes to the peers and the driver.
@@ -123,7 +123,12 @@ impl Election {
         };
         let is_follower = self.leader.id.is_some() && self.leader_state().is_none();
         let lease_timeout = is_follower.then(|| (node.acceptor.lease_until(), "lease of the leader ends"));
-        earliest([role_timeout, self.releases.poll_timeout(), lease_timeout, self.tiebreaker.poll_timeout(node, self)])
+        earliest([
+            role_timeout,
+            self.releases.poll_timeout(),
+            lease_timeout,
+            self.consul_witness.poll_timeout(node, self),
+        ])
     }
 
     /// Records the process that sent a message.
@@ -223,7 +228,7 @@ impl Election {
         if !node.acceptor.has_durable_promise_to(epoch, claimant) {
             return; // A newer promise has superseded this one.
         }
-        self.tiebreaker.leave_solo_quorum(node);
+        self.consul_witness.leave_solo_quorum(node);
         let lease_ms = millis(node.acceptor.extend_lease(requested_lease, now.mono));
         let index_hash = registers::index_hash(node.acceptor.registers());
         node.send(to, Body::Grant { epoch, round, lease_ms, index_hash });
@@ -232,7 +237,7 @@ impl Election {
 
     /// Renews the lease of the leader that holds this voter's promise. Returns the lease duration.
     pub(crate) fn renew_grant(&mut self, node: &mut Node, now: Now) -> Duration {
-        self.tiebreaker.leave_solo_quorum(node);
+        self.consul_witness.leave_solo_quorum(node);
         node.acceptor.extend_lease(node.timing.grant, now.mono)
     }
 
@@ -255,7 +260,7 @@ impl Election {
 
     /// Abandons this agent's older claim or leadership term after it has promised `epoch` to another agent (R10).
     pub(crate) fn yield_to(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
-        self.tiebreaker.leave_solo_quorum(node);
+        self.consul_witness.leave_solo_quorum(node);
         let is_superseded = match &self.role {
             Role::Leading(l) => l.epoch() < epoch,
             // Another agent may have won the same epoch.

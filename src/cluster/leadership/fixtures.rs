@@ -41,7 +41,7 @@ pub fn settings() -> Settings {
         contacts: Vec::new(),
         bootstraps_paused: false,
         role: AgentRole::Agent,
-        tiebreaker: false,
+        consul_witness: false,
         version: Versions::SUPPORTED.max,
     }
 }

@@ -88,7 +88,7 @@ pub(crate) struct Node {
     pub(crate) processes: Processes,
     /// The known leadership terms, each with the time at which this agent first observed it.
     pub(crate) past_leaders: PastLeaders,
-    /// Whether this agent alone is the quorum of a two-voter cluster (K4). Only `election::tiebreaker` changes this.
+    /// Whether this agent alone is the quorum of a two-voter cluster (K4). Only `election::consul_witness` changes this.
     pub(crate) is_solo: bool,
     pub(crate) outputs: Outputs,
 }

@@ -20,7 +20,7 @@ use crate::collections::Collect as _;
 pub type Registers = BTreeMap<String, (WriteVersion, Option<Value>)>;
 
 /// The cluster register that records since when the Consul witness has been in effect.
-pub const TIEBREAKER_KEY: &str = "tiebreaker";
+pub const CONSUL_WITNESS_KEY: &str = "tiebreaker";
 /// The register with the epoch of the last complete recovery (R23).
 pub const RECOVERED_KEY: &str = "recovered";
 /// The key prefix, followed by an ID, that marks a voter as ineligible. This crate only checks whether the key has a
@@ -44,9 +44,9 @@ const TRANSFER_PER_64_KIB: Duration = Duration::from_millis(120);
 /// See [`comparison_time`]. An idle core needs a fraction of this time.
 const COMPARISON_PER_1000_KEYS: Duration = Duration::from_millis(20);
 
-/// The value of [`TIEBREAKER_KEY`].
-pub(crate) fn tiebreaker_generation(registers: &Registers) -> Option<WriteVersion> {
-    let (_, value) = registers.get(TIEBREAKER_KEY)?;
+/// The value of [`CONSUL_WITNESS_KEY`].
+pub(crate) fn consul_witness_generation(registers: &Registers) -> Option<WriteVersion> {
+    let (_, value) = registers.get(CONSUL_WITNESS_KEY)?;
     codec::decode_frame(value.as_ref()?.inline()?).ok()
 }
 

@@ -15,7 +15,7 @@ use quorate_proto::{ClusterId, Epoch, Instance, WriteVersion, codec};
 
 use super::node::Node;
 use super::registers;
-use super::registers::{Registers, TIEBREAKER_KEY, VERSION_KEY};
+use super::registers::{CONSUL_WITNESS_KEY, Registers, VERSION_KEY};
 use crate::collections::Collect as _;
 
 /// The register of a restore that is committed but not yet complete.
@@ -72,7 +72,7 @@ impl Restore {
     fn retains(&self, key: &str) -> bool {
         let is_listed =
             |pattern: &String| if pattern.ends_with('/') { key.starts_with(pattern) } else { key == pattern };
-        [VOTERS_KEY, TIEBREAKER_KEY, VERSION_KEY, PENDING_KEY, DONE_KEY].contains(&key)
+        [VOTERS_KEY, CONSUL_WITNESS_KEY, VERSION_KEY, PENDING_KEY, DONE_KEY].contains(&key)
             || key.starts_with(STAGED_PREFIX)
             || self.retained_keys.iter().any(is_listed)
     }

@@ -8,7 +8,7 @@ use quorate_proto::message::{Body, Message, Process, Voter};
 use quorate_proto::{Epoch, MemberId, Seq};
 
 use super::admission::replaced;
-use super::election::{known_leader, tiebreaker};
+use super::election::{consul_witness, known_leader};
 use super::leading::LeadershipTerm;
 use super::replication::relay;
 use super::restore::LostCluster;
@@ -20,7 +20,7 @@ use crate::Now;
 use crate::RunSuccess;
 use crate::durable::Durable;
 use crate::lease::Lease;
-use crate::view::TiebreakerView;
+use crate::view::ConsulWitnessView;
 
 impl Leadership {
     /// Returns the current lease while this agent is an active leader.
@@ -135,8 +135,8 @@ impl Leadership {
     }
 
     /// Returns this agent's view of the Consul witness.
-    pub fn tiebreaker(&self) -> Option<TiebreakerView> {
-        tiebreaker::status::view(&self.node, &self.election)
+    pub fn consul_witness(&self) -> Option<ConsulWitnessView> {
+        consul_witness::status::view(&self.node, &self.election)
     }
 
     /// The version that this agent announces.

@@ -87,13 +87,13 @@ pub(super) fn high_availability(
         replace_after: REPLACE_AFTER,
         bootstraps_paused: false,
         role: super::role::role(raw, mode, problems),
-        tiebreaker: false,
+        consul_witness: false,
         version: version(cluster.map_or(&default_cluster, |cluster| &cluster.value), problems),
     };
     let witness = cluster.and_then(|cluster| witness::witness(&cluster.value, &settings, problems));
     Some(HighAvailability {
         at_rest: at_rest.and_then(|raw| at_rest::at_rest(raw, &keys, config_context, problems)),
-        cluster: quorate_cluster::Settings { tiebreaker: witness.is_some(), ..settings },
+        cluster: quorate_cluster::Settings { consul_witness: witness.is_some(), ..settings },
         witness,
         profile,
         bind,

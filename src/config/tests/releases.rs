@@ -51,22 +51,21 @@ fn unchanged_files_match_the_hashes_stored_by_the_first_release() {
         &FIRST.map(|(name, hash)| (format!("task/{name}"), record(hash))).into(),
         &mut BTreeMap::new(),
     );
-    let roster = |files: &[TaskSpec]| {
+    let registry = |files: &[TaskSpec]| {
         stored.registry(&TaskRegistry::new(
             LocalConfig::new(files.to_vec(), LocalSettings::default()),
             quorate_core::rules::Rules::default(),
         ))
     };
-    let rewritten = |roster: TaskRegistry| {
-        let keeps =
-            |name, first| matches!(&roster.entry(name).record.origin, TaskOrigin::Files { hash, .. } if hash == first);
+    let rewritten = |registry: TaskRegistry| {
+        let keeps = |name, first| matches!(&registry.entry(name).record.origin, TaskOrigin::Files { hash, .. } if hash == first);
         FIRST.into_iter().filter(|(name, first)| !keeps(*name, *first)).count()
     };
-    assert_eq!(stored.compare_files(&roster(&files), "a2").definitions, BTreeMap::new());
-    assert_eq!(rewritten(roster(&files)), 0, "followers of the first release know only their own hashes");
+    assert_eq!(stored.compare_files(&registry(&files), "a2").definitions, BTreeMap::new());
+    assert_eq!(rewritten(registry(&files)), 0, "followers of the first release know only their own hashes");
     files[0].description.push('!');
-    assert_eq!(stored.compare_files(&roster(&files), "a2").definitions.into_keys().collect::<Vec<_>>(), ["services"]);
-    assert_eq!(rewritten(roster(&files)), 1);
+    assert_eq!(stored.compare_files(&registry(&files), "a2").definitions.into_keys().collect::<Vec<_>>(), ["services"]);
+    assert_eq!(rewritten(registry(&files)), 1);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn two_agents_can_use_a_consul_witness() {
     assert_eq!(path(&cluster("witness \"consul\" {}", "expect = 2")), Some("quorate/edge/witness".to_owned()));
     assert_eq!(path(&cluster("", "expect = 2")), None);
     let settings = good(&named);
-    assert!(settings.sources.consul.is_some() && settings.cluster.unwrap().cluster.tiebreaker);
+    assert!(settings.sources.consul.is_some() && settings.cluster.unwrap().cluster.consul_witness);
     assert_eq!(good(&named).metadata.warnings, Vec::new(), "two agents with a witness need no advice");
     let rendered = Check::new(&over(&named, &Overrides::default())).render(false, 100);
     assert!(

@@ -119,7 +119,7 @@ impl EligibilityTracker {
     /// individual tasks.
     pub(super) fn is_last_eligible(&self, me: &MemberId) -> bool {
         let is_ineligible = |member: &MemberId| match self.voter(member) {
-            VoterRanking { eligibility: Eligibility::Unable, .. } => true,
+            VoterRanking { eligibility: Eligibility::Ineligible, .. } => true,
             VoterRanking { rank: Rank::Outranked, .. } => false,
             _ => self.is_flagged_ineligible(member),
         };
@@ -190,7 +190,7 @@ impl EligibilityTracker {
         let voter = self.voter(member);
         match voter.rank {
             Rank::Outranked => true,
-            Rank::Best => voter.eligibility == Eligibility::Unable,
+            Rank::Best => voter.eligibility == Eligibility::Ineligible,
             Rank::Unknown => self.requires_reports(view) && view.version.allows(Feature::Eligibility),
         }
     }
@@ -251,7 +251,7 @@ impl EligibilityTracker {
     /// Whether a voter has not reported for [`STABILIZATION_PERIOD`], while another one has passed its checks.
     fn is_silent(&self, member: &MemberId, now: Duration) -> bool {
         self.voter(member).has_had_rank_for(Rank::Unknown, STABILIZATION_PERIOD, now)
-            && self.stable_best_voters(now).any(|(_, other)| other.eligibility == Eligibility::Able)
+            && self.stable_best_voters(now).any(|(_, other)| other.eligibility == Eligibility::Eligible)
     }
 
     /// Whether a voter that is flagged as ineligible has ranked best and passed its checks for long enough to clear the
@@ -260,7 +260,7 @@ impl EligibilityTracker {
         let recoveries = self.recoveries.iter().filter(|(id, _)| id == member).count().min(DOUBLINGS_MAX);
         let recovery_delay = if member == me { Duration::ZERO } else { STABILIZATION_PERIOD * (1 << recoveries) };
         let voter = self.voter(member);
-        voter.eligibility != Eligibility::Unable && voter.has_had_rank_for(Rank::Best, recovery_delay, now)
+        voter.eligibility != Eligibility::Ineligible && voter.has_had_rank_for(Rank::Best, recovery_delay, now)
     }
 
     /// Returns the voters to flag as ineligible: those that have not recovered, plus followers that are now outranked

@@ -515,7 +515,7 @@ impl LeadershipState {
         let now = state.time.now.mono;
         let can_lead = |it: &MemberView| it.voter && it.role == AgentRole::Agent && it.state == MemberState::Alive;
         let has_candidate = view.members.iter().any(|it| it.id != *local_id && can_lead(it));
-        let is_needed_by_leader = view.tiebreaker.as_ref().is_some_and(|witness| witness.leader_needs_me);
+        let is_needed_by_leader = view.consul_witness.as_ref().is_some_and(|witness| witness.leader_needs_me);
         let has_successor = view.leader.as_ref().is_some_and(|leader| leader != local_id) && !is_needed_by_leader;
         if has_successor || !has_candidate || now >= *stopping.deadline.get_or_insert(now + SUCCESSOR_WAIT) {
             stopping.announced_leave = true;

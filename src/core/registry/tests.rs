@@ -25,7 +25,7 @@ fn module(variables: &[(&str, &str)]) -> TaskSpec {
 
 /// The leader of three agents, and the registers.
 struct Cluster {
-    roster: TaskRegistry,
+    registry: TaskRegistry,
     adoption: Adoption,
     leader: LeaderInfo,
     values: Values,
@@ -36,7 +36,7 @@ impl Cluster {
         let agents = Agents { all: ["a1", "a2", "a3"].map(str::to_owned).into(), ..Agents::default() };
         let leader = LeaderInfo { agents, stores_modules: true, ..LeaderInfo::default() };
         let mut cluster =
-            Self { roster: TaskRegistry::default(), adoption: Adoption::default(), leader, values: Values::new() };
+            Self { registry: TaskRegistry::default(), adoption: Adoption::default(), leader, values: Values::new() };
         cluster.take_over("a1", files);
         for spec in files {
             cluster.reconciler().create_from_first_files(&spec.name);
@@ -45,27 +45,27 @@ impl Cluster {
     }
 
     fn reconciler(&mut self) -> Reconciler<'_> {
-        Reconciler::new(&mut self.roster, &mut self.adoption, &self.leader)
+        Reconciler::new(&mut self.registry, &mut self.adoption, &self.leader)
     }
 
     fn store(&mut self) -> &Values {
-        for RegistryChange { name, before } in self.roster.take_changes() {
-            let mut task = Task::clone(&self.roster.entry(&name));
-            for entry in tasks::write(&name, &before, &mut task, self.roster.stored_tasks()) {
+        for RegistryChange { name, before } in self.registry.take_changes() {
+            let mut task = Task::clone(&self.registry.entry(&name));
+            for entry in tasks::write(&name, &before, &mut task, self.registry.stored_tasks()) {
                 self.values.remove(&entry.key);
                 self.values.extend(entry.value.map(|value| (entry.key, value)));
             }
-            self.roster.set_stored(&name, task);
+            self.registry.set_stored(&name, task);
         }
         &self.values
     }
 
     fn take_over(&mut self, agent: &str, files: &[TaskSpec]) {
         let own = TaskRegistry::new(LocalConfig::new(files.to_vec(), LocalSettings::default()), Rules::default());
-        self.roster = StoredTasks::read(self.store(), &mut BTreeMap::new()).registry(&own);
+        self.registry = StoredTasks::read(self.store(), &mut BTreeMap::new()).registry(&own);
         self.adoption = Adoption::default();
         (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);
-        for name in self.roster.names() {
+        for name in self.registry.names() {
             self.reconciler().record_local_config(&name, ReporterRole::NewMachine);
         }
     }
@@ -75,7 +75,7 @@ impl Cluster {
     }
 
     fn submit(&mut self, name: &str, source: Source) -> Result<(), RegistryError> {
-        let submission = self.roster.plan(&name.into(), source, "token a".to_owned(), &self.leader)?;
+        let submission = self.registry.plan(&name.into(), source, "token a".to_owned(), &self.leader)?;
         self.reconciler().submit(&submission)
     }
 
@@ -85,11 +85,11 @@ impl Cluster {
 
     /// Simulates a run of `m` that validates its revision. Without a pin, it fetches provider version `newest`.
     fn run(&mut self, latest: &str) -> String {
-        let revision = self.roster.revision("m").unwrap().clone();
+        let revision = self.registry.revision("m").unwrap().clone();
         let mut module =
             ModuleSnapshot { is_validated: true, ..ModuleSnapshot::clone(revision.module.as_ref().unwrap()) };
         let version = module.providers.entry("null".to_owned()).or_insert(latest.to_owned()).clone();
-        self.roster.validate(
+        self.registry.validate(
             revision.with_validated_module(
                 module,
                 RevisionContent { lock: Some(version.clone()), ..RevisionContent::default() },
@@ -101,12 +101,12 @@ impl Cluster {
     }
 
     fn end_apply(&mut self, name: &str, outcome: RevisionOutcome) {
-        let number = self.roster.revision(name).unwrap().number;
-        self.roster.record_outcome(&name.into(), number, outcome, 0);
+        let number = self.registry.revision(name).unwrap().number;
+        self.registry.record_outcome(&name.into(), number, outcome, 0);
     }
 
     fn names(&self) -> Vec<String> {
-        self.roster.tasks().into_iter().map(|task| task.name.to_string()).collect()
+        self.registry.tasks().into_iter().map(|task| task.name.to_string()).collect()
     }
 }
 
@@ -118,35 +118,35 @@ fn configured_tasks_come_first_and_names_are_unique_ignoring_case() {
     assert_eq!(created, [Ok(()), Ok(()), Err(RegistryError::Exists("Z".into()))]);
     cluster.take_over("a2", &files);
     assert_eq!(cluster.names(), ["z", "b", "y", "a"]);
-    assert!(!cluster.roster.has_changes(), "a take-over with equal files writes nothing");
+    assert!(!cluster.registry.has_changes(), "a take-over with equal files writes nothing");
 }
 
 #[test]
 fn a_runtime_enabled_override_lasts_until_the_configured_value_changes() {
     let mut cluster = Cluster::new(&[command("a", "1")]);
-    cluster.roster.set_enabled(&"a".into(), false, String::new(), 1);
+    cluster.registry.set_enabled(&"a".into(), false, String::new(), 1);
     cluster.take_over("a2", &[command("a", "1")]);
     cluster.reload(&[command("a", "2")]);
-    assert_eq!(cluster.roster.tasks(), [TaskSpec { enabled: false, ..command("a", "2") }]);
-    cluster.reload(&cluster.roster.tasks());
+    assert_eq!(cluster.registry.tasks(), [TaskSpec { enabled: false, ..command("a", "2") }]);
+    cluster.reload(&cluster.registry.tasks());
     cluster.reload(&[command("a", "2")]);
-    assert_eq!(cluster.roster.tasks(), [command("a", "2")]);
+    assert_eq!(cluster.registry.tasks(), [command("a", "2")]);
 }
 
 #[test]
 fn a_runtime_deletion_or_replacement_persists_until_the_config_files_change() {
     let mut cluster = Cluster::new(&[command("a", "1")]);
-    let first = cluster.roster.id("a");
-    cluster.roster.delete(&"a".into(), String::new(), 0).unwrap();
+    let first = cluster.registry.id("a");
+    cluster.registry.delete(&"a".into(), String::new(), 0).unwrap();
     cluster.take_over("a2", &[command("a", "differs there")]);
     cluster.take_over("a3", &[command("a", "1")]);
     cluster.reload(&[command("a", "1"), command("b", "1")]);
-    assert_eq!((cluster.names(), cluster.roster.deleted_task_names()), (vec!["b".to_owned()], vec!["a".into()]));
+    assert_eq!((cluster.names(), cluster.registry.deleted_task_names()), (vec!["b".to_owned()], vec!["a".into()]));
     cluster.send(&command("a", "mine")).unwrap();
-    assert_ne!(cluster.roster.id("a"), first);
+    assert_ne!(cluster.registry.id("a"), first);
     for (files, expected) in [(vec![command("a", "1")], "mine"), (vec![], "mine"), (vec![command("a", "2")], "2")] {
         cluster.reload(&files);
-        assert_eq!(cluster.roster.tasks(), [command("a", expected)]);
+        assert_eq!(cluster.registry.tasks(), [command("a", expected)]);
     }
 }
 
@@ -155,10 +155,10 @@ fn deleting_an_api_task_and_its_state_leaves_no_records() {
     let mut cluster = Cluster::new(&[]);
     cluster.send(&module(&[])).unwrap();
     cluster.run("1");
-    cluster.roster.delete(&"m".into(), String::new(), 0).unwrap();
+    cluster.registry.delete(&"m".into(), String::new(), 0).unwrap();
     cluster.take_over("a2", &[]);
-    assert_eq!(cluster.roster.removed_task_revisions().count(), 1);
-    cluster.roster.record_state_deleted(&"m".into(), None, &cluster.leader);
+    assert_eq!(cluster.registry.removed_task_revisions().count(), 1);
+    cluster.registry.record_state_deleted(&"m".into(), None, &cluster.leader);
     assert_eq!(cluster.store(), &Values::new());
 }
 
@@ -171,14 +171,14 @@ fn a_removed_task_keeps_its_config_file_revision_and_its_deployed_revision() {
     }
     cluster.reload(&[]);
     cluster.take_over("a2", &[]);
-    let kept: Vec<u64> = cluster.roster.entry("m").revisions.iter().map(|it| it.number).collect();
+    let kept: Vec<u64> = cluster.registry.entry("m").revisions.iter().map(|it| it.number).collect();
     assert_eq!(kept, [1, 3]);
 }
 
 #[test]
 fn differing_config_files_are_reported_and_do_not_take_effect() {
     let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
-    let before = cluster.roster.tasks();
+    let before = cluster.registry.tasks();
     let other = TaskSpec { description: "edited".to_owned(), ..command("other", "2") };
     cluster.take_over("a2", &[command("same", "1"), other, command("second", "1")]);
     let expected = [
@@ -186,8 +186,8 @@ fn differing_config_files_are_reported_and_do_not_take_effect() {
         ("other", DefinitionDiff::Changed),
         ("second", DefinitionDiff::OnlyHere),
     ];
-    assert_eq!(cluster.roster.differences(), expected.map(|(name, how)| (name.into(), how)).into());
-    assert_eq!(cluster.roster.tasks(), before);
+    assert_eq!(cluster.registry.differences(), expected.map(|(name, how)| (name.into(), how)).into());
+    assert_eq!(cluster.registry.tasks(), before);
 }
 
 #[test]
@@ -197,10 +197,10 @@ fn an_edit_to_outdated_files_takes_effect_once_no_outdated_value_remains() {
     cluster.reload(&files("2", "1"));
     cluster.take_over("a2", &files("1", "1"));
     cluster.reload(&files("1", "5"));
-    assert_eq!(cluster.roster.tasks(), files("2", "1"));
+    assert_eq!(cluster.registry.tasks(), files("2", "1"));
     assert_eq!(cluster.adoption.first_outdated_item("m").unwrap(), "variables.zone");
     cluster.reload(&files("3", "5"));
-    assert_eq!(cluster.roster.tasks(), files("3", "5"));
+    assert_eq!(cluster.registry.tasks(), files("3", "5"));
 }
 
 #[test]
@@ -210,9 +210,9 @@ fn each_agent_supplies_its_own_secrets_and_directories() {
     let work = Work::Command { argv: vec!["/opt/render".to_owned(), "1".to_owned()] };
     let own = [module(&[("password", "other")]), TaskSpec { work, working_dir: "/x".into(), ..command("a", "1") }];
     cluster.take_over("a2", &own);
-    assert_eq!((cluster.roster.tasks(), cluster.roster.differences().len()), (own.to_vec(), 0));
+    assert_eq!((cluster.registry.tasks(), cluster.registry.differences().len()), (own.to_vec(), 0));
     cluster.take_over("a3", &[module(&[])]);
-    assert_eq!(cluster.roster.missing_value("m").unwrap(), "the value of variables.password");
+    assert_eq!(cluster.registry.missing_value("m").unwrap(), "the value of variables.password");
 }
 
 #[test]
@@ -225,13 +225,13 @@ fn a_deployment_can_change_the_directory_of_the_command_executable() {
             cluster.send(spec).unwrap();
         }
         cluster.take_over("a2", &files);
-        let task = cluster.roster.entry("a");
-        assert_eq!((cluster.roster.tasks(), task.revisions.len()), (new.to_vec(), 2));
+        let task = cluster.registry.entry("a");
+        assert_eq!((cluster.registry.tasks(), task.revisions.len()), (new.to_vec(), 2));
         assert_eq!(task.revisions[1].changes_from(&task.revisions[0]), ["command"]);
         for expected in [&old, &new] {
             cluster.end_apply("a", RevisionOutcome::Succeeded);
             cluster.submit("a", Source::Rollback(None)).unwrap();
-            assert_eq!(cluster.roster.tasks(), expected);
+            assert_eq!(cluster.registry.tasks(), expected);
         }
     }
 }
@@ -246,10 +246,10 @@ fn a_rollback_keeps_the_latest_secrets_and_isolation_settings() {
     cluster.run("1");
     cluster.reload(&[confined(module(&[("zone", "1"), ("password", "old")]))]);
     cluster.send(&module(&[("zone", "2"), ("password", "new")])).unwrap();
-    let task = cluster.roster.entry("m");
+    let task = cluster.registry.entry("m");
     assert_eq!(task.revisions[2].changes_from(&task.revisions[1]), ["variables.zone"]);
     cluster.submit("m", Source::Rollback(Some(1))).unwrap();
-    assert_eq!(cluster.roster.tasks(), [confined(module(&[("zone", "1"), ("password", "new")]))]);
+    assert_eq!(cluster.registry.tasks(), [confined(module(&[("zone", "1"), ("password", "new")]))]);
 }
 
 #[test]
@@ -271,12 +271,12 @@ fn the_current_revision_stays_active_while_the_candidate_is_rejected() {
     cluster.run("1");
     cluster.reload(&bad);
     cluster.take_over("a2", &good);
-    assert_eq!((cluster.roster.tasks(), cluster.roster.entry("m").record.current), (bad.to_vec(), 1));
+    assert_eq!((cluster.registry.tasks(), cluster.registry.entry("m").record.current), (bad.to_vec(), 1));
     for (at, expected) in [(100, &good), (120, &bad), (899, &good), (900, &bad), (3600, &bad), (99_999, &good)] {
-        cluster.roster.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
+        cluster.registry.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
         cluster.leader.origin.at = at;
-        cluster.roster.retry_due(&cluster.leader);
-        assert_eq!(cluster.roster.tasks(), expected, "{at}");
+        cluster.registry.retry_due(&cluster.leader);
+        assert_eq!(cluster.registry.tasks(), expected, "{at}");
     }
 }
 
@@ -311,14 +311,14 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
 #[test]
 fn a_task_of_an_earlier_release_keeps_the_arguments_of_each_agent() {
     let mut cluster = Cluster::new(&[command("a", "old")]);
-    cluster.roster.edit(&"a".into(), 0, |task| task.record.id = TaskId::default());
+    cluster.registry.edit(&"a".into(), 0, |task| task.record.id = TaskId::default());
     cluster.reload(&[command("a", "a1")]);
     cluster.take_over("a3", &[command("a", "old")]);
-    assert_eq!(cluster.roster.tasks(), [command("a", "a1")], "outdated arguments do not come back");
+    assert_eq!(cluster.registry.tasks(), [command("a", "a1")], "outdated arguments do not come back");
     cluster.take_over("a2", &[command("a", "a2")]);
-    assert_eq!(cluster.roster.tasks(), [command("a", "a2")]);
+    assert_eq!(cluster.registry.tasks(), [command("a", "a2")]);
     cluster.send(&command("a", "sent")).unwrap();
-    assert_eq!(cluster.roster.tasks(), [command("a", "sent")]);
+    assert_eq!(cluster.registry.tasks(), [command("a", "sent")]);
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn a_schedule_starts_when_it_is_set_changed_or_enabled() {
     let mut since = |at, spec| {
         cluster.leader.origin.at = at;
         cluster.reload(&[spec]);
-        cluster.roster.entry("a").record.due_since()
+        cluster.registry.entry("a").record.due_since()
     };
     assert_eq!(since(100, on("30 3 * * *")), Some(100));
     assert_eq!(since(300, TaskSpec { grace: std::time::Duration::ZERO, ..on("30 3 * * *") }), Some(100));
@@ -348,7 +348,7 @@ fn a_name_is_reserved_case_insensitively_until_its_task_is_deleted() {
     let free = |registry: &TaskRegistry| {
         ["Web", "web", "WEB", "we"].map(|name| registry.check_name_available(&name.into()).is_ok())
     };
-    assert_eq!(free(&cluster.roster), [false, false, false, true]);
-    cluster.roster.delete(&"Web".into(), String::new(), 0).unwrap();
-    assert_eq!(free(&cluster.roster), [true; 4]);
+    assert_eq!(free(&cluster.registry), [false, false, false, true]);
+    cluster.registry.delete(&"Web".into(), String::new(), 0).unwrap();
+    assert_eq!(free(&cluster.registry), [true; 4]);
 }

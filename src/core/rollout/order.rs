@@ -73,7 +73,7 @@ struct ChainNode {
     position: ChainPosition,
     progress: ChainProgress,
     /// The IDs of the instances that the task is guaranteed to have and may have, cached from `progress`.
-    certainly_applied: IdSet,
+    definitely_applied: IdSet,
     possibly_applied: IdSet,
     /// The chosen inputs, or `None` while a query response is missing.
     choice: Option<ChosenInstances>,
@@ -328,7 +328,8 @@ impl RolloutOrder {
         let matching: Vec<_> = node.progress.possibly_applied().filter(|it| filter(it.instance)).collect();
         let is_certain = |entry: &ListedInstance<'_>| {
             let mut versions = matching.iter().filter(|it| it.id == entry.id);
-            node.certainly_applied.contains(&entry.id) && versions.all(|it| it.instance.status == entry.instance.status)
+            node.definitely_applied.contains(&entry.id)
+                && versions.all(|it| it.instance.status == entry.instance.status)
         };
         Some(matching.iter().map(|it| (it.instance, is_certain(it))).collect())
     }
@@ -501,7 +502,7 @@ impl RolloutOrder {
 impl ChainNode {
     fn update(&mut self, change: impl FnOnce(&mut ChainProgress)) {
         change(&mut self.progress);
-        (self.certainly_applied, self.possibly_applied) = self.progress.bounds();
+        (self.definitely_applied, self.possibly_applied) = self.progress.bounds();
     }
 
     fn poll_timeout(&self) -> Option<Duration> {

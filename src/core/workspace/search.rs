@@ -91,7 +91,7 @@ impl ClusterStorage {
         }
     }
 
-    fn is_continued_by(&self, state: &StateOutline) -> bool {
+    fn is_ancestor_of(&self, state: &StateOutline) -> bool {
         match self {
             Self::MigratedOut(migrated) if migrated.lineage.is_empty() => state.has_resources,
             Self::MigratedOut(migrated) => {
@@ -318,7 +318,7 @@ impl<'a> Search<'a> {
         for location in locations {
             let Some(state) = self.read(location)? else { continue };
             let should_import = if self.was_migrated_out() {
-                self.inputs.cluster.is_continued_by(state)
+                self.inputs.cluster.is_ancestor_of(state)
             } else {
                 state.has_resources && self.import_once(state)
             };
@@ -341,7 +341,7 @@ impl<'a> Search<'a> {
                 // Another agent has moved a newer version out of the cluster.
                 Ok(Some(state)) if cluster.was_newer_than(state) => {}
                 Ok(Some(state)) if state.has_resources => return Ok(Some(SearchLocation::Directory)),
-                Ok(Some(state)) if cluster.is_continued_by(state) => return Ok(None),
+                Ok(Some(state)) if cluster.is_ancestor_of(state) => return Ok(None),
                 Ok(_) => {}
                 Err(SearchDecision::Fail(_)) if self.can_skip_previous_backend(init)? => return Ok(None),
                 Err(decision) => return Err(decision),
@@ -357,7 +357,7 @@ impl<'a> Search<'a> {
         // Operators may replace the state in a backend that this agent has used.
         let was_used_here = self.inputs.last_init.is_some() && self.previous_backend().is_none();
         match self.read(SearchLocation::RunBackend)? {
-            Some(backend_state) if cluster.is_continued_by(backend_state) => Ok(None),
+            Some(backend_state) if cluster.is_ancestor_of(backend_state) => Ok(None),
             Some(backend_state)
                 if was_used_here && backend_state.has_resources && !cluster.was_newer_than(backend_state) =>
             {

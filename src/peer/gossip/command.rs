@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use quorate_cluster::consul_witness::WitnessResponse;
 use quorate_cluster::leadership::RemoveVoterError;
 use quorate_cluster::membership::Routes;
-use quorate_cluster::tiebreaker::WitnessResponse;
 use quorate_cluster::{RunSuccess, Ticket};
 pub use quorate_core::commit::ProposeError;
 use quorate_core::commit::{Freshness, QueuePosition};

@@ -16,6 +16,7 @@ const RENAMED_MODULES: &[(&str, &str)] = &[
     ("quorate_core::coordinator::eligibility", "quorate_core::coordinator::ability"),
     ("quorate_core::coordinator::leadership_term", "quorate_core::coordinator::tenure"),
     ("quorate_core::registry::reconciler", "quorate_core::roster::counting"),
+    ("quorate_peer::consul_witness", "quorate::peer::tiebreaker"),
     ("quorate_peer::gossip_keys", "quorate::peer::traffic_keys"),
     ("quorate_source::consul::permissions", "quorate::source::consul::rights"),
     ("quorate_source::consul::watches::permission_check", "quorate::source::consul::watches::clearance"),

@@ -75,7 +75,7 @@ fn value_lines(value: &Expr) -> Vec<Line> {
         Expr::Object(items) => object_lines("{", items, object_key, "", "}"),
         Expr::Map(items) => object_lines("{", items, quote, ",", "}"),
         Expr::Entries(items) => entry_lines(items),
-        Expr::Source(text) => vec![Line::plain(0, text)],
+        Expr::Verbatim(text) => vec![Line::plain(0, text)],
         Expr::Type(ty) => type_lines(ty),
     }
 }

@@ -44,7 +44,7 @@ fn expressions_that_cannot_be_rendered_exactly_are_passed_through() {
         "{ 1e-9 = 1 }",
     ] {
         let constant = from_text(&format!("/* before */ {text} # behind\n")).expect(text);
-        assert_eq!(constant.to_expr(), Expr::Source(text.to_owned()));
+        assert_eq!(constant.to_expr(), Expr::Verbatim(text.to_owned()));
     }
 }
 

@@ -48,7 +48,9 @@ pub(super) fn argument(outputs: &OutputsByTask) -> Expr {
         String::new()
     };
     let value = format!("try({unmarked}jsondecode(var.{SENSITIVE_VARIABLE})[task][name], value)");
-    Expr::Source(format!("{{ for task, all in var.outputs : task => {{ for name, value in all : name => {value} }} }}"))
+    Expr::Verbatim(format!(
+        "{{ for task, all in var.outputs : task => {{ for name, value in all : name => {value} }} }}"
+    ))
 }
 
 /// Declares the variables that are set through the environment.

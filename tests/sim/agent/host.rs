@@ -194,7 +194,7 @@ impl World {
             contacts: Vec::new(),
             bootstraps_paused: self.restores.lost_cluster.is_some(),
             role: AgentRole::Agent,
-            tiebreaker: agents == 2,
+            consul_witness: agents == 2,
             version: version::NEWEST,
         };
         let rules = leadership::Rules::default();

@@ -31,9 +31,9 @@ impl World {
     pub(super) fn probe(&mut self, life: ProcessId) {
         let is_limited = self.outages.is_leader_limited && self.leader() == Some(life);
         let eligibility = if is_limited || self.outages.disconnected.contains(&life.host) {
-            Eligibility::Unable
+            Eligibility::Ineligible
         } else {
-            Eligibility::Able
+            Eligibility::Eligible
         };
         self.outages.check_results.insert(life.host, (life, eligibility));
         self.deliver_after(life, 5 * SECOND, move |world| world.probe(life));
@@ -50,10 +50,12 @@ impl World {
         let reports = self.outages.check_results.values().filter(is_reachable);
         let report = |eligibility| {
             let failures = match eligibility {
-                Eligibility::Unable if self.outages.is_leader_limited => {
+                Eligibility::Ineligible if self.outages.is_leader_limited => {
                     CheckFailures { hit_limit: true, ..CheckFailures::default() }
                 }
-                Eligibility::Unable => CheckFailures { hit_limit: false, other_checks: ["consul".to_owned()].into() },
+                Eligibility::Ineligible => {
+                    CheckFailures { hit_limit: false, other_checks: ["consul".to_owned()].into() }
+                }
                 _ => CheckFailures::default(),
             };
             EligibilityReport { eligibility, blocked: Some(BlockedTasks::default()), failures }

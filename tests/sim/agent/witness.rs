@@ -1,6 +1,6 @@
 //! The Consul key that provides the third vote for two agents. Requests and responses may be delayed or lost.
 
-use quorate_core::cluster::tiebreaker::{Record, Request, WitnessContents, WitnessResponse};
+use quorate_core::cluster::consul_witness::{Record, Request, WitnessContents, WitnessResponse};
 
 use super::scenario::MS;
 use super::world::{ProcessId, World};
@@ -41,7 +41,7 @@ impl World {
             let (response, delay) =
                 (response.unwrap_or(WitnessResponse::Failed("no answer".to_owned())), world.witness_delay());
             world.deliver_after(life, delay, move |it| {
-                it.with_cluster(life, |it, now| it.handle_tiebreaker(id, response, now));
+                it.with_cluster(life, |it, now| it.handle_consul_witness(id, response, now));
             });
         });
     }

@@ -360,7 +360,7 @@ impl Scenario {
             contacts: Vec::new(),
             bootstraps_paused: false,
             role: self.role(host),
-            tiebreaker: false,
+            consul_witness: false,
             version: NEWEST,
         }
     }

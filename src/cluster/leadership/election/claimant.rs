@@ -213,7 +213,7 @@ impl Election {
         } else {
             let merged = std::mem::take(&mut claiming.merged);
             self.role = Role::Leading(Box::new(LeadershipTerm::new(node, claiming, quorum, lease, now)));
-            self.tiebreaker.invalidate_read_after_election(node);
+            self.consul_witness.invalidate_read_after_election(node);
             self.with_leader_state(node, now, |leader_state, node, _| leader_state.recover(node, merged, now));
         }
     }

@@ -44,7 +44,7 @@ pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> S
             live_voters.len(),
             voters.len(),
             missing.join(", "),
-            super::tiebreaker::status::explain(node, &election.tiebreaker)
+            super::consul_witness::status::explain(node, &election.consul_witness)
         );
     }
     if let Some(reason) = &node.disk.full_reason {

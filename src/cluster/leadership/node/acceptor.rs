@@ -78,7 +78,7 @@ struct RegisterCache {
     voters: Option<(WriteVersion, Voters)>,
     /// The tombstone watermark in the voter set register (R22).
     watermark: TombstoneWatermark,
-    /// The decoded tiebreaker register.
+    /// The decoded Consul witness register.
     witness_generation: Option<WriteVersion>,
     /// The decoded cluster version register.
     version: Option<u8>,
@@ -180,10 +180,14 @@ impl Acceptor {
     /// Refreshes the cached register values if any of these changes affects them.
     fn refresh_cache(&mut self, changes: &[Change]) {
         let affects_cache = |change: &Change| match change {
-            Change::Register { key, .. } | Change::Remove { key } => {
-                [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY, restore::PENDING_KEY, restore::DONE_KEY]
-                    .contains(&key.as_str())
-            }
+            Change::Register { key, .. } | Change::Remove { key } => [
+                VOTERS_KEY,
+                registers::CONSUL_WITNESS_KEY,
+                registers::VERSION_KEY,
+                restore::PENDING_KEY,
+                restore::DONE_KEY,
+            ]
+            .contains(&key.as_str()),
             _ => false,
         };
         if changes.iter().any(affects_cache) {
@@ -195,7 +199,7 @@ impl Acceptor {
         let decoded = registers::voters(&self.durable.registers, self.rules);
         self.cache.watermark = decoded.as_ref().map_or(TombstoneWatermark::default(), |(_, _, watermark)| *watermark);
         self.cache.voters = decoded.map(|(write_version, voters, _)| (write_version, voters));
-        self.cache.witness_generation = registers::tiebreaker_generation(&self.durable.registers);
+        self.cache.witness_generation = registers::consul_witness_generation(&self.durable.registers);
         self.cache.version = registers::version(&self.durable.registers);
         self.cache.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);
         self.cache.last_restore = Restore::read(&self.durable.registers, restore::DONE_KEY).map(|(_, last)| last);

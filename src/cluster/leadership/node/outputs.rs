@@ -8,9 +8,9 @@ use quorate_proto::message::{Message, Round};
 use quorate_proto::{BlobHash, MemberId};
 
 use crate::Now;
+use crate::consul_witness::Request;
 use crate::durable::Change;
 use crate::output::{Event, Ticket, WriteId};
-use crate::tiebreaker::Request;
 
 /// The requests of this state machine; the router turns them into `cluster::Output`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Output {
         /// The hash of the blob.
         hash: BlobHash,
     },
-    /// Query the Consul witness, then call `handle_tiebreaker`. A new request supersedes the previous one.
+    /// Query the Consul witness, then call `handle_consul_witness`. A new request supersedes the previous one.
     QueryWitness {
         /// The request ID.
         id: u64,

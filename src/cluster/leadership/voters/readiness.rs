@@ -6,7 +6,7 @@ use quorate_proto::message::{Voter, Voters};
 use super::selection::{Health, Selection};
 use super::swap;
 use crate::Now;
-use crate::leadership::election::{Election, tiebreaker};
+use crate::leadership::election::{Election, consul_witness};
 use crate::leadership::leading::LeadershipTerm;
 use crate::leadership::leading::transfer::{self, TransferDelay};
 use crate::leadership::node::Node;
@@ -48,7 +48,7 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
         now,
     )?;
     let is_changing = if node.uses_consul_witness() {
-        let lists_both = tiebreaker::status::view(node, election).is_none_or(|key| key.listed_voters.len() == 2);
+        let lists_both = consul_witness::status::view(node, election).is_none_or(|key| key.listed_voters.len() == 2);
         if !lists_both && all_are_healthy(&selection, voters, now) {
             return Err("the Consul witness does not list both voters yet".to_owned());
         }
@@ -68,7 +68,7 @@ fn check_voters(selection: &Selection<'_>, voters: &Voters, learners: &[Voter], 
             Health::Down => "is down and has not been replaced yet",
             Health::Stopping => "is stopping, or has resigned and needs a restart",
             Health::Failing => "cannot replicate: repair it, or stop it so that it is replaced",
-            Health::Suspect | Health::Silent => "does not respond",
+            Health::Suspect | Health::Unresponsive => "does not respond",
         };
         if witness::next_voter(selection.node, voters, learners.to_vec(), Some(voter), voters.0.len()).is_some() {
             return Err(format!("the voter {} {state}", voter.id));

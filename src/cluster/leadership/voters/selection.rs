@@ -51,7 +51,7 @@ pub(super) enum Health {
     /// Gossip does not report it as alive, or reports another agent under its ID.
     Suspect,
     /// Alive in gossip, but without a recent reply to the leader.
-    Silent,
+    Unresponsive,
     Healthy,
 }
 
@@ -159,7 +159,7 @@ impl Selection<'_> {
         let outgoing = match ranked.min()? {
             (Health::Down | Health::Stopping | Health::Failing, _, worst) => worst,
             // Another voter may turn out to be down.
-            (Health::Suspect | Health::Silent, true, _) => return None,
+            (Health::Suspect | Health::Unresponsive, true, _) => return None,
             _ if swap.outgoing != *me => &swap.outgoing,
             // The leader keeps its vote until the ordinary leadership transfer.
             _ if swap.incoming.id < *me => return None,
@@ -175,7 +175,7 @@ impl Selection<'_> {
         let target = target_size(self.node, current, learners);
         let fills_vacancy = current.0.len() < self.node.voting.min_voters
             || current.0.len().is_multiple_of(2) && self.changes.replacement.is_some();
-        let all_alive = || current.0.iter().all(|voter| self.health(voter, now) >= Health::Silent);
+        let all_alive = || current.0.iter().all(|voter| self.health(voter, now) >= Health::Unresponsive);
         if current.0.len() >= target || !fills_vacancy && !all_alive() {
             return None;
         }
@@ -263,7 +263,7 @@ impl Selection<'_> {
         } else if followers.is_responsive(voter, node.timing.grant, now) {
             Health::Healthy
         } else {
-            Health::Silent
+            Health::Unresponsive
         }
     }
 

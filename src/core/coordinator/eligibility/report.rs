@@ -20,9 +20,11 @@ pub enum Eligibility {
     /// No check fails, and the agent's tasks need no source, Vault or Terraform.
     Unneeded,
     /// All checks pass.
-    Able,
+    #[serde(rename = "able")]
+    Eligible,
     /// At least one check fails.
-    Unable,
+    #[serde(rename = "unable")]
+    Ineligible,
 }
 
 /// The tasks for which an agent is missing a prerequisite.
@@ -151,7 +153,7 @@ pub(super) fn shortfalls<'a>(
         Shortfall {
             tasks: blocked.map_or(0, |blocked| count_blocked(id, blocked)),
             sites: sites.map(|(_, count)| *count).fold(0, usize::saturating_add),
-            fails_check: report.eligibility == Eligibility::Unable,
+            fails_check: report.eligibility == Eligibility::Ineligible,
         }
     };
     known_reports.iter().map(|(id, report)| (*id, shortfall(id, report))).collect_map()

@@ -3,7 +3,7 @@ mod rotation;
 use quorate_proto::Epoch;
 use quorate_proto::message::Voter;
 
-use super::Eligibility::{Able, Unable, Unknown, Unneeded};
+use super::Eligibility::{Eligible, Ineligible, Unknown, Unneeded};
 use super::EligibilityDecision::{MarkEligible, MarkIneligible, TransferLeadership};
 use super::*;
 use crate::cluster::ClusterVersion;
@@ -13,10 +13,13 @@ use crate::cluster::view::MemberView;
 #[test]
 fn an_ineligible_leader_transfers_leadership_to_the_lowest_eligible_id() {
     let mut leader = Leader::new("a1");
-    assert_eq!(leader.hear([Unable, Able, Able], 10), []);
-    assert_eq!(leader.hear([Unable, Able, Able], 60), [MarkIneligible(id("a1")), TransferLeadership(id("a2"))]);
-    for second in [Unable, Unknown] {
-        let decisions = Leader::new("a1").hear([Unable, second, Able], 12);
+    assert_eq!(leader.hear([Ineligible, Eligible, Eligible], 10), []);
+    assert_eq!(
+        leader.hear([Ineligible, Eligible, Eligible], 60),
+        [MarkIneligible(id("a1")), TransferLeadership(id("a2"))]
+    );
+    for second in [Ineligible, Unknown] {
+        let decisions = Leader::new("a1").hear([Ineligible, second, Eligible], 12);
         assert_eq!(
             decisions,
             [MarkIneligible(id("a1")), MarkIneligible(id("a2")), TransferLeadership(id("a3"))],
@@ -28,8 +31,13 @@ fn an_ineligible_leader_transfers_leadership_to_the_lowest_eligible_id() {
 #[test]
 fn an_outage_that_affects_all_voters_does_not_change_eligibility() {
     let mut leader = Leader::new("a1");
-    let outage = [([Able; 3], 60), ([Unable, Able, Able], 8), ([Unable; 3], 600), ([Unable, Unable, Able], 8)];
-    for (reports, seconds) in outage.into_iter().chain([([Able; 3], 60)]) {
+    let outage = [
+        ([Eligible; 3], 60),
+        ([Ineligible, Eligible, Eligible], 8),
+        ([Ineligible; 3], 600),
+        ([Ineligible, Ineligible, Eligible], 8),
+    ];
+    for (reports, seconds) in outage.into_iter().chain([([Eligible; 3], 60)]) {
         assert_eq!(leader.hear(reports, seconds), [], "{reports:?}");
     }
 }
@@ -38,19 +46,19 @@ fn an_outage_that_affects_all_voters_does_not_change_eligibility() {
 fn a_flapping_voter_waits_longer_each_time_to_become_eligible() {
     let mut leader = Leader::new("a2");
     for wait in [10, 20, 40, 80, 160, 320, 320] {
-        assert_eq!(leader.hear([Unable, Able, Able], 12), [MarkIneligible(id("a1"))]);
-        assert_eq!(leader.hear([Able; 3], wait), []);
-        assert_eq!(leader.hear([Able; 3], 2), [MarkEligible(id("a1"))], "{wait}");
+        assert_eq!(leader.hear([Ineligible, Eligible, Eligible], 12), [MarkIneligible(id("a1"))]);
+        assert_eq!(leader.hear([Eligible; 3], wait), []);
+        assert_eq!(leader.hear([Eligible; 3], 2), [MarkEligible(id("a1"))], "{wait}");
     }
 }
 
 #[test]
 fn a_flagged_voter_becomes_leader_only_if_no_other_is_eligible() {
-    for (third, successor) in [(Able, "a3"), (Unable, "a1")] {
+    for (third, successor) in [(Eligible, "a3"), (Ineligible, "a1")] {
         let mut leader = Leader::new("a2");
         leader.abilities.recoveries = vec![(id("a1"), Duration::ZERO); 3];
         leader.abilities.restore([id("a1")].into());
-        assert_eq!(leader.hear([Able, Unable, third], 12).last(), Some(&TransferLeadership(id(successor))));
+        assert_eq!(leader.hear([Eligible, Ineligible, third], 12).last(), Some(&TransferLeadership(id(successor))));
         assert_eq!(leader.abilities.is_flagged_ineligible(&id("a1")), successor != "a1");
     }
 }
@@ -58,10 +66,10 @@ fn a_flagged_voter_becomes_leader_only_if_no_other_is_eligible() {
 #[test]
 fn the_first_reports_show_whether_the_leader_is_the_last_eligible_voter() {
     for (reports, is_last) in [
-        ([Able, Unable, Unable], true),
-        ([Able, Unable, Able], false),
-        ([Able, Unable, Unknown], false),
-        ([Unable, Unable, Unable], false),
+        ([Eligible, Ineligible, Ineligible], true),
+        ([Eligible, Ineligible, Eligible], false),
+        ([Eligible, Ineligible, Unknown], false),
+        ([Ineligible, Ineligible, Ineligible], false),
     ] {
         let mut leader = Leader::new("a1");
         assert!(!leader.abilities.is_last_eligible(&id("a1")), "nobody has reported");
@@ -73,9 +81,9 @@ fn the_first_reports_show_whether_the_leader_is_the_last_eligible_voter() {
 #[test]
 fn transfer_to_a_lower_id_waits_until_it_is_known_to_be_eligible() {
     for (reports, waits) in [
-        ([Unknown, Able, Able], true),
-        ([Unable, Unable, Unable], true),
-        ([Able, Able, Unknown], false),
+        ([Unknown, Eligible, Eligible], true),
+        ([Ineligible, Ineligible, Ineligible], true),
+        ([Eligible, Eligible, Unknown], false),
         ([Unknown, Unneeded, Unknown], false),
     ] {
         let mut leader = Leader::new("a2");
@@ -89,18 +97,18 @@ fn no_voter_is_flagged_ineligible_at_an_older_cluster_version() {
     let mut leader = Leader::new("a2");
     leader.view.version.number = Feature::Eligibility.since() - 1;
     leader.abilities.restore([id("a3")].into());
-    assert_eq!(leader.hear([Unknown, Unable, Able], 60), [MarkEligible(id("a3"))]);
+    assert_eq!(leader.hear([Unknown, Ineligible, Eligible], 60), [MarkEligible(id("a3"))]);
     assert!(!leader.abilities.may_be_ineligible(&id("a1"), &leader.view));
 }
 
 #[test]
 fn the_ineligible_flag_persists_while_a_voter_is_down_and_clears_on_demotion() {
     let mut leader = Leader::new("a1");
-    assert_eq!(leader.hear([Able, Unable, Able], 12), [MarkIneligible(id("a2"))]);
+    assert_eq!(leader.hear([Eligible, Ineligible, Eligible], 12), [MarkIneligible(id("a2"))]);
     std::sync::Arc::make_mut(&mut leader.view.members)[1].state = MemberState::Down;
-    assert_eq!(leader.hear([Able; 3], 60), []);
+    assert_eq!(leader.hear([Eligible; 3], 60), []);
     std::sync::Arc::make_mut(&mut leader.view.members)[1].voter = false;
-    assert_eq!(leader.hear([Able; 3], 2), [MarkEligible(id("a2"))]);
+    assert_eq!(leader.hear([Eligible; 3], 2), [MarkEligible(id("a2"))]);
 }
 
 #[test]
@@ -113,8 +121,8 @@ fn blocked_tasks_move_leadership_only_to_a_voter_that_can_run_more_tasks() {
         (["t", "u", "v"], None),
         (["unknown", "", ""], None),
     ] {
-        for eligibility in [Able, Unneeded, Unable] {
-            let reports = missing.map(|tasks| lacks(eligibility, tasks));
+        for eligibility in [Eligible, Unneeded, Ineligible] {
+            let reports = missing.map(|tasks| missing_prerequisites(eligibility, tasks));
             assert_eq!(successor_of("a1", reports), successor.map(id), "{missing:?} {eligibility:?}");
         }
     }
@@ -122,8 +130,10 @@ fn blocked_tasks_move_leadership_only_to_a_voter_that_can_run_more_tasks() {
 
 #[test]
 fn a_successor_does_not_transfer_leadership_again_on_the_same_reports() {
-    let all: Vec<_> =
-        [Able, Unable].iter().flat_map(|it| ["", "t", "u", "t u"].map(|tasks| lacks(*it, tasks))).collect();
+    let all: Vec<_> = [Eligible, Ineligible]
+        .iter()
+        .flat_map(|it| ["", "t", "u", "t u"].map(|tasks| missing_prerequisites(*it, tasks)))
+        .collect();
     let mut hand_overs = 0;
     for number in 0..8 * 8 * 8 {
         let reports = [1, 8, 64].map(|index| all[number / index % 8].clone());
@@ -139,23 +149,33 @@ fn a_successor_does_not_transfer_leadership_again_on_the_same_reports() {
 fn a_leadership_transfer_is_predicted_from_the_first_reports() {
     let mut leader = Leader::new("a1");
     for (missing, is_expected) in [(["t", "", ""], true), (["t", "t", "t"], false), (["t", "u", "u"], false)] {
-        assert_eq!(leader.hear_reports(missing.map(|tasks| lacks(Able, tasks)), 2), []);
+        assert_eq!(leader.hear_reports(missing.map(|tasks| missing_prerequisites(Eligible, tasks)), 2), []);
         assert_eq!(leader.abilities.expects_transfer(&leader.view), is_expected, "{missing:?}");
     }
 }
 
 #[test]
 fn one_blocked_task_does_not_prevent_a_leadership_transfer() {
-    assert_eq!(successor_of("a1", [lacks(Unable, "t"), lacks(Able, "u"), lacks(Able, "u")]), Some(id("a2")));
+    assert_eq!(
+        successor_of(
+            "a1",
+            [
+                missing_prerequisites(Ineligible, "t"),
+                missing_prerequisites(Eligible, "u"),
+                missing_prerequisites(Eligible, "u")
+            ]
+        ),
+        Some(id("a2"))
+    );
     let mut leader = Leader::new("a1");
-    let decisions = leader.hear_reports(["", "t", "t"].map(|tasks| lacks(Able, tasks)), 12);
+    let decisions = leader.hear_reports(["", "t", "t"].map(|tasks| missing_prerequisites(Eligible, tasks)), 12);
     assert_eq!(decisions, [MarkIneligible(id("a2")), MarkIneligible(id("a3"))]);
     assert!(!leader.abilities.is_last_eligible(&id("a1")), "an operator may still ask for it");
 }
 
 #[test]
 fn an_unprepared_task_moves_leadership_only_to_an_agent_known_to_have_prepared_it() {
-    let report = |blocked| EligibilityReport { eligibility: Able, blocked, ..EligibilityReport::default() };
+    let report = |blocked| EligibilityReport { eligibility: Eligible, blocked, ..EligibilityReport::default() };
     let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
     for has_tried_all in [false, true] {
         let other = report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
@@ -165,27 +185,31 @@ fn an_unprepared_task_moves_leadership_only_to_an_agent_known_to_have_prepared_i
         [false, true].map(|has_tried_all| report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() })));
     assert_eq!(successor_of("a1", [failed.clone(), cold.clone(), warm.clone()]), Some(id("a3")));
     assert_eq!(successor_of("a1", [cold, failed, warm]), None);
-    assert_eq!(successor_of("a1", [lacks(Able, "t"), report(None), lacks(Able, "t")]), None, "an older release");
+    assert_eq!(
+        successor_of("a1", [missing_prerequisites(Eligible, "t"), report(None), missing_prerequisites(Eligible, "t")]),
+        None,
+        "an older release"
+    );
 }
 
 #[test]
 fn a_delegating_leader_keeps_leadership_despite_locally_blocked_tasks() {
     let mut leader = Leader { executors: Executors::Members, ..Leader::new("a1") };
-    assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| lacks(Able, tasks)), 60), []);
+    assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| missing_prerequisites(Eligible, tasks)), 60), []);
 }
 
 #[test]
 fn the_voter_that_reads_the_most_sites_of_a_pool_leads() {
     let report = |count| {
         let blocked = BlockedTasks { unreadable_sites: [("t".into(), count)].into(), ..BlockedTasks::default() };
-        EligibilityReport { eligibility: Unable, blocked: Some(blocked), ..EligibilityReport::default() }
+        EligibilityReport { eligibility: Ineligible, blocked: Some(blocked), ..EligibilityReport::default() }
     };
     assert_eq!(successor_of("a1", [2, 2, 1].map(report)), Some(id("a3")));
     assert_eq!(successor_of("a1", [1, 1, 1].map(report)), None);
 }
 
 /// Returns the report of an agent that cannot execute these tasks.
-fn lacks(ability: Eligibility, tasks: &str) -> EligibilityReport {
+fn missing_prerequisites(ability: Eligibility, tasks: &str) -> EligibilityReport {
     let as_executor = tasks.split_whitespace().map(Into::into).collect();
     EligibilityReport {
         eligibility: ability,
@@ -242,7 +266,7 @@ impl Leader {
             caught_up: true,
             reason: String::new(),
             alarms: Vec::new(),
-            tiebreaker: None,
+            consul_witness: None,
             version: ClusterVersion::default(),
         };
         Self { abilities: EligibilityTracker::default(), executors: Executors::Leader, view, now: Duration::ZERO }

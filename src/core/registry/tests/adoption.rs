@@ -77,7 +77,7 @@ fn config_files_take_effect_as_documented() {
         for step in *steps {
             decision = site.take(*step);
         }
-        let number = site.cluster.roster.revision("m").map_or(0, |it| it.number);
+        let number = site.cluster.registry.revision("m").map_or(0, |it| it.number);
         if !decision.as_ref().is_some_and(|it| answer.matches(it)) || number != *revision {
             failures.push(format!("{rule}: revision {number} after {decision:?}"));
         }
@@ -196,12 +196,12 @@ impl Site {
                     if !matches!(step, Reload(..)) {
                         return self.take(Elect(agent));
                     }
-                    self.cluster.roster.set_local_specs(config(files));
+                    self.cluster.registry.set_local_specs(config(files));
                 }
                 return Some(self.report(agent));
             }
             Elect(agent) => {
-                self.cluster.roster = self.roster_of(agent);
+                self.cluster.registry = self.registry_of(agent);
                 self.cluster.adoption = Adoption::default();
                 self.cluster.leader.agents.leader = format!("a{agent}");
                 return Some(self.report(agent));
@@ -213,7 +213,7 @@ impl Site {
             Deploy(files) => self.cluster.send(&config(files)[0]).unwrap(),
             DeployFiles => self.cluster.submit("m", Source::Files).unwrap(),
             RollBack => self.cluster.submit("m", Source::Rollback(Some(1))).unwrap(),
-            Delete => self.cluster.roster.delete(&"m".into(), String::new(), 0).unwrap(),
+            Delete => self.cluster.registry.delete(&"m".into(), String::new(), 0).unwrap(),
             OwnFilesOnly => self.cluster.leader.stores_modules = false,
         }
         None
@@ -221,7 +221,7 @@ impl Site {
 
     fn bootstrap(&mut self, files: &'static str) -> Decision {
         self.hosts = self.hosts.map(|host| Host { loaded: files, ..host });
-        self.cluster.roster = self.roster_of(1);
+        self.cluster.registry = self.registry_of(1);
         let decision = self.cluster.reconciler().create_from_first_files(&"m".into());
         for agent in 1..=3 {
             self.report(agent);
@@ -229,7 +229,7 @@ impl Site {
         decision
     }
 
-    fn roster_of(&mut self, agent: usize) -> TaskRegistry {
+    fn registry_of(&mut self, agent: usize) -> TaskRegistry {
         let host = self.hosts[agent - 1];
         let own = TaskRegistry::new(LocalConfig::new(config(host.loaded), LocalSettings::default()), Rules::default());
         let mut registry = StoredTasks::read(self.cluster.store(), &mut BTreeMap::new()).registry(&own);
@@ -242,10 +242,10 @@ impl Site {
         let agents = &self.cluster.leader.agents;
         let role = self.reporters.record(&name, &host.instance.to_string(), host.generation, agents);
         if agents.leader == name {
-            host.read_module(&mut self.cluster.roster);
+            host.read_module(&mut self.cluster.registry);
             self.cluster.reconciler().record_local_config(&"m".into(), role)
         } else {
-            let report = self.roster_of(agent).compare_files(&name).report;
+            let report = self.registry_of(agent).compare_files(&name).report;
             self.cluster.reconciler().record_reported_task(&"m".into(), &report, role)
         }
     }

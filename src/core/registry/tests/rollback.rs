@@ -18,7 +18,7 @@ fn a_rollback_skips_any_number_of_failed_revisions() {
         cluster.end_apply("a", [Failed, NotRun][attempt % 2]);
     }
     cluster.take_over("a2", &[]);
-    let task = cluster.roster.entry("a");
+    let task = cluster.registry.entry("a");
     assert_eq!([task.revisions.len(), task.record.outcomes.len()], [REVISIONS_MAX; 2]);
     assert_eq!([1, 20, 21].map(|number| task.outcome(number)), [Succeeded, Failed, NotRun].map(Some));
     for _ in 0..2 {
@@ -44,9 +44,13 @@ fn a_rollback_can_target_a_release_0_3_revision_that_needed_no_run() {
             cluster.run("1");
         }
         let known = (1..).zip(outcomes).filter_map(|(number, outcome)| Some((number, outcome?)));
-        cluster.roster.edit(&"m".into(), 0, |task| task.record.outcomes = known.collect());
+        cluster.registry.edit(&"m".into(), 0, |task| task.record.outcomes = known.collect());
         cluster.end_apply("m", Succeeded);
-        assert_eq!(cluster.roster.entry("m").rollback_target().unwrap().number, expected, "{second_port} {outcomes:?}");
+        assert_eq!(
+            cluster.registry.entry("m").rollback_target().unwrap().number,
+            expected,
+            "{second_port} {outcomes:?}"
+        );
     }
 }
 
@@ -59,7 +63,7 @@ fn a_repeated_rollback_targets_the_same_revision_until_it_is_applied() {
         assert_eq!(cluster.roll_back("a"), command("a", "good"));
         cluster.end_apply("a", outcome);
     }
-    assert_eq!(cluster.roster.entry("a").revisions.len(), 3, "a repetition makes no revision");
+    assert_eq!(cluster.registry.entry("a").revisions.len(), 3, "a repetition makes no revision");
     assert_eq!(cluster.roll_back("a"), command("a", "bad"), "the next one undoes it");
 }
 
@@ -90,21 +94,21 @@ fn a_global_default_change_does_not_undo_a_rollback_deployment_or_deletion() {
     let overrides: [fn(&mut Cluster); 3] = [
         |cluster| drop(cluster.roll_back("a")),
         |cluster| cluster.send(&command("a", "sent")).unwrap(),
-        |cluster| cluster.roster.delete(&"a".into(), String::new(), 0).unwrap(),
+        |cluster| cluster.registry.delete(&"a".into(), String::new(), 0).unwrap(),
     ];
     for override_files in overrides {
         let mut cluster = Cluster::new(&inheriting("good", 1));
         cluster.reload(&inheriting("bad", 1));
         override_files(&mut cluster);
-        let overridden = cluster.roster.tasks();
+        let overridden = cluster.registry.tasks();
         for seconds in [2, 3] {
             cluster.reload(&inheriting("bad", seconds));
-            assert_eq!(cluster.roster.tasks(), overridden);
+            assert_eq!(cluster.registry.tasks(), overridden);
         }
         let mut edited = inheriting("bad", 4);
         edited[0].run.inherited.0.clear();
         cluster.reload(&edited);
-        assert_eq!(cluster.roster.tasks(), edited, "the same key in the task's block is an edit");
+        assert_eq!(cluster.registry.tasks(), edited, "the same key in the task's block is an edit");
     }
 }
 
@@ -119,7 +123,7 @@ fn a_global_default_added_during_an_upgrade_does_not_undo_a_rollback() {
         spec.run.warn_behind = Some(Duration::from_secs(1));
         spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
         cluster.reload(std::slice::from_ref(&spec));
-        assert_eq!(cluster.roster.tasks(), [if is_edit { spec } else { rolled_back }]);
+        assert_eq!(cluster.registry.tasks(), [if is_edit { spec } else { rolled_back }]);
     }
 }
 
@@ -129,9 +133,9 @@ fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
         let mut cluster = Cluster::new(&[command("a", "good")]);
         cluster.reload(&[command("a", "bad")]);
         cluster.roll_back("a");
-        assert!(cluster.roster.entry("a").files_are_rolled_back());
+        assert!(cluster.registry.entry("a").files_are_rolled_back());
         cluster.reload(&[command("a", correction)]);
-        assert!(!cluster.roster.entry("a").files_are_rolled_back());
+        assert!(!cluster.registry.entry("a").files_are_rolled_back());
     }
 }
 
@@ -184,11 +188,11 @@ fn making_a_script_executable_ends_a_rollback() {
     let good = cluster.apply_module("good", 0);
     cluster.apply_module("bad", 0);
     cluster.roll_back("m");
-    let bad = cluster.roster.entry("m").revisions[1].clone();
+    let bad = cluster.registry.entry("m").revisions[1].clone();
     let mut module_scan = Cluster::module_copy("executable", 0);
     Arc::make_mut(module_scan.packed.as_mut().unwrap()).file_hashes.clone_from(&bad.listing);
     assert_ne!(cluster.apply_copy(module_scan), good);
-    assert!(!cluster.roster.revision("m").unwrap().has_same_files(&bad));
+    assert!(!cluster.registry.revision("m").unwrap().has_same_files(&bad));
 }
 
 #[test]
@@ -198,7 +202,7 @@ fn a_task_upgrade_uses_a_rolled_back_module_only_after_an_edit() {
     cluster.apply_module("bad", 0);
     cluster.roll_back("m");
     for code in ["bad", "better"] {
-        let mut upgrade = cluster.roster.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
+        let mut upgrade = cluster.registry.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
         upgrade.apply_module_scan(&Cluster::module_copy(code, 1));
         assert_eq!(upgrade.revision.files().parts["m"] == good, code == "bad");
     }
@@ -207,7 +211,7 @@ fn a_task_upgrade_uses_a_rolled_back_module_only_after_an_edit() {
 impl Cluster {
     /// Leaves the task as release 0.3 stored it, without hashes of the code.
     fn forget_code_hashes(&mut self, name: &str) {
-        self.roster.edit(&name.into(), 0, |task| {
+        self.registry.edit(&name.into(), 0, |task| {
             let in_effect = task.record.pending_changes.files_in_effect();
             task.record.pending_changes = PendingChanges::new(in_effect.clone(), in_effect.clone());
         });
@@ -215,7 +219,7 @@ impl Cluster {
 
     fn roll_back(&mut self, name: &str) -> TaskSpec {
         self.submit(name, Source::Rollback(None)).unwrap();
-        self.roster.task(name).unwrap()
+        self.registry.task(name).unwrap()
     }
 
     /// Reloads a local module with `run_files` run-generated files, which its README lists, and applies the task.
@@ -231,7 +235,7 @@ impl Cluster {
         self.reconciler().reload(vec![spec], [("m".into(), module_scan)].into());
         self.run("1");
         self.end_apply("m", Succeeded);
-        self.roster.revision("m").unwrap().files().parts["m"]
+        self.registry.revision("m").unwrap().files().parts["m"]
     }
 
     pub(super) fn module_copy(code: &str, run_files: usize) -> ModuleScan {

@@ -21,7 +21,7 @@ fn task(setting: Setting, files: &str) -> TaskSpec {
     TaskSpec { description: other.to_owned(), ..spec }
 }
 
-fn roster_with(spec: &TaskSpec) -> TaskRegistry {
+fn registry_with(spec: &TaskSpec) -> TaskRegistry {
     TaskRegistry::new(LocalConfig::new(vec![spec.clone()], LocalSettings::default()), Rules::default())
 }
 
@@ -37,12 +37,12 @@ fn sites(files: [&str; 3]) -> [Site; 2] {
 }
 
 impl Site {
-    fn roster_of(&mut self, agent: usize) -> TaskRegistry {
-        StoredTasks::read(self.cluster.store(), &mut BTreeMap::new()).registry(&roster_with(&self.files[agent]))
+    fn registry_of(&mut self, agent: usize) -> TaskRegistry {
+        StoredTasks::read(self.cluster.store(), &mut BTreeMap::new()).registry(&registry_with(&self.files[agent]))
     }
 
     fn report(&mut self, agent: usize, role: ReporterRole) {
-        let report = self.roster_of(agent).compare_files(AGENTS[agent]).report;
+        let report = self.registry_of(agent).compare_files(AGENTS[agent]).report;
         self.cluster.reconciler().record_report(&report, role);
     }
 
@@ -61,7 +61,7 @@ impl Site {
     }
 
     fn lead(&mut self, agent: usize) {
-        self.cluster.roster = self.roster_of(agent);
+        self.cluster.registry = self.registry_of(agent);
         self.cluster.adoption = Adoption::default();
         AGENTS[agent].clone_into(&mut self.cluster.leader.agents.leader);
         self.cluster.reconciler().record_local_config(&"t".into(), ReporterRole::Follower);
@@ -71,14 +71,14 @@ impl Site {
     #[track_caller]
     fn runs(&mut self, expected: [&str; 3], revision: u64) {
         for (agent, expected) in expected.into_iter().enumerate() {
-            assert_eq!(self.roster_of(agent).tasks(), [task(self.setting, expected)], "{}", AGENTS[agent]);
+            assert_eq!(self.registry_of(agent).tasks(), [task(self.setting, expected)], "{}", AGENTS[agent]);
         }
-        assert_eq!(self.cluster.roster.revision("t").unwrap().number, revision);
+        assert_eq!(self.cluster.registry.revision("t").unwrap().number, revision);
     }
 
     fn waits(&self) -> bool {
         self.cluster
-            .roster
+            .registry
             .entry("t")
             .record
             .pending_changes
@@ -91,7 +91,7 @@ impl Site {
 fn per_agent_overrides_survive_edits_to_other_settings() {
     for mut site in sites(["a", "b", "c"]) {
         site.runs(["a", "b", "c"], 1);
-        assert_eq!(site.roster_of(1).missing_value("t"), None);
+        assert_eq!(site.registry_of(1).missing_value("t"), None);
         site.edit(2, "c:2");
         assert!(site.waits());
         site.edit(0, "a:2");
@@ -127,7 +127,7 @@ fn a_per_agent_path_may_change_on_every_restart() {
             site.replace_machine(2, &format!("c{start}"));
         }
         site.runs(["a", "b9", "c9"], 1);
-        assert!(!site.waits() && site.cluster.roster.agent_overrides("t").len() <= 16);
+        assert!(!site.waits() && site.cluster.registry.agent_overrides("t").len() <= 16);
         site.lead(1);
         site.edit(1, "moved");
         site.runs(["a", "moved", "c9"], 2);
@@ -174,10 +174,10 @@ fn differences_from_before_an_upgrade_become_per_agent_overrides() {
         site.files[1] = task(site.setting, "b");
         let [first, second] = [0, 1].map(|agent| Files {
             settings: None,
-            ..site.roster_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
+            ..site.registry_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
         });
         site.cluster
-            .roster
+            .registry
             .edit(&"t".into(), 0, |task| task.record.pending_changes = PendingChanges::new(first.clone(), first));
         let report =
             FilesReport { agent: "a2".to_owned(), tasks: [("t".into(), second)].into(), ..FilesReport::default() };

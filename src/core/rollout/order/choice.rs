@@ -291,7 +291,7 @@ impl<'a> Chooser<'a> {
         };
         for other in upstream_tasks
             .iter()
-            .filter(|other| !other.node.certainly_applied.contains(&id) && !blocks_first_apply(other))
+            .filter(|other| !other.node.definitely_applied.contains(&id) && !blocks_first_apply(other))
         {
             let queries = &other.node.position.queries;
             if queries.contains(query)

@@ -20,7 +20,7 @@ fn each_voter_tries_once_when_only_the_leader_hits_a_limit() {
 fn a_leader_with_a_local_fault_resigns_after_rotation_has_stopped() {
     let mut both = failing("terraform");
     both.failures.hit_limit = true;
-    for fault in [failing("consul"), both, lacks(Able, "t")] {
+    for fault in [failing("consul"), both, missing_prerequisites(Eligible, "t")] {
         let mut site = Site::new();
         site.run(HOUR, |_, leads| if leads { at_limit() } else { healthy() });
         assert_eq!(site.run(14, |id, _| if id == "a3" { fault.clone() } else { healthy() }), ["a1"], "{fault:?}");
@@ -50,9 +50,11 @@ fn a_lower_id_that_alone_hits_a_limit_stops_taking_leadership_back_until_it_rest
 fn two_different_faults_do_not_pass_leadership_back_and_forth() {
     let mut site = Site::new();
     let fault = |id: &str, leads| match id {
-        "a1" if leads => EligibilityReport { failures: at_limit().failures, ..lacks(Unable, "t u") },
+        "a1" if leads => {
+            EligibilityReport { failures: at_limit().failures, ..missing_prerequisites(Ineligible, "t u") }
+        }
         "a1" => healthy(),
-        _ => EligibilityReport { failures: failing("vault").failures, ..lacks(Unable, "t") },
+        _ => EligibilityReport { failures: failing("vault").failures, ..missing_prerequisites(Ineligible, "t") },
     };
     site.run(HOUR, fault);
     assert!(site.run(HOUR, fault).len() <= 2);
@@ -76,16 +78,19 @@ fn resignations_are_not_stored_at_an_older_cluster_version() {
 }
 
 fn healthy() -> EligibilityReport {
-    lacks(Able, "")
+    missing_prerequisites(Eligible, "")
 }
 
 fn at_limit() -> EligibilityReport {
-    EligibilityReport { failures: CheckFailures { hit_limit: true, ..CheckFailures::default() }, ..lacks(Unable, "") }
+    EligibilityReport {
+        failures: CheckFailures { hit_limit: true, ..CheckFailures::default() },
+        ..missing_prerequisites(Ineligible, "")
+    }
 }
 
 fn failing(check: &str) -> EligibilityReport {
     let failures = CheckFailures { hit_limit: false, other_checks: [check.to_owned()].into() };
-    EligibilityReport { failures, ..lacks(Unable, "") }
+    EligibilityReport { failures, ..missing_prerequisites(Ineligible, "") }
 }
 
 /// Three voters. Each leader knows only what the earlier ones stored.

@@ -7,12 +7,12 @@ use quorate_proto::message::{Round, Voter};
 
 use super::{REFRESH_INTERVAL_LEASES, REQUEST_TIMEOUT_LEASES};
 use crate::Now;
+use crate::consul_witness::{Record, Request, WitnessContents};
 use crate::leadership::Rule;
 use crate::leadership::election::{Election, Role};
 use crate::leadership::node::Node;
 use crate::member::MemberState;
 use crate::settings::{LeadershipMode, Settings};
-use crate::tiebreaker::{Record, Request, WitnessContents};
 
 /// This agent's view of the Consul witness.
 #[derive(Debug, Clone, Hash)]
@@ -67,7 +67,7 @@ pub(super) struct Failure {
 impl ConsulWitness {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            configured: settings.tiebreaker && settings.mode == LeadershipMode::Quorum,
+            configured: settings.consul_witness && settings.mode == LeadershipMode::Quorum,
 
             last_read: None,
             pending_request: None,

@@ -5,10 +5,10 @@ use quorate_proto::MemberId;
 use super::state::may_list_only_self;
 use super::{ConsulWitness, REQUEST_TIMEOUT_LEASES};
 use crate::Now;
+use crate::consul_witness::WitnessContents;
 use crate::leadership::election::{Election, Role};
 use crate::leadership::node::Node;
-use crate::tiebreaker::WitnessContents;
-use crate::view::TiebreakerView;
+use crate::view::ConsulWitnessView;
 
 /// Key of the alarm.
 const ALARM: &str = "tiebreaker";
@@ -18,15 +18,15 @@ const RECOVERY_HINT: &str = "a leader elected by both agents will recreate it; i
     agents use the same key in the same Consul";
 
 /// Returns the last known state of the Consul witness, or `None` if none is configured.
-pub(crate) fn view(node: &Node, election: &Election) -> Option<TiebreakerView> {
-    let ConsulWitness { configured, last_read, last_failure: failure, .. } = &election.tiebreaker;
+pub(crate) fn view(node: &Node, election: &Election) -> Option<ConsulWitnessView> {
+    let ConsulWitness { configured, last_read, last_failure: failure, .. } = &election.consul_witness;
     let listed_voters: Vec<MemberId> = match last_read.as_ref().map(|last_read| &last_read.contents) {
         Some(WitnessContents::Record(record)) => record.members.iter().map(|voter| voter.id.clone()).collect(),
         Some(WitnessContents::Missing | WitnessContents::Unreadable(_)) | None => Vec::new(),
     };
     let last_error = failure.as_ref().map(|failure| failure.reason.clone());
-    let is_needed_by_leader = election.tiebreaker.is_needed_by_leader(node, election);
-    configured.then_some(TiebreakerView {
+    let is_needed_by_leader = election.consul_witness.is_needed_by_leader(node, election);
+    configured.then_some(ConsulWitnessView {
         listed_voters,
         is_solo: node.is_solo,
         leader_needs_me: is_needed_by_leader,
@@ -35,8 +35,8 @@ pub(crate) fn view(node: &Node, election: &Election) -> Option<TiebreakerView> {
 }
 
 /// Explains why this agent cannot become the leader without the other agent.
-pub(crate) fn explain(node: &Node, tiebreaker: &ConsulWitness) -> String {
-    let ConsulWitness { configured, last_read, last_failure: failure, .. } = tiebreaker;
+pub(crate) fn explain(node: &Node, consul_witness: &ConsulWitness) -> String {
+    let ConsulWitness { configured, last_read, last_failure: failure, .. } = consul_witness;
     if !configured {
         return String::new();
     }
@@ -62,34 +62,35 @@ pub(crate) fn explain(node: &Node, tiebreaker: &ConsulWitness) -> String {
 }
 
 /// Raises an alarm while the Consul witness would not let one agent continue after the loss of the other.
-pub(crate) fn update_alarm(node: &mut Node, tiebreaker: &mut ConsulWitness, now: Now) {
-    let problem = match (&tiebreaker.last_failure, tiebreaker.last_read.as_ref().map(|last_read| &last_read.contents)) {
-        (Some(failure), _) => Some(format!("is not responding ({})", failure.reason)),
-        (None, Some(WitnessContents::Unreadable(reason))) => {
-            Some(format!("contains unrelated data ({reason}): configure another path, or delete it"))
-        }
-        (None, Some(WitnessContents::Record(record))) if Some(record.cluster) != node.acceptor.durable.cluster => {
-            Some(format!("belongs to the cluster {}: configure another path, or delete it", record.cluster))
-        }
-        (None, Some(WitnessContents::Missing)) if node.uses_consul_witness() => {
-            Some(format!("is missing: {RECOVERY_HINT}"))
-        }
-        (None, Some(WitnessContents::Record(record)))
-            if node
-                .acceptor
-                .witness_generation()
-                .is_some_and(|local_generation| local_generation != record.generation) =>
-        {
-            Some(format!("is out of date: {RECOVERY_HINT}"))
-        }
-        (None, Some(WitnessContents::Missing | WitnessContents::Record(_)) | None) => None,
-    };
+pub(crate) fn update_alarm(node: &mut Node, consul_witness: &mut ConsulWitness, now: Now) {
+    let problem =
+        match (&consul_witness.last_failure, consul_witness.last_read.as_ref().map(|last_read| &last_read.contents)) {
+            (Some(failure), _) => Some(format!("is not responding ({})", failure.reason)),
+            (None, Some(WitnessContents::Unreadable(reason))) => {
+                Some(format!("contains unrelated data ({reason}): configure another path, or delete it"))
+            }
+            (None, Some(WitnessContents::Record(record))) if Some(record.cluster) != node.acceptor.durable.cluster => {
+                Some(format!("belongs to the cluster {}: configure another path, or delete it", record.cluster))
+            }
+            (None, Some(WitnessContents::Missing)) if node.uses_consul_witness() => {
+                Some(format!("is missing: {RECOVERY_HINT}"))
+            }
+            (None, Some(WitnessContents::Record(record)))
+                if node
+                    .acceptor
+                    .witness_generation()
+                    .is_some_and(|local_generation| local_generation != record.generation) =>
+            {
+                Some(format!("is out of date: {RECOVERY_HINT}"))
+            }
+            (None, Some(WitnessContents::Missing | WitnessContents::Record(_)) | None) => None,
+        };
     let Some(problem) = problem else {
-        tiebreaker.unhealthy_since = None;
+        consul_witness.unhealthy_since = None;
         return node.outputs.clear_alarm(ALARM);
     };
     // Brief problems are not reported, because the leader may be about to write the key.
-    let since = *tiebreaker.unhealthy_since.get_or_insert(now.mono);
+    let since = *consul_witness.unhealthy_since.get_or_insert(now.mono);
     if now.mono >= since + node.timing.grant * REQUEST_TIMEOUT_LEASES {
         let text = format!("the Consul witness {problem}; until this is fixed, the loss of one agent stops all tasks");
         node.outputs.alarm(ALARM, text);

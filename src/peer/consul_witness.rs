@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_cluster::tiebreaker::{Record, Request, WitnessContents, WitnessResponse};
+use quorate_cluster::consul_witness::{Record, Request, WitnessContents, WitnessResponse};
 use quorate_proto::message::Voter;
 use quorate_proto::{BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, WriteVersion};
 use quorate_source::consul::{self, Client, ConsulError};

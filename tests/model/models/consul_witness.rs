@@ -17,7 +17,7 @@ pub(crate) fn pair() -> Config {
         instant_disk: true,
         is_deliverable: leases,
         retries: true,
-        tiebreaker: true,
+        consul_witness: true,
         max_epoch: 2,
         prefix: vec![settled(0), ScriptStep::Pass, settled(0), advise(1, N2, 2)],
         sometimes: &[ALONE, SUCCESSION],

@@ -6,10 +6,10 @@ use quorate_proto::{ClusterId, MemberId, WriteVersion};
 
 use self::pair::{Pair, voter};
 use super::*;
+use crate::consul_witness::Record;
 use crate::durable::Durable;
 use crate::leadership::fixtures::{leaders, peers, process};
 use crate::member::MemberState;
-use crate::tiebreaker::Record;
 
 fn ids(numbers: &[u8]) -> Vec<MemberId> {
     numbers.iter().map(|number| process(*number).id).collect()

@@ -7,12 +7,12 @@ use quorate_proto::message::{Body, VOTERS_KEY};
 use quorate_proto::{ClusterId, Epoch, MemberId, Seq, WriteVersion};
 
 use super::super::*;
+use crate::consul_witness::{Record, Request};
 use crate::durable::Durable;
 use crate::leadership::fixtures::{address, at, peers, process, settings};
 use crate::leadership::{Leadership, Rules};
 use crate::member::MemberState;
 use crate::settings::Settings;
-use crate::tiebreaker::{Record, Request};
 
 /// Voters a1 and a2, and a register in a Consul that may be unreachable. Disks are instant.
 pub(super) struct Pair {
@@ -90,7 +90,7 @@ impl Pair {
         let mut durable = self.disks[&number].clone();
         durable.commits += 100;
         let boot = quorate_proto::BootNonce([u8::try_from(self.millis / 100 % 200).unwrap() + number; 16]);
-        let settings = Settings { expect: 2, tiebreaker: true, ..settings() };
+        let settings = Settings { expect: 2, consul_witness: true, ..settings() };
         let machine = Leadership::new(&settings, durable, boot, Rules::default(), [number; 32], self.now());
         self.machines.insert(number, machine);
         self.cut.remove(&number);
@@ -199,7 +199,7 @@ impl Pair {
             self.pass(10);
             let machine = &self.machines[&number];
             let succeeded = machine.leader().is_some_and(|leader| *leader != process(number).id);
-            if succeeded && !machine.tiebreaker().unwrap().leader_needs_me {
+            if succeeded && !machine.consul_witness().unwrap().leader_needs_me {
                 break;
             }
         }

@@ -20,7 +20,7 @@
 //!   acknowledged a renewal sent after the read whose index the change uses.
 //! - K6 If the other voter is silent for half the leader's window, the leader takes the register before the window
 //!   ends.
-//! - K7 The register is in effect only while a cluster register ([`TIEBREAKER_KEY`]) enables it and records since when.
+//! - K7 The register is in effect only while a cluster register ([`CONSUL_WITNESS_KEY`]) enables it and records since when.
 //!   Without that key, or with a different generation in Consul, no voter decides alone. While the key exists, there
 //!   are at most two voters, and only a leader that is alone changes them. Otherwise, a voter set and a lone voter
 //!   could decide concurrently (I10).
@@ -51,14 +51,14 @@ use quorate_proto::message::{Put, Value, Voter, Voters};
 pub(crate) use self::state::ConsulWitness;
 use self::state::{Failure, LastRead, PendingRequest, Purpose};
 use super::{Election, Role};
+use crate::consul_witness::WitnessContents;
+use crate::consul_witness::WitnessResponse;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
-use crate::leadership::registers::TIEBREAKER_KEY;
+use crate::leadership::registers::CONSUL_WITNESS_KEY;
 use crate::leadership::{Output, Rule, version};
 use crate::output::Event;
 use crate::settings::LeadershipMode;
-use crate::tiebreaker::WitnessContents;
-use crate::tiebreaker::WitnessResponse;
 use crate::{Feature, Now};
 
 /// The request timeout, in lease durations.
@@ -75,25 +75,26 @@ pub(crate) fn handle_response(
     response: WitnessResponse,
     now: Now,
 ) -> bool {
-    let Some(PendingRequest { purpose, .. }) = election.tiebreaker.pending_request.take_if(|pending| pending.id == id)
+    let Some(PendingRequest { purpose, .. }) =
+        election.consul_witness.pending_request.take_if(|pending| pending.id == id)
     else {
         return false;
     };
     match response {
         WitnessResponse::Read { index, contents } => {
-            election.tiebreaker.last_failure = None;
+            election.consul_witness.last_failure = None;
             verify_solo_quorum(node, election, &contents);
-            election.tiebreaker.last_read =
+            election.consul_witness.last_read =
                 Some(LastRead { index, contents, read_at: now.mono, round: node.outputs.last_round });
         }
         WitnessResponse::Swapped(succeeded) => {
-            election.tiebreaker.last_failure = None;
-            election.tiebreaker.invalidate_read();
+            election.consul_witness.last_failure = None;
+            election.consul_witness.invalidate_read();
             match purpose {
                 Purpose::ListSelf if succeeded => enter_solo_quorum(node, election, now),
                 Purpose::ListSelf => {
                     // One conflict is normal. Repeated conflicts suggest that reads come from a stale cache.
-                    let previous_conflict = election.tiebreaker.last_conflict_at.replace(now.mono);
+                    let previous_conflict = election.consul_witness.last_conflict_at.replace(now.mono);
                     if previous_conflict.is_some_and(|at| now.mono < at + node.timing.renew * 2) {
                         handle_request_failure(node, election, purpose, "it returns stale reads".to_owned(), now);
                     }
@@ -107,18 +108,18 @@ pub(crate) fn handle_response(
         }
         WitnessResponse::Failed(reason) => handle_request_failure(node, election, purpose, reason, now),
     }
-    status::update_alarm(node, &mut election.tiebreaker, now);
+    status::update_alarm(node, &mut election.consul_witness, now);
     true
 }
 
 fn handle_request_failure(node: &mut Node, election: &mut Election, purpose: Purpose, reason: String, now: Now) {
     if purpose != Purpose::Read {
-        election.tiebreaker.invalidate_read(); // The change may have been made (K1).
+        election.consul_witness.invalidate_read(); // The change may have been made (K1).
     }
     if purpose == Purpose::ListSelf && !node.enforces(Rule::OutcomeIsKnown) {
         enter_solo_quorum(node, election, now);
     }
-    election.tiebreaker.last_failure = Some(Failure { failed_at: now.mono, reason });
+    election.consul_witness.last_failure = Some(Failure { failed_at: now.mono, reason });
 }
 
 /// Performs all work that is due after an input or a timeout.
@@ -127,21 +128,21 @@ pub(crate) fn advance(node: &mut Node, election: &mut Election, now: Now) {
         return;
     }
     replicate_witness_setting(node, election, now);
-    if !election.tiebreaker.configured {
+    if !election.consul_witness.configured {
         return status::report_missing_block(node, election);
     }
     restore_pair_quorum(node, election, now);
     if let Some(PendingRequest { purpose, .. }) =
-        election.tiebreaker.pending_request.take_if(|pending| now.mono >= pending.deadline)
+        election.consul_witness.pending_request.take_if(|pending| now.mono >= pending.deadline)
     {
         handle_request_failure(node, election, purpose, "the request timed out".to_owned(), now);
-        status::update_alarm(node, &mut election.tiebreaker, now);
+        status::update_alarm(node, &mut election.consul_witness, now);
     }
-    let next_request = election.tiebreaker.next_request(node, election, now);
+    let next_request = election.consul_witness.next_request(node, election, now);
     // An in-flight read must not delay a leader whose lease is about to expire.
     let preempts_read = matches!(next_request, Some((Purpose::ListSelf, _)));
     if election
-        .tiebreaker
+        .consul_witness
         .pending_request
         .as_ref()
         .is_some_and(|pending| pending.purpose != Purpose::Read || !preempts_read)
@@ -149,9 +150,9 @@ pub(crate) fn advance(node: &mut Node, election: &mut Election, now: Now) {
         return;
     }
     let Some((purpose, request)) = next_request else { return };
-    let id = election.tiebreaker.next_id;
-    election.tiebreaker.next_id += 1;
-    election.tiebreaker.pending_request =
+    let id = election.consul_witness.next_id;
+    election.consul_witness.next_id += 1;
+    election.consul_witness.pending_request =
         Some(PendingRequest { id, purpose, deadline: now.mono + node.timing.grant * REQUEST_TIMEOUT_LEASES });
     node.outputs.push(Output::QueryWitness { id, request });
 }
@@ -161,22 +162,22 @@ fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now)
     let Role::Leading(leader_state) = &election.role else { return };
     // An older voter does not know the special rules for changing the voters.
     let supports_witness =
-        |v: &Voter| v.id == node.me.id || node.peers.get(&v.id).is_some_and(|peer| peer.versions.has_tiebreaker());
+        |v: &Voter| v.id == node.me.id || node.peers.get(&v.id).is_some_and(|peer| peer.versions.has_consul_witness());
     let is_allowed =
         || version::effective(node, leader_state.version_before_increase()) >= Feature::ConsulWitness.since();
     let is_in_use = node.uses_consul_witness();
     let is_supported =
         node.voters().len() <= 2 && (is_in_use || is_allowed() && node.voters().iter().all(supports_witness));
-    let should_enable = election.tiebreaker.configured && is_supported;
-    let is_unchanged = should_enable == is_in_use && !(should_enable && election.tiebreaker.needs_generation(node));
+    let should_enable = election.consul_witness.configured && is_supported;
+    let is_unchanged = should_enable == is_in_use && !(should_enable && election.consul_witness.needs_generation(node));
     if !leader_state.writes().has_committed_all() || node.is_solo || is_unchanged {
         return;
     }
     let write_version = leader_state.writes().next_version();
     let Ok(encoded_generation) = codec::encode(&write_version) else { return };
-    election.tiebreaker.unused_generation = should_enable.then_some(write_version);
+    election.consul_witness.unused_generation = should_enable.then_some(write_version);
     let value = should_enable.then_some(Value::Inline(encoded_generation));
-    let put = Put { key: TIEBREAKER_KEY.to_owned(), value };
+    let put = Put { key: CONSUL_WITNESS_KEY.to_owned(), value };
     election.with_leader_state(node, now, |leader_state, node, _| leader_state.write(node, vec![put], None, now));
 }
 
