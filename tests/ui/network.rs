@@ -28,7 +28,7 @@ task {
   condition "services" { inventory = "site"  names = ["api", "web"] }
 }
 task {
-  name = "balancer"  module = "DIR/balancer"  targets = ["lb-1"]  after = ["firewall"]  approval = "always"
+  name = "balancer"  module = "../modules/balancer"  targets = ["lb-1"]  after = ["firewall"]  approval = "always"
   condition "services" { inventory = "site"  names = ["web"] }
 }
 task {
@@ -66,10 +66,11 @@ fn the_graph_shows_every_source_of_a_pool_and_marks_the_stale_one() {
 #[test]
 fn a_new_instance_is_followed_through_the_graph() {
     let dir = tempfile::tempdir().unwrap();
-    fs::create_dir(dir.path().join("balancer")).unwrap();
-    fs::write(dir.path().join("balancer/main.tf"), MODULE).unwrap();
     list(dir.path(), 6);
     let mut site = ApiSite::new(3, &CONFIG.replace("DIR", dir.path().to_str().unwrap()));
+    let module = site.dir.path().join("modules/balancer");
+    fs::create_dir_all(&module).unwrap();
+    fs::write(module.join("main.tf"), MODULE).unwrap();
     site.bootstrap();
     let approve = || {
         until("the plan is approved", || {
@@ -92,6 +93,8 @@ fn a_new_instance_is_followed_through_the_graph() {
         browser.wait_for(row);
     }
     fits(&browser, "the network");
+    browser.go(&page(&site, 0, "tasks/balancer"));
+    browser.wait_for("after (dependency)");
     for (route, says, file, height) in [
         ("overview", "Review plan", "ui.png", 900),
         ("tasks/balancer", "Plan: 1 to add", "ui-task.png", 1130),

@@ -3,7 +3,7 @@
 import { badge, h, linkTo, placeholder, relativeTime, shortId, subline, table } from "./dom.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { changeCounts } from "./resources.js";
-import { countStatuses, statusBadge, statusOf } from "./status.js";
+import { countStatuses, statusBadge, statusOf, triggerText } from "./status.js";
 
 /** Maximum number of task problems. A link leads to the rest. */
 const MAX_PROBLEMS = 12;
@@ -62,7 +62,7 @@ function latestRuns(tasks) {
   const runs = tasks.flatMap((task) => task.events.map((run) => ({ task: task.name, run, finished: Date.parse(run.end_time) })));
   const rows = runs.sort((one, other) => other.finished - one.finished).slice(0, MAX_RUNS).map(({ task, run }) => ({
     key: run.id,
-    cells: [linkTo(task, "tasks", task), badge(run.outcome), changeCounts(run.changes), relativeTime(run.end_time), run.trigger, linkTo(shortId(run.id), "runs", run.id)],
+    cells: [linkTo(task, "tasks", task), badge(run.outcome), changeCounts(run.changes), relativeTime(run.end_time), triggerText(run.trigger), linkTo(shortId(run.id), "runs", run.id)],
   }));
   return [h("h2", {}, "Latest runs"), table("Latest runs", ["Task", "Outcome", "Changes", "Finished", "Trigger", "Run"], rows, "No runs yet.")];
 }

@@ -7,6 +7,7 @@ import { confirmAndSend } from "./dialogs.js";
 import { causesView, changedView } from "./inputs.js";
 import { lineClass, resourceList, summaryText, summaryView } from "./resources.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
+import { triggerText } from "./status.js";
 
 // Maximum number of lines on the page. Older lines remain in the stored log.
 const LINES_MAX = 20000;
@@ -106,7 +107,7 @@ function header(run, outline) {
   return facts([
     ["Task", linkTo(run.task, "tasks", run.task)],
     ["Outcome", badge(run.outcome || run.state)],
-    ["Trigger", run.trigger],
+    ["Trigger", triggerText(run.trigger)],
     ["Requested by", run.asked_by && [withCallers(run.asked_by), subline(run.asked_by)]],
     ["Started", run.start_time ? [formatTime(run.start_time), " ", h("span", { class: "hint" }, relativeTime(run.start_time))] : "unknown"],
     ["Finished", run.end_time ? formatTime(run.end_time) : null],

@@ -26,6 +26,11 @@ export const countStatuses = (tasks) => STATUSES.map((status) => ({ ...status, c
 
 export const statusBadge = ({ label, icon, tone, count }) => h("span", { class: `badge status ${tone}`, "data-icon": icon }, count ? `${count} ${label}` : label);
 
+const TRIGGER_NOTES = new Map([["take-over", "new leader"], ["after", "dependency"]]);
+
+/** Returns a trigger's API name, with an explanation if it needs one. */
+export const triggerText = (trigger) => (TRIGGER_NOTES.has(trigger) ? `${trigger} (${TRIGGER_NOTES.get(trigger)})` : trigger);
+
 export const isBehind = (task) => task.sync?.state === "behind";
 
 /** Renders an obstacle's description, followed by its name and times. `since` is when the task went out of sync. */

@@ -11,7 +11,7 @@ import { changeCounts, planText, resourceList, resourcesIn, summaryText, summary
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
-import { errorLine, errorSummary, statusBadge, statusOf, taskError } from "./status.js";
+import { errorLine, errorSummary, statusBadge, statusOf, taskError, triggerText } from "./status.js";
 import { activity, conditionText, lastRun } from "./tasks.js";
 import { timeline } from "./timeline.js";
 
@@ -22,7 +22,7 @@ export function runCells(run) {
   return [
     [linkTo(shortId(run.id), "runs", run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
     badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
-    h("span", { class: "nowrap" }, took), [run.trigger || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
+    h("span", { class: "nowrap" }, took), [triggerText(run.trigger) || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
     run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "clamp", title: errorSummary(run) }, withCallers(errorSummary(run))) : "",
   ];
 }
@@ -61,7 +61,7 @@ function plan(name, task, detail, act, denial) {
     facts([
       ["Changes", summaryView(summary)],
       ["Created", [formatTime(made), ` by ${agent}, epoch ${epoch}`]],
-      ["Trigger", trigger],
+      ["Trigger", triggerText(trigger)],
       ["Run", linkTo(shortId(id), "runs", id)],
       ["Reviewed", decision ? [`${formatTime(decision.at)} by `, withCallers(decision.by)] : null],
     ]),
