@@ -146,7 +146,7 @@ routes! {
                  the run start a new one. Returns once a majority has stored the request, without waiting for \
                  the run to exit.")
             .flag("force", "Send SIGKILL immediately.")
-            .responds::<Cancelled>(202, "A majority has stored the request; the run is stopping.")
+            .responds::<Cancelled>(202, "The request was committed; the run is stopping.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_ALL,
         [slashes, audit("task.accept-hidden")] =>
@@ -156,7 +156,7 @@ routes! {
                  queries are no longer compared with the results of earlier runs. All tasks that share these \
                  queries then run with the data that the leader's token can read. Returns 409 if no result is \
                  being withheld because of missing permissions.")
-            .responds::<RequestId>(202, "A majority has stored the change.")
+            .responds::<RequestId>(202, "The change was committed.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
         [slashes, audit("task.approve")] =>
@@ -168,7 +168,7 @@ routes! {
                  leader does not apply the plan, the next one does.")
             .query("plan", json!({"type": "string", "format": "uuid"}), "The plan ID. Returns 409 if a different plan is pending.")
             .required()
-            .responds::<PlanDecided>(202, "A majority has stored the approval; the plan is being applied.")
+            .responds::<PlanDecided>(202, "The approval was committed; the plan is being applied.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/reject", REJECT_PLAN => leader async approve::reject, OPERATE_TASK,
         [slashes, audit("task.reject")] =>
@@ -176,7 +176,7 @@ routes! {
             .about("Nothing is changed. The task's next trigger creates a new plan, but a failover does not.")
             .query("plan", json!({"type": "string", "format": "uuid"}), "The plan ID. Returns 409 if a different plan is pending.")
             .required()
-            .responds::<PlanDecided>(200, "A majority has stored the decision.")
+            .responds::<PlanDecided>(200, "The decision was committed.")
             .errors(&[404, 409, 500]);
     // Like creating a task, this introduces new code.
     POST "/v1/tasks/{name}/deploy", DEPLOY_TASK => leader async deploy::deploy, ADMIN_TASK,
@@ -247,7 +247,7 @@ routes! {
                  finishes.")
             .enum_param("run", &["inspect"], "Only create the plan.")
             .text("plan", "The plan ID. Required without run=inspect.")
-            .flag("delete", "Delete the task afterwards.")
+            .flag("delete", "Delete the task afterward.")
             .responds::<DestroyResult>(200, "The plan, and whether it was applied.")
             .errors(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
@@ -384,7 +384,7 @@ routes! {
         [audit("cluster.force-leave")] =>
         describe("forceLeave", "Remove a member that is down, and its vote")
             .body::<ForceLeaveWanted>()
-            .responds::<Left>(200, "A majority has stored the new voters.")
+            .responds::<Left>(200, "The new voter set was committed.")
             .errors(&[409]);
     GET "/v1/cluster/executors", GET_EXECUTORS => leader fn executors::list, READ =>
         describe("getExecutors", "List executors and their load (not in CTS)")
@@ -393,10 +393,10 @@ routes! {
     PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_ALL, [audit("cluster.drain")] =>
         describe("drainMember", "Drain a member so that it gets no new runs, or undo the drain (not in CTS)")
             .about(
-                "Runs in progress on the member finish. A majority stores the drain, so it survives member \
+                "Runs in progress on the member finish. The drain is replicated, so it survives member \
                  restarts and leader changes.")
             .body::<DrainWanted>()
-            .responds::<Drained>(200, "A majority has stored the decision.")
+            .responds::<Drained>(200, "The decision was committed.")
             .errors(&[404, 409, 500]);
     ANY "/v1/cluster/drain" => leader fn refusal::reject_on_leader, OPERATE_ALL;
 
@@ -424,7 +424,7 @@ routes! {
                 "No runs start automatically, and runs in progress finish. Run requests return 409 unless \
                  force=true is set. Inspections still work.")
             .body::<PauseWanted>()
-            .responds::<PauseStatus>(200, "A majority has stored the pause.")
+            .responds::<PauseStatus>(200, "The pause was committed.")
             .errors(&[409]);
     POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_ALL, [audit("cluster.resume")] =>
         describe("resume", "Resume the cluster and run each triggered task once (not in CTS)")
@@ -478,7 +478,7 @@ routes! {
         describe("putState", "Replace a Terraform state")
             .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
             .body::<Object>()
-            .responds::<StatePushed>(200, "A majority has stored the change.")
+            .responds::<StatePushed>(200, "The change was committed.")
             .errors(&[404, 409, 423, 500, 501]);
     GET "/v1/cluster/state/{name}/history", GET_STATE_HISTORY => state fn state::history, READ_TASK,
         [body(STATE_BODY), label(STATE_LABEL)] =>
@@ -499,12 +499,12 @@ routes! {
         [body(STATE_BODY), label(STATE_LABEL), audit("state.restore")] =>
         describe("restoreState", "Restore an earlier state version")
             .query("version", json!({"type": "integer", "minimum": 0}), "A version number from the state history.").required()
-            .responds::<RequestId>(200, "A majority has stored the change.")
+            .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 423, 500, 501]);
     POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,
         [body(STATE_BODY), label(STATE_LABEL), audit("state.dismiss")] =>
         describe("dismissState", "Clear a task's holds and warnings, and dismiss its unsaved states")
-            .responds::<RequestId>(200, "A majority has stored the change.")
+            .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/move", MOVE_STATE => leader async state_move::move_to, ADMIN_TASK,
         [body(STATE_BODY), label(STATE_LABEL), audit("state.move")] =>
@@ -514,13 +514,13 @@ routes! {
                  while the old task is enabled or running, or if the new task has resources. Requires the \
                  admin role for both tasks.")
             .text("to", "The new name.").required()
-            .responds::<StatePushed>(200, "A majority has stored the change.")
+            .responds::<StatePushed>(200, "The change was committed.")
             .errors(&[404, 409, 500]);
     DELETE "/v1/cluster/state/{name}", DELETE_STATE => leader async state_move::delete, ADMIN_TASK,
         [body(STATE_CONTENT), audit("state.delete")] =>
         describe("deleteState", "Delete a Terraform state with all its versions")
             .about("The resources are not destroyed. Rejected while the task is enabled or running.")
-            .responds::<RequestId>(200, "A majority has stored the change.")
+            .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 500]);
     ANY "/v1/cluster/state/{name}" => leader fn state::reject, ADMIN_TASK, [slashes, body(STATE_CONTENT)];
 

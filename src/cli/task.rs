@@ -111,6 +111,7 @@ pub(super) enum TaskCommand {
     Approve(approve::ApproveArgs),
     /// Review and reject a pending plan
     #[command(override_usage = "quorate task reject [-help] [options] <task name>")]
+    #[command(mut_arg("force", |arg| arg.help("Ignored: a pause or change window never blocks a rejection")))]
     Reject(approve::DecideArgs),
     /// Upgrade a task's module and providers within their version constraints, after showing the plan
     #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]

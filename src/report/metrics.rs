@@ -171,7 +171,7 @@ impl Metrics {
         self.membership.refutations.inc();
     }
 
-    /// Counts a renewal of this agent's gossip identity.
+    /// Counts a rejoin under a new gossip identity.
     pub fn record_identity_renewal(&self) {
         self.membership.renewals.inc();
     }

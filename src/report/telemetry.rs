@@ -2,7 +2,7 @@
 //!
 //! Only [`Exporter::send`] does I/O. `run/traces.rs` decides which spans there are, when they are sent, and what
 //! happens when the collector does not respond. The messages are declared in `otlp` and encoded by `prost`. The SDK's
-//! tracer and batching thread are not used: the spans of a run are created afterwards, with IDs that are derived from
+//! tracer and batching thread are not used: the spans of a run are created afterward, with IDs that are derived from
 //! that of the run ([`SpanId::derive`]), and the agent's runtime sends them.
 //!
 //! # Invariants

@@ -314,12 +314,12 @@ impl EventLoop {
     fn handle_guardian(&mut self, event: Option<GuardianEvent>) -> Option<ExitReason> {
         let processes = &self.execution.runner.processes;
         match event {
-            None => return Some(ExitReason::Failed("the guardian is gone".to_owned())),
+            None => return Some(ExitReason::Failed("the guardian exited".to_owned())),
             Some(GuardianEvent::Ready { cgroups }) => info!(cgroups, "guardian started"),
             Some(GuardianEvent::Lost { reason }) => {
                 processes.handle_guardian_lost();
                 return Some(ExitReason::GuardianLost(format!(
-                    "the guardian is gone ({reason}): runs can no longer be supervised"
+                    "the guardian exited ({reason}): runs can no longer be supervised"
                 )));
             }
             Some(run_event) => {

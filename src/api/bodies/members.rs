@@ -17,10 +17,10 @@ pub struct ForceLeaveWanted {
 pub struct Left {
     /// The agent that left.
     pub left: String,
-    /// The voters afterwards; empty in mode `alive`.
+    /// The voters afterward; empty in mode `alive`.
     #[serde(default)]
     pub voters: Vec<String>,
-    /// How many more voters can fail afterwards; absent in mode `alive`.
+    /// How many more voters can fail afterward; absent in mode `alive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,
     /// Set if the cluster now tolerates fewer failures than before, or none.

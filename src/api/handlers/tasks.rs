@@ -99,7 +99,7 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     Ok(json(StatusCode::ACCEPTED, &Deleted { request_id: call.id(), in_files, runs }))
 }
 
-/// `POST /v1/tasks/{name}/run`, an addition to CTS.
+/// `POST /v1/tasks/{name}/run`, which is not in the CTS API.
 pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let ticket: Option<u64> = context
         .handle

@@ -30,9 +30,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// Lowest epoch (election number) for the restored cluster. A restore derives the epoch from the system clock. Use
-    /// this if the clock is or has been wrong and your tasks pass QUORATE_EPOCH to devices as a fencing token: set it
-    /// above the highest value passed so far
+    /// Minimum epoch (like a Raft term) of the restored cluster. A restore skips ahead to an epoch based on the system
+    /// clock. If that clock is or was wrong, and your devices use the epoch (QUORATE_EPOCH in runs) as a fencing token,
+    /// set this above the highest epoch that a device has seen
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

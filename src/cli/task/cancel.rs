@@ -94,7 +94,7 @@ fn describe_outcome(task: &ClusterTaskBody, run_id: &str) -> Option<String> {
         });
     }
     let has_ended = !matches!(task.activity.state.as_str(), "running" | "retrying" | "waiting");
-    has_ended.then(|| "The run has ended.".to_owned())
+    has_ended.then(|| "The run finished.".to_owned())
 }
 
 /// Parses a grace period from the agent, such as `1m30s`.
@@ -111,7 +111,7 @@ mod tests {
     fn a_cancelled_run_is_finished_when_it_has_an_event_or_the_task_is_idle() {
         let mut tasks = sample_tasks().tasks;
         assert_eq!(describe_outcome(&tasks[3], "8f0c"), None, "it runs");
-        assert_eq!(describe_outcome(&tasks[2], "8f0c").as_deref(), Some("The run has ended."));
+        assert_eq!(describe_outcome(&tasks[2], "8f0c").as_deref(), Some("The run finished."));
         let event = &mut tasks[1].events[0];
         (event.outcome, event.error) = ("cancelled".to_owned(), Some("cancelled by a".to_owned()));
         assert_eq!(describe_outcome(&tasks[1], "8f0c").as_deref(), Some("The run ended: cancelled by a."));

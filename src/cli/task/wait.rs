@@ -28,11 +28,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub(in crate::cli) struct WaitArgs {
     #[command(flatten)]
     address: Address,
-    /// Wait until this service instance is healthy and every task that watches the service has added it to its devices.
+    /// Wait until this service instance is healthy and every task that watches the service has applied it.
     /// Accepts an instance ID, pod name, allocation ID or address
     #[arg(long, value_name = "INSTANCE", value_parser = InstanceName::parse, conflicts_with = "removed")]
     added: Vec<InstanceName>,
-    /// Wait until every task has removed this service instance from its devices
+    /// Wait until every task has applied the removal of this service instance
     #[arg(long, value_name = "INSTANCE", value_parser = InstanceName::parse)]
     removed: Vec<InstanceName>,
     /// Maximum time to wait before exiting with code 11

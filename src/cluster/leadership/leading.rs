@@ -180,7 +180,7 @@ impl LeadershipTerm {
             return self.writes.oldest_proposal().map(|since| (since + wait, "no majority stores a write"));
         }
         let since = node.disk.oldest_pending_since()?.max(node.disk.busy_until);
-        Some((since + node.timing.grant, "disk does not answer"))
+        Some((since + node.timing.grant, "disk timeout"))
     }
 
     /// Performs all work that is due. `may_transfer` allows an optional leadership transfer to a lower ID.

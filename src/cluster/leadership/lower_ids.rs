@@ -49,7 +49,7 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
                 "was asked to step down in the last ten minutes"
             }
             Some(TransferDelay::Postponed(Postponement::Ineligible)) => INELIGIBLE,
-            Some(TransferDelay::Withdrawn) => "has given up the leadership",
+            Some(TransferDelay::Withdrawn) => "stepped down",
             Some(TransferDelay::ClockDiffers) => "its clock rate differs from the leader's",
             Some(TransferDelay::CannotReplicate) => CANNOT_REPLICATE,
             Some(TransferDelay::Settling) => {

@@ -98,7 +98,7 @@ fn a_stalled_agent_does_not_suspect_other_members() {
     assert!(agent.stats().max_timer_delay > Duration::from_secs(4));
     assert_eq!(agent.stats().health, 1, "and probes more slowly");
     run(&mut agent, at(6_000));
-    assert!(agent.stats().suspicions > 0, "afterwards it does its work");
+    assert!(agent.stats().suspicions > 0, "afterward it does its work");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The directory of a speculative plan: a copy of the task directory, which is removed afterwards.
+//! The directory of a speculative plan: a copy of the task directory, which is removed afterward.
 //!
 //! An empty directory would give a different plan. The task directory may hold a local state, the backend of the last run,
 //! and files that the module manages.

@@ -178,7 +178,7 @@ impl StateMigration<'_> {
         let mut stdout = Vec::new();
         for kind in [StepKind::Init, step] {
             stdout = self.run_backend_step(kind, &self.workspace.env).await?.map_err(|message| {
-                let reason = "OpenTofu must encrypt or decrypt the state of the task before it is moved";
+                let reason = "OpenTofu must encrypt or decrypt the task's state before it is moved";
                 AttemptError::Failed(format!(
                     "error tf-{} for '{}': {message}\n\n{reason}",
                     kind.as_str(),

@@ -413,7 +413,7 @@ fn read_error(
         ),
     };
     AttemptError::Failed(format!(
-        "{error}\n\nThe run first reads the state of the task from backend \"{}\": {advice}",
+        "{error}\n\nThe run first reads the task's state from backend \"{}\": {advice}",
         source.backend.kind
     ))
 }

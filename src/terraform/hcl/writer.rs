@@ -62,7 +62,7 @@ fn assignment_lines(name: &str, value: &Expr, terminator: &str, indent: usize, l
     lines.extend(parts.into_iter().chain([last]).map(|line| Line { indent: line.indent + indent, ..line }));
 }
 
-/// The lines of a value, at least one; the first and last are never assignments of their own.
+/// Formats a value as one or more lines. The first and last have no `key =`, so the caller can extend them.
 fn value_lines(value: &Expr) -> Vec<Line> {
     match value {
         Expr::Null => vec![Line::plain(0, "null")],

@@ -100,7 +100,7 @@ impl Transcript {
         (missed_bytes > 0).then(|| LogMarker::Omitted(missed_bytes).to_string())
     }
 
-    /// Reports that the cluster did not store the printed text after `offset`, nor this many bytes before it.
+    /// Drops the printed text that the cluster did not store. Returns a marker for it and for `earlier_bytes` more.
     fn discard_replay(&mut self, earlier_bytes: u64) -> Option<String> {
         let lost_bytes = earlier_bytes.saturating_add(std::mem::take(&mut self.expected_replay).len() as u64);
         (lost_bytes > 0).then(|| LogMarker::Lost(lost_bytes).to_string())

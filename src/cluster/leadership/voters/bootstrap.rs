@@ -160,7 +160,7 @@ impl BootstrapMachine {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.next_send.map(|at| (at, "look for founders"))
+        self.next_send.map(|at| (at, "bootstrap retry"))
     }
 
     /// Returns what bootstrap is waiting for, or `None` once it is complete.

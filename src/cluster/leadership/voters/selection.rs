@@ -152,7 +152,7 @@ impl Selection<'_> {
         replaced.or(self.changes.lost_voters.first()).or_else(leaving_voter).filter(|_| current.0.len() > 1)
     }
 
-    /// Removes the voter that a swap has made surplus, preferring an unhealthy voter.
+    /// Removes the extra voter after a replacement, preferring an unhealthy voter.
     fn finish_swap(&self, current: &Voters, swap: &Swap, now: Now) -> Option<Step> {
         let me = &self.node.me.id;
         let ranked = current.0.iter().map(|voter| (self.health(voter, now), voter.id != swap.outgoing, &voter.id));
@@ -161,7 +161,7 @@ impl Selection<'_> {
             // Another voter may turn out to be down.
             (Health::Suspect | Health::Unresponsive, true, _) => return None,
             _ if swap.outgoing != *me => &swap.outgoing,
-            // The leader keeps its vote until the ordinary leadership transfer.
+            // The leader keeps its vote until the automatic leadership transfer to the lower ID.
             _ if swap.incoming.id < *me => return None,
             // The voter that was to be replaced has returned and is the leader.
             _ => &swap.incoming.id,

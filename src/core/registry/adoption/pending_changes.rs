@@ -153,7 +153,7 @@ impl PendingChanges {
         };
         let was_current = has_caught_up || self.is_in_effect(previous_files) && files.parts.iter().all(is_edit);
         let was_up_to_date = self.is_in_effect(previous_files) || self.are_equal(previous_files, &self.agreed);
-        // An agent reports no parts while the task is deleted, so the first ones afterwards show no change.
+        // An agent reports no parts while the task is deleted, so the first ones afterward show no change.
         let is_comparable = !previous_files.parts.is_empty() || previous_files.definition != files.definition;
         let is_changed = is_comparable && !self.are_equal(&files, previous_files);
         if self.is_in_effect(&files) {

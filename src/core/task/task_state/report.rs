@@ -183,7 +183,7 @@ impl TaskState {
         }
         let task = self.name();
         let (kind, text) = match self.history.latest().map(|event| event.result) {
-            Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was cancelled"),
+            Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was canceled"),
             Some(RunResult::Failure) => (ObstacleKind::Failed, "the last run failed"),
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run timed out"),
             _ if self.history.attempts().has_stale_run() => {

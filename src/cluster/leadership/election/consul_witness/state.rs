@@ -87,7 +87,7 @@ impl ConsulWitness {
         let refresh_at = last_read.as_ref().map(|last_read| last_read.read_at + self.refresh_interval(node, election));
         let retry_at = failure.as_ref().map(|failure| failure.failed_at + node.timing.grant * REQUEST_TIMEOUT_LEASES);
         let next = pending.as_ref().map(|pending| pending.deadline).or(refresh_at.max(retry_at))?;
-        Some((next, "ask the witness"))
+        Some((next, "query the witness"))
     }
 
     /// Invalidates the cached read, because the Consul witness key may have changed.
