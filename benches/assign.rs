@@ -30,13 +30,11 @@ pub(crate) struct Arguments {
 /// Prints a line for each case.
 pub(crate) fn run(arguments: &Arguments) {
     let Arguments { tasks, rounds } = *arguments;
-    println!(
-        "{tasks} tasks, {rounds} rounds; microseconds of the leader's processor for one run that is given away (median)"
-    );
+    println!("{tasks} tasks, {rounds} rounds; microseconds of leader CPU time per delegated run (median)");
     for (case, members, capacity, run_on) in [
-        ("room for all, 5 members", 5, tasks, RunOn::default()),
-        ("room for all, 20 members of capacity 64", 20, 64, RunOn::default()),
-        ("room for all, spread", 20, 64, RunOn { spread: true, ..RunOn::default() }),
+        ("enough slots, 5 members", 5, tasks, RunOn::default()),
+        ("enough slots, 20 members of capacity 64", 20, 64, RunOn::default()),
+        ("enough slots, spread", 20, 64, RunOn { spread: true, ..RunOn::default() }),
         ("5 members of capacity 8", 5, 8, RunOn::default()),
     ] {
         let mut startup_times = Vec::new();
@@ -50,9 +48,9 @@ pub(crate) fn run(arguments: &Arguments) {
                 reassign_times.push(micros_per_run(took, count));
             }
         }
-        println!("  {case:<42} a leader begins  {:9.1}", median(&mut startup_times));
+        println!("  {case:<42} leader startup  {:9.1}", median(&mut startup_times));
         if !reassign_times.is_empty() {
-            println!("  {case:<42} a run ends, the next begins  {:9.1}", median(&mut reassign_times));
+            println!("  {case:<42} slot reassignment  {:9.1}", median(&mut reassign_times));
         }
     }
 }

@@ -37,11 +37,9 @@ struct Outcomes {
 /// Prints the table of the profiles.
 pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     let rounds = arguments.rounds.div_ceil(3);
-    println!(
-        "\nWhat the profiles trade, N = {NODES}: seconds ({rounds} deaths of a host, {TRIALS} pauses of each length)"
-    );
-    println!("  {:<8} {:>8} {:>8}   longest pause in steps of {STEP:?} that ..", "profile", "median", "worst");
-    println!("  {:<8} {:>8} {:>8}   {:>16} {:>20}", "", "", "", "nobody noticed", "no other took over");
+    println!("\nProfile trade-offs, N = {NODES}: seconds ({rounds} host failures, {TRIALS} pauses of each length)");
+    println!("  {:<8} {:>8} {:>8}   longest pause in steps of {STEP:?} with:", "profile", "median", "worst");
+    println!("  {:<8} {:>8} {:>8}   {:>16} {:>20}", "", "", "", "no effect", "no failover");
     for (profile, floor) in PROFILES {
         let mut site = BenchCluster::bootstrap(NODES, profile);
         let times: Vec<Duration> = (0..rounds).map(|_| measure_round(&mut site, Fault::Host)).collect();

@@ -20,7 +20,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     println!("\nFalse fail-overs in {} minutes", arguments.minutes);
     println!(
         "  {:<24} {:>3} {:>12} {:>12} {:>12} {:>12} {:>10}",
-        "disturbance", "N", "new leaders", "suspicions", "refutations", "held as down", "late by s"
+        "disturbance", "N", "new leaders", "suspicions", "refutations", "marked down", "late by s"
     );
     let mut lossy: Vec<(u32, BenchCluster)> = Vec::new();
     for percent in LOSSES {

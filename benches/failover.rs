@@ -10,7 +10,7 @@ use crate::{curve, disturb, idle, rounds};
 /// Measures and prints.
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     if let Some(what) = net::missing_prerequisites() {
-        eprintln!("scripts/bench/failover gives each agent a network namespace of its own, and cannot: {what}");
+        eprintln!("scripts/bench/failover cannot create a network namespace for each agent: {what}");
         return ExitCode::from(2);
     }
     let mut arguments = Arguments {

@@ -25,7 +25,7 @@ use crate::support::{net, process};
 
 /// Cold start, detection and traffic of many agents on the loopback, side by side with Serf
 ///
-/// As root everything happens in a network namespace whose loopback counts the traffic; without, traffic is not shown.
+/// As root, it runs in a network namespace and counts the loopback traffic. Without root, traffic is not shown.
 /// Serf is taken from Debian's trixie suite into a temporary directory (nothing is installed), or from the PATH.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -73,16 +73,16 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     );
     let island = net::isolated_loopback();
     if island.is_none() {
-        println!("without root and ip (iproute2): on the machine's own loopback, the traffic is not counted");
+        println!("without root and ip (iproute2): using the host's loopback, so traffic is not counted");
     }
-    let serf = if arguments.no_serf { Err("not asked for".to_owned()) } else { Serf::find() };
+    let serf = if arguments.no_serf { Err("--no-serf".to_owned()) } else { Serf::find() };
     let mut report = Report::default();
     println!(
         "  {:<8} {:>3} {:>19} {:>19} {:>11} {:>11} {:>9} {:>11} {:>11}",
         "",
         "N",
         "full view s: med/max",
-        "all see death: m/max",
+        "detection s: med/max",
         "B/s each",
         "packets/s",
         "CPU %",
@@ -108,7 +108,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             let ratio = match first {
                 Some((view, down)) => {
                     println!(
-                        "           against quorate: full view x{:.1}, death x{:.1}",
+                        "           relative to quorate: full view x{:.1}, detection x{:.1}",
                         medians.0 / view,
                         medians.1 / down
                     );
@@ -120,7 +120,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             report.add("gossip", &merge(merge(line, &ratio), &json!({ "profile": arguments.profile })));
         }
     }
-    println!("  aim at 50: full view below 2 s in every run, death seen by all below 2.5 s");
+    println!("  target at 50: full view below 2 s in every run, failure detected by all below 2.5 s");
     println!("  traffic: IP and UDP or TCP headers included, as the loopback counts it; CPU: of one core, all agents");
     report.print();
     ExitCode::SUCCESS
@@ -197,7 +197,7 @@ fn measure_once(
     let killed_at = now();
     pids.into_iter().rev().for_each(|pid| process::signal(pid, Signal::KILL));
     let mut seen = BTreeSet::new();
-    until("all see the death", Duration::from_millis(20), || {
+    until("all agents detect the failure", Duration::from_millis(20), || {
         listen(LogEvent::Down, &mut seen, &mut last, program);
         seen.iter().filter(|(_, member)| *member == victim).count() == nodes - 1
     });

@@ -29,8 +29,8 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
     sleep(Duration::from_secs_f64(arguments.seconds));
     let (took, cpu_after, threads_after, traffic_after) =
         ((now() - started_at).as_secs_f64(), cpu(), threads(), traffic());
-    println!("\nAn idle agent of three, guardian included, over {took:.0} s");
-    println!("  aim: below 0.3 % of a core and 1,200 B/s of datagrams");
+    println!("\nAn idle agent in a cluster of three, guardian included, over {took:.0} s");
+    println!("  target: below 0.3 % of a core and 1,200 B/s of datagrams");
     println!(
         "  {:<12} {:>7} {:>12} {:>12} {:>12} {:>14} {:>14} {:>14}",
         "agent", "CPU %", "agent MiB", "guardian MiB", "sum MiB", "shared once MiB", "sent packets/s", "sent B/s (UDP)"

@@ -88,7 +88,7 @@ struct Scenario {
 #[derive(Default)]
 struct Outcome {
     times: Vec<Duration>,
-    /// Claims that were given up because another agent claimed the same epoch.
+    /// Claims that were abandoned because another agent claimed the same epoch.
     contentions: usize,
     /// Claims that failed for another reason.
     failed_claims: usize,
@@ -113,8 +113,8 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
         arguments.profile,
         scenarios.len()
     );
-    println!("\nFrom the strike to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
-    println!("  strike     N   run   median      p99    worst   slow   claims given up, failed");
+    println!("\nFrom the fault to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
+    println!("  fault      N   run   median      p99    worst   slow   claims abandoned, failed");
     let mut report = Report::default();
     std::thread::scope(|scope| {
         let running: Vec<_> = scenarios.iter().map(|scenario| scope.spawn(|| measure(scenario, arguments))).collect();

@@ -29,7 +29,7 @@ mod rounds;
 mod serf;
 mod support;
 
-/// Measures the release build of quorate. Run it by scripts/bench/failover or scripts/bench/gossip.
+/// Measures the release build of quorate. Run it with scripts/bench/failover or scripts/bench/gossip.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Arguments {
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             return match support::run_starts::append(&argv[2..], &epoch) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
-                    eprintln!("leave a mark: {error}");
+                    eprintln!("cannot record the run start: {error}");
                     ExitCode::FAILURE
                 }
             };

@@ -15,7 +15,7 @@ use crate::support::site::BenchCluster;
 /// The fault to inject on the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// SIGKILL of the agent. Its guardian lives on and reports that no run is left.
+    /// SIGKILL of the agent. Its guardian survives and reports that no run is left.
     Kill,
     /// SIGKILL of both, as when a host dies. The other agents get no message.
     Host,
@@ -62,8 +62,8 @@ const BASELINES: [(&str, &str); 4] = [
 
 /// Prints the table of all kinds and sizes.
 pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
-    println!("\nFrom the strike to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
-    println!("  {:<30} {:>3} {:>8} {:>8} {:>8}   aim: median, p99", "strike", "N", "median", "p99", "worst");
+    println!("\nFrom the fault to the next leader's first run, seconds ({} rounds each)", arguments.rounds);
+    println!("  {:<30} {:>3} {:>8} {:>8} {:>8}   target: median, p99", "fault", "N", "median", "p99", "worst");
     for &nodes in &arguments.nodes {
         let mut site = BenchCluster::bootstrap(nodes, &arguments.profile);
         for strike in Fault::ALL {
@@ -83,7 +83,7 @@ pub(crate) fn run(arguments: &Arguments, report: &mut Report) {
             report.add("failover", &merge(line, &summary.json()));
         }
     }
-    println!("  To be beaten:");
+    println!("  For comparison:");
     for (name, seconds) in BASELINES {
         println!("    {name:<50} {seconds}");
     }

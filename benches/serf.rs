@@ -8,7 +8,7 @@ use test_support::Running;
 
 use crate::program::{LogEvent, Program, api, gossip, name, number, seeds};
 
-/// The program and the agents that run.
+/// The Serf binary and its running agents.
 pub(crate) struct Serf {
     program: PathBuf,
     key: String,
@@ -17,7 +17,7 @@ pub(crate) struct Serf {
 }
 
 impl Serf {
-    /// Finds the program in the PATH, otherwise gets it from Debian. `Err`: the reason as text.
+    /// Finds the binary in the PATH, otherwise gets it from Debian. `Err`: the reason as text.
     pub(crate) fn find() -> Result<Self, String> {
         let on_path = Command::new("serf").arg("version").output().is_ok_and(|output| output.status.success());
         let (program, unpacked) = if on_path {
@@ -62,7 +62,7 @@ fn unpack(dir: &Path) -> Result<(), String> {
     apt(&["download", "serf"])?;
     let files = std::fs::read_dir(dir).map_err(|error| error.to_string())?.flatten().map(|entry| entry.path());
     let package = files.into_iter().find(|path| path.extension().is_some_and(|end| end == "deb"));
-    let package = package.ok_or("apt-get has fetched no package")?;
+    let package = package.ok_or("apt-get fetched no package")?;
     output(Command::new("dpkg").arg("-x").arg(package).arg(dir.join("root")))?;
     Ok(())
 }

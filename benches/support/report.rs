@@ -24,7 +24,7 @@ impl Report {
 
     /// Prints the lines.
     pub(crate) fn print(&self) {
-        println!("\nThe same for programs:");
+        println!("\nResults as JSON lines:");
         self.lines.iter().for_each(|line| println!("{line}"));
     }
 }

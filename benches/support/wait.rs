@@ -23,7 +23,7 @@ pub(crate) fn install_signal_handlers() {
 pub(crate) fn until(description: &str, pause: Duration, mut condition: impl FnMut() -> bool) {
     let started_at = now();
     while !condition() {
-        assert!(now() - started_at < LIMIT, "waited {LIMIT:?} in vain until {description}");
+        assert!(now() - started_at < LIMIT, "timed out after {LIMIT:?} waiting until {description}");
         sleep(pause);
     }
 }

@@ -146,7 +146,7 @@ class Cluster:
 
     def leader(self) -> int | None:
         if any(agent.poll() is not None for agent in self.agents.values()):
-            fail("an agent has exited")
+            fail("an agent exited")
         members = http(f"http://127.0.0.1:855{max(self.agents)}/v1/status/cluster")["members"]
         leaders = {it["id"] for it in members if it["leader"]}
         return next((n for n in self.agents if f"agent-{n}" in leaders), None)
@@ -155,7 +155,7 @@ class Cluster:
         while not (leader := self.leader()):
             wait_until("the agents have a leader", self.leader)
         self.agents.pop(leader).kill()
-        wait_until("another agent leads", self.leader)
+        wait_until("another agent is the leader", self.leader)
 
     def cli(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         words = ["quorate", *command.split(), f"-http-addr=http://127.0.0.1:855{max(self.agents)}", *arguments]

@@ -51,7 +51,7 @@ def call(port: int, path: str, method: str = "GET", body: object = None) -> Any:
 
 
 def until(what: str, condition: Callable[[], object], pause: float = 0.1, limit: float = 300) -> None:
-    """Polls a condition. A long wait reports itself every 15 s, and ends the benchmark after `limit` seconds."""
+    """Polls a condition. A long wait is logged every 15 s, and ends the benchmark after `limit` seconds."""
     begun, reported = time.monotonic(), 0.0
     while True:
         why = ""
@@ -136,7 +136,7 @@ class Site:
         ports = f"ports {{ http = {port} server = {next(PORTS)} serf_lan = {next(PORTS)} serf_wan = -1 dns = -1 }}"
         words = [program, "agent", "-server", "-bootstrap", "-bind=127.0.0.1", "-data-dir=.", "-hcl", ports]
         consul = Server(self.stack, self.directory("consul"), [*words, "-hcl", "disable_update_check = true"], port)
-        until("Consul leads", lambda: call(port, "/v1/status/leader"))
+        until("Consul has a leader", lambda: call(port, "/v1/status/leader"))
         return consul
 
     def agent(self, name: str, text: str) -> Server:
@@ -161,7 +161,7 @@ class Site:
         return self.agent(f"n{number:03}", block + text)
 
     def serf(self, count: int) -> list[Server]:
-        """Agents of Serf that all know each other. Their gossip is encrypted, as ours is."""
+        """A converged Serf cluster. Its gossip is encrypted, as ours is."""
         key = subprocess.check_output(["serf", "keygen"], text=True).strip()
         binds = [f"127.0.0.1:{next(PORTS)}" for _ in range(count)]
         shared = [f"-encrypt={key}", "-retry-interval=1s", *(f"-retry-join={seed}" for seed in binds[:3])]
@@ -174,7 +174,7 @@ class Site:
         def knows_all(agent: Server) -> bool:
             return len(set(re.findall(r"EventMemberJoin: (\S+)", agent.log.read_text()))) == count
 
-        until("all agents of Serf know all", lambda: all(map(knows_all, agents)), 1)
+        until("Serf membership converges", lambda: all(map(knows_all, agents)), 1)
         return agents
 
     def founders(self, text: str = "", cluster: str = "") -> list[Server]:
@@ -184,7 +184,7 @@ class Site:
             agents[0].check_running()
             return bool(call(agents[0].port, "/status/cluster")["leader"] == "n000")
 
-        until("the first agent leads", first_agent_leads)
+        until("the first agent is the leader", first_agent_leads)
         return agents
 
 
@@ -207,7 +207,7 @@ def consul_settings(consul: Server) -> str:
 
 
 def wrk(server: Server, path: str, seconds: int = 4) -> tuple[float, str]:
-    """Requests a second, and the 99th percentile."""
+    """Requests per second, and the 99th percentile."""
     url = f"http://127.0.0.1:{server.port}{path}"
     text = subprocess.check_output(["wrk", "-t1", "-c32", f"-d{seconds}s", "--latency", url], text=True, timeout=60)
     found = re.search(r"\s99%\s+(\S+).*Requests/sec:\s+(\S+)", text, re.DOTALL)

@@ -62,7 +62,7 @@ def create_network() -> None:
 
 
 class Host:
-    """A running host at 10.0.0.NUMBER, also known as host-NUMBER.test, with these programs of the workstation."""
+    """A running host at 10.0.0.NUMBER, also known as host-NUMBER.test, with these binaries from the workstation."""
 
     def __init__(self, number: int, programs: list[str]) -> None:
         self.address = f"10.0.0.{number}"
@@ -103,7 +103,7 @@ class Host:
         self.run(f"kill {pid} && tail -s 0.1 --pid {pid} -f /dev/null")
 
     def power_off(self) -> None:
-        """No packet tells the other hosts."""
+        """The other hosts are not notified."""
         run("ip", "link", "set", self.port, "down")
         self.boot.kill()
         self.boot.wait()

@@ -22,7 +22,7 @@ def fail(why: str) -> NoReturn:
 def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path:
     """Fetches the packages, and starts this script again in its namespaces. Returns a directory for its files.
 
-    `finders`: for each further program, the script that prints its path. All programs are on the PATH afterwards.
+    `finders`: for each additional binary, the script that prints its path. All binaries are then on the PATH.
     """
     if WORK in os.environ:
         run("ip", "link", "set", "lo", "up")
@@ -73,7 +73,7 @@ def check(holds: bool, what: str, seen: object = "") -> None:
 
 
 def wait_until(what: str, condition: Callable[[], object], limit: float = 300) -> None:
-    """Waits for a condition. A server that does not answer yet counts as false."""
+    """Waits for a condition. A server that does not respond yet counts as false."""
     end = time.monotonic() + limit
     while time.monotonic() < end:
         try:

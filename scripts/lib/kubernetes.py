@@ -14,7 +14,7 @@ SERVER = "https://127.0.0.1:6443"
 
 
 class ApiServer:
-    """The server with its etcd, and a client of it. KUBECONFIG names its administrator."""
+    """The server with its etcd, and a client of it. KUBECONFIG has admin credentials."""
 
     def __init__(self, work: Path, *flags: str) -> None:
         self.token = secrets.token_hex()
@@ -56,7 +56,7 @@ class ApiServer:
 
     def start(self) -> None:
         self.process = start(self.work, *self.command)
-        wait_until("the API server answers", lambda: self.ask("/api/v1/namespaces/default"))
+        wait_until("the API server responds", lambda: self.ask("/api/v1/namespaces/default"))
 
     def stop(self) -> None:
         self.process.kill()

@@ -81,13 +81,13 @@ prepare() {
         scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done
     scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)
-    # Without it, tests/dependencies.rs still checks licences, sources and duplicates.
+    # Without it, tests/dependencies.rs still checks licenses, sources and duplicates.
     scripts/deny --fetch >/dev/null 2>&1 || { missing+=(cargo-deny); echo "cargo-deny is missing: scripts/deny builds it"; }
-    docker info >/dev/null 2>&1 || { missing+=(docker); echo "no Docker engine answers here"; }
+    docker info >/dev/null 2>&1 || { missing+=(docker); echo "Docker is not reachable"; }
     # A kernel or a container may forbid namespaces although the programs are installed.
     if ! lacks root ip nft && ! namespaces >"$work/namespaces" 2>&1; then
         missing+=(namespaces)
-        echo "network namespaces cannot be made here: $(tail -n 1 "$work/namespaces")"
+        echo "network namespaces cannot be created here: $(tail -n 1 "$work/namespaces")"
     fi
     if ! lacks root && ! small_disk >"$work/mount" 2>&1; then
         missing+=(mount)
@@ -95,7 +95,7 @@ prepare() {
     fi
     if ! lacks root && ! controllers >"$work/controllers" 2>&1; then
         missing+=(controllers)
-        echo "cgroups with limits cannot be made here: $(tail -n 1 "$work/controllers")"
+        echo "cgroups with limits cannot be created here: $(tail -n 1 "$work/controllers")"
     fi
     if ! lacks strace && ! strace -qq -o /dev/null true >"$work/strace" 2>&1; then
         missing+=(strace)
@@ -112,7 +112,7 @@ namespaces() {
     return "$status"
 }
 
-# Looks for controllers like the guardian: version 1 below the own cgroup, otherwise version 2.
+# Looks for controllers like the guardian: version 1 below this process's cgroup, otherwise version 2.
 controllers() {
     local own dir
     own=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
@@ -132,7 +132,7 @@ small_disk() {
     mount -t tmpfs -o size=1m tmpfs "$work/disk" && umount "$work/disk"
 }
 
-# Prints the filter of nextest for the tests that have one of these needs.
+# Prints the nextest filter for the tests that have one of these needs.
 tests_that_need() {
     awk -v needs=" $* " '
         /^[^#]/ && index(needs, " " $1 " ") {

@@ -8,7 +8,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-# Nomad asks no cloud, Consul, Vault or Docker, and looks for no updates.
+# Nomad queries no cloud, Consul, Vault or Docker, and looks for no updates.
 NOMAD = """
 name                 = "edge-1"
 bind_addr            = "127.0.0.1"

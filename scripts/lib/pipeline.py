@@ -164,7 +164,7 @@ class Site:
         check("/deploy" in log and not timeouts, "the proxy has cut off no deployment", timeouts)
 
     def check_pool(self) -> None:
-        """Waits as a deployment hook does. The device must have exactly the current instances right afterward."""
+        """Waits as a rollout hook does. The device must have exactly the current instances right afterward."""
         run("quorate", "task", "wait", "-added", f"web-{self.oldest + 1}")
         pool = set((self.device / "pool").read_text().split())
         check(pool == self.instances(), "`task wait` succeeds, and the pool has the current instances", pool)

@@ -16,7 +16,7 @@ POSTGRES = "postgres://test@127.0.0.1/postgres?sslmode=disable"
 
 
 def s3(work: Path) -> Arguments:
-    """SeaweedFS. Terraform asks no service of Amazon."""
+    """SeaweedFS. Terraform contacts no AWS service."""
     endpoint = "http://127.0.0.1:8333"
     keys = {"accessKey": "example-id", "secretKey": "example-key"}
     users = [{"name": "test", "credentials": [keys], "actions": ["Admin"]}, {"name": "anonymous", "actions": ["Admin"]}]
@@ -47,7 +47,7 @@ def pg(work: Path) -> Arguments:
     as_user = ["unshare", "--map-user=nobody"]
     run(*as_user, "initdb", "--no-sync", "--username=test", "--auth=trust", work / "pg-data")
     start(work, *as_user, "postgres", "-D", f"{work}/pg-data", "-k", str(work), "-h", "127.0.0.1")
-    wait_until("PostgreSQL answers", lambda: attempt("psql", POSTGRES, "-c", "SELECT 1")[0])
+    wait_until("PostgreSQL responds", lambda: attempt("psql", POSTGRES, "-c", "SELECT 1")[0])
     return {"conn_str": POSTGRES}
 
 

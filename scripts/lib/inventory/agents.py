@@ -106,7 +106,7 @@ class Agents:
     def kill_leader(self) -> None:
         leader = json.loads(self.ask("inventory show", "-json", "site"))["answered_by"]
         self.processes.pop(int(leader[1:])).kill()
-        self.shows("another agent leads and has polled", "Last answer")
+        self.shows("another agent is the leader and has polled", "Last answer")
 
 
 @contextmanager

@@ -21,7 +21,7 @@ def test(work: Path) -> None:
     labels = [{"ip": "10.2.0.1", "site": "b"}, {"ip": "10.2.0.1", "site": "a"}, {"ip": "10.2.0.2"}, {}]
     (work / "machines").write_text(json.dumps([{"targets": ["vm"], "labels": {"role": "web"} | it} for it in labels]))
     with agents(sample("http-sd", f"{WEB}/machines", "--name-label=role", "--address-label=ip")) as site:
-        site.task_gets("machines of one name, and one without an address, stop nothing", ["10.2.0.1:0", "10.2.0.2:0"])
+        site.task_gets("duplicate names and a missing address are tolerated", ["10.2.0.1:0", "10.2.0.2:0"])
         site.move_to({"http_sd": {"url": f"{WEB}/machines", "name_label": "role", "address_label": "ip"}})
         site.shows("the incomplete one is shown with the reason", "it has no label ip")
 

@@ -62,7 +62,7 @@ def grant(verb: str, resource: str) -> None:
     run("kubectl", "-n=shop", "create", "role", resource, f"--verb={verb}", f"--resource={resource}")
     run("kubectl", "-n=shop", "create", "rolebinding", resource, f"--role={resource}", "--user=quorate")
     can = ["kubectl", "-n=shop", "--as=quorate", "auth", "can-i", verb, resource]
-    wait_until("the right counts", lambda: attempt(*can)[0])
+    wait_until("the permission takes effect", lambda: attempt(*can)[0])
 
 
 def the_rights_of_the_sample_suffice(server: ApiServer, work: Path) -> None:
@@ -72,7 +72,7 @@ def the_rights_of_the_sample_suffice(server: ApiServer, work: Path) -> None:
 
     limited = kubeconfig(work, {"token": server.token, "as": "quorate"})
     both_fail("a mistyped namespace", "not found", "shpo", str(work / "kubeconfig"))
-    both_fail("an account without rights", "Forbidden", "shop", limited)
+    both_fail("an account without permissions", "Forbidden", "shop", limited)
     grant("get", "namespaces")
     both_fail("one that may not list", "endpointslices", "shop", limited)
     grant("list", "endpointslices")
@@ -82,7 +82,7 @@ def the_rights_of_the_sample_suffice(server: ApiServer, work: Path) -> None:
         site.shows("it says that it may not watch", "the `watch` permission")
         site.task_gets("a poll finds a change", move_pod(server, "10.1.0.2"))
     _, said = poll_once({"kubernetes": {"kubeconfig": limited, "port": "htpp"}})
-    check("it has no port named" in said, "a mistyped port is named", said)
+    check("it has no port named" in said, "a mistyped port is reported", said)
 
 
 def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
@@ -98,7 +98,7 @@ def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
     with agents({"kubernetes": {"kubeconfig": kubeconfig(work, {"exec": program}), "port": "http"}}) as site:
         site.task_gets("a credential program is run", ["10.1.0.2:80", "10.1.0.3:80"])
         site.poll()
-        check((site.work / "calls").read_text() == "\n\n", "it is run again only for a token that is refused")
+        check((site.work / "calls").read_text() == "\n\n", "it is run again only for a rejected token")
 
 
 def mount_account(work: Path) -> None:
@@ -116,10 +116,10 @@ def mount_account(work: Path) -> None:
 def a_cluster_follows(server: ApiServer) -> None:
     with agents({"kubernetes": {"namespace": "shop", "port": "http"}, "every": "1h"}, 3, POD) as site:
         site.task_gets("agents in pods have the instances", ["10.1.0.2:80", "10.1.0.3:80"])
-        site.task_gets("the watch brings a change", move_pod(server, "10.1.0.4"))
+        site.task_gets("the watch delivers a change", move_pod(server, "10.1.0.4"))
         site.kill_leader()
         site.task_gets("the next leader watches", move_pod(server, "10.1.0.5"))
-        # The tokens of the deleted account are void.
+        # The tokens of the deleted account are invalid.
         run("kubectl", "delete", "serviceaccount", "edge")
         run("kubectl", "create", "serviceaccount", "edge")
         (ACCOUNT / "token").write_text(run("kubectl", "create", "token", "edge"))
@@ -127,8 +127,8 @@ def a_cluster_follows(server: ApiServer) -> None:
         site.shows("the outage of the server is shown", "did not respond")
         server.start()
         site.task_gets("the task follows again, with the rotated token", move_pod(server, "10.1.0.6"))
-        site.task_gets("the watch goes on", move_pod(server, "10.1.0.7"))
-        check(all(len(it) == 2 for it in site.runs()), "no run has lacked an instance", site.runs())
+        site.task_gets("the watch resumes", move_pod(server, "10.1.0.7"))
+        check(all(len(it) == 2 for it in site.runs()), "no run was missing an instance", site.runs())
 
 
 def node_ports_are_listed(server: ApiServer) -> None:
@@ -183,10 +183,10 @@ def a_slice_that_is_made_again_causes_no_run(server: ApiServer, work: Path) -> N
         before = len(site.runs())
         slices = ["endpointslices", "-n=default", "--selector=kubernetes.io/service-name=web", "-o=name"]
         run("kubectl", "delete", *slices)
-        wait_until("the controller makes a deleted slice again", lambda: run("kubectl", "get", *slices))
+        wait_until("the controller recreates a deleted slice", lambda: run("kubectl", "get", *slices))
         add_pod(server, 2)
         site.task_gets("a new pod arrives", ["10.1.1.1:80", "10.1.1.2:80"])
-        check(len(site.runs()) == before + 1, "only that has caused a run", site.runs())
+        check(len(site.runs()) == before + 1, "only that caused a run", site.runs())
 
 
 def slice_reader(server: ApiServer, work: Path) -> str:

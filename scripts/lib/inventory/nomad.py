@@ -61,7 +61,7 @@ tls {
 
 
 class Nomad:
-    """Server and clients are separate processes, so that each can stop answering."""
+    """Server and clients are separate processes, so that each can stop responding."""
 
     def __init__(self, work: Path) -> None:
         self.work = work
@@ -143,7 +143,7 @@ def mistakes_fail(nomad: Nomad) -> None:
         ("a mistyped namespace", "404", "defualt", os.environ["NOMAD_TOKEN"]),
         ("all namespaces", "a single namespace", "*", os.environ["NOMAD_TOKEN"]),
         ("a missing token", "403", "default", ""),
-        ("a token with other rights", "403", "default", nomad.token("read-logs")),
+        ("a token with other permissions", "403", "default", nomad.token("read-logs")),
     ]:
         built_in = {"nomad": {"address": ADDRESS, "namespace": namespace, "token": token}}
         fails(what, reason, sample("nomad", namespace, NOMAD_ADDR=ADDRESS, NOMAD_TOKEN=token), built_in)
@@ -161,7 +161,7 @@ def a_cluster_follows(nomad: Nomad, token: str) -> None:
         nomad.deploy(8004, "east")
         site.task_gets("the watch brings a new one, despite a new token and a silent client", at(8001, 8002, 8004))
         site.kill_leader()
-        site.shows("the silent client is named", "no response from the Nomad client")
+        site.shows("the unresponsive client is reported", "no response from the Nomad client")
         run("nomad", "job", "stop", "-detach", "shop-8004")
         site.task_gets("the next leader watches", at(8001, 8002))
         nomad.clients["west"].send_signal(signal.SIGCONT)
@@ -172,11 +172,11 @@ def a_cluster_follows(nomad: Nomad, token: str) -> None:
         nomad.server = nomad.start_server("10s")
         wait_until("the server is back", lambda: attempt("nomad", "job", "status")[0])
         nomad.deploy(8005, "west")
-        site.task_gets("the watch goes on", at(8001, 8002, 8005))
-        check(all(set(at(8001, 8002)) <= set(it) for it in site.runs()), "no run has lacked an instance", site.runs())
+        site.task_gets("the watch resumes", at(8001, 8002, 8005))
+        check(all(set(at(8001, 8002)) <= set(it) for it in site.runs()), "no run missed an instance", site.runs())
 
         nomad.clients["west"].kill()
-        wait_until("Nomad gives the client up", lambda: nomad.has(8002, "unknown"))
+        wait_until("Nomad marks the client as disconnected", lambda: nomad.has(8002, "unknown"))
         polls_give(site, "`unknown` allocations leave", 8001)
         (nomad.work / "healthy-8001").unlink()
         polls_give(site, "unless the service has no other instance", 8002, 8005)

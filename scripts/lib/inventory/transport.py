@@ -56,7 +56,7 @@ def a_server_name_never_changes_the_destination(work: Path) -> None:
             succeeded, said = poll_once(block("cmdb.invalid", name), HTTPS_PROXY=proxy.url(scheme, host="localhost"))
             is_right = succeeded and (proxy.targets.pop(), sent_names.pop()) == (f"cmdb.invalid:{server.port}", sni)
             check(is_right, f"the {scheme} proxy connects to the host of the URL", said)
-    fails("a name that the certificate lacks", "not valid for", block("localhost", "127.0.0.3"))
+    fails("a name missing from the certificate", "not valid for", block("localhost", "127.0.0.3"))
     _, said = poll_once(block("cmdb.invalid", "name.invalid"), HTTPS_PROXY=plain.url("http", "me:mistyped"))
     is_explained = "authorization required" in said and "from HTTPS_PROXY" in said
     check(is_explained and "mistyped" not in said, "a proxy's refusal is reported", said)
