@@ -61,6 +61,9 @@ fn the_graph_shows_every_source_of_a_pool_and_marks_the_stale_one() {
     browser.go(&page(&site, 0, "network"));
     wait_for_box(&browser, "bad", "source web: inventory ams is stale");
     wait_for_box(&browser, "good", "source web: inventory fra");
+    browser.resize(360, 740);
+    let width = browser.run("return document.querySelector('g.source').getBoundingClientRect().width");
+    assert!(width.as_f64().unwrap() > 0.0, "a phone hides the sources");
 }
 
 #[test]

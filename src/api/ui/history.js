@@ -7,7 +7,7 @@ import { planText, resourceList, resourcesIn } from "./resources.js";
 import { actionButton } from "./permissions.js";
 
 const HEADS = ["Revision", "Created", "Changes", "Action"];
-export const CAUSES = { first: "created", definition: "redefined", edit: "edited", upgrade: "upgraded", deploy: "deployed", rollback: "rolled back" };
+export const CAUSES = { first: "created", definition: "redefined", edit: "edited", upgrade: "upgraded", deploy: "deployed", rollback: "created as a rollback" };
 
 /** Renders a revision's status and outcome. Only a successfully applied revision is green. */
 export function revisionBadge({ status, outcome = "unknown" }) {
