@@ -92,7 +92,18 @@ fn diagnostic_cause(diagnostic: &str) -> String {
     }
     // The resource address and the source snippet are indented.
     let detail: Vec<&str> = body.lines().skip_while(|line| line.is_empty() || line.starts_with(' ')).collect();
-    if detail.is_empty() { title.to_owned() } else { format!("{title}: {}", detail.join(" ")) }
+    let cause = if detail.is_empty() { title.to_owned() } else { format!("{title}: {}", detail.join(" ")) };
+    match source_location(body) {
+        Some(location) => format!("{cause} ({location})"),
+        None => cause,
+    }
+}
+
+/// Returns the file name and line of an error in the module's code. A provider's error starts with the resource instead.
+fn source_location(body: &str) -> Option<&str> {
+    let location = body.lines().next()?.strip_prefix("  on ")?;
+    let location = location.split_once(", in ").map_or(location, |(location, _)| location);
+    location.trim_end_matches(':').rsplit('/').next().filter(|location| !location.starts_with(" line "))
 }
 
 /// Undoes Terraform's word wrapping: joins two lines if the second line's first word did not fit on the first.
@@ -120,8 +131,11 @@ fn output_cause(output: &str) -> Option<String> {
     if let Some(response) = lines.last().filter(|line| line.contains('{') && line.ends_with(" }")) {
         return Some(response.clone());
     }
-    let mut tail = lines.iter().rev().map(|line| line.trim()).filter(|line| is_meaningful(line)).take(TAIL_LINES);
-    tail.clone().find(|line| is_error_message(line)).or_else(|| tail.next()).map(str::to_owned)
+    let lines: Vec<&str> = lines.iter().map(|line| line.trim()).filter(|line| is_meaningful(line)).collect();
+    let tail = &lines[lines.len().saturating_sub(TAIL_LINES)..];
+    let start = tail.iter().rposition(|line| is_error_message(line)).unwrap_or(tail.len().checked_sub(1)?);
+    // A line that ends with a colon continues on the next one.
+    tail[start..].split_inclusive(|line| !line.ends_with(':')).next().map(|message| message.join(" "))
 }
 
 /// Splits output into lines, with each pretty-printed JSON object on a single line.
@@ -148,7 +162,17 @@ fn is_meaningful(line: &str) -> bool {
 fn is_error_message(line: &str) -> bool {
     let line = ZERO_COUNTS.iter().fold(format!(" {}", line.to_lowercase()), |line, zero| line.replace(zero, ""));
     // The heading of a failed Terraform step has only the exit status.
-    !line.starts_with(" error tf-") && !line.contains("warning:") && ERROR_WORDS.iter().any(|word| line.contains(word))
+    if line.starts_with(" error tf-") || line.contains("warning:") {
+        return false;
+    }
+    let prose = line.split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
+    ERROR_WORDS.iter().any(|word| prose.contains(word))
+}
+
+fn is_path_or_url(word: &str) -> bool {
+    let word = word.trim_start_matches(['(', '"', '\'', '`']).trim_end_matches(|c: char| c.is_ascii_punctuation());
+    ["/", "./", "~/", "http://", "https://"].iter().any(|prefix| word.starts_with(prefix))
+        || word.rsplit_once('.').is_some_and(|(_, extension)| extension == "log")
 }
 
 /// Collapses whitespace and cuts the middle out of a long line, because nested errors put the root cause last.

@@ -1,4 +1,4 @@
-//! Error summary tests. The fixtures are the unedited standard error of `terraform apply -no-color`.
+//! Error summary tests. The fixtures are the unedited standard error of Terraform with `-no-color`.
 
 use super::*;
 
@@ -26,13 +26,18 @@ fn terraform_errors_show_their_cause() {
         (
             include_str!("fixtures/precondition.txt"),
             "Resource precondition failed: The pool must have at least one member, because the load balancer drops all \
-             traffic to an empty pool.",
+             traffic to an empty pool. (main.tf line 5)",
         ),
         (
             include_str!("fixtures/postcondition.txt"),
-            "Resource postcondition failed: Gerät „東京“ hat keine Mitglieder.",
+            "Resource postcondition failed: Gerät „東京“ hat keine Mitglieder. (main.tf line 5)",
         ),
         ("Error: Update failed\n\n  with a.b,\nHTTP 403\n\nWarning: Deprecated", "Update failed: HTTP 403"),
+        (
+            include_str!("fixtures/syntax.txt"),
+            "Invalid expression: Expected the start of an expression, but found an invalid expression token. \
+             (main.tf line 3)",
+        ),
         ("no such workspace", "no such workspace"),
     ] {
         assert_eq!(summarize(&failed_apply(stderr)), expected);
@@ -47,6 +52,11 @@ fn commands_show_their_last_meaningful_line() {
         ("exit status 1", "exit status 1"),
         ("exit code 1: wrong password", "exit code 1: wrong password"),
         ("exit code 1: warning: cannot cache\n\x1b[31mwrong password\x1b[0m\n---\n+ exit 1", "wrong password"),
+        (
+            "exit code 3: commit failed:\n  unknown zone\nSee /var/log/errors",
+            "exit code 3: commit failed: unknown zone",
+        ),
+        ("exit code 3: login\naccess denied\nSee error.log or https://lb.test/errors.", "access denied"),
         ("exit code 2: connecting\n403 Forbidden\ncleaning up\nmake: *** [push] Error 1", "403 Forbidden"),
     ] {
         assert_eq!(summarize(error), expected);
