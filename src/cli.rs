@@ -200,6 +200,18 @@ fn suggestion(args: &[OsString]) -> Option<String> {
     (!commands.is_empty()).then(|| format!("Did you mean 'quorate {}'?", commands.join("' or 'quorate ")))
 }
 
+/// Returns the command in a command line that has flags before it, such as `quorate -json status`.
+fn misplaced_command(args: &[OsString]) -> Option<String> {
+    let mut words = args.iter().skip(1).filter_map(|arg| arg.to_str());
+    words.next().filter(|first| first.starts_with('-'))?;
+    let cli = Cli::command();
+    let command = words.find_map(|word| cli.find_subcommand(word))?;
+    Some(match words.next().and_then(|word| command.find_subcommand(word)) {
+        Some(verb) => format!("{} {}", command.get_name(), verb.get_name()),
+        None => command.get_name().to_owned(),
+    })
+}
+
 /// Prints help, or clap's error. An unknown command gets a suggestion, or else the help for its command group.
 fn report_parse_error(error: &clap::Error, group_name: Option<&str>, raw_args: &[OsString], program: Program) -> Exit {
     let text = program.substitute_name(&error.render().to_string());
@@ -230,6 +242,16 @@ fn report_parse_error(error: &clap::Error, group_name: Option<&str>, raw_args: &
             Exit::MissingArgument
         }
         _ => {
+            if error.kind() == ErrorKind::UnknownArgument
+                && let Some(command) = misplaced_command(raw_args)
+            {
+                let cause = text.lines().next().unwrap_or_default();
+                output::print_stderr(&program.substitute_name(&format!(
+                    "==> Error: unsupported arguments in flags\n{cause}\n\n\
+                     Flags go after the command: 'quorate {command} [options]'"
+                )));
+                return Exit::InvalidFlags;
+            }
             output::print_stderr(&format!("==> Error: unsupported arguments in flags\n{text}"));
             // A leading flag implies `start`, but `-status` or `-verison` was meant as another command.
             if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
@@ -259,22 +281,20 @@ fn with_defaults(help: &str, group: Option<&str>) -> String {
     if group != Some("task") {
         return help.to_owned();
     }
-    let annotate_line = |annotate_line: &str| {
+    let annotate_line = |line: &str| {
         let defaults = [("--auto-approve", "false"), ("--http-addr", address::DEFAULT), ("--ssl-verify", "true")];
         let flag = defaults.iter().find(|(flag, _)| {
-            annotate_line
-                .trim_start()
+            line.trim_start()
                 .strip_prefix(flag)
                 .is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_alphanumeric()))
         });
         match flag {
             Some((flag, default)) => {
-                let indent = &annotate_line[..annotate_line.len() - annotate_line.trim_start().len()];
+                let indent = &line[..line.len() - line.trim_start().len()];
                 format!("{indent}{flag} [Default: {default}]\n")
             }
             None => {
-                annotate_line.replace(&format!(" [default: {}]", address::DEFAULT), "").replace(" [default: true]", "")
-                    + "\n"
+                line.replace(&format!(" [default: {}]", address::DEFAULT), "").replace(" [default: true]", "") + "\n"
             }
         }
     };

@@ -97,7 +97,8 @@ fn render(
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let section = |section| attention::render(problems, section, now, color);
+    let task_list = tasks.map_or(&[][..], |tasks| &tasks.tasks);
+    let section = |section| attention::render(problems, task_list, section, now, color);
     let mut screen = StatusOutput { text: section(Section::Alarms), color };
     if let Some(pause) = tasks.and_then(|tasks| tasks.pause.as_ref()) {
         screen.line("PAUSED", Style::Warn, &super::pause::describe(pause, now));

@@ -104,7 +104,7 @@ fn check_consul(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>)
     }
     let message = "the agent keeps retrying while Consul is unavailable, at startup or later: CTS exits, or stops \
                    watching after about ten minutes";
-    notes.push(difference_note(location, message, "monitor /readyz or `quorate status` instead of the process"));
+    notes.push(difference_note(location, message, "monitor /v1/attention or `quorate status` instead of the process"));
 }
 
 fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) {
@@ -140,9 +140,7 @@ fn check_tasks(raw: &RawRoot, settings: &Settings, notes: &mut Vec<Diagnostic>) 
         }
         if !task.enabled && task.buffer.is_some() {
             add_note(
-                format!(
-                    "task {name} gets its buffer period when it is enabled later: in CTS it has none until a restart"
-                ),
+                format!("task {name} uses its buffer period as soon as you enable it; CTS needs a restart for that"),
                 "nothing to do",
             );
         }

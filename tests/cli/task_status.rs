@@ -1,9 +1,11 @@
 //! Task statuses and error summaries from real agents.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use serde_json::{Value, json};
 use test_support::{ApiSite, Sandbox, wait_for};
 
-use super::{FakeApi, stdout};
+use super::{FakeApi, answers, stderr, stdout};
 
 fn run(site: &ApiSite, line: &str) -> String {
     let out = site.quorate(0, None, &line.split(' ').collect::<Vec<_>>());
@@ -74,7 +76,8 @@ resource "terraform_data" "pool" {
     let mut site = ApiSite::new(1, &task);
     site.bootstrap();
     expect_status(&site, "lb", "needs approval");
-    site.quorate(0, None, &["task", "approve", "-auto-approve", "lb"]);
+    let approval = site.quorate(0, None, &["task", "approve", "-auto-approve", "-wait", "lb"]);
+    assert!(stderr(&approval).contains("Cause: curl: (22)"), "{approval:?}");
 
     let task = expect_status(&site, "lb", "failing");
     let cause = task["summary"]["error"].as_str().unwrap();
@@ -84,5 +87,21 @@ resource "terraform_data" "pool" {
     for line in ["status", "task show lb"] {
         let shown = run(&site, line);
         assert!(shown.contains(cause), "{shown}");
+    }
+}
+
+#[test]
+fn status_waits_briefly_for_a_new_leader_to_load_the_tasks() {
+    for (stale_responses, is_reported) in [(1, false), (usize::MAX, true)] {
+        let responses = AtomicUsize::new(0);
+        let agent = FakeApi::start(move |request| {
+            let (status, mut body) = answers(request);
+            if body.get("tasks").is_some() && responses.fetch_add(1, Ordering::Relaxed) < stale_responses {
+                body["stale_since"] = json!("2026-11-23T04:00:00Z");
+            }
+            (status, body)
+        });
+        let shown = stdout(&agent.run(&["status"]));
+        assert_eq!(shown.contains("responding"), is_reported, "{shown}");
     }
 }

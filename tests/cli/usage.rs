@@ -70,6 +70,7 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
         ("deploy -task-file x", 127, "mean 'quorate task deploy'?"),
         ("list", 127, "mean 'quorate task list' or 'quorate state list'"),
         ("config reload", 127, "mean 'quorate reload'?"),
+        ("-json task list", 14, "after the command: 'quorate task list [options]'"),
         ("-verison", 14, "mean 'quorate version'?"),
         ("status -jsno", 14, "'--json'"),
         ("task run --auto-aprove web", 14, "'--auto-approve'"),

@@ -37,6 +37,7 @@ fn identical_failures_are_grouped_and_long_lists_are_searched_sorted_and_paged()
         "{status}"
     );
     assert!(status.contains("Last error: sh failed with exit code 1: wrong password\n"), "{status}");
+    assert!(stderr(&site.quorate(0, None, &["task", "list", "lb-31"])).contains("Last error: sh failed"));
     assert!(
         explains(&stderr(&site.quorate(0, None, &["task", "list", "lb-31"]))) && explains(&said("task show lb-31"))
     );

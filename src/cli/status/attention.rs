@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
-use quorate_api::bodies::{ProblemBody, Severity};
+use quorate_api::bodies::{ClusterTaskBody, ProblemBody, Severity, SummaryStatus};
 
 use super::super::color::{Color, Style, clean};
 use super::super::table::{WIDTH, wrap};
@@ -25,7 +25,13 @@ pub(super) enum Section {
 }
 
 /// The paragraphs of one section; empty if it has no problem.
-pub(super) fn render(problems: &[ProblemBody], section: Section, now: DateTime<FixedOffset>, color: Color) -> String {
+pub(super) fn render(
+    problems: &[ProblemBody],
+    tasks: &[ClusterTaskBody],
+    section: Section,
+    now: DateTime<FixedOffset>,
+    color: Color,
+) -> String {
     // Start no new paragraph after this many lines, so that the cluster summary stays on screen.
     let (lines_max, overflow_hint) = match section {
         Section::Tasks => (10, "run `quorate task list`, then `quorate task show NAME` for details"),
@@ -46,7 +52,7 @@ pub(super) fn render(problems: &[ProblemBody], section: Section, now: DateTime<F
             screen.text.push('\n');
         }
         let style = if group[0].severity == Severity::Critical { Style::Bad } else { Style::Warn };
-        screen.lines(label, style, &paragraph(&group[0], &group[1..], now));
+        screen.lines(label, style, &paragraph(&group[0], &group[1..], tasks, now));
     }
     if omitted > 0 {
         screen.line("More", Style::Bad, &format!("{omitted} more not shown: {overflow_hint}"));
@@ -89,18 +95,23 @@ fn section_and_label(problem: &ProblemBody) -> (Section, &'static str) {
 }
 
 /// Renders a problem without truncation. The command gets its own unwrapped line so that it can be copied.
-fn paragraph(problem: &ProblemBody, similar_problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Vec<String> {
+fn paragraph(
+    problem: &ProblemBody,
+    similar_problems: &[ProblemBody],
+    tasks: &[ClusterTaskBody],
+    now: DateTime<FixedOffset>,
+) -> Vec<String> {
     let wrap_text = |text: String, lines_max| wrap(&clean(&text), TEXT_WIDTH, lines_max);
     let name = &problem.subject.name;
     let mut lines = match &problem.obstacle {
         Some(obstacle) if problem.kind == "behind" => {
             let since = sync::format_since(problem.since.as_deref(), now);
-            sync::format_obstacle(
-                &format!("{name} has been behind{since} ({})", obstacle.name),
-                obstacle,
-                TEXT_WIDTH,
-                now,
-            )
+            let state = match tasks.iter().find(|task| task.name == *name).and_then(|task| task.summary.as_ref()) {
+                Some(summary) if summary.status == SummaryStatus::NeedsApproval => "needs approval, behind".to_owned(),
+                Some(summary) => format!("is {}, behind", summary.status.label()),
+                None => "has been behind".to_owned(),
+            };
+            sync::format_obstacle(&format!("{name} {state}{since} ({})", obstacle.name), obstacle, TEXT_WIDTH, now)
         }
         Some(obstacle) => {
             sync::format_obstacle(&format!("{name} has an obstacle ({})", obstacle.name), obstacle, TEXT_WIDTH, now)

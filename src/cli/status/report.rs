@@ -1,6 +1,7 @@
 //! Fetches the data for `status`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_api::attention::{self, AttentionInputs};
 use quorate_api::bodies::{
@@ -15,6 +16,9 @@ use crate::cli::client_error::ClientError;
 
 /// The task refresh interval for `-watch`, because the long poll returns only on cluster changes.
 const WATCH_WAIT: &str = "2s";
+/// How long a new leader may take to load the tasks before `status` reports it as unresponsive.
+const NEW_LEADER_WAIT: Duration = Duration::from_secs(2);
+const NEW_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `status` shows.
 pub(super) struct Report {
@@ -27,8 +31,25 @@ pub(super) struct Report {
     pub(super) json: Value,
 }
 
+impl Report {
+    /// Whether there is a leader, but the tasks did not come from it.
+    fn is_waiting_for_leader(&self) -> bool {
+        self.cluster.leader.is_some() && self.tasks.as_ref().is_some_and(|tasks| tasks.stale_since.is_some())
+    }
+}
+
 /// Fetches the report. With an `index`, first waits briefly for the cluster to change.
 pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
+    let deadline = clock::now().mono + NEW_LEADER_WAIT;
+    let mut report = fetch_once(client, index)?;
+    while report.is_waiting_for_leader() && clock::now().mono < deadline {
+        std::thread::sleep(NEW_LEADER_POLL_INTERVAL);
+        report = fetch_once(client, None)?;
+    }
+    Ok(report)
+}
+
+fn fetch_once(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
     let cluster_json =
         client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some(WATCH_WAIT))))?;
     let mut cluster: Cluster = client.deserialize(&cluster_json)?;

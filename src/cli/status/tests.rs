@@ -106,7 +106,7 @@ fn the_command_for_an_unsaved_state_can_be_copied() {
     let command = format!("quorate state push fw /w/{}/errored.tfstate", "d".repeat(200));
     let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
     let problem = ProblemBody::critical("state-not-saved", Subject::state("fw"), said).with_command(&command);
-    let text = attention::render(&[problem], Section::Notes, sample().1, NO_COLOR);
+    let text = attention::render(&[problem], &[], Section::Notes, sample().1, NO_COLOR);
     let expected = format!("State    {said}\n");
     assert_eq!(text, format!("{expected}         {command}\n"));
 }
@@ -305,6 +305,15 @@ fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
     assert!(text.starts_with(top) && text.contains(&format!("To continue, run: {command}\n")), "{text}");
     assert_eq!(text.matches('§').count(), 2000);
     assert!(text.contains("(retry): it follows\n    Resumes at 04:03:20 (in 7s)\n"), "{text}");
+}
+
+#[test]
+fn a_problem_starts_with_the_status_of_its_task() {
+    let (cluster, now) = sample();
+    let mut task = behind("lb", &guard("too few", "quorate task run lb"));
+    task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "too few"})).unwrap();
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
+    assert!(text.contains("Behind   lb is blocked, behind since 04:00:00"), "{text}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use clap::Args;
 use quorate_api::Endpoint;
 use quorate_api::bodies::{BatchBody, ChangeOutcome, DeployRequest, ErrorCode};
 use quorate_api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
+use quorate_report::error_summary;
 use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -223,6 +224,11 @@ impl ChangeWorkflow<'_> {
         let task = clean(self.task);
         let verb = self.change.verb();
         let reason = json["reason"].as_str().or(json["error"]["message"].as_str()).unwrap_or_default();
+        let reason = if *outcome == ChangeOutcome::Failed && reason.contains('\n') {
+            format!("{reason}\nCause: {}", error_summary::summarize(reason))
+        } else {
+            reason.to_owned()
+        };
         let revision = match &json["to"] {
             Value::Null => "the new revision".to_owned(),
             to => format!("revision {}", to["id"].as_str().map_or_else(|| to.to_string(), clean)),

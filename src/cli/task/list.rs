@@ -90,6 +90,9 @@ pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
         }
         table.row(row);
         add_reason(&mut table, task, now);
+        if let Some(error) = task.summary.as_ref().and_then(|summary| summary.error.as_ref()) {
+            table.note(Style::Bad, &format!("Last error: {error}"), usize::MAX);
+        }
     }
     summary::add_column(&mut table, tasks.iter().map(|task| task.summary.as_ref()));
     table

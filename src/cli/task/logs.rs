@@ -10,6 +10,7 @@ use clap::Args;
 use quorate_api::bodies::{RunBody, RunText, Runs};
 use quorate_api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
 use quorate_core::task::Trigger;
+use quorate_report::error_summary;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -112,7 +113,10 @@ pub(super) fn require_success(run: &RunBody) -> Result<(), Failure> {
     if matches!(outcome, "success" | "planned") {
         return Ok(());
     }
-    let cause = run.error.as_deref().filter(|_| run.log.is_none()).map(|reason| format!("\n{}", clean(reason)));
+    let cause = run.error.as_deref().map(|error| match run.log {
+        Some(_) => format!("\nCause: {}", clean(&error_summary::summarize(error))),
+        None => format!("\n{}", clean(error)),
+    });
     Err(Failure::new(format!(
         "run {} was not successful: {}{}",
         clean(&run.id),

@@ -34,7 +34,8 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
         return None;
     };
     Some(format!(
-        "`init` failed on {agent}. If only that agent cannot fetch the module or its providers, run {commands}"
+        "`init` failed on {agent}. Fix the module or, if only that agent cannot fetch it or its providers, run \
+         {commands}"
     ))
 }
 

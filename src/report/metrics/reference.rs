@@ -38,7 +38,7 @@ This page is generated from the code. Alert rules are in
 - Only the leader exports metrics marked *leader*.
 - A task has at most 33 series on the agent that runs it, until it is deleted. All other metrics total a few hundred series, regardless of what
   clients and unknown senders send.
-- `process_*` covers the agent process, excluding its guardian and runs.
+- `process_*` covers the agent process, excluding its runs and its [guardian](glossary.md) (the run supervisor).
 
 | metric | type | labels | meaning |
 |---|---|---|---|
