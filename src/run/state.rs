@@ -295,7 +295,7 @@ impl<R: Registers> StateHandler<R> {
     }
 
     async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {
-        self.registers.get(key).await.map_err(|reason| StateResponse::Internal(read_error_message(task, &reason)))
+        self.registers.get(key).await.map_err(|reason| StateResponse::Broken(read_error_message(task, &reason)))
     }
 
     async fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> Result<Option<String>, StateResponse> {
@@ -306,7 +306,7 @@ impl<R: Registers> StateHandler<R> {
         let mut summaries: Vec<StateSummary> = Vec::new();
         let indexes = match self.registers.list(INDEX_PREFIX).await {
             Ok(indexes) => indexes,
-            Err(reason) => return StateResponse::Internal(reason.to_string()),
+            Err(reason) => return StateResponse::Broken(reason.to_string()),
         };
         for (key, value) in indexes {
             let Some(task) = key.strip_prefix(INDEX_PREFIX) else { continue };
@@ -328,7 +328,7 @@ fn decode_error_message(task: &str, error: &CodecError) -> String {
 }
 
 fn decode_index(task: &str, index: Option<&[u8]>) -> Result<StateIndex, StateResponse> {
-    StateIndex::decode(index).map_err(|error| StateResponse::Internal(decode_error_message(task, &error)))
+    StateIndex::decode(index).map_err(|error| StateResponse::Broken(decode_error_message(task, &error)))
 }
 
 /// Decodes the latest run's fencing token from its journal entry.
@@ -352,7 +352,7 @@ fn change_error_response(error: ChangeError) -> StateResponse {
     match error {
         ChangeError::NotLeader => not_leader_response(),
         ChangeError::LeadershipLost => StateResponse::Unknown(error.to_string()),
-        error => StateResponse::Internal(error.to_string()),
+        error => StateResponse::Broken(error.to_string()),
     }
 }
 
@@ -535,7 +535,7 @@ mod tests {
         for prefix in ["state/", "run/"] {
             let slow = Slow { unreadable: Some(prefix), ..Slow::new(9) };
             let handler = StateHandler::new(slow, LeadershipMode::Quorum);
-            let StateResponse::Internal(reason) = handler.handle(call(1, lock("l"))).await else {
+            let StateResponse::Broken(reason) = handler.handle(call(1, lock("l"))).await else {
                 panic!("it was taken for absent")
             };
             assert!(reason.contains("is encrypted with key") && reason.contains("not lost"), "{reason}");
@@ -543,7 +543,7 @@ mod tests {
         }
         let handler = StateHandler::new(Slow { unreadable: Some("state/"), ..Slow::new(9) }, LeadershipMode::Quorum);
         let list = StateCall { task: TaskName::default(), caller: StateCaller::Operator, request: StateRequest::List };
-        assert!(matches!(handler.handle(list).await, StateResponse::Internal(_)));
+        assert!(matches!(handler.handle(list).await, StateResponse::Broken(_)));
         assert!(handler.check_readable("fw").await.is_err());
 
         // The content's encryption key is missing. This is detected by reading only the start of the value.

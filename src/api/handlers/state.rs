@@ -207,7 +207,7 @@ pub(crate) fn error_status(response: &StateResponse) -> (StatusCode, String) {
         }
         StateResponse::Unknown(message) => (StatusCode::GATEWAY_TIMEOUT, message.clone()),
         StateResponse::Unavailable(message) => (StatusCode::NOT_IMPLEMENTED, message.clone()),
-        StateResponse::Internal(message) => (StatusCode::INTERNAL_SERVER_ERROR, message.clone()),
+        StateResponse::Broken(message) => (StatusCode::INTERNAL_SERVER_ERROR, message.clone()),
     }
 }
 

@@ -254,7 +254,7 @@ pub enum StateResponse {
     /// The cluster does not store Terraform state. Nothing changed.
     Unavailable(String),
     /// The stored state is corrupted or was written by a newer version. Nothing changed.
-    Internal(String),
+    Broken(String),
 }
 
 impl fmt::Display for StateResponse {
@@ -272,7 +272,7 @@ impl fmt::Display for StateResponse {
             | Self::Invalid(reason)
             | Self::Unknown(reason)
             | Self::Unavailable(reason)
-            | Self::Internal(reason) => f.write_str(reason),
+            | Self::Broken(reason) => f.write_str(reason),
         }
     }
 }
@@ -293,7 +293,7 @@ impl fmt::Debug for StateResponse {
             Self::NoLeader(reason) => write!(f, "NoLeader({reason})"),
             Self::Unknown(reason) => write!(f, "Unknown({reason})"),
             Self::Unavailable(reason) => write!(f, "Unavailable({reason})"),
-            Self::Internal(reason) => write!(f, "Internal({reason})"),
+            Self::Broken(reason) => write!(f, "Broken({reason})"),
         }
     }
 }

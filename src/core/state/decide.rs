@@ -524,7 +524,7 @@ impl RequestContext<'_> {
     }
 
     fn write_index(&self) -> DecisionResult {
-        let entry = self.index.entry(self.task).map_err(|error| StateResponse::Internal(error.to_string()))?;
+        let entry = self.index.entry(self.task).map_err(|error| StateResponse::Broken(error.to_string()))?;
         Ok(StateDecision { response: StateResponse::Done, writes: vec![entry] })
     }
 }
@@ -548,8 +548,8 @@ fn verify_content(number: u64, hash: [u8; 32], content: Option<Vec<u8>>) -> Resu
     match content {
         Some(content) if *blake3::hash(&content).as_bytes() == hash => Ok(content),
         Some(content) if Manifest::decode(&content).is_some_and(|manifest| manifest.hash == hash) => Ok(content),
-        Some(_) => Err(StateResponse::Internal(format!("the content of version {number} does not match its checksum"))),
-        None => Err(StateResponse::Internal(format!("the content of version {number} is missing"))),
+        Some(_) => Err(StateResponse::Broken(format!("the content of version {number} does not match its checksum"))),
+        None => Err(StateResponse::Broken(format!("the content of version {number} is missing"))),
     }
 }
 

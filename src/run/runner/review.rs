@@ -129,7 +129,7 @@ impl PlanReview<'_> {
             {
                 let file = self.run.wait_for(self.service.download(manifest)).await?;
                 file.map_err(|response| match response {
-                    StateResponse::Internal(reason) => AttemptError::Failed(reason),
+                    StateResponse::Broken(reason) => AttemptError::Failed(reason),
                     response => AttemptError::Interrupted(format!("the approved plan cannot be read: {response}")),
                 })?
             }

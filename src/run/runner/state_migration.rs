@@ -309,7 +309,7 @@ impl StateMigration<'_> {
             StateResponse::NoLeader(reason) | StateResponse::Unknown(reason) => {
                 Err(AttemptError::Interrupted(format!("the state in the cluster cannot be read: {reason}")))
             }
-            StateResponse::Internal(reason) => Err(AttemptError::Failed(reason)),
+            StateResponse::Broken(reason) => Err(AttemptError::Failed(reason)),
             response => Ok(response),
         }
     }

@@ -68,7 +68,7 @@ pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<M
 /// Downloads and assembles the value that a manifest describes.
 pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> Result<Vec<u8>, StateResponse> {
     let read_error =
-        |error: PartError| StateResponse::Internal(format!("the stored state or plan cannot be read: {error}"));
+        |error: PartError| StateResponse::Broken(format!("the stored state or plan cannot be read: {error}"));
     let mut assembly = Reassembler::new(manifest);
     for number in 0..manifest.parts.count {
         let part = match service.handle(part_call(StateRequest::GetPart { parts: manifest.parts, number })).await {
@@ -121,7 +121,7 @@ impl<R: Registers> PartStore<'_, R> {
     }
 
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, StateResponse> {
-        self.registers.get(key).await.map_err(|error| StateResponse::Internal(error.to_string()))
+        self.registers.get(key).await.map_err(|error| StateResponse::Broken(error.to_string()))
     }
 
     async fn write(&self, entries: Vec<Entry>) -> Result<(), StateResponse> {
@@ -142,7 +142,7 @@ impl<R: Registers> PartStore<'_, R> {
     async fn delete_abandoned(&self) -> Result<(), StateResponse> {
         let Ok(_gc_guard) = self.staging.gc_lock.try_write() else { return Ok(()) };
         let entries = self.registers.list(STAGED.register.name).await;
-        let entries = entries.map_err(|error| StateResponse::Internal(error.to_string()))?;
+        let entries = entries.map_err(|error| StateResponse::Broken(error.to_string()))?;
         let mut staged_parts: Vec<PartSet> = entries.iter().filter_map(|(_, value)| STAGED.decode(value)).collect();
         {
             let (mut first_seen, now) =

@@ -495,7 +495,7 @@ fn corrupt_or_missing_state_content_is_an_error() {
             Some(bytes) => world.registers.insert(content_key("fw", 1), bytes),
             None => world.registers.remove(&content_key("fw", 1)),
         };
-        assert!(matches!(world.get(token(1, 1)), StateResponse::Internal(_)));
+        assert!(matches!(world.get(token(1, 1)), StateResponse::Broken(_)));
     }
 }
 
