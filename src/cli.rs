@@ -203,13 +203,17 @@ fn suggestion(args: &[OsString]) -> Option<String> {
 /// Returns the command in a command line that has flags before it, such as `quorate -json status`.
 fn misplaced_command(args: &[OsString]) -> Option<String> {
     let mut words = args.iter().skip(1).filter_map(|arg| arg.to_str());
-    words.next().filter(|first| first.starts_with('-'))?;
+    let flag = words.next()?.strip_prefix('-')?.trim_start_matches('-').split('=').next()?;
     let cli = Cli::command();
     let command = words.find_map(|word| cli.find_subcommand(word))?;
-    Some(match words.next().and_then(|word| command.find_subcommand(word)) {
-        Some(verb) => format!("{} {}", command.get_name(), verb.get_name()),
-        None => command.get_name().to_owned(),
-    })
+    let (name, command) = if command.has_subcommands() {
+        let verb = command.find_subcommand(words.next()?)?;
+        (format!("{} {}", command.get_name(), verb.get_name()), verb)
+    } else {
+        (command.get_name().to_owned(), command)
+    };
+    // Otherwise the word is probably a flag's value, as in `-config-dir config`.
+    command.get_arguments().any(|arg| arg.get_long() == Some(flag)).then_some(name)
 }
 
 /// Prints help, or clap's error. An unknown command gets a suggestion, or else the help for its command group.

@@ -99,11 +99,13 @@ fn diagnostic_cause(diagnostic: &str) -> String {
     }
 }
 
-/// Returns the file name and line of an error in the module's code. A provider's error starts with the resource instead.
+/// Returns the file and line of an error in the module's code. A provider's error starts with the resource instead.
 fn source_location(body: &str) -> Option<&str> {
     let location = body.lines().next()?.strip_prefix("  on ")?;
     let location = location.split_once(", in ").map_or(location, |(location, _)| location);
-    location.trim_end_matches(':').rsplit('/').next().filter(|location| !location.starts_with(" line "))
+    // One directory is enough to tell the module from the generated root module.
+    let start = location.rmatch_indices('/').nth(1).map_or(0, |(slash, _)| slash + 1);
+    Some(location[start..].trim_end_matches(':')).filter(|location| !location.starts_with(" line "))
 }
 
 /// Undoes Terraform's word wrapping: joins two lines if the second line's first word did not fit on the first.
@@ -131,11 +133,11 @@ fn output_cause(output: &str) -> Option<String> {
     if let Some(response) = lines.last().filter(|line| line.contains('{') && line.ends_with(" }")) {
         return Some(response.clone());
     }
-    let lines: Vec<&str> = lines.iter().map(|line| line.trim()).filter(|line| is_meaningful(line)).collect();
-    let tail = &lines[lines.len().saturating_sub(TAIL_LINES)..];
-    let start = tail.iter().rposition(|line| is_error_message(line)).unwrap_or(tail.len().checked_sub(1)?);
-    // A line that ends with a colon continues on the next one.
-    tail[start..].split_inclusive(|line| !line.ends_with(':')).next().map(|message| message.join(" "))
+    let lines: Vec<&str> = lines.iter().map(|line| line.trim()).collect();
+    let mut tail = (0..lines.len()).rev().filter(|index| is_meaningful(lines[*index])).take(TAIL_LINES);
+    let start = tail.clone().find(|index| is_error_message(lines[*index])).or_else(|| tail.next())?;
+    let mut messages = lines[start..].chunk_by(|line, next| line.ends_with(':') && is_meaningful(next));
+    messages.next().map(|message| message.join(" "))
 }
 
 /// Splits output into lines, with each pretty-printed JSON object on a single line.

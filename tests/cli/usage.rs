@@ -71,6 +71,7 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
         ("list", 127, "mean 'quorate task list' or 'quorate state list'"),
         ("config reload", 127, "mean 'quorate reload'?"),
         ("-json task list", 14, "after the command: 'quorate task list [options]'"),
+        ("-config-dir status -onse", 14, "'--once'"),
         ("-verison", 14, "mean 'quorate version'?"),
         ("status -jsno", 14, "'--json'"),
         ("task run --auto-aprove web", 14, "'--auto-approve'"),

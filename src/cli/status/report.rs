@@ -18,7 +18,7 @@ use crate::cli::client_error::ClientError;
 const WATCH_WAIT: &str = "2s";
 /// How long a new leader may take to load the tasks before `status` reports it as unresponsive.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(2);
-const NEW_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NEW_LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What `status` shows.
 pub(super) struct Report {
@@ -42,9 +42,11 @@ impl Report {
 pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
     let deadline = clock::now().mono + NEW_LEADER_WAIT;
     let mut report = fetch_once(client, index)?;
-    while report.is_waiting_for_leader() && clock::now().mono < deadline {
+    // `-watch` refreshes soon anyway.
+    while index.is_none() && report.is_waiting_for_leader() && clock::now().mono < deadline {
         std::thread::sleep(NEW_LEADER_POLL_INTERVAL);
-        report = fetch_once(client, None)?;
+        let Ok(newer_report) = fetch_once(client, None) else { break };
+        report = newer_report;
     }
     Ok(report)
 }

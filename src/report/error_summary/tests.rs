@@ -36,7 +36,7 @@ fn terraform_errors_show_their_cause() {
         (
             include_str!("fixtures/syntax.txt"),
             "Invalid expression: Expected the start of an expression, but found an invalid expression token. \
-             (main.tf line 3)",
+             (m/main.tf line 3)",
         ),
         ("no such workspace", "no such workspace"),
     ] {
@@ -57,6 +57,7 @@ fn commands_show_their_last_meaningful_line() {
             "exit code 3: commit failed: unknown zone",
         ),
         ("exit code 3: login\naccess denied\nSee error.log or https://lb.test/errors.", "access denied"),
+        ("login failed:\n  at main\n\ncleaning up", "login failed:"),
         ("exit code 2: connecting\n403 Forbidden\ncleaning up\nmake: *** [push] Error 1", "403 Forbidden"),
     ] {
         assert_eq!(summarize(error), expected);
