@@ -62,11 +62,9 @@ pub struct Finding {
     pub column: Option<usize>,
     /// Whether the finding is about a deprecated form that still works.
     pub deprecated: bool,
-}
-
-impl Finding {
-    /// The text that separates a task from the reason why it cannot run, in a message.
-    pub const CANNOT_RUN: &str = "cannot run:";
+    /// Whether the finding makes a task's runs fail on this machine.
+    #[serde(skip)]
+    pub fails_task: bool,
 }
 
 impl From<&Diagnostic> for Finding {
@@ -80,6 +78,7 @@ impl From<&Diagnostic> for Finding {
             line: location.map(|(_, line, _)| line),
             column: location.map(|(.., column)| column),
             deprecated: diagnostic.is_deprecated,
+            fails_task: false,
         }
     }
 }
@@ -146,7 +145,7 @@ impl Check {
                 out = out + "\nThe configuration is valid" + &warning_suffix + ".\n";
                 if !self.ok {
                     out += "An agent cannot start here: see `on this machine` above.\n";
-                } else if self.machine.iter().any(|finding| finding.message.contains(Finding::CANNOT_RUN)) {
+                } else if self.machine.iter().any(|finding| finding.fails_task) {
                     out += "A task cannot run here: see `on this machine` above.\n";
                 }
                 if self.terraform.as_ref().is_some_and(|binary| binary.needed && !binary.found) {

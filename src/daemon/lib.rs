@@ -56,7 +56,7 @@ use self::preflight::StartResources;
 use self::providers::TemplateClients;
 use self::reload::ConfigReloader;
 use self::service_manager::ServiceManager;
-use self::start_problem::{StartProblem, format_error_chain};
+use self::start_problem::{Impact, StartProblem, format_error_chain};
 
 /// Threads for everything but gossip, the disk and HTTP.
 const WORKER_THREADS: usize = 2;
@@ -172,14 +172,18 @@ fn resources_for_mode(mode: &Mode) -> StartResources {
 
 /// Logs all problems. Returns an exit code if any of them prevents startup.
 fn report_problems(problems: &[StartProblem]) -> Option<Exit> {
-    for problem in problems.iter().filter(|problem| !problem.is_reported_later) {
-        if problem.exit.is_some() {
-            tracing::error!("{}", problem.text);
-        } else {
-            tracing::warn!("{}", problem.text);
+    let mut first_exit = None;
+    for problem in problems {
+        match problem.impact {
+            Impact::Fatal(exit) => {
+                tracing::error!("{}", problem.text);
+                first_exit.get_or_insert(exit);
+            }
+            Impact::TaskFails | Impact::Warning => tracing::warn!("{}", problem.text),
+            Impact::InUse => {}
         }
     }
-    problems.iter().find_map(|problem| problem.exit)
+    first_exit
 }
 
 /// Runs the daemon until it stops.

@@ -13,7 +13,6 @@ use quorate_api::Addr;
 use quorate_base::secret::has_secret_argument;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_config::Finding;
 use quorate_config::{ADMIN_SOCKET, Settings};
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::revision::ModuleDefinition;
@@ -28,7 +27,7 @@ use quorate_terraform::template::{self, Lookup, RunTemplates};
 use quorate_terraform::{handler, module_syntax, module_variables, workspace};
 
 use super::exit::Exit;
-use super::start_problem::{StartProblem, format_error_chain};
+use super::start_problem::{Impact, StartProblem, format_error_chain};
 
 /// The resources that the agent will use at startup.
 #[derive(Debug, Clone, Copy)]
@@ -86,15 +85,14 @@ pub fn start_problems(
         add(vault::Client::check(vault).map_err(|error| StartProblem {
             text: error.to_string(),
             // Vault is needed only if there is a secret to read.
-            exit: needs_vault.then_some(Exit::Error),
-            is_reported_later: false,
+            impact: if needs_vault { Impact::Fatal(Exit::Error) } else { Impact::Warning },
         }));
     }
     // These templates are rendered at startup.
     let mut errors = Vec::from_iter(template_lookups.err().map(|error| error.to_string()));
     errors.extend(template::local_errors(settings.terraform.clone(), env));
     for text in errors {
-        add(Err(StartProblem { text, exit: Some(Exit::Error), is_reported_later: false }));
+        add(Err(StartProblem { text, impact: Impact::Fatal(Exit::Error) }));
     }
     for task in &settings.tasks {
         // This finds only what can be checked without a server.
@@ -162,8 +160,7 @@ pub fn secret_argument_warnings(settings: &Settings) -> Vec<StartProblem> {
 
 /// Creates a warning that a task's runs will fail. The agent still starts.
 fn cannot_run(task: &TaskSpec, reason: &str) -> StartProblem {
-    let text = format!("task {:?} {} {reason}", task.name, Finding::CANNOT_RUN);
-    StartProblem { text, exit: None, is_reported_later: false }
+    StartProblem { text: format!("task {:?} cannot run: {reason}", task.name), impact: Impact::TaskFails }
 }
 
 /// Returns the `PATH` of a task's runs.
@@ -189,7 +186,7 @@ fn check_api_address(settings: &Settings) -> Result<(), StartProblem> {
     quorate_api::listen::check(&settings.api.addr).map_err(|source| {
         let in_use = source.kind() == ErrorKind::AddrInUse;
         let text = format_error_chain(&quorate_api::ServeError::Bind { addr: settings.api.addr.clone(), source });
-        StartProblem { text, exit: (!in_use).then_some(Exit::Config), is_reported_later: in_use }
+        if in_use { StartProblem { text, impact: Impact::InUse } } else { StartProblem::error(text) }
     })
 }
 
@@ -241,11 +238,7 @@ fn check_audit_trail(settings: &audit::Settings, syslog: Option<&Syslog>) -> Res
         socket.connect().map_err(|error| {
             let text = format!("the audit trail cannot be written to the syslog: {error}");
             // Syslog may start later. With `required`, the agent would reject all changes until then.
-            if settings.required {
-                StartProblem::error(text)
-            } else {
-                StartProblem { text, exit: None, is_reported_later: false }
-            }
+            if settings.required { StartProblem::error(text) } else { StartProblem::warning(text) }
         })?;
     }
     Ok(())

@@ -10,35 +10,44 @@ use super::exit::Exit;
 pub struct StartProblem {
     /// The text that `start` logs.
     pub(crate) text: String,
-    /// The exit code of `start`, or `None` if startup continues.
-    pub(crate) exit: Option<Exit>,
-    /// Whether `start` will hit the same problem later and report it then.
-    pub(crate) is_reported_later: bool,
+    pub(crate) impact: Impact,
+}
+
+/// How a problem affects the agent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Impact {
+    /// `start` exits with this code.
+    Fatal(Exit),
+    /// The agent starts, but a task's runs fail.
+    TaskFails,
+    /// The agent starts.
+    Warning,
+    /// Another process, perhaps this agent itself, uses the resource. `start` reports that when it opens the resource.
+    InUse,
 }
 
 impl StartProblem {
     pub(crate) fn error(text: String) -> Self {
-        Self { text, exit: Some(Exit::Config), is_reported_later: false }
+        Self { text, impact: Impact::Fatal(Exit::Config) }
     }
 
     /// Creates a warning, which does not prevent startup.
     pub fn warning(text: String) -> Self {
-        Self { text, exit: None, is_reported_later: false }
+        Self { text, impact: Impact::Warning }
     }
 
     pub(crate) fn from_start_error(error: &StartError) -> Self {
-        let in_use = error.is_in_use();
-        Self { text: format_error_chain(error), exit: (!in_use).then_some(Exit::Config), is_reported_later: in_use }
+        let text = format_error_chain(error);
+        if error.is_in_use() { Self { text, impact: Impact::InUse } } else { Self::error(text) }
     }
 
     /// Converts the problem to a `config check` finding.
     pub fn finding(self) -> Finding {
         Finding {
-            severity: match (self.exit, self.is_reported_later) {
-                (Some(_), _) => "error",
-                (None, false) => "warning",
-                // The resource is only in use by another process, perhaps this agent itself.
-                (None, true) => "note",
+            severity: match self.impact {
+                Impact::Fatal(_) => "error",
+                Impact::TaskFails | Impact::Warning => "warning",
+                Impact::InUse => "note",
             },
             message: self.text,
             help: None,
@@ -46,6 +55,7 @@ impl StartProblem {
             line: None,
             column: None,
             deprecated: false,
+            fails_task: matches!(self.impact, Impact::TaskFails),
         }
     }
 }
