@@ -35,8 +35,8 @@ pub struct Adoption {
 /// Something that happened to the files of one task.
 #[derive(Debug)]
 pub(super) enum Event<'a> {
-    /// A follower reported its files.
-    Reported(&'a FilesReport, ReporterRole),
+    /// A follower reported files that the leader did not know it had.
+    Reported { agent: &'a str, files: Files, role: ReporterRole },
     /// The leader read its local files.
     LocalFilesRead(ReporterRole),
     /// The leader hashed its task block and module code, so that later edits can be distinguished from other changes.
@@ -70,9 +70,8 @@ impl Adoption {
         let agents = &leader.agents;
         let mut pending_changes = task.record.pending_changes.clone();
         match event {
-            Event::Reported(report, role) => {
-                let files = context.reported_change(report, role)?;
-                pending_changes.record_files(task, &report.agent, files, role, false, agents);
+            Event::Reported { agent, files, role } => {
+                pending_changes.record_files(task, agent, files, role, false, agents);
             }
             Event::LocalFilesRead(role) => {
                 let files = context.local_file_hashes();
@@ -175,9 +174,9 @@ impl<'a> AdoptionContext<'a> {
     }
 
     /// Returns the task's files from a report, unless they are already known or the follower must reload first.
-    fn reported_change(&self, report: &FilesReport, role: ReporterRole) -> Option<Files> {
+    pub(super) fn reported_change(&self, report: &FilesReport, role: ReporterRole) -> Result<Files, IgnoreReason> {
         if report.unloaded.contains(self.name) {
-            return None;
+            return Err(IgnoreReason::NeedsReload);
         }
         let pending_changes = &self.task.record.pending_changes;
         let mut files = report.tasks.get(self.name).cloned().unwrap_or_default();
@@ -187,7 +186,8 @@ impl<'a> AdoptionContext<'a> {
         {
             files.parts.clear();
         }
-        (*pending_changes.files_of(&report.agent) != files || role == ReporterRole::NewMachine).then_some(files)
+        let is_new = *pending_changes.files_of(&report.agent) != files || role == ReporterRole::NewMachine;
+        if is_new { Ok(files) } else { Err(IgnoreReason::Unchanged) }
     }
 
     fn local_file_hashes(&self) -> Files {

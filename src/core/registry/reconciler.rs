@@ -38,22 +38,19 @@ impl<'a> Reconciler<'a> {
 
     /// Like [`Self::record_report`], for a single task.
     pub fn record_reported_task(&mut self, name: &TaskName, report: &FilesReport, role: ReporterRole) -> Decision {
-        if self.handle_event(name, Event::Reported(report, role)) {
-            self.decide_and_apply(name, &report.agent)
-        } else {
-            Decision::Ignore(if report.unloaded.contains(name) {
-                IgnoreReason::NeedsReload
-            } else {
-                IgnoreReason::Unchanged
-            })
-        }
+        let files = match self.adoption_context(name).reported_change(report, role) {
+            Ok(files) => files,
+            Err(reason) => return Decision::Ignore(reason),
+        };
+        self.handle_event(name, Event::Reported { agent: &report.agent, files, role });
+        self.decide_and_apply(name, &report.agent)
     }
 
     /// Records the leader's local files of a task, and applies them if they have changed and need not wait for other
     /// agents.
     pub fn record_local_config(&mut self, name: &TaskName, role: ReporterRole) -> Decision {
-        if self.registry.needs_reload(name) {
-            return Decision::Ignore(IgnoreReason::NeedsReload);
+        if let Err(reason) = self.adoption_context(name).check_loaded() {
+            return Decision::Ignore(reason);
         }
         let decides_alone = self.adoption_context(name).leader_decides_alone(role);
         self.handle_event(name, Event::CodeHashed);
@@ -131,18 +128,18 @@ impl<'a> Reconciler<'a> {
     /// Creates a task from the leader's files without waiting for other agents, unless files already defined it. This
     /// is correct as long as no agent has reported its files. Files that need a reload create nothing.
     pub fn create_from_first_files(&mut self, name: &TaskName) -> Decision {
-        let Some(decision) = self.adoption_context(name).decide_for_first_leader() else {
-            return Decision::Ignore(IgnoreReason::Unchanged);
-        };
-        if matches!(decision, Decision::Ignore(IgnoreReason::NeedsReload)) {
-            warn!(
-                task = name.as_str(),
-                "task not created yet because its files changed after this agent loaded them: run `quorate reload`"
-            );
-        } else {
-            self.apply(name, &decision);
-            self.assume_all_have_local_config(name);
+        if let Err(reason) = self.adoption_context(name).check_first_files() {
+            if reason == IgnoreReason::NeedsReload {
+                warn!(
+                    task = name.as_str(),
+                    "task not created yet because its files changed after this agent loaded them: run `quorate reload`"
+                );
+            }
+            return Decision::Ignore(reason);
         }
+        let decision = self.adoption_context(name).decide_for_leader_only();
+        self.apply(name, &decision);
+        self.assume_all_have_local_config(name);
         decision
     }
 
@@ -156,12 +153,10 @@ impl<'a> Reconciler<'a> {
         AdoptionContext::new(name, self.registry, self.leader)
     }
 
-    /// Passes an event to the state machine and stores the resulting state. Returns whether the event added
-    /// information.
-    pub(super) fn handle_event(&mut self, name: &TaskName, event: Event<'_>) -> bool {
-        let Some(pending_changes) = self.next_pending_changes(name, event) else { return false };
+    /// Passes an event to the state machine and stores the resulting state.
+    pub(super) fn handle_event(&mut self, name: &TaskName, event: Event<'_>) {
+        let Some(pending_changes) = self.next_pending_changes(name, event) else { return };
         self.registry.set_pending_changes(name, self.leader.origin.at, pending_changes);
-        true
     }
 
     /// Like [`Self::handle_event`], with another change of the task in the same edit.

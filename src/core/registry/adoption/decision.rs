@@ -54,11 +54,7 @@ impl AdoptionContext<'_> {
         let pending_changes = &self.task.record.pending_changes;
         let agents = &self.leader.agents;
         if pending_changes.is_due(agents) {
-            if self.registry.needs_reload(self.name) {
-                Decision::Ignore(IgnoreReason::NeedsReload)
-            } else {
-                self.decide_for_leader_only()
-            }
+            self.check_loaded().map_or_else(Decision::Ignore, |()| self.decide_for_leader_only())
         } else if let Some(missing) = pending_changes.waits_for(agent, agents) {
             Decision::Wait(missing)
         } else if pending_changes.is_in_effect(pending_changes.files_of(agent)) {
@@ -68,17 +64,21 @@ impl AdoptionContext<'_> {
         }
     }
 
-    /// Decides whether the files of a cluster's first leader take effect. Returns `None` if they do not define the
-    /// task, or other files already did.
-    pub(in crate::registry) fn decide_for_first_leader(&self) -> Option<Decision> {
+    /// Checks that the module on the leader's disk belongs to the loaded configuration.
+    pub(in crate::registry) fn check_loaded(&self) -> Result<(), IgnoreReason> {
+        if self.registry.needs_reload(self.name) { Err(IgnoreReason::NeedsReload) } else { Ok(()) }
+    }
+
+    /// Checks that a cluster's first leader may create the task: its files define the task, and no earlier files did.
+    pub(in crate::registry) fn check_first_files(&self) -> Result<(), IgnoreReason> {
         if self.task.record.pending_changes.files_in_effect().definition.is_some()
             || self.registry.local_config.spec(self.name).is_none()
         {
-            None
-        } else if self.leader.stores_modules && self.registry.needs_reload(self.name) {
-            Some(Decision::Ignore(IgnoreReason::NeedsReload))
+            Err(IgnoreReason::Unchanged)
+        } else if self.leader.stores_modules {
+            self.check_loaded()
         } else {
-            Some(self.decide_for_leader_only())
+            Ok(())
         }
     }
 

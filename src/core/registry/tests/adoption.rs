@@ -6,9 +6,10 @@ use super::*;
 use crate::definition::spec::GlobalDefault;
 
 use Answer::{Adopt, Ignore, KeepOverride, Remove, Wait};
-use IgnoreReason::{NeedsReload, Outdated, Unchanged};
+use IgnoreReason::{NeedsReload, Outdated, StaleReading, Unchanged};
 use Step::{
-    Bootstrap, Delete, Deploy, DeployFiles, Down, Elect, OwnFilesOnly, Read, Reload, Replace, Restart, RollBack, Write,
+    Bootstrap, Delete, Deploy, DeployFiles, Down, Elect, OwnFilesOnly, Read, ReadHashes, Reload, Replace, Restart,
+    RollBack, Write,
 };
 
 /// Each row has the rule, the steps in a cluster whose leader is a1, the last decision, and the resulting revision (0
@@ -47,10 +48,15 @@ const RULES: &[(&str, &[Step], Answer, u64)] = &[
     ("both changed", &[Write(1, "code=2 zone=2"), Read(1)], Ignore(NeedsReload), 1),
     ("both changed on a follower", &[Write(2, "code=2 zone=2"), Read(2)], Ignore(NeedsReload), 1),
     ("both changed and were reloaded", &[Write(1, "code=2 zone=2"), Read(1), Reload(1, "code=2 zone=2")], Adopt, 2),
+    ("a complete change waits for the leader's reload", &[Reload(2, "zone=2"), Reload(3, "zone=2"), Elect(2), Write(2, "code=2 zone=3"), Read(2), Reload(1, "zone=2")], Ignore(NeedsReload), 1),
+    ("a revision needs the module's contents", &[Write(1, "code=2"), ReadHashes(1)], Ignore(StaleReading), 1),
+    ("the next read supplies them", &[Write(1, "code=2"), ReadHashes(1), Read(1)], Adopt, 2),
     ("a change before the first election", &[Write(1, "zone=2"), Bootstrap("")], Ignore(NeedsReload), 0),
     // What each agent supplies.
     ("a directory makes no revision", &[Reload(1, "dir=2")], Ignore(Unchanged), 1),
     ("a secret makes no revision", &[Reload(1, "password=2")], Ignore(Unchanged), 1),
+    ("an environment value makes no revision", &[Reload(1, "env=2")], Ignore(Unchanged), 1),
+    ("an environment variable's name does", &[Reload(1, "env_name=2")], Adopt, 2),
     ("arguments that differ from the start", &[Bootstrap("arg=1"), Replace(2, "arg=2")], Ignore(Unchanged), 1),
     ("a follower changes its own argument", &[Bootstrap("arg=1"), Replace(2, "arg=2"), Reload(2, "arg=3")], Ignore(Unchanged), 1),
     ("a follower changes a shared argument", &[Bootstrap("arg=1"), Reload(2, "arg=2")], Wait("a1 a3"), 1),
@@ -63,6 +69,7 @@ const RULES: &[(&str, &[Step], Answer, u64)] = &[
     ("a new machine waits for agents that are down", &[Down(3), Replace(2, "zone=2")], Wait("a1 a3"), 1),
     ("new machines' files take effect once all have them", &[Replace(2, "zone=2"), Replace(3, "zone=2"), Elect(2), Replace(1, "zone=2")], Adopt, 2),
     ("without stored modules each leader uses its own files", &[Reload(1, "zone=2"), OwnFilesOnly, Elect(2)], Adopt, 3),
+    ("without stored modules, both changed", &[OwnFilesOnly, Write(1, "code=2 zone=2"), Read(1)], Ignore(NeedsReload), 1),
 ];
 
 #[test]
@@ -94,6 +101,8 @@ enum Step {
     Write(usize, &'static str),
     /// The agent reads its module, as the leader does before a run.
     Read(usize),
+    /// The leader reads only its module's hashes, as it does if they matched the revision when the read started.
+    ReadHashes(usize),
     Reload(usize, &'static str),
     Restart(usize, &'static str),
     /// The agent gets a new data directory.
@@ -146,6 +155,8 @@ fn config(files: &str) -> Vec<TaskSpec> {
     spec.working_dir = value(files, "dir").into();
     spec.run.warn_behind = Some(Duration::from_secs(value(files, "default").parse().unwrap()));
     spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
+    let env = &mut spec.run.env.get_or_insert_default().set;
+    env.insert(format!("SITE_{}", value(files, "env_name")), value(files, "env").to_owned());
     vec![spec]
 }
 
@@ -154,6 +165,7 @@ struct Host {
     loaded: &'static str,
     /// The files on disk, if they changed after they were loaded.
     written: Option<&'static str>,
+    reads_only_hashes: bool,
     instance: u64,
     generation: u64,
 }
@@ -164,6 +176,7 @@ impl Host {
         let on_disk = config(files);
         for desired in registry.scan_requests() {
             let mut module_scan = Cluster::module_copy(value(files, "code"), value(files, "readme").parse().unwrap());
+            module_scan.packed.take_if(|_| self.reads_only_hashes);
             desired.check_config(&mut module_scan, || Some(&on_disk));
             registry.cache_module_scan(&desired.spec.name, module_scan);
         }
@@ -186,7 +199,10 @@ impl Site {
         match step {
             Bootstrap(files) => return Some(self.bootstrap(files)),
             Write(agent, files) => self.hosts[agent - 1].written = Some(files),
-            Read(agent) => return Some(self.report(agent)),
+            Read(agent) | ReadHashes(agent) => {
+                self.hosts[agent - 1].reads_only_hashes = matches!(step, ReadHashes(_));
+                return Some(self.report(agent));
+            }
             Reload(agent, files) | Restart(agent, files) | Replace(agent, files) => {
                 let host = &mut self.hosts[agent - 1];
                 (host.loaded, host.written) = (files, None);
