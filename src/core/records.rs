@@ -48,7 +48,7 @@ use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
 use crate::registry::{self, TaskRecord};
 use crate::revision::RevisionContent;
-use crate::rollout::ChainProgress;
+use crate::rollout::DependencyProgress;
 use crate::task::report::RunEvent;
 use crate::task::{AcceptedLoss, SeenNamesByQuery, TaskName};
 use crate::workspace::Workspace;
@@ -117,7 +117,7 @@ pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
 /// version.
 pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
 /// The instances and outputs of a chained task's last apply and of its later attempts.
-const PROGRESS: Record<ChainProgress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
+const PROGRESS: Record<DependencyProgress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",

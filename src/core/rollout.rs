@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::order::{ChangedInputs, HeldBack, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
-pub use self::progress::{ChainProgress, Effect};
+pub use self::progress::{DependencyProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{ClosedWindow, TaskWindows, Window};
 use crate::definition::Rollout;

@@ -25,7 +25,7 @@ pub fn set_peer_timeout(stream: &TcpStream, timeout: Duration) {
 }
 
 /// Lets the kernel close even an idle connection when its peer has not responded for `timeout`.
-pub fn probe_peer(stream: &TcpStream, timeout: Duration) {
+pub fn enable_keepalive(stream: &TcpStream, timeout: Duration) {
     const INTERVAL: Duration = Duration::from_secs(2);
     set_peer_timeout(stream, timeout);
     let outcome =

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_base::clock;
-use quorate_peer::keepalive::probe_peer;
+use quorate_peer::keepalive::enable_keepalive;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -102,13 +102,13 @@ pub(crate) struct TrackedStream {
     /// Whether the table records that the client is not reading.
     is_blocked: bool,
     /// Whether the kernel probes the client, as [`Presence::is_watched`] asks.
-    is_probed: bool,
+    has_keepalive: bool,
 }
 
 impl TrackedStream {
     pub(crate) fn new(stream: Stream, table_entry: TableEntry) -> Self {
         table_entry.set_phase(Phase::New);
-        Self { stream, table_entry, head: HeadScanner::default(), is_blocked: false, is_probed: false }
+        Self { stream, table_entry, head: HeadScanner::default(), is_blocked: false, has_keepalive: false }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -143,12 +143,12 @@ impl TrackedStream {
         }
     }
 
-    fn probe_if_watched(&mut self) {
+    fn enable_keepalive_if_watched(&mut self) {
         if self.table_entry.presence.is_watched()
-            && !std::mem::replace(&mut self.is_probed, true)
+            && !std::mem::replace(&mut self.has_keepalive, true)
             && let Some(stream) = self.stream.tcp()
         {
-            probe_peer(stream, DISCONNECT_GRACE);
+            enable_keepalive(stream, DISCONNECT_GRACE);
         }
     }
 
@@ -239,7 +239,7 @@ impl AsyncWrite for TrackedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The server flushes each time it has polled a handler.
-        self.probe_if_watched();
+        self.enable_keepalive_if_watched();
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),

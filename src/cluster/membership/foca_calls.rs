@@ -65,7 +65,7 @@ impl Membership {
         self.stats.backlog = self.swim.foca.updates_backlog();
         if self.stats.backlog > 0 {
             // Wait briefly, so that a burst of updates is batched into the same packets.
-            self.timers.wake_gossip(self.settings.timing.gossip_period / 10, now);
+            self.timers.resume_gossip(self.settings.timing.gossip_period / 10, now);
         }
         self.stats.health = self.health.score();
     }

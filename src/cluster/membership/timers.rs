@@ -77,13 +77,13 @@ impl Timers {
         self.swim.insert((now + delay, class(&timer), self.sequence), PendingTimer { timer, scheduled_at: now });
     }
 
-    /// Keeps the gossip timer until [`Self::wake_gossip`].
+    /// Keeps the gossip timer until [`Self::resume_gossip`].
     pub(super) fn suspend_gossip(&mut self, gossip: Timer<Peer>) {
         self.suspended_gossip = Some(gossip);
     }
 
     /// Resumes the suspended gossip timer when there are updates to send.
-    pub(super) fn wake_gossip(&mut self, delay: Duration, now: Duration) {
+    pub(super) fn resume_gossip(&mut self, delay: Duration, now: Duration) {
         if let Some(timer) = self.suspended_gossip.take() {
             self.submit(timer, delay, now);
         }
@@ -225,8 +225,8 @@ mod tests {
         let mut timers = Timers::default();
         timers.suspend_gossip(Timer::PeriodicGossip(0));
         assert!(timers.next().is_none());
-        timers.wake_gossip(ms(10), ms(500));
-        timers.wake_gossip(ms(10), ms(505));
+        timers.resume_gossip(ms(10), ms(500));
+        timers.resume_gossip(ms(10), ms(505));
         assert_eq!(timers.next(), Some((ms(510), "gossip")));
         assert!(timers.pop(ms(510)).is_some() && timers.pop(ms(600)).is_none());
     }

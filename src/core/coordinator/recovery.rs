@@ -39,7 +39,7 @@ use crate::records::{
     history,
 };
 use crate::registry::ModuleScans;
-use crate::rollout::ChainProgress;
+use crate::rollout::DependencyProgress;
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::{AcceptedLoss, PreviousRunWait, RunId, SavedHistory, TaskName, Trigger};
@@ -70,7 +70,7 @@ pub struct RecoveredData {
     after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
-    progress: BTreeMap<TaskName, ChainProgress>,
+    progress: BTreeMap<TaskName, DependencyProgress>,
     ineligible: BTreeSet<MemberId>,
     resignations: BTreeMap<MemberId, records::Resignations>,
     term: LeaderState,

@@ -28,7 +28,7 @@ use crate::task::{Outcome, RunId, RunKind, StartAttempt, TaskName, Trigger};
 
 /// The maximum number of retries for a revision that is not validated yet, because the current revision cannot run in
 /// the meantime.
-const CANDIDATE_RETRIES: u32 = 2;
+const VALIDATION_RETRIES: u32 = 2;
 
 /// What the driver must read before the leader assigns a revision to a run.
 #[derive(Debug, Clone, Default)]
@@ -421,7 +421,7 @@ pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome
         && kind != RunKind::Inspect
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.registry.id(task) == Some(id))
-        && (!state.tasks.view().is_in_progress(run) || attempt >= CANDIDATE_RETRIES)
+        && (!state.tasks.view().is_in_progress(run) || attempt >= VALIDATION_RETRIES)
     {
         let mut reason = format!("`quorate task logs -run {run} {task}` shows the error");
         if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
@@ -430,7 +430,7 @@ pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome
         }
         state.registry.reject(task, revision.number, reason, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {
-            state.tasks.requests().reopen_requests(task, state.time.moment());
+            state.tasks.requests().requeue_requests(task, state.time.moment());
         }
     }
 }

@@ -11,14 +11,14 @@ use crate::definition::TaskSpec;
 use crate::journal::Journal;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::wait::WaitPoll;
-use crate::rollout::{ChainProgress, Outputs, RolloutOrder, Targets};
+use crate::rollout::{DependencyProgress, Outputs, RolloutOrder, Targets};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunKind, TaskName};
 
 /// Restores the chains and targets from the registers. Each unfinished run holds its targets until `recovery` closes
 /// it.
 pub(super) fn recover(
-    mut stored_progress: BTreeMap<TaskName, ChainProgress>,
+    mut stored_progress: BTreeMap<TaskName, DependencyProgress>,
     journal: &Journal,
     epoch: Epoch,
     state: &mut State,

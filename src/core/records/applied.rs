@@ -20,7 +20,7 @@ use super::{
     Undecodable, Values,
 };
 use crate::cluster::{ClusterVersion, Feature};
-use crate::rollout::ChainProgress;
+use crate::rollout::DependencyProgress;
 use crate::task::{SavedHistory, SeenNamesByQuery, TaskName};
 
 /// Maximum size of a value that contains full instances. A rejected write would block all later ones.
@@ -82,7 +82,7 @@ pub(crate) fn read_sync(
 }
 
 /// Reads what each task in a dependency chain has applied and attempted.
-pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, ChainProgress> {
+pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, DependencyProgress> {
     PROGRESS.decode_all(values, undecodable)
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn delete_full_inputs(task: &str, version: &ClusterVersion) -> Option
 
 /// Returns the write for what a task in a dependency chain has applied and attempted, omitting the instances if there
 /// are too many. Pass `None` if the task left the chain.
-pub(crate) fn progress(task: &str, progress: Option<&ChainProgress>) -> Entry {
+pub(crate) fn progress(task: &str, progress: Option<&DependencyProgress>) -> Entry {
     let Some(progress) = progress else { return PROGRESS.delete(task) };
     let full_entry = PROGRESS.put(task, progress);
     if fits(&full_entry) { full_entry } else { PROGRESS.put(task, &progress.without_instances()) }

@@ -31,7 +31,7 @@ pub(super) use self::fallback::RESPONSE_TIMEOUT;
 use self::position::{ChainPosition, chain_positions, needs_position};
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances};
-use super::progress::{self, ChainAttempt, ChainProgress, Effect, InstancesByQuery, ListedInstance, Provenance};
+use super::progress::{self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, ListedInstance, Provenance};
 use crate::definition::{Data, Instance, Query, QueryResult, TaskSpec};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
@@ -48,12 +48,12 @@ pub struct RolloutOrder {
     /// Whether the chain positions reflect the current task definitions.
     has_current_positions: bool,
     are_fallbacks_disabled: bool,
-    nodes: BTreeMap<TaskName, ChainNode>,
+    nodes: BTreeMap<TaskName, DependencyNode>,
     /// The names that tasks depend on, whether or not such a task exists.
     dependencies: BTreeSet<TaskName>,
     /// The tasks that consume outputs.
     output_consumers: Vec<TaskName>,
-    /// The tasks by their [`ChainNode::timer`].
+    /// The tasks by their [`DependencyNode::timer`].
     timers: BTreeSet<(Duration, TaskName)>,
     /// The instances in the latest response to each query of the tracked tasks.
     source_instances: BTreeMap<Query, Instances>,
@@ -69,9 +69,9 @@ pub struct RolloutOrder {
 
 /// The ordering state of one task.
 #[derive(Debug, Default)]
-struct ChainNode {
+struct DependencyNode {
     position: ChainPosition,
-    progress: ChainProgress,
+    progress: DependencyProgress,
     /// The IDs of the instances that the task is guaranteed to have and may have, cached from `progress`.
     definitely_applied: IdSet,
     possibly_applied: IdSet,
@@ -116,12 +116,17 @@ pub struct ChangedInputs {
 
 impl RolloutOrder {
     /// Loads the stored progress for the leader of `epoch`. Records older than `restore_epoch` come from a snapshot.
-    pub fn new(stored: BTreeMap<TaskName, ChainProgress>, epoch: Epoch, restore_epoch: Epoch, rules: Rules) -> Self {
-        let node = |(task, progress): (TaskName, ChainProgress)| {
+    pub fn new(
+        stored: BTreeMap<TaskName, DependencyProgress>,
+        epoch: Epoch,
+        restore_epoch: Epoch,
+        rules: Rules,
+    ) -> Self {
+        let node = |(task, progress): (TaskName, DependencyProgress)| {
             let notified_successes = progress.preceding_successes().clone();
             let is_restored = progress.epoch < restore_epoch.0;
-            let mut node = ChainNode { progress, notified_successes, ..ChainNode::default() };
-            node.update(if is_restored { ChainProgress::mark_restored } else { |_: &mut ChainProgress| () });
+            let mut node = DependencyNode { progress, notified_successes, ..DependencyNode::default() };
+            node.update(if is_restored { DependencyProgress::mark_restored } else { |_: &mut DependencyProgress| () });
             (task, node)
         };
         Self { rules, epoch, nodes: stored.into_iter().map(node).collect_map(), ..Self::default() }
@@ -179,7 +184,7 @@ impl RolloutOrder {
 
     /// Records that one of the task's queries has a new response, started failing, or recovered.
     pub fn record_result(&mut self, task: &TaskName) {
-        let Some(ChainNode { position, .. }) = self.nodes.get(task) else { return };
+        let Some(DependencyNode { position, .. }) = self.nodes.get(task) else { return };
         self.outdated.extend(position.downstream.iter().chain(&position.upstream).chain([task]).cloned());
     }
 
@@ -295,7 +300,7 @@ impl RolloutOrder {
     }
 
     /// Returns the next record to persist. A `None` value means that the record must be deleted.
-    pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&ChainProgress>)> {
+    pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&DependencyProgress>)> {
         let task = self.unsaved.pop_first()?;
         let progress = self.nodes.get(&task).map(|node| &node.progress);
         Some((task, progress))
@@ -355,7 +360,8 @@ impl RolloutOrder {
     /// removal.
     pub fn upstream_tasks_to_wait_for(&self, task: &str, triggered_at: Duration) -> impl Iterator<Item = &TaskName> {
         let node = self.nodes.get(task).filter(|node| !node.choice.as_ref().is_some_and(ChosenInstances::has_removals));
-        let has_tried = move |node: &ChainNode| node.last_attempt.is_some_and(|times| times.chosen_at >= triggered_at);
+        let has_tried =
+            move |node: &DependencyNode| node.last_attempt.is_some_and(|times| times.chosen_at >= triggered_at);
         let providers = node.into_iter().flat_map(|node| &node.position.output_providers);
         providers.filter(move |name| !self.nodes.get(*name).is_none_or(has_tried))
     }
@@ -408,8 +414,9 @@ impl RolloutOrder {
 
     /// Returns the tasks whose outputs or instances are unknown but needed by their dependents.
     pub fn tasks_needed_by_dependents(&self) -> BTreeSet<TaskName> {
-        let lacks_instances =
-            |node: &ChainNode| !node.position.downstream.is_empty() && node.progress.provenance != Provenance::Success;
+        let lacks_instances = |node: &DependencyNode| {
+            !node.position.downstream.is_empty() && node.progress.provenance != Provenance::Success
+        };
         let missing = self.nodes.iter().filter(|(_, node)| node.is_missing_outputs() || lacks_instances(node));
         missing.filter(|(_, node)| !node.position.dependents.is_empty()).map(|(task, _)| task.clone()).collect_set()
     }
@@ -438,7 +445,7 @@ impl RolloutOrder {
         let is_enabled = !self.are_fallbacks_disabled && self.rules.is_enabled(Rule::StaleSourceKeepsInstances);
         let mut changed = BTreeSet::new();
         for task in &self.outdated {
-            let Some(ChainNode { position, progress, fallbacks, .. }) = self.nodes.get_mut(task) else {
+            let Some(DependencyNode { position, progress, fallbacks, .. }) = self.nodes.get_mut(task) else {
                 continue;
             };
             let applied = progress.last_applied().filter(|_| is_enabled && position.is_pool);
@@ -486,7 +493,7 @@ impl RolloutOrder {
         tasks.iter().filter_map(|task| Some((task.clone(), self.nodes.get(task)?.progress.success?))).collect_map()
     }
 
-    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut ChainProgress)) {
+    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut DependencyProgress)) {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.progress.epoch = self.epoch.0;
         node.update(change);
@@ -499,8 +506,8 @@ impl RolloutOrder {
     }
 }
 
-impl ChainNode {
-    fn update(&mut self, change: impl FnOnce(&mut ChainProgress)) {
+impl DependencyNode {
+    fn update(&mut self, change: impl FnOnce(&mut DependencyProgress)) {
         change(&mut self.progress);
         (self.definitely_applied, self.possibly_applied) = self.progress.bounds();
     }

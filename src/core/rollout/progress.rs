@@ -36,7 +36,7 @@ pub(super) struct ListedInstance<'a> {
 /// The instances and outputs that a task has applied. The derived serialization is the plain format in `stored.rs`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
-pub struct ChainProgress {
+pub struct DependencyProgress {
     /// The epoch of the leader that wrote this record.
     pub(super) epoch: u64,
     #[serde(rename = "basis")]
@@ -106,7 +106,7 @@ pub enum Effect {
     None,
 }
 
-impl ChainProgress {
+impl DependencyProgress {
     /// Returns the instances that the task is guaranteed to have, and those that it may have.
     pub(super) fn bounds(&self) -> (IdSet, IdSet) {
         let mut certain = Arc::clone(&self.certain);

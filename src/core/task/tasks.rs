@@ -59,7 +59,7 @@ use super::{
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
-use crate::rollout::{ChainProgress, RolloutBlocks};
+use crate::rollout::{DependencyProgress, RolloutBlocks};
 use crate::rules::{Rule, Rules};
 
 /// Why a task operation was rejected. A rejected operation has no effect.
@@ -390,7 +390,7 @@ impl Tasks {
     }
 
     /// The next task in a chain whose progress must be stored, or deleted if it is `None`.
-    pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&ChainProgress>)> {
+    pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&DependencyProgress>)> {
         self.sources.order.poll_unsaved()
     }
 

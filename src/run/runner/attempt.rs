@@ -305,8 +305,8 @@ impl From<Outcome> for AttemptResult {
 fn outcome_line(outcome: &Outcome) -> String {
     /// Maximum length in bytes. The full reason appears earlier in the log.
     const MAX: usize = 400;
-    let with_label = |label: &str, with_label: &str| {
-        let first_line = with_label.trim().lines().next().unwrap_or_default();
+    let with_label = |label: &str, reason: &str| {
+        let first_line = reason.trim().lines().next().unwrap_or_default();
         let first_line = &first_line[..first_line.floor_char_boundary(MAX)];
         if first_line.starts_with(label) { first_line.to_owned() } else { format!("{label}: {first_line}") }
     };

@@ -130,7 +130,7 @@ impl StateGuard<'_> {
                 delivery = state.deliver().await;
             }
             if matches!(delivery, Delivery::Postponed | Delivery::NoResponse) {
-                state.deliver_later(Some(self.run.processes.exits.begin_delivery(self.run.start.run)));
+                state.upload_in_background(Some(self.run.processes.exits.begin_delivery(self.run.start.run)));
             }
             deliveries.push(delivery);
         }
@@ -208,7 +208,7 @@ impl StateGuard<'_> {
 
 /// Delivers, at startup, the unsaved states of runs whose agent died on this machine. Scans three times, because the
 /// old runs may still be stopping. `working_dir` contains the directories of tasks created through the API.
-pub(super) async fn deliver_orphaned(
+pub(super) async fn upload_orphaned(
     tasks: Vec<TaskSpec>,
     working_dir: PathBuf,
     service: &Arc<ClusterState>,
@@ -226,7 +226,7 @@ pub(super) async fn deliver_orphaned(
         dirs.extend(configured_dirs.clone());
         for (dir, task) in dirs {
             let unsaved_states = UnsavedState::find(service.clone(), me.clone(), task.into(), dir);
-            unsaved_states.await.into_iter().for_each(|state| state.deliver_later(None));
+            unsaved_states.await.into_iter().for_each(|state| state.upload_in_background(None));
         }
     }
 }

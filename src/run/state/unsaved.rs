@@ -139,7 +139,7 @@ impl UnsavedState {
     }
 
     /// Retries in the background until a leader has decided. `delivery_guard` is dropped on the first response.
-    pub(crate) fn deliver_later(mut self, mut delivery_guard: Option<PendingDelivery>) {
+    pub(crate) fn upload_in_background(mut self, mut delivery_guard: Option<PendingDelivery>) {
         runtime::spawn(async move {
             while let delivery @ (Delivery::Postponed | Delivery::NoResponse) = self.deliver().await {
                 delivery_guard.take_if(|_| delivery == Delivery::Postponed);

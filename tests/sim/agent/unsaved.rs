@@ -103,7 +103,7 @@ impl World {
         for delay in [0, 3 * SECOND, 6 * SECOND] {
             self.deliver_after(life, delay, move |world| {
                 for file in world.unsaved.find(life.host) {
-                    world.deliver_later(life, file, None);
+                    world.upload_in_background(life, file, None);
                 }
             });
         }
@@ -122,12 +122,12 @@ impl World {
             if delivery == Delivery::Unanswered && !world.has_authority(life, token.run) {
                 for file in files {
                     world.update_exits(life, |exits| exits.begin_delivery(token.run));
-                    world.deliver_later(life, file, Some(token.run));
+                    world.upload_in_background(life, file, Some(token.run));
                 }
                 return then(world, StateResponse::Unknown("a state is not stored yet".to_owned()));
             }
             if delivery == Delivery::Postponed {
-                world.deliver_later(life, file, None);
+                world.upload_in_background(life, file, None);
             }
             files.pop_if(|_| delivery != Delivery::Unanswered);
             world.deliver_and_settle(life, token, files, then);
@@ -148,13 +148,13 @@ impl World {
     }
 
     /// Delivers a file in the background. `withheld` is the run whose exit report waits for the first response.
-    fn deliver_later(&mut self, life: ProcessId, file: usize, mut withheld: Option<RunId>) {
+    fn upload_in_background(&mut self, life: ProcessId, file: usize, mut withheld: Option<RunId>) {
         let next = move |world: &mut Self, delivery| {
             if let Some(run) = withheld.take_if(|_| delivery != Delivery::Unanswered) {
                 world.update_exits(life, |exits| exits.end_delivery(run));
             }
             if delivery != Delivery::Decided {
-                world.deliver_after(life, 500 * MS, move |world| world.deliver_later(life, file, withheld));
+                world.deliver_after(life, 500 * MS, move |world| world.upload_in_background(life, file, withheld));
             }
         };
         self.deliver_file(life, file, Box::new(next));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
-use super::{ChainNode, ResultsByQuery};
+use super::{DependencyNode, ResultsByQuery};
 use crate::definition::{Data, Instance, Query, QueryResult};
 use crate::ids::TaskName;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
@@ -101,7 +101,7 @@ impl ChosenInstances {
 
 /// The context needed to choose a task's instances.
 pub(super) struct Chooser<'a> {
-    pub(super) nodes: &'a BTreeMap<TaskName, ChainNode>,
+    pub(super) nodes: &'a BTreeMap<TaskName, DependencyNode>,
     pub(super) results: &'a ResultsByQuery,
     /// The instances in the latest response to each query.
     pub(super) source_instances: &'a BTreeMap<Query, Instances>,
@@ -113,7 +113,7 @@ pub(super) struct Chooser<'a> {
 /// An earlier or later task.
 struct RelatedTask<'a> {
     name: &'a TaskName,
-    node: &'a ChainNode,
+    node: &'a DependencyNode,
     /// The instances returned by the queries that this task does not share with the task being evaluated.
     other_instances: BTreeSet<InstanceId>,
 }
@@ -123,7 +123,7 @@ type RetainedInstances<'a> = BTreeMap<String, ListedInstance<'a>>;
 
 impl<'a> Chooser<'a> {
     /// Chooses the instances for one task. Returns `None` if a response is missing.
-    pub(super) fn choose(&self, node: &'a ChainNode) -> Option<ChosenInstances> {
+    pub(super) fn choose(&self, node: &'a DependencyNode) -> Option<ChosenInstances> {
         let discovered = node.listed_instances(self.source_instances)?;
         let previous = node.choice.as_ref();
         let mut choice = ChosenInstances {
@@ -162,15 +162,15 @@ impl<'a> Chooser<'a> {
         Some(choice)
     }
 
-    /// Returns the response or fallback for a query from [`ChainNode::listed_instances`].
-    fn result(&self, node: &'a ChainNode, query: &Query) -> &'a QueryResult {
+    /// Returns the response or fallback for a query from [`DependencyNode::listed_instances`].
+    fn result(&self, node: &'a DependencyNode, query: &Query) -> &'a QueryResult {
         node.fallbacks.get(query).map_or_else(|| &self.results[query], |fallback| &fallback.result)
     }
 
     /// Returns the source's instances that must still be withheld from a task.
     fn withheld_instances<'b>(
         &self,
-        node: &'a ChainNode,
+        node: &'a DependencyNode,
         discovered: &'b InstancesByQuery,
         retained: &RetainedInstances<'_>,
         choice: &mut ChosenInstances,
@@ -215,7 +215,7 @@ impl<'a> Chooser<'a> {
     /// Returns the departing instances that a later task must remove first.
     fn retained_for_downstream(
         &self,
-        node: &'a ChainNode,
+        node: &'a DependencyNode,
         departing: &[ListedInstance<'a>],
         choice: &mut ChosenInstances,
     ) -> RetainedInstances<'a> {
@@ -247,7 +247,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Returns the shortest `remove_within` among this task and the tasks between it and `downstream`.
-    fn removal_limit(&self, node: &ChainNode, downstream: &TaskName, instance: &Instance) -> Option<Duration> {
+    fn removal_limit(&self, node: &DependencyNode, downstream: &TaskName, instance: &Instance) -> Option<Duration> {
         let downstream_nodes = node.position.downstream.iter().filter_map(|name| self.nodes.get(name));
         let intermediate = downstream_nodes
             .chain([node])
@@ -260,7 +260,7 @@ impl<'a> Chooser<'a> {
 
     /// Returns the old addresses of moved instances, if `min_instances` prevents this task from dropping them. The task
     /// can only replace them, so earlier tasks must not wait for it.
-    fn irremovable_instances(&self, node: &ChainNode) -> BTreeSet<InstanceId> {
+    fn irremovable_instances(&self, node: &DependencyNode) -> BTreeSet<InstanceId> {
         let min = node.position.min_instances;
         let discovered = match node.listed_instances(self.source_instances) {
             Some(discovered) if min > 0 => discovered,
@@ -279,7 +279,7 @@ impl<'a> Chooser<'a> {
     /// Returns an earlier task that must apply a new instance before this task receives it.
     fn blocking_upstream_task(
         &self,
-        node: &ChainNode,
+        node: &DependencyNode,
         upstream_tasks: &[RelatedTask<'a>],
         entry: ListedInstance<'_>,
         choice: &mut ChosenInstances,
@@ -327,7 +327,7 @@ impl<'a> Chooser<'a> {
     /// allocation.
     fn build_results(
         &self,
-        node: &'a ChainNode,
+        node: &'a DependencyNode,
         choice: &mut ChosenInstances,
         discovered: &InstancesByQuery,
         chosen: &[ListedInstance<'_>],
@@ -365,7 +365,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Looks up these earlier or later tasks. Returns none if the ordering rule is disabled.
-    fn related_tasks(&self, node: &ChainNode, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
+    fn related_tasks(&self, node: &DependencyNode, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<RelatedTask<'a>> {
         if !self.rules.is_enabled(rule) {
             return Vec::new();
         }
@@ -384,7 +384,7 @@ impl<'a> Chooser<'a> {
 }
 
 /// Returns the instances that a task may have applied but its source does not list, latest version first.
-fn removed_instances<'a>(node: &'a ChainNode, discovered: &InstancesByQuery) -> Vec<ListedInstance<'a>> {
+fn removed_instances<'a>(node: &'a DependencyNode, discovered: &InstancesByQuery) -> Vec<ListedInstance<'a>> {
     let removed = difference(&node.possibly_applied, &ids(discovered));
     if removed.is_empty() {
         return Vec::new();
@@ -404,7 +404,7 @@ fn moved_instances(departing: &[ListedInstance<'_>], discovered: &InstancesByQue
 /// drop below `min_instances`. Like that guard, this counts all of the task's services together. The first rule also
 /// applies per site, because the other sites in a pool may be down.
 fn retain_last_instances<'a>(
-    node: &ChainNode,
+    node: &DependencyNode,
     removed: impl Iterator<Item = ListedInstance<'a>>,
     chosen: &[ListedInstance<'_>],
     withheld: &[ListedInstance<'_>],

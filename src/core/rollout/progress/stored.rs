@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ChainAttempt, ChainProgress, InstancesByQuery, Provenance, ids};
+use super::{ChainAttempt, DependencyProgress, InstancesByQuery, Provenance, ids};
 use crate::definition::Query;
 use crate::ids::RunId;
 use crate::rollout::instances::{Chunk, InstanceId, Instances, difference};
@@ -25,8 +25,8 @@ type Positions = Vec<(Query, Vec<usize>)>;
 struct StoredProgress {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     packed: Option<PackedProgress>,
-    #[serde(flatten, with = "ChainProgress")]
-    plain: ChainProgress,
+    #[serde(flatten, with = "DependencyProgress")]
+    plain: DependencyProgress,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,7 +46,7 @@ struct PackedProgress {
     at_success: Option<(Option<RunId>, Positions)>,
 }
 
-impl Serialize for ChainProgress {
+impl Serialize for DependencyProgress {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.possibly_applied().nth(MAX_INLINE_INSTANCES).is_none() {
             return Self::serialize(self, serializer);
@@ -56,7 +56,7 @@ impl Serialize for ChainProgress {
     }
 }
 
-impl<'de> Deserialize<'de> for ChainProgress {
+impl<'de> Deserialize<'de> for DependencyProgress {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let StoredProgress { packed, plain } = StoredProgress::deserialize(deserializer)?;
         match packed {
@@ -69,7 +69,7 @@ impl<'de> Deserialize<'de> for ChainProgress {
 }
 
 impl PackedProgress {
-    fn from_progress(progress: &ChainProgress) -> Self {
+    fn from_progress(progress: &DependencyProgress) -> Self {
         let mut chunks = Vec::new();
         let mut chunk_indexes = BTreeMap::new();
         let mut position = |chunk: Chunk| {
@@ -100,7 +100,7 @@ impl PackedProgress {
         }
     }
 
-    fn unpack(self, plain: ChainProgress) -> Option<ChainProgress> {
+    fn unpack(self, plain: DependencyProgress) -> Option<DependencyProgress> {
         let unpack_query = |(query, positions): (Query, Vec<usize>)| {
             let chunks: Option<Vec<&Chunk>> = positions.into_iter().map(|index| self.chunks.get(index)).collect();
             Some((query, Instances::from_chunks(&chunks?)?))
@@ -117,7 +117,7 @@ impl PackedProgress {
             None => None,
         };
         let certain = Arc::new(&*ids(&possible) - &self.uncertain);
-        Some(ChainProgress { provenance: self.provenance, certain, possible, at_success, attempt, ..plain })
+        Some(DependencyProgress { provenance: self.provenance, certain, possible, at_success, attempt, ..plain })
     }
 }
 
@@ -140,7 +140,7 @@ mod tests {
             let stored = json!(progress);
             assert_eq!(stored.get("packed").is_some(), is_packed);
             assert!(stored.to_string().len() < 100_000);
-            assert_eq!(serde_json::from_str::<ChainProgress>(&stored.to_string()).unwrap(), progress);
+            assert_eq!(serde_json::from_str::<DependencyProgress>(&stored.to_string()).unwrap(), progress);
         }
     }
 
@@ -149,12 +149,12 @@ mod tests {
         let mut stored = json!(after_a_failure(3_000));
         assert_eq!(stored["basis"], "restored");
         stored["epoch"] = 2.into();
-        let read: ChainProgress = serde_json::from_value(stored).unwrap();
+        let read: DependencyProgress = serde_json::from_value(stored).unwrap();
         assert_eq!((read.provenance, read.possibly_applied().count()), (Provenance::Restored, 0));
     }
 
-    fn after_a_failure(count: u16) -> ChainProgress {
-        let mut progress = ChainProgress::default();
+    fn after_a_failure(count: u16) -> DependencyProgress {
+        let mut progress = DependencyProgress::default();
         progress.begin_attempt(attempt(0..count));
         progress.end_attempt(Effect::Applied);
         progress.begin_attempt(attempt(1..count + 1));

@@ -161,7 +161,7 @@ impl RequestHandler<'_> {
 
     /// Requeues the requests of the run that just failed, which still bypass the same obstacles. Call it before the
     /// next scheduling pass, which would respond to them.
-    pub(crate) fn reopen_requests(&mut self, task: &str, at: Moment) {
+    pub(crate) fn requeue_requests(&mut self, task: &str, at: Moment) {
         let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.definition.may_run()) else {
             return;
         };
