@@ -148,7 +148,7 @@ impl Runner {
         prepare::write_disabled_tasks(tasks, &self.terraform, &self.environment, &self.state).await;
     }
 
-    /// Delivers unsaved Terraform states left on disk. See [`unsaved_state::upload_orphaned`].
+    /// Uploads unsaved Terraform states left on disk. See [`unsaved_state::upload_orphaned`].
     pub async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
         if self.state.is_cluster_stored && self.terraform.settings.backend.is_none() {
             unsaved_state::upload_orphaned(tasks, working_dir, &self.state.service, &self.me).await;

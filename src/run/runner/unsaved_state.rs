@@ -24,7 +24,7 @@ use super::attempt_error::AttemptError;
 use super::run_context::RunContext;
 use super::working_dir::WorkingDir;
 use crate::state::service::ClusterState;
-use crate::state::unsaved::{Delivery, RETRY_DELAY, UnsavedState};
+use crate::state::unsaved::{RETRY_DELAY, UnsavedState, UploadResult};
 
 /// The delay before each attempt to push a state to a configured backend that has just failed.
 const PUSH_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Duration::from_secs(10)];
@@ -43,10 +43,10 @@ pub(super) struct StateGuard<'a> {
 }
 
 impl StateGuard<'_> {
-    /// Delivers unsaved states from earlier runs before the first step, and stops the run if the task is then on hold.
+    /// Uploads unsaved states from earlier runs before the first step, and stops the run if the task is then on hold.
     pub(super) async fn check_state_is_current(&self) -> Result<ErroredStateMtime, AttemptError> {
         let has_cluster_state = self.workspace.has_cluster_state();
-        if has_cluster_state && self.run.wait_for(self.deliver_unsaved()).await?.contains(&Delivery::NoResponse) {
+        if has_cluster_state && self.run.wait_for(self.upload_unsaved()).await?.contains(&UploadResult::NoResponse) {
             return Err(AttemptError::Interrupted("an earlier run left a state that is not stored yet".to_owned()));
         }
         match self.run.wait_for(self.report_no_live_process()).await? {
@@ -74,16 +74,16 @@ impl StateGuard<'_> {
     ) -> AttemptError {
         let has_errored_file =
             errored_state_mtime(self.run.dir()).await.is_some_and(|mtime| Some(mtime) != previous_mtime);
-        let deliveries = if self.workspace.has_cluster_state() { self.deliver_unsaved().await } else { Vec::new() };
-        if deliveries.contains(&Delivery::NoResponse) {
+        let results = if self.workspace.has_cluster_state() { self.upload_unsaved().await } else { Vec::new() };
+        if results.contains(&UploadResult::NoResponse) {
             // Leave the decision to the next leader. A failure would be retried.
             return if let AttemptError::Failed(reason) = error { AttemptError::Interrupted(reason) } else { error };
         }
-        if deliveries.contains(&Delivery::Stored)
+        if results.contains(&UploadResult::Stored)
             || has_errored_file && !self.workspace.has_cluster_state() && self.push_errored_state().await
         {
             self.run.log_message("the agent stored the state that Terraform could not save");
-        } else if deliveries.is_empty() && (has_errored_file || error.message().contains(PERSIST_ERROR)) {
+        } else if results.is_empty() && (has_errored_file || error.message().contains(PERSIST_ERROR)) {
             self.hold(self.unsaved_state_hold(has_errored_file)).await;
         } else if self.workspace.has_lost_apply.load(Ordering::Relaxed) && !self.workspace.has_cluster_state() {
             // For a state in the cluster, the lock left by the apply already indicates this.
@@ -118,23 +118,23 @@ impl StateGuard<'_> {
         }
     }
 
-    /// Delivers the unsaved states in the run's directory. The run does not finish until a leader knows about them,
+    /// Uploads the unsaved states in the run's directory. The run does not finish until a leader knows about them,
     /// unless it loses its lease.
-    async fn deliver_unsaved(&self) -> Vec<Delivery> {
+    async fn upload_unsaved(&self) -> Vec<UploadResult> {
         let (service, dir) = (self.service.clone(), self.run.dir().to_owned());
-        let mut deliveries = Vec::new();
+        let mut results = Vec::new();
         for mut state in UnsavedState::find(service, self.run.me.clone(), self.run.start.task.clone(), dir).await {
-            let mut delivery = state.deliver().await;
-            while delivery == Delivery::NoResponse && self.run.check_authority().await.is_ok() {
+            let mut result = state.upload().await;
+            while result == UploadResult::NoResponse && self.run.check_authority().await.is_ok() {
                 tokio::time::sleep(RETRY_DELAY).await;
-                delivery = state.deliver().await;
+                result = state.upload().await;
             }
-            if matches!(delivery, Delivery::Postponed | Delivery::NoResponse) {
+            if matches!(result, UploadResult::Postponed | UploadResult::NoResponse) {
                 state.upload_in_background(Some(self.run.processes.exits.begin_delivery(self.run.start.run)));
             }
-            deliveries.push(delivery);
+            results.push(result);
         }
-        deliveries
+        results
     }
 
     /// Tells the leader that the run has no live process, so any remaining state lock is stale. Returns a conflict if
@@ -206,7 +206,7 @@ impl StateGuard<'_> {
     }
 }
 
-/// Delivers, at startup, the unsaved states of runs whose agent died on this machine. Scans three times, because the
+/// At startup, uploads the unsaved states of runs whose agent died on this machine. Scans three times, because the
 /// old runs may still be stopping. `working_dir` contains the directories of tasks created through the API.
 pub(super) async fn upload_orphaned(
     tasks: Vec<TaskSpec>,

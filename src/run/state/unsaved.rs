@@ -32,9 +32,9 @@ pub(crate) struct UnsavedState {
     is_reported: bool,
 }
 
-/// The result of a delivery attempt.
+/// The result of an upload attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Delivery {
+pub(crate) enum UploadResult {
     /// The file is now the current state.
     Stored,
     /// The file conflicts with the stored state, and the task is on hold.
@@ -92,29 +92,29 @@ impl UnsavedState {
         Some(Self { service: service.clone(), file, upload_call, record, is_reported: false })
     }
 
-    /// Makes one delivery attempt.
-    pub(crate) async fn deliver(&mut self) -> Delivery {
+    /// Makes one upload attempt.
+    pub(crate) async fn upload(&mut self) -> UploadResult {
         let (task, path) = (self.upload_call.task.clone(), self.record.path.clone());
-        let delivery = match self.service.handle_borrowed(&self.upload_call).await {
-            StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::NoResponse,
+        let result = match self.service.handle_borrowed(&self.upload_call).await {
+            StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return UploadResult::NoResponse,
             StateResponse::Done => {
                 info!(
                     task = task.as_str(),
                     path, "pushed the unsaved state, which is compatible with the stored state"
                 );
-                Delivery::Stored
+                UploadResult::Stored
             }
-            StateResponse::Locked { .. } => Delivery::Postponed,
+            StateResponse::Locked { .. } => UploadResult::Postponed,
             StateResponse::Conflict(reason) => {
                 warn!(task = task.as_str(), path, reason, "the unsaved state conflicts with the stored state");
-                Delivery::Reported
+                UploadResult::Reported
             }
-            _ => Delivery::Reported,
+            _ => UploadResult::Reported,
         };
         if self.is_reported {
-            return delivery;
+            return result;
         }
-        if delivery != Delivery::Stored {
+        if result != UploadResult::Stored {
             let request = StateRequest::ReportUnsaved(self.record.clone());
             match self
                 .service
@@ -122,11 +122,11 @@ impl UnsavedState {
                 .await
             {
                 StateResponse::Done => {}
-                StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return Delivery::NoResponse,
+                StateResponse::NoLeader(_) | StateResponse::Unknown(_) => return UploadResult::NoResponse,
                 response => {
                     // The next run on this agent reports it again.
                     warn!(task = task.as_str(), path, answer = ?response, "failed to report the unsaved state to the cluster");
-                    return Delivery::Reported;
+                    return UploadResult::Reported;
                 }
             }
         }
@@ -135,14 +135,14 @@ impl UnsavedState {
         if let Ok(Err(error)) = spawn_blocking(move || file.mark_reported()).await {
             warn!(task = task.as_str(), path, %error, "this unsaved state will be reported again");
         }
-        delivery
+        result
     }
 
     /// Retries in the background until a leader has decided. `delivery_guard` is dropped on the first response.
     pub(crate) fn upload_in_background(mut self, mut delivery_guard: Option<PendingDelivery>) {
         runtime::spawn(async move {
-            while let delivery @ (Delivery::Postponed | Delivery::NoResponse) = self.deliver().await {
-                delivery_guard.take_if(|_| delivery == Delivery::Postponed);
+            while let result @ (UploadResult::Postponed | UploadResult::NoResponse) = self.upload().await {
+                delivery_guard.take_if(|_| result == UploadResult::Postponed);
                 // Each attempt sends the whole state, so wait an extra second per 4 MiB.
                 tokio::time::sleep(RETRY_DELAY + Duration::from_secs(self.record.size >> 22)).await;
             }
