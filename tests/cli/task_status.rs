@@ -65,7 +65,7 @@ resource "terraform_data" "pool" {
 "#;
     sandbox.file("lb/main.tf", module.replace("URL", &device.url));
     let variables = sandbox.file("lb.tfvars", "password = \"correct-horse-battery\"\n");
-    let task = format!(
+    let task_block = format!(
         r#"task {{
   name = "lb"  module = "{}"  approval = "always"  variable_files = ["{}"]  sensitive_variables = ["password"]
   policy {{ retries = 0 }}
@@ -73,7 +73,7 @@ resource "terraform_data" "pool" {
         sandbox.path("lb").display(),
         variables.display()
     );
-    let mut site = ApiSite::new(1, &task);
+    let mut site = ApiSite::new(1, &task_block);
     site.bootstrap();
     expect_status(&site, "lb", "needs approval");
     let approval = site.quorate(0, None, &["task", "approve", "-auto-approve", "-wait", "lb"]);
@@ -88,6 +88,11 @@ resource "terraform_data" "pool" {
         let shown = run(&site, line);
         assert!(shown.contains(cause), "{shown}");
     }
+
+    sandbox.file("tasks/other.hcl", task_block.replace(r#""lb""#, r#""other""#).replace(r#"approval = "always""#, ""));
+    let task_dir = sandbox.path("tasks").display().to_string();
+    let deployment = site.quorate(0, None, &["task", "deploy", "-auto-approve", "-task-dir", &task_dir]);
+    assert!((stdout(&deployment) + &stderr(&deployment)).contains("Cause: curl: (22)"), "{deployment:?}");
 }
 
 #[test]
