@@ -27,7 +27,7 @@ pub(super) enum KeyringCommand {
     /// List key fingerprints and the members that have each key
     #[command(override_usage = "quorate keyring list [-help] [options]")]
     List(ListArgs),
-    /// Install a new key on all members, for decryption only
+    /// Install a new key on all members. They use it only to decrypt until `keyring use` makes it the primary key
     #[command(override_usage = "quorate keyring install [-help] [options] <key file, or - for standard input>")]
     Install(InstallArgs),
     /// Change the primary key, which members use to encrypt messages

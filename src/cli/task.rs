@@ -83,7 +83,7 @@ pub(super) enum TaskCommand {
     /// Delete a task without destroying its resources
     #[command(override_usage = "quorate task delete [-help] [options] <task name>")]
     Delete(change::DeleteArgs),
-    /// Run a task now, without waiting for a change or its schedule
+    /// Run a task now, without waiting for a change or its schedule. Overrides a guard that blocks the task
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
     Run(run::RunArgs),
     /// Wait until tasks have applied their pending changes, or have added or removed a given service instance

@@ -30,9 +30,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// Minimum epoch (like a Raft term) of the restored cluster. A restore skips ahead to an epoch based on the system
-    /// clock. If that clock is or was wrong, and your devices use the epoch (QUORATE_EPOCH in runs) as a fencing token,
-    /// set this above the highest epoch that a device has seen
+    /// Minimum epoch (like a Raft term) of the restored cluster. By default, the epoch is derived from the system
+    /// clock. Set this only if a clock was wrong and your devices use QUORATE_EPOCH as a fencing token. Choose a value
+    /// above the highest epoch that a device has seen
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

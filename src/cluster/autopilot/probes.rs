@@ -28,8 +28,8 @@ struct Path {
 }
 
 impl Path {
-    /// Returns padding that fills a datagram (UDP), or a jumbo or standard Ethernet frame (TCP). Retries have the
-    /// largest size, so that a smaller probe never clears a fault.
+    /// Returns padding that fills a datagram (UDP), or a jumbo or standard Ethernet frame (TCP), to detect MTU
+    /// problems. Retries have the largest size, because a smaller probe could get through and clear the fault.
     fn padding(self, protocol: Protocol) -> Vec<u8> {
         match protocol {
             Protocol::Udp => vec![0; 960],

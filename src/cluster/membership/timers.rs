@@ -77,7 +77,7 @@ impl Timers {
         self.swim.insert((now + delay, class(&timer), self.sequence), PendingTimer { timer, scheduled_at: now });
     }
 
-    /// Keeps the gossip timer until [`Self::resume_gossip`].
+    /// Pauses gossip, and saves its timer until [`Self::resume_gossip`].
     pub(super) fn suspend_gossip(&mut self, gossip: Timer<Peer>) {
         self.suspended_gossip = Some(gossip);
     }

@@ -80,7 +80,7 @@ pub(super) fn plan(
     start_step(submission, step, cx)
 }
 
-/// Starts the second plan for a revision that an operator confirmed.
+/// Plans a revision again after an operator confirmed it.
 pub(super) fn confirm(
     task: &TaskName,
     id: RevisionId,

@@ -415,7 +415,7 @@ pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
 }
 
 /// Stops tracking a finished attempt's revision. If the revision is not validated yet and its last validation attempt
-/// failed, rejects it so that runs fall back to the current revision. An inspection changes nothing.
+/// failed, rejects it so that runs fall back to the current revision. A plan-only run never rejects it.
 pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
     if let Some(RevisionInUse { revision, owner, attempt, kind, .. }) = state.term.revisions.by_run.remove(&run)
         && kind != RunKind::Inspect

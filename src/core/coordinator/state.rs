@@ -173,7 +173,7 @@ impl State {
         }
     }
 
-    /// Like [`Self::update_watches`], but visits every task and assumes nothing about the current watches.
+    /// Like [`Self::update_watches`], but does a full resync.
     pub(super) fn replace_watches(&mut self) {
         self.tasks.definitions().take_changed_queries();
         let queries = self.tasks.definitions().prune_queries();

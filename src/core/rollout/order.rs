@@ -115,7 +115,8 @@ pub struct ChangedInputs {
 }
 
 impl RolloutOrder {
-    /// Loads the stored progress for the leader of `epoch`. Records older than `restore_epoch` come from a snapshot.
+    /// Loads each task's dependency state at the start of a leadership term. Records older than
+    /// `restore_epoch` come from a snapshot.
     pub fn new(
         stored: BTreeMap<TaskName, DependencyProgress>,
         epoch: Epoch,
