@@ -12,8 +12,10 @@ const LENGTH_MAX: usize = 300;
 const WRAP_COLUMN: usize = 77;
 /// Number of lines at the end of a command's output that are searched for an error message.
 const TAIL_LINES: usize = 10;
+/// Maximum number of error messages in a summary. A script often adds its own, such as "Update failed", to the cause.
+const MESSAGES_MAX: usize = 3;
 /// Words that distinguish an error message from the cleanup output that may follow it.
-const ERROR_WORDS: [&str; 12] = [
+const ERROR_WORDS: [&str; 14] = [
     "cannot",
     "curl: (",
     "denied",
@@ -22,6 +24,8 @@ const ERROR_WORDS: [&str; 12] = [
     "fail",
     "fatal",
     "forbidden",
+    "http 4",
+    "http 5",
     "not found",
     "refused",
     "timed out",
@@ -31,10 +35,12 @@ const ERROR_WORDS: [&str; 12] = [
 const NOISE_PREFIXES: [&str; 5] = ["+ ", "at ", "exit status ", "make: ***", "make["];
 /// Success reports that contain one of the [`ERROR_WORDS`].
 const ZERO_COUNTS: [&str; 5] = [" 0 errors", " 0 fail", " no errors", " without errors", " failed=0"];
+/// How the error of a failed command introduces its exit status.
+const EXIT_HEADINGS: [&str; 2] = [" failed with exit code ", " failed with signal "];
 /// The start of the warnings that can follow an error in Terraform's output.
 const WARNINGS: [&str; 2] = ["\n\nWarning: ", "There are some problems with the CLI configuration:"];
 
-/// Returns the cause of a failure: Terraform's first error with its detail, or a command's last meaningful line.
+/// Returns the cause of a failure: Terraform's first error with its detail, or a command's last error messages.
 pub fn summarize(error: &str) -> String {
     let error = strip_colors(latest_attempt(error));
     let diagnostics = diagnostics(&error);
@@ -127,17 +133,36 @@ fn unwrap_lines(text: &str) -> String {
     unwrapped
 }
 
-/// Finds the cause in a command's output: a trailing JSON response, the last error message, or else the last line.
+/// Finds the cause in a command's output: a trailing JSON response, the last error messages, or else the last line.
 fn output_cause(output: &str) -> Option<String> {
     let lines = join_json_objects(output.trim());
     if let Some(response) = lines.last().filter(|line| line.contains('{') && line.ends_with(" }")) {
         return Some(response.clone());
     }
-    let lines: Vec<&str> = lines.iter().map(|line| line.trim()).collect();
-    let mut tail = (0..lines.len()).rev().filter(|index| is_meaningful(lines[*index])).take(TAIL_LINES);
-    let start = tail.clone().find(|index| is_error_message(lines[*index])).or_else(|| tail.next())?;
-    let mut messages = lines[start..].chunk_by(|line, next| line.ends_with(':') && is_meaningful(next));
-    messages.next().map(|message| message.join(" "))
+    let messages = join_continued_lines(&lines);
+    let mut tail = messages.iter().rev().filter(|message| is_meaningful(message.trim())).take(TAIL_LINES);
+    let mut causes: Vec<&str> = Vec::new();
+    for message in tail.clone().filter(|message| is_error_message(message)) {
+        // Indented lines above an error message are its stack trace.
+        let is_trace = !causes.is_empty() && message.starts_with(char::is_whitespace);
+        let is_repeated = causes.iter().any(|cause| message.trim().ends_with(cause));
+        if !is_trace && !is_repeated && causes.len() < MESSAGES_MAX {
+            causes.insert(0, message.trim());
+        }
+    }
+    if causes.is_empty() { tail.next().cloned() } else { Some(causes.join("; ")) }
+}
+
+/// Joins each error message that ends with a colon with the lines that continue it.
+fn join_continued_lines(lines: &[String]) -> Vec<String> {
+    let mut messages: Vec<String> = Vec::new();
+    for line in lines {
+        match messages.last_mut().filter(|last| last.trim_end().ends_with(':') && is_error_message(last)) {
+            Some(last) if is_meaningful(line.trim()) => *last = format!("{last} {line}"),
+            _ => messages.push(line.clone()),
+        }
+    }
+    messages
 }
 
 /// Splits output into lines, with each pretty-printed JSON object on a single line.
@@ -167,7 +192,9 @@ fn is_error_message(line: &str) -> bool {
     if line.starts_with(" error tf-") || line.contains("warning:") {
         return false;
     }
-    let prose = line.split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
+    // A command's first line of output follows its exit status, as in `sh failed with exit code 1: connecting`.
+    let output = EXIT_HEADINGS.iter().find_map(|heading| Some(line.split_once(heading)?.1.split_once(": ")?.1));
+    let prose = output.unwrap_or(&line).split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
     ERROR_WORDS.iter().any(|word| prose.contains(word))
 }
 

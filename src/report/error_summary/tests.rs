@@ -57,6 +57,12 @@ fn commands_show_their_last_meaningful_line() {
             "exit code 3: commit failed: unknown zone",
         ),
         ("exit code 3: login\naccess denied\nSee error.log or https://lb.test/errors.", "access denied"),
+        ("sh failed with exit code 1: connecting\nwrong password", "wrong password"),
+        ("sh failed with signal 9: connecting\nHTTP 403\nlogging out\nUpdate failed", "HTTP 403; Update failed"),
+        ("sh failed with exit code 1: denied\nUpdate failed", "sh failed with exit code 1: denied; Update failed"),
+        ("sh failed with exit code 1: denied\ndenied\ndenied\nUpdate failed", "denied; Update failed"),
+        ("error 1\nerror 2\nerror 3\nerror 4", "error 2; error 3; error 4"),
+        ("Traceback (most recent call last):\n    raise HTTPError(code)\nHTTPError: 403", "HTTPError: 403"),
         ("login failed:\n  at main\n\ncleaning up", "login failed:"),
         ("exit code 2: connecting\n403 Forbidden\ncleaning up\nmake: *** [push] Error 1", "403 Forbidden"),
     ] {
