@@ -61,7 +61,7 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
     }
 }
 
-/// The first obstacle that needs attention.
+/// The first obstacle that needs attention. A failure comes last, because no retry can fix a task that is blocked.
 fn urgent_obstacle(task: &TaskReport) -> Option<&Obstacle> {
     let Some(behind) = &task.out_of_sync else {
         // A requested run can leave a plan although no input changed. Other obstacles have no run to delay.
@@ -69,7 +69,8 @@ fn urgent_obstacle(task: &TaskReport) -> Option<&Obstacle> {
     };
     // The core already chose among the obstacles that a command clears, but a routine wait can mask any other.
     let others = task.obstacles.iter().filter(|it| it.command().is_none() || it.kind == ObstacleKind::Approval);
-    std::iter::once(&behind.reason).chain(others).find(|obstacle| classify(obstacle, task).needs_attention())
+    let urgent = std::iter::once(&behind.reason).chain(others).filter(|it| classify(it, task).needs_attention());
+    urgent.min_by_key(|obstacle| classify(obstacle, task) == Failing)
 }
 
 /// The status of a task that is out of sync only because of this obstacle.

@@ -39,6 +39,8 @@ const CASES: &[(&str, &str, SummaryStatus)] = &[
     ("guard! paused!", "", Blocked),
     ("held! failed!", "failure", Blocked),
     ("state-locked! retry", "failure", Blocked),
+    ("failed! source-failing", "failure", Blocked),
+    ("revision-rejected! approval!", "success", NeedsApproval),
     ("no-executor", "", Blocked),
     ("cancelled", "", Waiting),
     ("cancelled!", "", Blocked),

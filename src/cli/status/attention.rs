@@ -7,7 +7,7 @@ use quorate_api::bodies::{ClusterTaskBody, ProblemBody, Severity, SummaryStatus}
 use super::super::color::{Color, Style, clean};
 use super::super::table::{WIDTH, wrap};
 use super::super::time;
-use super::{INDENT, StatusOutput, sync};
+use super::{INDENT, StatusOutput, summary, sync};
 
 const TEXT_WIDTH: usize = WIDTH - INDENT;
 
@@ -103,10 +103,11 @@ fn paragraph(
 ) -> Vec<String> {
     let wrap_text = |text: String, lines_max| wrap(&clean(&text), TEXT_WIDTH, lines_max);
     let name = &problem.subject.name;
+    let task = tasks.iter().find(|task| problem.kind == "behind" && task.name == *name);
     let mut lines = match &problem.obstacle {
         Some(obstacle) if problem.kind == "behind" => {
             let since = sync::format_since(problem.since.as_deref(), now);
-            let state = match tasks.iter().find(|task| task.name == *name).and_then(|task| task.summary.as_ref()) {
+            let state = match task.and_then(|task| task.summary.as_ref()) {
                 Some(summary) if summary.status == SummaryStatus::NeedsApproval => "needs approval, behind".to_owned(),
                 Some(summary) => format!("is {}, behind", summary.status.label()),
                 None => "has been behind".to_owned(),
@@ -125,6 +126,9 @@ fn paragraph(
             lines
         }
     };
+    if let Some(note) = task.and_then(summary::blocked_note) {
+        lines.extend(wrap_text(note, usize::MAX));
+    }
     if let Some(error) = &problem.error {
         lines.extend(wrap_text(format!("Last error: {error}"), usize::MAX));
     }

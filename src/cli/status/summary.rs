@@ -20,6 +20,13 @@ pub(in crate::cli) fn style(status: SummaryStatus) -> Style {
     }
 }
 
+/// Explains why a task is blocked, unless the obstacle that keeps it out of sync already does.
+pub(super) fn blocked_note(task: &ClusterTaskBody) -> Option<String> {
+    let summary = task.summary.as_ref().filter(|summary| summary.status == SummaryStatus::Blocked)?;
+    let is_explained = super::sync::reason(task)?.text.split_whitespace().eq(summary.reason.split_whitespace());
+    (!is_explained).then(|| format!("Blocked: {}", summary.reason))
+}
+
 /// Appends the `SUMMARY` column to a table with one row per task.
 pub(in crate::cli) fn add_column<'a>(table: &mut Table, summaries: impl Iterator<Item = Option<&'a StatusSummary>>) {
     let cells = summaries.map(|summary| summary.map(|it| cell(style(it.status), it.status.label())));

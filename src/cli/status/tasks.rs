@@ -43,6 +43,9 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], no
 pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: DateTime<FixedOffset>) {
     if let Some(sync_status) = sync::out_of_sync(task) {
         table.lines(sync::style(sync_status), sync::explain("", sync_status, WIDTH - 4, now));
+        if let Some(note) = summary::blocked_note(task) {
+            table.note(Style::Bad, &note, usize::MAX);
+        }
     } else if let Some(text) = task.unplaced.clone().or_else(|| long_wait_reason(task, now)) {
         table.note(Style::Warn, &text, usize::MAX);
     }

@@ -314,6 +314,18 @@ fn a_problem_starts_with_the_status_of_its_task() {
     task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "too few"})).unwrap();
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
     assert!(text.contains("Behind   lb is blocked, behind since 04:00:00"), "{text}");
+    assert!(!text.contains("Blocked:"), "{text}");
+}
+
+#[test]
+fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
+    let (cluster, now) = sample();
+    for (name, ends) in [("earlier-task", "by-itself"), ("failed", "by-person")] {
+        let mut task = behind("lb", &json!({"name": name, "text": "other", "ends": ends, "chosen": false}));
+        task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "Consul is down"})).unwrap();
+        let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
+        assert_eq!(text.matches("Blocked: Consul is down\n").count(), 1, "{text}");
+    }
 }
 
 #[test]
