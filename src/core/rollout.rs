@@ -23,7 +23,7 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::order::{ChangedInputs, HeldBack, RolloutOrder};
+pub use self::order::{ChangedInputs, DeferredChanges, RolloutOrder};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
 pub use self::progress::{DependencyProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};

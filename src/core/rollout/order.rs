@@ -24,7 +24,7 @@ use std::time::Duration;
 use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 
-pub use self::choice::HeldBack;
+pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
 use self::fallback::Fallbacks;
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
@@ -318,7 +318,7 @@ impl RolloutOrder {
     }
 
     /// Returns the changes that a task may not apply yet.
-    pub fn held_back(&self, task: &str) -> &[HeldBack] {
+    pub fn held_back(&self, task: &str) -> &[DeferredChanges] {
         self.nodes.get(task).and_then(|node| node.choice.as_ref()).map_or(&[], |choice| &choice.held_back)
     }
 

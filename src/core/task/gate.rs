@@ -14,7 +14,7 @@ use super::task_state::{BufferState, Moment, TaskState};
 use super::task_states::{TaskStateId, TaskStates};
 use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards};
 use crate::definition::{TaskSpec, duration};
-use crate::rollout::{ClosedWindow, HeldBack, TargetWait};
+use crate::rollout::{ClosedWindow, DeferredChanges, TargetWait};
 
 /// The maximum time that a task waits for the tasks whose outputs it reads. This limits the impact of a hung run.
 const UPSTREAM_WAIT_MAX: Duration = Duration::from_mins(10);
@@ -166,7 +166,7 @@ impl Gate<'_> {
                 .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
             self.upstream_wait_obstacle(task_state, at),
-            held_back_obstacle(order.held_back(task), spec.run.rollout.remove_within),
+            deferred_obstacle(order.held_back(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
         .flatten()
@@ -342,7 +342,7 @@ fn current_upstream_wait(task_state: &TaskState) -> Option<&Obstacle> {
 }
 
 /// Returns the obstacle for instance changes that other tasks in the chain must apply first.
-fn held_back_obstacle(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Obstacle> {
+fn deferred_obstacle(changes: &[DeferredChanges], remove_within: Option<Duration>) -> Option<Obstacle> {
     let text = changes.iter().map(ToString::to_string).reduce(|joined, next| format!("{joined}, and {next}"))?;
     Some(ObstacleKind::Order.self_clearing(match remove_within {
         _ if !changes.iter().any(|it| it.is_removal) => text,

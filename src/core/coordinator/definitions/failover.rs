@@ -8,7 +8,7 @@
 
 use tracing::{error, warn};
 
-use super::obstacles::{hold_for_decision, refresh_hold_command, update_obstacles};
+use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
     Definitions, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process, migration,
     store_reporters, uses_local_config,
@@ -117,10 +117,14 @@ impl FailoverContext {
 
         let has_module = self.stored_registry.local_config().spec(name).is_some_and(|spec| spec.module().is_some());
         if files_differ && state.settings.rules.is_enabled(Rule::RestoreComparesFiles) {
-            hold_for_decision(name, "differ from the restored revision, and it is unknown which is newer", state);
+            hold_for_config_conflict(
+                name,
+                "differ from the restored revision, and it is unknown which is newer",
+                state,
+            );
         } else if !is_in_snapshot && has_module && state.settings.stores_terraform_state {
             let reason = "define this task but the snapshot does not, so a run may create duplicate resources";
-            hold_for_decision(name, reason, state);
+            hold_for_config_conflict(name, reason, state);
         } else {
             migration::check_condition(name, &self.stored_registry, state);
         }

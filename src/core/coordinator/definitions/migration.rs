@@ -12,7 +12,7 @@
 //! as it does under an old leader.
 
 use super::leader_info;
-use super::obstacles::hold_for_decision;
+use super::obstacles::hold_for_config_conflict;
 use crate::coordinator::state::State;
 use crate::hold::{HoldChange, Reason};
 use crate::records::REVISION_CONTENT;
@@ -77,7 +77,7 @@ pub(super) fn check_condition(name: &TaskName, stored_registry: &TaskRegistry, s
     }
     if condition_differs(name, state) {
         if state.registry.revision(name) == stored_registry.revision(name) {
-            hold_for_decision(
+            hold_for_config_conflict(
                 name,
                 "specify a different `condition` or `module_input` than the task's last runs used",
                 state,

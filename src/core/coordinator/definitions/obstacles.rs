@@ -114,7 +114,7 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
 
 /// Holds a task until an operator chooses between its revision and the leader's configuration. `reason` completes the
 /// sentence "the configuration files ...".
-pub(super) fn hold_for_decision(task: &TaskName, reason: &str, state: &mut State) {
+pub(super) fn hold_for_config_conflict(task: &TaskName, reason: &str, state: &mut State) {
     let command = decision_command(task, state);
     let message = format!(
         "the configuration files on the leader, {}, {reason}. `{}` runs the task as shown by `quorate task show \
@@ -131,7 +131,7 @@ pub(super) fn refresh_hold_command(task: &TaskName, state: &mut State) {
     let has_stale_command =
         |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
     if state.registry.has(task) && state.tasks.view().task_holds(task).iter().any(has_stale_command) {
-        hold_for_decision(task, "differ from the revision, and it is unknown which is newer", state);
+        hold_for_config_conflict(task, "differ from the revision, and it is unknown which is newer", state);
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) struct ChosenInstances {
     /// The chosen instances, in the form that runs and guards use.
     pub(super) results: ResultsByQuery,
     pub(super) instance_ids: IdSet,
-    pub(super) held_back: Vec<HeldBack>,
+    pub(super) held_back: Vec<DeferredChanges>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
     pub(super) undecided_upstream: Option<TaskName>,
     /// When the next [`MAX_RESPONSE_SKEW`] or `remove_within` expires.
@@ -48,7 +48,7 @@ pub(super) struct ChosenInstances {
 
 /// Instance changes that are waiting for another task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct DeferredChanges {
     /// The task that must apply the changes first.
     pub blocking_task: TaskName,
     /// Whether the changes are removals, which wait for a later task. Additions wait for an earlier one.
@@ -57,7 +57,7 @@ pub struct HeldBack {
     pub count: usize,
 }
 
-impl fmt::Display for HeldBack {
+impl fmt::Display for DeferredChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { blocking_task, is_removal, count } = self;
         let verb = if *is_removal { "remove" } else { "add" };
@@ -87,10 +87,10 @@ impl ChosenInstances {
         self.pending_removals.keys().any(|id| !self.instance_ids.contains(id))
     }
 
-    fn hold_back(&mut self, blocking_task: &TaskName, is_removal: bool) {
+    fn record_deferred(&mut self, blocking_task: &TaskName, is_removal: bool) {
         match self.held_back.iter_mut().find(|held| held.blocking_task == *blocking_task) {
             Some(held) => held.count += 1,
-            None => self.held_back.push(HeldBack { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
+            None => self.held_back.push(DeferredChanges { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
         }
     }
 
@@ -195,7 +195,7 @@ impl<'a> Chooser<'a> {
             } else if new_ids.contains(&entry.id)
                 && let Some(blocking_task) = self.blocking_upstream_task(node, &upstream_tasks, entry, choice)
             {
-                choice.hold_back(blocking_task, false);
+                choice.record_deferred(blocking_task, false);
                 withheld.push(entry);
             }
         }
@@ -238,7 +238,7 @@ impl<'a> Chooser<'a> {
                     None => {}
                 }
                 retained.entry(entry.instance.key()).or_insert_with(|| {
-                    choice.hold_back(downstream.name, true);
+                    choice.record_deferred(downstream.name, true);
                     entry
                 });
             }
