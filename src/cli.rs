@@ -79,7 +79,7 @@ enum Command {
     Start(Box<start::StartArgs>),
     /// Show the status of the cluster, its members and its tasks
     Status(status::StatusArgs),
-    /// Check whether an agent is ready to process changes (exit code 0 if ready, 11 if not)
+    /// Check whether an agent passes its readiness checks (exit code 0 if ready, 11 if not)
     Ready(ready::ReadyArgs),
     /// List the members of the cluster
     Members(members::MembersArgs),

@@ -51,7 +51,7 @@ fn port(listener: Option<&str>) -> Option<u16> {
     address::split(listener?).ok()?.1
 }
 
-/// Returns the first address that identifies a machine, unlike `0.0.0.0`.
+/// Returns the first valid address that is not a wildcard, as `host:port`.
 fn first_usable(addresses: &[Option<String>], port: u16) -> Option<String> {
     addresses.iter().flatten().find_map(|text| address::seed(text, port).ok())
 }

@@ -104,7 +104,7 @@ fn create(spec: TaskSpec, run: RunMode, caller: Caller, cx: &mut Context<'_>) ->
     start_one_off(submission.spec.clone(), Some(submission), purpose, cx)
 }
 
-/// Enables or disables a task, with an inspection or run if the caller requested one.
+/// Enables or disables a task, and plans or runs it if requested.
 fn set_enabled(
     task: TaskName,
     enabled: bool,

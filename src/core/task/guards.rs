@@ -9,7 +9,7 @@ use super::{AcceptedLoss, Obstacle, ObstacleKind};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Guards;
 
-/// Returns the guard obstacle that blocks a task, unless an operator accepted the loss.
+/// Returns the guard obstacle that blocks a task, unless an operator overrode the guard.
 pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
     match task_state.accepted_loss() {
         AcceptedLoss::Nothing => violation(task_state, sources),
@@ -39,7 +39,7 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
     }
     let min = min_instances(spec);
-    // An accepted loss propagates to the upstream task, whose success triggers this one again.
+    // A guard override propagates to the upstream task, whose success triggers this one again.
     let was_accepted =
         |it: &BTreeSet<u64>| !spec.run.rollout.after.is_empty() && success.instances.as_ref() == Some(it);
     let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !was_accepted(it);

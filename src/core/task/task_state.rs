@@ -457,7 +457,7 @@ impl TaskState {
             (Waiver::Force, _, Some((ticket, bypassed_obstacles))) => {
                 self.is_request_pending(*ticket) && bypassed_obstacles.contains(kind.name())
             }
-            // An accepted loss never produces an obstacle.
+            // An overridden guard never produces an obstacle.
             (Waiver::Force | Waiver::AcceptLoss | Waiver::None, ..) => false,
         }
     }

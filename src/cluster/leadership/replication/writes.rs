@@ -250,8 +250,7 @@ impl Writes {
         self.pending.is_empty()
     }
 
-    /// Whether no write is in progress. A leader that is transferring leadership may still wait a long time for its
-    /// runs.
+    /// Whether the recovery has finished and no write is in progress. This can be true during a leadership transfer.
     pub(crate) fn has_committed_all(&self) -> bool {
         self.recovery.is_done && self.is_idle()
     }

@@ -169,8 +169,8 @@ impl Selection<'_> {
         Some(Step::Remove(outgoing.clone()))
     }
 
-    /// Adds a learner if the set can reach a larger odd size. Beyond its minimum, the set grows only while no voter has
-    /// failed.
+    /// Promotes a learner if the voter set is below its target size. While a voter is failed, promotes only to reach
+    /// `min_voters`, or to restore an odd size during a replacement.
     fn grow(&self, current: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
         let target = target_size(self.node, current, learners);
         let fills_vacancy = current.0.len() < self.node.voting.min_voters

@@ -74,7 +74,7 @@ impl RequestHandler<'_> {
         Ok(ticket)
     }
 
-    /// Requests the run of a confirmed plan without accepting a loss of instances, so the guards can stop it.
+    /// Requests the run of a confirmed plan without overriding the guards.
     pub(crate) fn trigger_guarded(
         &mut self,
         task: &str,
@@ -111,7 +111,7 @@ impl RequestHandler<'_> {
         }
         *self.last_ticket += 1;
         task_state.requests.add([*self.last_ticket], requested_by);
-        // A request made while no guard is tripped does not accept a loss that occurs before a later attempt.
+        // A request made while no guard is tripped does not override one that trips before a later attempt.
         if guards::violation(task_state, self.sources).is_some() {
             let remaining_instances = self.sources.instances(&task_state.definition.spec);
             task_state.requests.guard_override = accepts_loss(digest(&remaining_instances))
