@@ -318,8 +318,8 @@ impl RolloutOrder {
     }
 
     /// Returns the changes that a task may not apply yet.
-    pub fn held_back(&self, task: &str) -> &[DeferredChanges] {
-        self.nodes.get(task).and_then(|node| node.choice.as_ref()).map_or(&[], |choice| &choice.held_back)
+    pub fn deferred(&self, task: &str) -> &[DeferredChanges] {
+        self.nodes.get(task).and_then(|node| node.choice.as_ref()).map_or(&[], |choice| &choice.deferred)
     }
 
     /// Returns the time of the oldest change that was held back from a task's last successful run, or zero if unknown.

@@ -166,7 +166,7 @@ impl Gate<'_> {
                 .wait_reason(task, &self.scheduler.blocks.targets, at.mono)
                 .map(|(wait, target)| target_obstacle(target, wait, at)),
             self.upstream_wait_obstacle(task_state, at),
-            deferred_obstacle(order.held_back(task), spec.run.rollout.remove_within),
+            deferred_obstacle(order.deferred(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
         .flatten()

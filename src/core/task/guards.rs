@@ -31,10 +31,10 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     }
     let success = &task_state.history.saved().last_success;
     let instances = sources.instances(spec);
-    let held_back = sources.order.held_back(task_state.name());
+    let deferred = sources.order.deferred(task_state.name());
     // Only a loss at the source needs an operator. Instances withheld by chain ordering arrive automatically.
     let mut expected = instances.clone();
-    if !held_back.is_empty() {
+    if !deferred.is_empty() {
         let results = task_state.definition.queries.iter().filter_map(|query| sources.latest_result(spec, query));
         expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
     }
@@ -47,7 +47,7 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         let subject = if instances.len() == 1 { "instance is" } else { "instances are" };
         let text = format!("only {} {subject} available and min_instances is {min}", instances.len());
         if !is_too_few(&expected) {
-            let pending_changes: Vec<String> = held_back.iter().map(ToString::to_string).collect();
+            let pending_changes: Vec<String> = deferred.iter().map(ToString::to_string).collect();
             return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
         }
         text

@@ -31,7 +31,7 @@ pub(super) struct ChosenInstances {
     /// The chosen instances, in the form that runs and guards use.
     pub(super) results: ResultsByQuery,
     pub(super) instance_ids: IdSet,
-    pub(super) held_back: Vec<DeferredChanges>,
+    pub(super) deferred: Vec<DeferredChanges>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
     pub(super) undecided_upstream: Option<TaskName>,
     /// When the next [`MAX_RESPONSE_SKEW`] or `remove_within` expires.
@@ -88,9 +88,9 @@ impl ChosenInstances {
     }
 
     fn record_deferred(&mut self, blocking_task: &TaskName, is_removal: bool) {
-        match self.held_back.iter_mut().find(|held| held.blocking_task == *blocking_task) {
-            Some(held) => held.count += 1,
-            None => self.held_back.push(DeferredChanges { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
+        match self.deferred.iter_mut().find(|it| it.blocking_task == *blocking_task) {
+            Some(changes) => changes.count += 1,
+            None => self.deferred.push(DeferredChanges { blocking_task: blocking_task.clone(), is_removal, count: 1 }),
         }
     }
 

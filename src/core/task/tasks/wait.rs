@@ -114,7 +114,7 @@ impl WaitHandler<'_> {
         let has_inputs = queries.iter().all(|query| watched_queries.contains(query))
             || applied.inputs_taken_at().is_some()
                 && routing_field_set(applied.instances()) == routing_field_set(current_instances.clone());
-        let is_in_sync = applied.difference().is_none() && order.held_back(task_state.name()).is_empty();
+        let is_in_sync = applied.difference().is_none() && order.deferred(task_state.name()).is_empty();
         let mut facts = TaskWaitInfo {
             spec,
             pool: if spec.is_pool() {
