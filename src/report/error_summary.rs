@@ -15,7 +15,7 @@ const TAIL_LINES: usize = 10;
 /// Maximum number of error messages in a summary. A script often adds its own, such as "Update failed", to the cause.
 const MESSAGES_MAX: usize = 3;
 /// Words that distinguish an error message from the cleanup output that may follow it.
-const ERROR_WORDS: [&str; 14] = [
+const ERROR_WORDS: [&str; 15] = [
     "cannot",
     "curl: (",
     "denied",
@@ -28,6 +28,7 @@ const ERROR_WORDS: [&str; 14] = [
     "http 5",
     "not found",
     "refused",
+    "rejected",
     "timed out",
     "unauthorized",
 ];
@@ -192,10 +193,17 @@ fn is_error_message(line: &str) -> bool {
     if line.starts_with(" error tf-") || line.contains("warning:") {
         return false;
     }
-    // A command's first line of output follows its exit status, as in `sh failed with exit code 1: connecting`.
-    let output = EXIT_HEADINGS.iter().find_map(|heading| Some(line.split_once(heading)?.1.split_once(": ")?.1));
-    let prose = output.unwrap_or(&line).split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
+    let line = without_exit_heading(&line).unwrap_or(line);
+    let prose = line.split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
     ERROR_WORDS.iter().any(|word| prose.contains(word))
+}
+
+/// Removes a heading such as `sh failed with exit code 1:`, which precedes a command's first line of output.
+fn without_exit_heading(line: &str) -> Option<String> {
+    let (before, after) = EXIT_HEADINGS.iter().find_map(|heading| line.split_once(heading))?;
+    let (context, _program) = before.rsplit_once(' ')?;
+    let (_status, output) = after.split_once(": ")?;
+    Some(format!("{context} {output}"))
 }
 
 fn is_path_or_url(word: &str) -> bool {

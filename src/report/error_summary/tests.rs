@@ -61,6 +61,10 @@ fn commands_show_their_last_meaningful_line() {
         ("sh failed with signal 9: connecting\nHTTP 403\nlogging out\nUpdate failed", "HTTP 403; Update failed"),
         ("sh failed with exit code 1: denied\nUpdate failed", "sh failed with exit code 1: denied; Update failed"),
         ("sh failed with exit code 1: denied\ndenied\ndenied\nUpdate failed", "denied; Update failed"),
+        (
+            "the policy rejected the plan: opa failed with exit code 1: port 22 is open\n1 violation",
+            "the policy rejected the plan: opa failed with exit code 1: port 22 is open",
+        ),
         ("error 1\nerror 2\nerror 3\nerror 4", "error 2; error 3; error 4"),
         ("Traceback (most recent call last):\n    raise HTTPError(code)\nHTTPError: 403", "HTTPError: 403"),
         ("login failed:\n  at main\n\ncleaning up", "login failed:"),
