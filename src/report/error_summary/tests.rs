@@ -18,7 +18,7 @@ fn terraform_errors_show_their_cause() {
         (include_str!("fixtures/script.txt"), FORBIDDEN),
         (include_str!("fixtures/rollback.txt"), FORBIDDEN),
         (NESTED_JSON, NESTED_CAUSE),
-        (&format!("{NESTED_JSON}cleaning up"), NESTED_CAUSE),
+        (&format!("{NESTED_JSON}cleaning up"), &format!("{FORBIDDEN}; {NESTED_CAUSE}")),
         ("Error: Denied\n\nHTTP 403\nThere are some problems with the CLI configuration:\nno file", "Denied: HTTP 403"),
         (include_str!("fixtures/several.txt"), &format!("{FORBIDDEN} (and 1 more error)")),
         (include_str!("fixtures/json_body.txt"), r#"{ "code": 403, "message": "read-only token" }"#),
