@@ -15,7 +15,7 @@ const TAIL_LINES: usize = 10;
 /// Maximum number of error messages in a summary. A script often adds its own, such as "Update failed", to the cause.
 const MESSAGES_MAX: usize = 3;
 /// Words that distinguish an error message from the cleanup output that may follow it.
-const ERROR_WORDS: [&str; 15] = [
+const ERROR_WORDS: [&str; 13] = [
     "cannot",
     "curl: (",
     "denied",
@@ -24,16 +24,15 @@ const ERROR_WORDS: [&str; 15] = [
     "fail",
     "fatal",
     "forbidden",
-    "http 4",
-    "http 5",
     "not found",
     "refused",
     "rejected",
     "timed out",
     "unauthorized",
 ];
-/// Prefixes of lines that never show the cause: shell traces, stack frames, and exit reports from wrappers.
-const NOISE_PREFIXES: [&str; 5] = ["+ ", "at ", "exit status ", "make: ***", "make["];
+/// Prefixes of lines that never show the cause: shell traces, stack traces, and exit reports from wrappers.
+const NOISE_PREFIXES: [&str; 7] =
+    ["+ ", "at ", "The above exception ", "During handling of the above ", "exit status ", "make: ***", "make["];
 /// Success reports that contain one of the [`ERROR_WORDS`].
 const ZERO_COUNTS: [&str; 5] = [" 0 errors", " 0 fail", " no errors", " without errors", " failed=0"];
 /// How the error of a failed command introduces its exit status.
@@ -195,7 +194,15 @@ fn is_error_message(line: &str) -> bool {
     }
     let line = without_exit_heading(&line).unwrap_or(line);
     let prose = line.split(' ').filter(|word| !is_path_or_url(word)).collect::<Vec<_>>().join(" ");
-    ERROR_WORDS.iter().any(|word| prose.contains(word))
+    ERROR_WORDS.iter().any(|word| prose.contains(word)) || has_http_error_status(&prose)
+}
+
+/// Whether a lowercase line has a status such as `http 403` or `http/1.1 503`.
+fn has_http_error_status(line: &str) -> bool {
+    let words = line.split_whitespace().map(|word| word.trim_matches(|c: char| c.is_ascii_punctuation()));
+    words.clone().zip(words.skip(1)).any(|(protocol, status)| {
+        (protocol == "http" || protocol.starts_with("http/")) && matches!(status.parse::<u16>(), Ok(400..600))
+    })
 }
 
 /// Removes a heading such as `sh failed with exit code 1:`, which precedes a command's first line of output.

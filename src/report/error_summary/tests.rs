@@ -65,6 +65,11 @@ fn commands_show_their_last_meaningful_line() {
             "the policy rejected the plan: opa failed with exit code 1: port 22 is open\n1 violation",
             "the policy rejected the plan: opa failed with exit code 1: port 22 is open",
         ),
+        ("HTTP/2 200\nHTTP/1.1 503 Busy\nUpdate failed", "HTTP/1.1 503 Busy; Update failed"),
+        (
+            "OSError: 2\n\nThe above exception was the direct cause of the following exception:\n\nPushError",
+            "OSError: 2; PushError",
+        ),
         ("error 1\nerror 2\nerror 3\nerror 4", "error 2; error 3; error 4"),
         ("Traceback (most recent call last):\n    raise HTTPError(code)\nHTTPError: 403", "HTTPError: 403"),
         ("login failed:\n  at main\n\ncleaning up", "login failed:"),
