@@ -93,8 +93,8 @@ struct DependencyNode {
 #[derive(Debug, Clone, Copy)]
 struct InputTimes {
     chosen_at: Duration,
-    /// The time of the oldest source change that was held back.
-    held_back_since: Option<Duration>,
+    /// The time of the oldest source change that was deferred.
+    deferred_since: Option<Duration>,
 }
 
 /// What changed when a task's inputs were recomputed.
@@ -199,7 +199,7 @@ impl RolloutOrder {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.running_attempt = Some(InputTimes {
             chosen_at: self.now,
-            held_back_since: node.choice.as_ref().and_then(ChosenInstances::held_back_since),
+            deferred_since: node.choice.as_ref().and_then(ChosenInstances::deferred_since),
         });
         let node = &self.nodes[task];
         let instances = match &node.choice {
@@ -273,7 +273,7 @@ impl RolloutOrder {
                 self.nodes.get(&task).map(|node| (chooser.choose(node), self.successes(&node.position.after)));
             let fallbacks_changed = changed_pools.contains(&task);
             let mut changed = ChangedInputs { task, fallbacks_changed, ..ChangedInputs::default() };
-            // A task that leaves its chain receives the changes that were held back.
+            // A task that leaves its chain receives the changes that were deferred.
             for (query, old) in self.unchained_results.remove(&changed.task).unwrap_or_default() {
                 if results.get(&query).is_some_and(|new| new.data != old.data) {
                     changed.queries.push(query);
@@ -322,9 +322,9 @@ impl RolloutOrder {
         self.nodes.get(task).and_then(|node| node.choice.as_ref()).map_or(&[], |choice| &choice.deferred)
     }
 
-    /// Returns the time of the oldest change that was held back from a task's last successful run, or zero if unknown.
-    pub fn held_back_since(&self, task: &str) -> Option<Duration> {
-        self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |times| times.held_back_since)
+    /// Returns the time of the oldest change that was deferred in a task's last successful run, or zero if unknown.
+    pub fn deferred_since(&self, task: &str) -> Option<Duration> {
+        self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |times| times.deferred_since)
     }
 
     /// Returns the instances that a task may have applied, each with whether it is guaranteed to be applied with that

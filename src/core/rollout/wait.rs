@@ -123,8 +123,8 @@ pub struct TaskWaitInfo<'a> {
     pub is_untriggered: bool,
     /// When the last successful run received its inputs, or `None` if that was not under this leader.
     pub inputs_captured_at: Option<Duration>,
-    /// The time of the oldest change that chain ordering held back from the last successful run.
-    pub held_back_since: Option<Duration>,
+    /// The time of the oldest change that chain ordering deferred in the last successful run.
+    pub deferred_since: Option<Duration>,
     /// The matching instances that the task's sources list.
     pub listed: Vec<&'a Instance>,
     /// The matching instances that the task is known to have received.
@@ -387,7 +387,7 @@ impl ActiveWait {
         let fresh_point = *self.fresh_points.entry(task.spec.name.clone()).or_insert(initial_point);
         let has_succeeded = task.inputs_captured_at != fresh_point.inputs_captured_at
             && task.inputs_captured_at >= Some(fresh_point.changed_at);
-        let had_all_changes = task.held_back_since.is_none_or(|since| since > fresh_point.at);
+        let had_all_changes = task.deferred_since.is_none_or(|since| since > fresh_point.at);
         task.is_current || has_succeeded && had_all_changes || self.done_at.contains_key(&task.spec.name)
     }
 

@@ -77,7 +77,7 @@ impl ChosenInstances {
     }
 
     /// Returns the time of the oldest source change that is missing from this choice.
-    pub(super) fn held_back_since(&self) -> Option<Duration> {
+    pub(super) fn deferred_since(&self) -> Option<Duration> {
         let retained = self.pending_removals.iter().filter(|(id, _)| self.instance_ids.contains(id));
         retained.chain(&self.pending_additions).map(|(_, since)| *since).min()
     }

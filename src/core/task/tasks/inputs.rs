@@ -190,7 +190,7 @@ fn trigger_in_chain(task_state: &mut TaskState, change: &ChangedInputs, origin: 
         return;
     }
     let is_scheduled = matches!(task_state.definition.spec.condition, Condition::Schedule { .. });
-    // A change that was held back keeps its original timestamp.
+    // A change that was deferred keeps its original timestamp.
     if change.instances_changed
         && origin == ChangeOrigin::Chain
         && !is_scheduled

@@ -128,7 +128,7 @@ impl WaitHandler<'_> {
                 || self.holds.may_have_stale_state(task_state.name()),
             is_untriggered: is_in_sync && !has_inputs,
             inputs_captured_at: applied.inputs_taken_at(),
-            held_back_since: order.held_back_since(task_state.name()),
+            deferred_since: order.deferred_since(task_state.name()),
             listed: Vec::new(),
             applied: Vec::new(),
             presence: Presence::Unknown,

@@ -158,7 +158,7 @@ impl World {
 }
 
 #[test]
-fn a_task_that_leaves_its_chain_applies_the_changes_that_were_held_back() {
+fn a_task_that_leaves_its_chain_applies_the_changes_that_were_deferred() {
     for (disabled, is_deleted, listed, expected) in [
         ("lb", true, "a:1", vec!["fw a:1"]),
         ("lb", false, "a:1", vec!["fw a:1"]),
