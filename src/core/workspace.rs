@@ -5,7 +5,7 @@
 //! state first. [`search`] makes that decision. [`usage`] tracks which processes may have locked the state, and which
 //! task owns its address.
 //!
-//! `coordinator::workspaces` persists the record, and `run::runner::state_migration` reads and copies states.
+//! `coordinator::workspaces` persists the record, and `run::runner::state::migration` reads and copies states.
 
 pub mod search;
 pub mod usage;

@@ -6,7 +6,7 @@
 //! | [`speculative`] | gives a speculative plan a copy of the task directory |
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace and coordinates the modules below |
-//! | [`unsaved_state`], [`state_search`], [`state_migration`] | ensure that Terraform gets the current state, and that it is saved |
+//! | [`state`] | ensures that Terraform gets the current state, and that it is saved |
 //! | [`manual`], [`steps`] | run the Terraform steps, including plan [`review`] and the [`first_run`] check |
 //! | [`working_dir`] | runs one Terraform process |
 //! | [`run_context`], [`processes`] | run one process of any kind, under the lease and through the guardian |
@@ -44,16 +44,9 @@ pub mod run_user;
 mod secrets;
 mod speculative;
 mod standby;
-mod state_access;
-mod state_location;
-mod state_lock;
-mod state_migration;
-mod state_move;
-mod state_record;
-mod state_search;
+mod state;
 mod steps;
 mod terraform_tools;
-mod unsaved_state;
 mod working_dir;
 
 use std::path::PathBuf;
@@ -81,7 +74,7 @@ pub use self::progress::ProgressTable;
 pub use self::revision::RunRevisions;
 pub use self::secrets::Environment;
 pub use self::standby::Standby;
-pub use self::state_access::StateAccess;
+pub use self::state::access::StateAccess;
 pub use self::terraform_tools::TerraformTools;
 use super::logs::Logs;
 use super::traces::Traces;
@@ -148,10 +141,10 @@ impl Runner {
         prepare::write_disabled_tasks(tasks, &self.terraform, &self.environment, &self.state).await;
     }
 
-    /// Uploads unsaved Terraform states left on disk. See [`unsaved_state::upload_orphaned`].
+    /// Uploads unsaved Terraform states left on disk. See [`state::unsaved::upload_orphaned`].
     pub async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
         if self.state.is_cluster_stored && self.terraform.settings.backend.is_none() {
-            unsaved_state::upload_orphaned(tasks, working_dir, &self.state.service, &self.me).await;
+            state::unsaved::upload_orphaned(tasks, working_dir, &self.state.service, &self.me).await;
         }
     }
 

@@ -18,6 +18,10 @@ const RENAMED_MODULES: &[(&str, &str)] = &[
     ("quorate_core::registry::reconciler", "quorate_core::roster::counting"),
     ("quorate_peer::consul_witness", "quorate::peer::tiebreaker"),
     ("quorate_peer::gossip_keys", "quorate::peer::traffic_keys"),
+    ("quorate_run::runner::state::location", "quorate::run::runner::state_location"),
+    ("quorate_run::runner::state::lock", "quorate::run::runner::state_lock"),
+    ("quorate_run::runner::state::migration", "quorate::run::runner::state_migration"),
+    ("quorate_run::runner::state::search", "quorate::run::runner::state_search"),
     ("quorate_source::consul::permissions", "quorate::source::consul::rights"),
     ("quorate_source::consul::watches::permission_check", "quorate::source::consul::watches::clearance"),
 ];

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::run_context::RunContext;
 use super::secrets::Environment;
-use super::state_access::StateAccess;
+use super::state::access::StateAccess;
 use super::terraform_tools::TerraformTools;
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.

@@ -9,8 +9,8 @@ use quorate_terraform::{Action, StepKind};
 
 use super::attempt_error::AttemptError;
 use super::review::read_plan;
-use super::state_migration::Migration;
-use super::state_move::StateMove;
+use super::state::migration::Migration;
+use super::state::rename::StateMove;
 use super::steps::Steps;
 use super::working_dir::exit_of;
 

@@ -17,12 +17,12 @@ use super::progress::ProgressTable;
 use super::review::PlanReview;
 use super::run_context::RunContext;
 use super::secrets::Environment;
-use super::state_access::StateAccess;
-use super::state_migration::StateMigration;
-use super::state_record::StateRecord;
+use super::state::access::StateAccess;
+use super::state::migration::StateMigration;
+use super::state::record::StateRecord;
+use super::state::unsaved::StateGuard;
 use super::steps::Steps;
 use super::terraform_tools::TerraformTools;
-use super::unsaved_state::StateGuard;
 use super::working_dir::WorkingDir;
 
 /// One attempt of a module task.

@@ -7,7 +7,7 @@ use quorate_terraform::{location, workspace};
 use tracing::{debug, warn};
 
 use super::secrets::{Environment, without_resolving_secrets};
-use super::state_access::StateAccess;
+use super::state::access::StateAccess;
 use super::terraform_tools::TerraformTools;
 
 /// Writes the directories sequentially. Errors are only logged: the task can still be enabled, and its run then fails.

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use super::attempt_error::{AttemptError, blocking};
 use super::fingerprint::InputHasher;
 use super::run_context::RunContext;
-use super::unsaved_state::StateGuard;
+use super::state::unsaved::StateGuard;
 use super::working_dir::{JSON_FILE, os_env};
 use crate::plans::PlanRecord;
 use crate::state::service::ClusterState;

@@ -13,8 +13,8 @@ use super::fingerprint::InputHasher;
 use super::first_run::{FirstRunCheck, Verdict};
 use super::last_planner;
 use super::review::{PlanReview, ReviewDecision};
-use super::state_location::StateLocation;
-use super::state_migration::{Migration, StateMigration};
+use super::state::location::StateLocation;
+use super::state::migration::{Migration, StateMigration};
 use super::working_dir::{WorkingDir, exit_of};
 
 /// Appended to a truncated plan, where the reviewing operator will see it.

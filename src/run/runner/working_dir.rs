@@ -21,9 +21,9 @@ use super::attempt_error::{AttemptError, blocking};
 use super::processes::{OutputKind, ProcessResult, end_span, propagate_trace};
 use super::progress::{OutputListener, ProgressTable};
 use super::run_context::RunContext;
-use super::state_access::StateAccessGuard;
-use super::state_lock::{LockOutcome, StateLock};
-use super::state_record::StateRecord;
+use super::state::access::StateAccessGuard;
+use super::state::lock::{LockOutcome, StateLock};
+use super::state::record::StateRecord;
 use super::terraform_tools::TerraformTools;
 
 /// Maximum size of a JSON plan that is held in memory in full, and that the guardian can pipe to a policy program.

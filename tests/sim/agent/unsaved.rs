@@ -72,7 +72,7 @@ fn is_unanswered(answer: &StateResponse) -> bool {
 }
 
 impl World {
-    // The agent's side, as in `run::runner::unsaved_state` and `run::state::unsaved`.
+    // The agent's side, as in `run::runner::state::unsaved` and `run::state::unsaved`.
 
     /// Starts an apply process, unless the Terraform state is known to be stale.
     pub(super) fn spawn_if_state_current(&mut self, life: ProcessId, start: &StartAttempt) {

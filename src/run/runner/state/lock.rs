@@ -9,19 +9,19 @@ use quorate_guardian::Exit;
 use quorate_terraform::state_lock::{Lock, LockError, advice_for_pg};
 use tracing::{debug, info};
 
-use super::attempt_error::AttemptError;
-use super::processes::ProcessResult;
-use super::working_dir::WorkingDir;
+use crate::runner::attempt_error::AttemptError;
+use crate::runner::processes::ProcessResult;
+use crate::runner::working_dir::WorkingDir;
 
 /// State lock handling for one step or command.
-pub(super) struct StateLock<'a> {
+pub(in crate::runner) struct StateLock<'a> {
     dir: &'a WorkingDir<'a>,
     /// Whether a release was already attempted. A lock that survives it needs an operator.
     has_released: bool,
 }
 
 /// What to do after a process exits.
-pub(super) enum LockOutcome {
+pub(in crate::runner) enum LockOutcome {
     /// Retry, because the process was blocked by a killed run's lock, which is now released.
     Retry,
     /// Continue with this result.
@@ -31,13 +31,13 @@ pub(super) enum LockOutcome {
 impl<'a> StateLock<'a> {
     /// Returns `None` if no lock can outlive its run: the cluster reassigns its own locks, and the kernel releases file
     /// locks.
-    pub(super) fn if_needed(dir: &'a WorkingDir<'a>) -> Option<Self> {
+    pub(in crate::runner) fn if_needed(dir: &'a WorkingDir<'a>) -> Option<Self> {
         let uses_file = dir.state.backend.kind == "local" || dir.run.start.is_speculative();
         (!dir.has_cluster_state() && !uses_file).then_some(Self { dir, has_released: false })
     }
 
     /// Records who is about to acquire the lock.
-    pub(super) async fn record_holder(&self) {
+    pub(in crate::runner) async fn record_holder(&self) {
         let start = self.dir.run.start;
         let holder = self.holder_name().await;
         self.update_usage(|usage| {
@@ -50,7 +50,7 @@ impl<'a> StateLock<'a> {
     }
 
     /// Records whether the process may have left a lock behind, and handles any lock that blocked it.
-    pub(super) async fn handle_exit(
+    pub(in crate::runner) async fn handle_exit(
         &mut self,
         result: Result<ProcessResult, AttemptError>,
     ) -> Result<LockOutcome, AttemptError> {
@@ -76,7 +76,7 @@ impl<'a> StateLock<'a> {
     }
 
     /// Explains a lock that stopped a step such as `init`, which takes the lock only with the `consul` backend.
-    pub(super) async fn explain(&self, result: &mut ProcessResult) {
+    pub(in crate::runner) async fn explain(&self, result: &mut ProcessResult) {
         if let Some(LockError::HeldBySession(lock)) = self.lock_error(result) {
             self.report(lock.advice_for_consul(&self.dir.run.start.task), result).await;
         }

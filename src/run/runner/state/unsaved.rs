@@ -20,9 +20,9 @@ use quorate_terraform::backend_http::{self, ERRORED_STATE_FILE};
 use quorate_terraform::directory::Directory;
 use quorate_terraform::{StepKind, steps};
 
-use super::attempt_error::AttemptError;
-use super::run_context::RunContext;
-use super::working_dir::WorkingDir;
+use crate::runner::attempt_error::AttemptError;
+use crate::runner::run_context::RunContext;
+use crate::runner::working_dir::WorkingDir;
 use crate::state::service::ClusterState;
 use crate::state::unsaved::{RETRY_DELAY, UnsavedState, UploadResult};
 
@@ -32,19 +32,19 @@ const PUSH_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Dura
 const PERSIST_ERROR: &str = "Failed to persist state to backend";
 
 /// When `errored.tfstate` was written, if there is one.
-pub(super) type ErroredStateMtime = Option<SystemTime>;
+pub(in crate::runner) type ErroredStateMtime = Option<SystemTime>;
 
 /// Prevents a run from applying against stale state.
 #[derive(Clone, Copy)]
-pub(super) struct StateGuard<'a> {
-    pub(super) run: &'a RunContext<'a>,
-    pub(super) workspace: &'a WorkingDir<'a>,
-    pub(super) service: &'a Arc<ClusterState>,
+pub(in crate::runner) struct StateGuard<'a> {
+    pub(in crate::runner) run: &'a RunContext<'a>,
+    pub(in crate::runner) workspace: &'a WorkingDir<'a>,
+    pub(in crate::runner) service: &'a Arc<ClusterState>,
 }
 
 impl StateGuard<'_> {
     /// Uploads unsaved states from earlier runs before the first step, and stops the run if the task is then on hold.
-    pub(super) async fn check_state_is_current(&self) -> Result<ErroredStateMtime, AttemptError> {
+    pub(in crate::runner) async fn check_state_is_current(&self) -> Result<ErroredStateMtime, AttemptError> {
         let has_cluster_state = self.workspace.has_cluster_state();
         if has_cluster_state && self.run.wait_for(self.upload_unsaved()).await?.contains(&UploadResult::NoResponse) {
             return Err(AttemptError::Interrupted("an earlier run left a state that is not stored yet".to_owned()));
@@ -67,7 +67,7 @@ impl StateGuard<'_> {
 
     /// Stores the state that Terraform could not save in a stopped run, or puts the task on hold. Returns the stop
     /// reason, with the hold reason appended.
-    pub(super) async fn save_state_or_hold(
+    pub(in crate::runner) async fn save_state_or_hold(
         &self,
         previous_mtime: ErroredStateMtime,
         error: AttemptError,
@@ -102,7 +102,7 @@ impl StateGuard<'_> {
     }
 
     /// Puts the run's task on hold. Retries in the background if there is no leader.
-    pub(super) async fn hold(&self, hold: Hold) {
+    pub(in crate::runner) async fn hold(&self, hold: Hold) {
         let request = StateRequest::Hold(hold.with_run(self.run.start.run, self.run.me));
         let call =
             StateCall { task: self.run.start.task.clone(), caller: StateCaller::Agent(self.run.me.clone()), request };
@@ -208,7 +208,7 @@ impl StateGuard<'_> {
 
 /// At startup, uploads the unsaved states of runs whose agent died on this machine. Scans three times, because the
 /// old runs may still be stopping. `working_dir` contains the directories of tasks created through the API.
-pub(super) async fn upload_orphaned(
+pub(in crate::runner) async fn upload_orphaned(
     tasks: Vec<TaskSpec>,
     working_dir: PathBuf,
     service: &Arc<ClusterState>,

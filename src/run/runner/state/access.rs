@@ -10,9 +10,9 @@ use quorate_proto::codec;
 use quorate_terraform::{Backend, ConsulAccess, DefaultBackend, SelectedBackend, backend, backend_http};
 use tokio::sync::watch;
 
-use super::attempt_error::AttemptError;
-use super::run_context::RunContext;
 use crate::Secrets;
+use crate::runner::attempt_error::AttemptError;
+use crate::runner::run_context::RunContext;
 use crate::state::RunCredentials;
 use crate::state::service::ClusterState;
 
@@ -35,7 +35,7 @@ pub struct StateAccess {
 }
 
 /// A run's access to its state in the cluster. Revoked on drop.
-pub(super) struct StateAccessGuard<'a> {
+pub(in crate::runner) struct StateAccessGuard<'a> {
     credentials: &'a RunCredentials,
     token: Token,
 }
@@ -48,7 +48,7 @@ impl Drop for StateAccessGuard<'_> {
 
 impl StateAccess {
     /// Returns a run's backend, and its access guard if the cluster stores the state.
-    pub(super) async fn open(
+    pub(in crate::runner) async fn open(
         &self,
         run: &RunContext<'_>,
     ) -> Result<(SelectedBackend, Option<StateAccessGuard<'_>>), AttemptError> {
@@ -78,7 +78,7 @@ impl StateAccess {
     }
 
     /// Returns the backend that a run would use, without the per-run credentials.
-    pub(super) fn backend_without_credentials(
+    pub(in crate::runner) fn backend_without_credentials(
         &self,
         configured_backend: Option<&Backend>,
         consul: Option<&ConsulAccess>,
@@ -92,7 +92,7 @@ impl StateAccess {
     }
 
     /// Returns Terraform's current settings for connecting to the agent's Consul.
-    pub(super) fn current_consul(&self) -> Option<ConsulAccess> {
+    pub(in crate::runner) fn current_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
         Some(match self.secrets.consul_credentials() {
             Some(credentials) => ConsulAccess { token: credentials.token, auth: credentials.auth, ..access },
@@ -101,7 +101,7 @@ impl StateAccess {
     }
 
     /// Returns the Consul settings for comparing runs, without credentials that Vault rotates.
-    pub(super) fn stable_consul(&self) -> Option<ConsulAccess> {
+    pub(in crate::runner) fn stable_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
         let is_leased = self.secrets.consul_credentials().is_some();
         Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })

@@ -11,8 +11,8 @@ use quorate_terraform::directory::Directory;
 use quorate_terraform::last_backend;
 use quorate_terraform::steps::PREVIOUS_STATE_FILE;
 
-use super::attempt_error::{AttemptError, blocking};
-use super::working_dir::WorkingDir;
+use crate::runner::attempt_error::{AttemptError, blocking};
+use crate::runner::working_dir::WorkingDir;
 
 /// The state file name in a `local` backend workspace, before and after the move.
 const LOCAL_FILE: (&str, &str) = ("terraform.tfstate", "terraform.tfstate.moved");
@@ -20,14 +20,14 @@ const LOCAL_FILE: (&str, &str) = ("terraform.tfstate", "terraform.tfstate.moved"
 const LOCAL_MAX: u64 = 256 << 20;
 
 /// Moves one task's state to another task.
-pub(super) struct StateMove<'a> {
-    pub(super) workspace: &'a WorkingDir<'a>,
-    pub(super) source_task: &'a str,
+pub(in crate::runner) struct StateMove<'a> {
+    pub(in crate::runner) workspace: &'a WorkingDir<'a>,
+    pub(in crate::runner) source_task: &'a str,
 }
 
 impl StateMove<'_> {
     /// Moves the state. The old state is removed last, so a retry completes an interrupted move.
-    pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), AttemptError> {
+    pub(in crate::runner) async fn run(&self) -> Result<(Outcome, ManualResult), AttemptError> {
         let (WorkingDir { run, state, .. }, source_task) = (self.workspace, self.source_task);
         let (target_task, kind) = (&run.start.task, &state.backend.kind);
         let conflict = |reason: String| Ok((Outcome::Failure(reason.clone()), ManualResult::Conflict(reason)));

@@ -18,13 +18,13 @@ use quorate_terraform::{
 };
 use tracing::warn;
 
-use super::attempt_error::{AttemptError, blocking};
-use super::run_context::RunContext;
-use super::state_migration::{Migration, StateMigration, run_name};
-use super::unsaved_state::StateGuard;
+use super::migration::{Migration, StateMigration, run_name};
+use super::unsaved::StateGuard;
+use crate::runner::attempt_error::{AttemptError, blocking};
+use crate::runner::run_context::RunContext;
 
 /// One run's search for its state.
-pub(super) struct StateSearch<'a> {
+pub(in crate::runner) struct StateSearch<'a> {
     migrator: StateMigration<'a>,
     cluster_summary: StateSummary,
     /// The backend of the last `init` in the directory.
@@ -38,7 +38,7 @@ pub(super) struct StateSearch<'a> {
 }
 
 impl<'a> StateSearch<'a> {
-    pub(super) fn new(
+    pub(in crate::runner) fn new(
         migrator: StateMigration<'a>,
         cluster_summary: StateSummary,
         previous_backend: Option<Backend>,
@@ -54,7 +54,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Finds the state, and prepares to copy it if it is missing from the run's backend.
-    pub(super) async fn run(mut self) -> Result<Migration, AttemptError> {
+    pub(in crate::runner) async fn run(mut self) -> Result<Migration, AttemptError> {
         let record = &self.migrator.workspace.record;
         let current_record = record.current();
         let inputs = self.search_inputs(&current_record);

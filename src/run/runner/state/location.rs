@@ -6,16 +6,16 @@ use quorate_core::state::StateFile;
 use quorate_terraform::StepKind;
 use tracing::debug;
 
-use super::attempt_error::AttemptError;
-use super::state_migration::{Migration, StateMigration};
+use super::migration::{Migration, StateMigration};
+use crate::runner::attempt_error::AttemptError;
 
 /// Keeps the cluster's record of the Terraform state's location and version current during a run.
 #[derive(Clone, Copy)]
-pub(super) struct StateLocation<'a>(pub(super) StateMigration<'a>);
+pub(in crate::runner) struct StateLocation<'a>(pub(in crate::runner) StateMigration<'a>);
 
 impl StateLocation<'_> {
     /// Records that the state is in the run's backend. A majority stores this before anything is planned.
-    pub(super) async fn record(&self, migration: Migration) -> Result<(), AttemptError> {
+    pub(in crate::runner) async fn record(&self, migration: Migration) -> Result<(), AttemptError> {
         let StateMigration { run, workspace, .. } = self.0;
         if !self.is_tracked() {
             return Ok(());
@@ -28,7 +28,7 @@ impl StateLocation<'_> {
     }
 
     /// Records the state version after an apply. On failure, the next apply records it.
-    pub(super) async fn record_version(&self) {
+    pub(in crate::runner) async fn record_version(&self) {
         let StateMigration { run, workspace, .. } = self.0;
         let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
         if self.is_tracked()

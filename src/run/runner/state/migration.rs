@@ -1,4 +1,4 @@
-//! Copies a task's state to its backend before a run, from the location that `state_search` found.
+//! Copies a task's state to its backend before a run, from the location that `search` found.
 //!
 //! If the task's backend is not the cluster, Terraform does the write ([`quorate_terraform::last_backend`]). After
 //! moving a state out of the cluster, the run deletes the current version there so that no agent uses stale state
@@ -20,38 +20,38 @@ use quorate_terraform::binary::Kind;
 use quorate_terraform::{Backend, StepKind, last_backend, location, steps};
 use tracing::{info, warn};
 
-use super::attempt_error::{AttemptError, blocking};
-use super::run_context::RunContext;
-use super::state_access::StateAccess;
-use super::state_search::StateSearch;
-use super::working_dir::WorkingDir;
+use super::access::StateAccess;
+use super::search::StateSearch;
+use crate::runner::attempt_error::{AttemptError, blocking};
+use crate::runner::run_context::RunContext;
+use crate::runner::working_dir::WorkingDir;
 
 /// A state, and where it was found.
-pub(super) type LocatedState = (Vec<u8>, SearchLocation);
+pub(in crate::runner) type LocatedState = (Vec<u8>, SearchLocation);
 
 /// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Migration {
-    pub(super) origin: Option<SearchLocation>,
+pub(in crate::runner) struct Migration {
+    pub(in crate::runner) origin: Option<SearchLocation>,
     /// Whether Terraform pushes the state after `init`, with [`quorate_terraform::Run::with_previous_state`].
-    pub(super) needs_push: bool,
+    pub(in crate::runner) needs_push: bool,
     /// Whether the steps use a local copy of the state instead of the task's backend.
-    pub(super) uses_copy: bool,
+    pub(in crate::runner) uses_copy: bool,
     /// Whether the directory was reset and needs another `init`.
-    pub(super) init_needed: bool,
+    pub(in crate::runner) init_needed: bool,
 }
 
 /// Finds and moves the state for one run.
 #[derive(Clone, Copy)]
-pub(super) struct StateMigration<'a> {
-    pub(super) run: &'a RunContext<'a>,
-    pub(super) workspace: &'a WorkingDir<'a>,
-    pub(super) access: &'a StateAccess,
+pub(in crate::runner) struct StateMigration<'a> {
+    pub(in crate::runner) run: &'a RunContext<'a>,
+    pub(in crate::runner) workspace: &'a WorkingDir<'a>,
+    pub(in crate::runner) access: &'a StateAccess,
 }
 
 impl StateMigration<'_> {
     /// Finds the state. Stores it in the cluster, or puts it where `state push` finds it.
-    pub(super) async fn find_state(&self) -> Result<Migration, AttemptError> {
+    pub(in crate::runner) async fn find_state(&self) -> Result<Migration, AttemptError> {
         let cluster_summary = self.cluster_summary().await?;
         self.unlock_after_kill(&cluster_summary).await?;
         let dir = self.run.dir().to_owned();
@@ -61,12 +61,12 @@ impl StateMigration<'_> {
     }
 
     /// Returns the location that the run's backend resolves to.
-    pub(super) fn backend_access(&self) -> BackendAccess {
+    pub(in crate::runner) fn backend_access(&self) -> BackendAccess {
         self.resolve_access(&self.workspace.state.backend)
     }
 
     /// Returns the location that a backend resolves to with the run's directory and environment.
-    pub(super) fn resolve_access(&self, backend: &Backend) -> BackendAccess {
+    pub(in crate::runner) fn resolve_access(&self, backend: &Backend) -> BackendAccess {
         let mut access = location::resolve(backend, self.run.task_dir, &self.workspace.env);
         if access.location == Location::Cluster && self.workspace.has_cluster_state() {
             access.url = None;
@@ -75,7 +75,10 @@ impl StateMigration<'_> {
     }
 
     /// Clears the directory's previous backend, and prepares to copy the state if one was found.
-    pub(super) async fn migrate(&self, source_state: Option<LocatedState>) -> Result<Migration, AttemptError> {
+    pub(in crate::runner) async fn migrate(
+        &self,
+        source_state: Option<LocatedState>,
+    ) -> Result<Migration, AttemptError> {
         if self.run.start.is_speculative() {
             return self.use_copy(source_state.map(|(content, _)| content)).await;
         }
@@ -213,7 +216,7 @@ impl StateMigration<'_> {
 
     /// Completes a move after Terraform pushed the state, or after the configured backend turned out to have a newer
     /// version (`rejection`).
-    pub(super) async fn finish_push(
+    pub(in crate::runner) async fn finish_push(
         &self,
         migration: Migration,
         rejection: Option<String>,
@@ -231,7 +234,7 @@ impl StateMigration<'_> {
     }
 
     /// Removes the state file after a run. If the state was not moved, restores the directory.
-    pub(super) async fn clean_up(&self) {
+    pub(in crate::runner) async fn clean_up(&self) {
         let dir = self.run.dir().to_owned();
         if let Err(error) = blocking(move || last_backend::roll_back_migration(&dir)).await {
             let reason = error.message();
@@ -243,7 +246,7 @@ impl StateMigration<'_> {
     }
 
     /// Returns a summary of the task's state as stored by the cluster, or by this standalone agent.
-    pub(super) async fn cluster_summary(&self) -> Result<StateSummary, AttemptError> {
+    pub(in crate::runner) async fn cluster_summary(&self) -> Result<StateSummary, AttemptError> {
         match self.request_state(StateCaller::Operator, StateRequest::Show).await? {
             StateResponse::Shown(summary) => Ok(*summary),
             // In `alive` mode, the cluster stores no state.
@@ -269,7 +272,7 @@ impl StateMigration<'_> {
     }
 
     /// Returns the current state version from the cluster.
-    pub(super) async fn read_cluster_state(&self) -> Result<Vec<u8>, AttemptError> {
+    pub(in crate::runner) async fn read_cluster_state(&self) -> Result<Vec<u8>, AttemptError> {
         match self.request_state(StateCaller::Operator, StateRequest::Get { version: None }).await? {
             StateResponse::Content { content, .. } => Ok(content),
             other => {
@@ -315,7 +318,7 @@ impl StateMigration<'_> {
     }
 
     /// Runs a step against a previous backend. The inner error is the step's output.
-    pub(super) async fn run_backend_step(
+    pub(in crate::runner) async fn run_backend_step(
         &self,
         kind: StepKind,
         env: &[(String, String)],
@@ -329,6 +332,6 @@ impl StateMigration<'_> {
 }
 
 /// Returns the name that identifies a run in state migration files.
-pub(super) fn run_name(start: &StartAttempt) -> String {
+pub(in crate::runner) fn run_name(start: &StartAttempt) -> String {
     start.run.uuid().simple().to_string()
 }

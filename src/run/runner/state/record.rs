@@ -7,15 +7,15 @@ use quorate_core::task::StartAttempt;
 use quorate_core::workspace::Workspace;
 use quorate_core::workspace::usage::{Claim, StateUsage};
 
-use super::attempt_error::AttemptError;
-use super::run_context::RunContext;
+use crate::runner::attempt_error::AttemptError;
+use crate::runner::run_context::RunContext;
 
 /// Timeout for storing lock holder information. It is also stored after the run was canceled, so cancellation cannot
 /// interrupt the wait.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A run's copy of the record of its state's location and lock holder. Held only in memory if the cluster stores none.
-pub(super) struct StateRecord(Mutex<Versions>);
+pub(in crate::runner) struct StateRecord(Mutex<Versions>);
 
 struct Versions {
     /// The record as stored by the leader.
@@ -25,26 +25,26 @@ struct Versions {
 }
 
 impl StateRecord {
-    pub(super) fn new(start: &StartAttempt) -> Self {
+    pub(in crate::runner) fn new(start: &StartAttempt) -> Self {
         let stored = start.workspace.as_deref().cloned().unwrap_or_default();
         Self(Mutex::new(Versions { current: stored.clone(), stored }))
     }
 
-    pub(super) fn current(&self) -> Workspace {
+    pub(in crate::runner) fn current(&self) -> Workspace {
         self.lock().current.clone()
     }
 
-    pub(super) fn usage(&self) -> StateUsage {
+    pub(in crate::runner) fn usage(&self) -> StateUsage {
         self.lock().current.usage.clone()
     }
 
     /// Changes the record in memory.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Workspace)) {
+    pub(in crate::runner) fn update(&self, change: impl FnOnce(&mut Workspace)) {
         change(&mut self.lock().current);
     }
 
     /// Commits all changes to a quorum.
-    pub(super) async fn store(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
+    pub(in crate::runner) async fn store(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
         run.wait_for(self.send(run, self.current())).await??.map_or(Ok(()), |owner| {
             Err(AttemptError::Failed(format!("task {owner} claimed the state address during this run")))
         })
@@ -52,7 +52,7 @@ impl StateRecord {
 
     /// Updates and stores only the lock and URL ownership information. A new state location must not be stored until
     /// the state has been copied there.
-    pub(super) async fn update_usage(
+    pub(in crate::runner) async fn update_usage(
         &self,
         run: &RunContext<'_>,
         change: impl FnOnce(&mut StateUsage),
@@ -62,7 +62,7 @@ impl StateRecord {
     }
 
     /// Claims the state URL for this task. Returns the other task that already owns the URL, if there is one.
-    pub(super) async fn claim(
+    pub(in crate::runner) async fn claim(
         &self,
         run: &RunContext<'_>,
         claim: Option<Claim>,

@@ -1,0 +1,10 @@
+//! A run's Terraform state: finding it, migrating it to its backend, locking it and saving it.
+
+pub(super) mod access;
+pub(super) mod location;
+pub(super) mod lock;
+pub(super) mod migration;
+pub(super) mod record;
+pub(super) mod rename;
+pub(super) mod search;
+pub(super) mod unsaved;
