@@ -281,6 +281,7 @@ impl Server {
             run.interrupt_again(now);
         }
         self.reap();
+        self.finish_runs(tracker::cleanly_exited_runs(&self.runs, self.relay.pid()));
         let scan_due = now.since(self.tracker.last_scan) >= SCAN_INTERVAL
             && self.runs.values().any(|run| run.cgroups.tracking.is_none());
         if !scan_due && !self.runs.values().any(|run| run.phase.needs_scan(run.has_main(), now)) {
@@ -311,6 +312,12 @@ impl Server {
             }
             should_rescan |= action == Action::Finish || action == Action::Kill && run.phase.is_urgent(now);
         }
+        self.finish_runs(exited_runs);
+        should_rescan && !self.runs.is_empty()
+    }
+
+    /// Stops tracking runs whose processes have all exited, and queues their results.
+    fn finish_runs(&mut self, exited_runs: Vec<RunKey>) {
         for key in exited_runs {
             self.tracker.tree.untrack(&key);
             if let Some(run) = self.runs.remove(&key) {
@@ -320,7 +327,6 @@ impl Server {
         if self.runs.is_empty() {
             self.relay.stop();
         }
-        should_rescan && !self.runs.is_empty()
     }
 
     /// Reaps all exited children. Orphans are reparented to the guardian, so every unfinished run has at least one

@@ -46,6 +46,15 @@ pub(super) fn read_table() -> io::Result<Table> {
     Ok(table)
 }
 
+/// Returns the calling thread's children, including zombies, or `None` if the kernel does not list them.
+///
+/// The kernel can skip a child only if another one is reaped during the read, so the list is complete in a process with
+/// one thread.
+pub(super) fn read_own_children() -> Option<BTreeSet<i32>> {
+    let pids = fs::read_to_string("/proc/thread-self/children").ok()?;
+    pids.split_ascii_whitespace().map(|pid| pid.parse().ok()).collect()
+}
+
 /// Reads one process, or returns `None` if it does not exist.
 pub(super) fn read_process(pid: i32) -> Option<Proc> {
     parse_stat(&fs::read(format!("/proc/{pid}/stat")).ok()?)

@@ -110,6 +110,25 @@ async fn detached_child_processes_are_killed_with_their_run() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_that_exits_beside_another_is_reported_only_after_its_orphans_exit() {
+    for containment in BOTH {
+        let mut agent = GuardianClient::start(containment);
+        let (other, orphan) = (marker(), marker());
+        agent.spawn(shell(&format!("echo up; sleep {other}")), &long_lease()).await.unwrap();
+        agent.up().await;
+        eventually("the other run sleeps", || sleeping(&other) == 1);
+        for (script, orphans) in [("true".to_owned(), 0), (format!("trap '' TERM; sleep {orphan} &"), 1)] {
+            let spawn = shell(&script);
+            agent.spawn(spawn.clone(), &long_lease()).await.unwrap();
+            let ended = agent.ended(&spawn.run).await;
+            assert_eq!((ended.exit, ended.swept), (Exit::Code(0), orphans), "{containment:?} {script}");
+            assert_eq!(alive(&orphan), NOBODY, "{containment:?}");
+            assert_eq!(sleeping(&other), 1, "{containment:?}");
+        }
+    }
+}
+
 /// At 10 ms or more each, the generations outlive a passing test and stop soon after a failing one.
 const GENERATIONS: u32 = 3_000;
 

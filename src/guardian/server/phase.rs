@@ -120,7 +120,7 @@ impl Phase {
 
     /// Returns the time until the next scan or decision, or `None` if only an event can change the phase.
     pub(super) fn poll_timeout(&self, has_main: bool, now: Now) -> Option<(Duration, &'static str)> {
-        /// Interval of scans for remaining processes. A scan reads all of /proc: about a millisecond.
+        /// Interval of scans for remaining processes. A scan reads every process on the machine.
         const SCAN_INTERVAL: Duration = Duration::from_millis(50);
         /// The initial SIGKILL interval. The slow interval applies later, to processes that are stuck in the kernel or
         /// belong to another user.
