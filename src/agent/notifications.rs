@@ -56,12 +56,8 @@ pub(super) fn senders(settings: &Settings) -> Result<Vec<Sender>, (String, Strin
     }
     // Commands get the same environment as tasks with a command.
     let run_environment = &settings.runs.environment;
-    let environment = run_env(
-        run_environment.inherited.iter().cloned(),
-        false,
-        &run_environment.run_env.names,
-        &run_environment.agent_secrets,
-    );
+    let environment =
+        run_env(&run_environment.inherited, false, &run_environment.run_env.names, &run_environment.agent_secrets);
     let new_sender = |block: &notify::Settings| {
         Sender::new(block.clone(), environment.clone()).map_err(|error| (block.name.clone(), error.to_string()))
     };

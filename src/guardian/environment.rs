@@ -47,7 +47,7 @@ const INHERITED_VARIABLES: &[&str] = &[
 /// its exact name, because a pattern could match it by accident. The variables that the guardian sets (run ID, task,
 /// epoch) are never inherited.
 pub fn run_env<S: AsRef<str>>(
-    agent_env: impl IntoIterator<Item = (OsString, OsString)>,
+    agent_env: &[(OsString, OsString)],
     inherit_all: bool,
     allowlist: &[S],
     agent_secrets: &BTreeSet<String>,
@@ -67,7 +67,7 @@ pub fn run_env<S: AsRef<str>>(
         is_allowed && ![RUN_ID, TASK, EPOCH].contains(&name)
     };
     // A non-UTF-8 name cannot appear in the configuration, so it is only inherited with `inherit_all`.
-    agent_env.into_iter().filter(|(name, _)| name.to_str().map_or(inherit_all, is_inherited)).collect()
+    agent_env.iter().filter(|(name, _)| name.to_str().map_or(inherit_all, is_inherited)).cloned().collect()
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
@@ -82,9 +82,9 @@ mod tests {
     use super::*;
 
     fn names(agent_env: &[&str], inherit_all: bool, pass: &[&str]) -> Vec<String> {
-        let agent_env = agent_env.iter().map(|name| (OsString::from(name), OsString::from("x")));
+        let agent_env: Vec<_> = agent_env.iter().map(|name| (OsString::from(name), OsString::from("x"))).collect();
         let agent_secrets = BTreeSet::from(["GOSSIP_KEY".to_owned()]);
-        run_env(agent_env, inherit_all, pass, &agent_secrets)
+        run_env(&agent_env, inherit_all, pass, &agent_secrets)
             .into_iter()
             .map(|(name, _)| name.into_string().unwrap())
             .collect()

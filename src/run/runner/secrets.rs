@@ -132,7 +132,7 @@ impl Environment {
             Work::Terraform(_) => Inherit::All,
         };
         let inherits_all = env.inherit.unwrap_or(default_inherit) == Inherit::All;
-        let mut variables = run_env(self.agent_env.iter().cloned(), inherits_all, &env.names, &self.agent_secrets);
+        let mut variables = run_env(&self.agent_env, inherits_all, &env.names, &self.agent_secrets);
         if let Some(RunUser { name, home, .. }) = &secrets.account {
             variables.retain(|(variable, _)| !["HOME", "USER", "LOGNAME"].iter().any(|key| variable == key));
             variables.extend(
