@@ -230,7 +230,7 @@ impl Recovery {
             let latest = newest_apply(journal.0.get(&task), histories.get(&task));
             if let Some(cancelled) = cancellation.into_cancelled_run(latest) {
                 due_tasks.remove(&task);
-                histories.entry(task).or_default().cancelled = Some(cancelled);
+                histories.entry(task).or_default().cancelled = Some(Box::new(cancelled));
             }
         }
         due_tasks.extend(requests.keys().cloned());

@@ -31,7 +31,7 @@ pub struct SavedHistory {
     /// The result of the last drift check.
     pub drift: Option<DriftState>,
     /// The latest run, if it was canceled.
-    pub cancelled: Option<CancelledRun>,
+    pub cancelled: Option<Box<CancelledRun>>,
     /// When and why the task went out of sync.
     pub sync: SyncState,
     /// Unknown fields written by a later release.
@@ -269,7 +269,7 @@ impl History {
     pub(super) fn cancelled(&self) -> Option<&CancelledRun> {
         // If the run finished before the cancellation reached it, its event has the real result.
         let latest = self.latest().filter(|event| event.result == RunResult::Cancelled).map(|event| event.id);
-        self.saved.cancelled.as_ref().filter(|run| latest == Some(run.event.id))
+        self.saved.cancelled.as_deref().filter(|run| latest == Some(run.event.id))
     }
 
     /// Clears the stored cancellation because the task was triggered. Returns whether the latest run was canceled.

@@ -181,7 +181,7 @@ impl Scheduler {
     fn next_local_one_off(&self, task_states: &TaskStates) -> Option<TaskStateId> {
         let is_local = |one_off: &PendingOneOff| !self.needs_executor(one_off);
         task_states.one_off_ids().find(|id| {
-            task_states[*id].one_off.as_ref().is_some_and(is_local) && task_states[*id].ready_since().is_some()
+            task_states[*id].one_off.as_deref().is_some_and(is_local) && task_states[*id].ready_since().is_some()
         })
     }
 
@@ -219,7 +219,7 @@ impl Scheduler {
         let covers_triggers = one_off.as_ref().is_none_or(|one_off| one_off.kind.applies());
         let pending = if covers_triggers { task_state.pending.take() } else { None };
         let run = match (task_state.run.take(), one_off) {
-            (Some(retried_run), _) => retried_run,
+            (Some(retried_run), _) => *retried_run,
             (None, Some(one_off)) => one_off.into_run(epoch, at),
             (None, None) => {
                 let trigger = pending.as_ref().map_or(Trigger::Request, |pending| pending.trigger);

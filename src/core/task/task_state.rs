@@ -126,14 +126,14 @@ impl PendingOneOff {
     }
 }
 
-/// The state of one task.
+/// The state of one task. Runs are boxed because they are large and most tasks are idle.
 #[derive(Debug)]
 pub(super) struct TaskState {
     pub(super) definition: TaskDefinition,
     pub(super) schedule: Schedule,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
-    pub(super) one_off: Option<PendingOneOff>,
+    pub(super) one_off: Option<Box<PendingOneOff>>,
     /// Whether an approved plan is ready for the next run.
     pub(super) is_approved: bool,
     pub(super) previous_run_wait: Option<RunWait>,
@@ -153,7 +153,7 @@ pub(super) struct TaskState {
     pub(super) out_of_sync: Option<OutOfSync>,
     /// When `out_of_sync` next changes without any input: at a scheduled time, or after `warn_behind`.
     pub(super) next_pass_at: Option<DateTime<Local>>,
-    pub(super) run: Option<Run>,
+    pub(super) run: Option<Box<Run>>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
 }
@@ -293,7 +293,7 @@ impl TaskState {
 
     /// Makes the next attempt due now, if the run is between two attempts.
     pub(super) fn skip_backoff(&mut self, at: Moment) {
-        if let Some(Run { phase: phase @ RunPhase::BackingOff(_), .. }) = &mut self.run {
+        if let Some(Run { phase: phase @ RunPhase::BackingOff(_), .. }) = self.run.as_deref_mut() {
             *phase = RunPhase::Due(at.mono);
         }
     }
@@ -341,12 +341,12 @@ impl TaskState {
 
     /// The current run, unless it is a one-off run.
     pub(super) fn regular_run(&self) -> Option<&Run> {
-        self.run.as_ref().filter(|run| !run.kind.is_one_off())
+        self.run.as_deref().filter(|run| !run.kind.is_one_off())
     }
 
     /// The current run, unless it is visible only to its caller.
     pub(super) fn visible_run(&self) -> Option<&Run> {
-        self.run.as_ref().filter(|run| run.kind.is_shown_in_report())
+        self.run.as_deref().filter(|run| run.kind.is_shown_in_report())
     }
 
     /// Returns the ID of the pending or started one-off run.
@@ -424,7 +424,7 @@ impl TaskState {
 
     /// Returns the kind of the next run or attempt and when it became due, ignoring obstacles.
     pub(super) fn due_run(&self) -> Option<(RunKind, Duration)> {
-        match (&self.one_off, &self.run, &self.pending) {
+        match (&self.one_off, self.run.as_deref(), &self.pending) {
             (Some(one_off), ..) => Some((one_off.kind, one_off.requested_at)),
             _ if !self.definition.exists() => None,
             (_, Some(Run { phase: RunPhase::Due(since), kind, .. }), _) => Some((*kind, *since)),
@@ -631,7 +631,7 @@ impl TaskState {
         }
         run.phase = RunPhase::Started;
         run.attempt = CurrentAttempt { number: run.attempt.number, basis, ..CurrentAttempt::default() };
-        self.run = Some(run);
+        self.run = Some(Box::new(run));
         self.last_run.inherited_run_inputs = None;
         self.schedule.next_drift_check = None;
         self.schedule.next_retry = None;
@@ -651,7 +651,7 @@ impl TaskState {
     /// the attempt started.
     pub(super) fn record_uses_current_revision(&mut self) {
         if let Some(current) = self.definition.revision
-            && let Some(Run { phase: RunPhase::Started, attempt, .. }) = &mut self.run
+            && let Some(Run { phase: RunPhase::Started, attempt, .. }) = self.run.as_deref_mut()
             && let Some(DesiredState { revision: Some(attempt_revision), .. }) = &mut attempt.basis.desired
         {
             attempt_revision.number = current.number;
@@ -666,7 +666,7 @@ impl TaskState {
         fingerprint: Option<Fingerprint>,
         wall: DateTime<Local>,
     ) {
-        let Some(run @ Run { phase: RunPhase::Started, .. }) = &mut self.run else { return };
+        let Some(run @ Run { phase: RunPhase::Started, .. }) = self.run.as_deref_mut() else { return };
         run.attempt.executor = Some(executor);
         run.attempt.exit_code = exit_code;
         run.attempt.exited_at = Some(wall);

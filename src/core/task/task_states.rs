@@ -209,7 +209,7 @@ impl TaskStates {
 
     /// Returns an active run mutably, and marks the task as dirty.
     pub(super) fn run_mut(&mut self, run: RunId) -> Option<&mut Run> {
-        self.get_by_run_mut(run)?.run.as_mut()
+        self.get_by_run_mut(run)?.run.as_deref_mut()
     }
 
     /// Returns the persistent history of a task that was created and has not been removed.

@@ -80,7 +80,7 @@ impl TaskState {
     /// Returns the progress of the next or current run, as an obstacle that clears automatically.
     pub(in crate::task) fn progress(&self) -> Option<Obstacle> {
         use ObstacleKind::{BufferPeriod, NoExecutor, Queued, Retry, Running};
-        Some(match (&self.run, self.pending.as_ref().map(|pending| pending.buffer_state)) {
+        Some(match (self.run.as_deref(), self.pending.as_ref().map(|pending| pending.buffer_state)) {
             _ if let Some(reason) = &self.no_executor_reason => {
                 if reason.is_permanent() { NoExecutor } else { Queued }.self_clearing(reason.to_string())
             }

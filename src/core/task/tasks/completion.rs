@@ -257,7 +257,7 @@ impl AttemptCompletion<'_> {
                 }
             }
             Outcome::Unchanged => task_state.run = None,
-            _ if let Some(run @ Run { kind: RunKind::Destroy, .. }) = &mut task_state.run => {
+            _ if let Some(run @ Run { kind: RunKind::Destroy, .. }) = task_state.run.as_deref_mut() => {
                 // The resources no longer match any inputs, so no later run may be skipped.
                 run.attempt.basis.fingerprint = None;
                 run.errors.extend(error);

@@ -177,11 +177,11 @@ impl FailoverHandler<'_> {
             instances: instances.or_else(|| task_state.history.saved().last_success.instances.clone()),
             ..AttemptBasis::default()
         };
-        task_state.run = Some(Run {
+        task_state.run = Some(Box::new(Run {
             attempt: CurrentAttempt { number: attempt, basis, ..CurrentAttempt::default() },
             request: RunTickets { tickets: run_tickets, requested_by },
             ..Run::new(run, trigger, epoch, started_at)
-        });
+        }));
         if trigger != Trigger::DriftCheck {
             drop_missed_tick(task_state);
             task_state.last_run.inherited_run_inputs = inputs_hash;

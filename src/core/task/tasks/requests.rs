@@ -225,7 +225,7 @@ impl RequestHandler<'_> {
         let task_state = &mut self.task_states[id];
         // The one-off run goes first. It may have an executor, so it needs its targets.
         task_state.no_executor_reason = None;
-        task_state.one_off = Some(PendingOneOff {
+        task_state.one_off = Some(Box::new(PendingOneOff {
             id: run,
             kind,
             trigger,
@@ -234,7 +234,7 @@ impl RequestHandler<'_> {
             requested_by,
             requested_at: at.mono,
             forced_obstacles,
-        });
+        }));
         self.task_states.reindex(id);
         self.task_states.request_scheduling();
         run

@@ -173,7 +173,7 @@ impl<'a> TasksView<'a> {
     }
 
     fn run(self, run: RunId) -> Option<&'a Run> {
-        self.task_states.get_by_run(run)?.run.as_ref()
+        self.task_states.get_by_run(run)?.run.as_deref()
     }
 
     // Obstacles.

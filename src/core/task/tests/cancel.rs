@@ -134,7 +134,7 @@ fn next_leader(spec: TaskSpec, cancelling: &PendingCancellation, before: &[&str]
         watched_data_hash: cancelling.watched_data_hash,
         has_queued_trigger: cancelling.queued_trigger.is_some(),
     };
-    let kept = SavedHistory { cancelled: Some(cancelled), ..SavedHistory::default() };
+    let kept = SavedHistory { cancelled: Some(Box::new(cancelled)), ..SavedHistory::default() };
     next.tasks.failover().restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(2);
     next
