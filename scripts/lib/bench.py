@@ -76,6 +76,13 @@ def print_logs(home: Path) -> None:
         print(f"--- {log.relative_to(home)}", *last, sep="\n", file=sys.stderr)
 
 
+def cpu_seconds(pid: int) -> float:
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
+
+
 class Server:
     """A process with the port of its API. It ends with the measurement."""
 
@@ -88,9 +95,12 @@ class Server:
 
     def cpu(self) -> float:
         """Seconds of CPU time."""
-        clock = ctypes.c_int()
-        ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock))
-        return time.clock_gettime(clock.value)
+        return cpu_seconds(self.process.pid)
+
+    def children_cpu(self) -> float:
+        """Seconds of CPU time of the live child processes. For an agent, that includes the guardian but no runs."""
+        lists = Path(f"/proc/{self.process.pid}/task").glob("*/children")
+        return sum(cpu_seconds(int(pid)) for file in lists for pid in file.read_text().split())
 
     def peak_mib(self) -> float:
         return self._status_mib("VmHWM:")
