@@ -4,6 +4,8 @@
 //! a response, and the receiver never relies on order. A message is sent as one datagram if it fits, and otherwise over
 //! the control connection, with the same semantics.
 
+use std::sync::Arc;
+
 use bincode::{Decode, Encode};
 
 use crate::autopilot::AutopilotMessage;
@@ -85,8 +87,8 @@ pub const INLINE_MAX: usize = 2 * 1024;
 /// The contents of a register.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Value {
-    /// The value itself.
-    Inline(Vec<u8>),
+    /// The value itself. The replica, the pending disk write and each outgoing message share one copy.
+    Inline(Arc<[u8]>),
     /// A reference to a large value. Every agent that stored the register has the contents on disk, and serves them to
     /// other agents.
     Blob {
@@ -95,6 +97,12 @@ pub enum Value {
         /// The length of the contents in bytes; at most [`VALUE_MAX`].
         len: u32,
     },
+}
+
+impl From<Vec<u8>> for Value {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::Inline(bytes.into())
+    }
 }
 
 impl Value {
@@ -174,7 +182,7 @@ impl From<&Entry> for Put {
     /// Stores the value inline, regardless of its size. For a large value, callers must store a blob and build the
     /// `Put` themselves.
     fn from(entry: &Entry) -> Self {
-        Self { key: entry.key.clone(), value: entry.value.clone().map(Value::Inline) }
+        Self { key: entry.key.clone(), value: entry.value.clone().map(Value::from) }
     }
 }
 

@@ -48,7 +48,7 @@ fn proposal() -> impl Strategy<Value = Proposal> {
 }
 
 fn value() -> impl Strategy<Value = Option<Value>> {
-    let inline = vec(any::<u8>(), 0..300).prop_map(Value::Inline);
+    let inline = vec(any::<u8>(), 0..300).prop_map(Value::from);
     let blob = (any::<[u8; 32]>(), any::<u32>()).prop_map(|(hash, len)| Value::Blob { hash: BlobHash(hash), len });
     option::of(prop_oneof![inline, blob])
 }

@@ -200,7 +200,7 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Write {
             epoch,
             seq: Seq(5),
-            entries: vec![put("k", Some(Value::Inline(b"v".to_vec()))), put("large", Some(large)), put("gone", None)],
+            entries: vec![put("k", Some(Value::from(b"v".to_vec()))), put("large", Some(large)), put("gone", None)],
         },
         Body::Ack { epoch, seq: Seq(5) },
         Body::Release { epoch, holder: process("a"), successor: Some(id("b")), leaving: true },

@@ -148,7 +148,7 @@ impl BlobWorker {
                     blobs.push(hash);
                     Some(Value::Blob { hash, len: u32::try_from(contents.len()).unwrap_or(u32::MAX) })
                 }
-                small => small.map(Value::Inline),
+                small => small.map(Value::from),
             };
             puts.push(Put { key, value });
         }

@@ -215,7 +215,7 @@ impl Replica {
 /// Returns a value's bytes without decrypting them. A blob is read from disk.
 fn read_value(_: &str, value: Value, files: &quorate_store::Blobs) -> io::Result<Vec<u8>> {
     match value {
-        Value::Inline(bytes) => Ok(bytes),
+        Value::Inline(bytes) => Ok(bytes.to_vec()),
         Value::Blob { hash, len } => files.read(hash, len),
     }
 }
@@ -223,7 +223,7 @@ fn read_value(_: &str, value: Value, files: &quorate_store::Blobs) -> io::Result
 /// Returns the start of a value, which identifies its encryption key.
 fn read_header(_: &str, value: Value, files: &quorate_store::Blobs) -> io::Result<Vec<u8>> {
     match value {
-        Value::Inline(bytes) => Ok(bytes),
+        Value::Inline(bytes) => Ok(bytes.to_vec()),
         Value::Blob { hash, .. } => files.read_prefix(hash, HEADER_SIZE),
     }
 }
@@ -277,7 +277,7 @@ mod tests {
         let hash = files.put(&encrypted).unwrap();
         let version = WriteVersion { epoch: Epoch(1), seq: Seq(1) };
         let register = move |key: &str, keys: &Keys| {
-            (key.to_owned(), version, Value::Inline(keys.encrypt(key, b"text".to_vec())), true)
+            (key.to_owned(), version, Value::from(keys.encrypt(key, b"text".to_vec())), true)
         };
         let large = Value::Blob { hash, len: u32::try_from(encrypted.len()).unwrap() };
         tokio::spawn(async move {

@@ -135,7 +135,7 @@ impl Record {
                     .ok_or_else(|| DbError::damaged(&format!("record {key:?} is unknown")))?;
                 let (version, value): (WriteVersion, Option<Value>) = if format == FORMAT_OLDEST {
                     let (version, bytes): (WriteVersion, Option<Vec<u8>>) = decode_body(key, body)?;
-                    (version, bytes.map(Value::Inline))
+                    (version, bytes.map(Value::from))
                 } else {
                     decode_body(key, body)?
                 };

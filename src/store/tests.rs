@@ -26,7 +26,7 @@ fn promise(epoch: u64) -> Change {
 
 fn register(key: &str, seq: u64, value: Option<&[u8]>) -> Change {
     let version = WriteVersion { epoch: Epoch(3), seq: Seq(seq) };
-    Change::Register { key: key.to_owned(), version, value: value.map(|bytes| Value::Inline(bytes.to_vec())) }
+    Change::Register { key: key.to_owned(), version, value: value.map(|bytes| Value::from(bytes.to_vec())) }
 }
 
 fn everything() -> Vec<Change> {
@@ -361,7 +361,7 @@ fn a_file_in_the_previous_format_is_migrated() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(FILE), bytes).unwrap();
     let first = open(directory.path()).unwrap().1.durable;
-    assert_eq!(first.registers.get("voters"), Some(&(stamp, Some(Value::Inline(small)))));
+    assert_eq!(first.registers.get("voters"), Some(&(stamp, Some(Value::from(small)))));
     assert_eq!(first.registers.get("gone"), Some(&(stamp, None)));
     let again = open(directory.path()).unwrap().1.durable;
     assert_eq!(again.registers, first.registers);

@@ -97,8 +97,8 @@ impl Host {
             if first_voters.contains(&id) {
                 durable
                     .registers
-                    .insert(VOTERS_KEY.to_owned(), (version, codec::encode(&voters).ok().map(Value::Inline)));
-                durable.registers.insert(VERSION_KEY.to_owned(), (version, Some(Value::Inline(vec![NEWEST]))));
+                    .insert(VOTERS_KEY.to_owned(), (version, codec::encode(&voters).ok().map(Value::from)));
+                durable.registers.insert(VERSION_KEY.to_owned(), (version, Some(Value::from(vec![NEWEST]))));
             }
         }
         let instances = vec![0; config.agents];

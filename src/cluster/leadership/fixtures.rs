@@ -70,7 +70,7 @@ pub fn machine_with(number: u8, promised: Option<Promise>, settings: &Settings, 
     durable.cluster = Some(ClusterId([7; 16]));
     durable
         .registers
-        .insert(VOTERS_KEY.to_owned(), (write_version, codec::encode(&Voters(voters)).ok().map(Value::Inline)));
+        .insert(VOTERS_KEY.to_owned(), (write_version, codec::encode(&Voters(voters)).ok().map(Value::from)));
     durable.promised = promised;
     Leadership::new(settings, durable, local_process.boot, rules, [number; 32], at(Duration::ZERO))
 }
@@ -133,7 +133,7 @@ pub fn cluster_with_leader() -> Vec<(u8, Leadership)> {
 
 /// The first machine writes or deletes the keys `task/<name>`. Panics if that is not committed.
 pub fn write_all(machines: &mut [(u8, Leadership)], names: std::ops::Range<u64>, value: Option<&[u8]>) {
-    let entry = |name| Put { key: format!("task/{name}"), value: value.map(|bytes| Value::Inline(bytes.to_vec())) };
+    let entry = |name| Put { key: format!("task/{name}"), value: value.map(|bytes| Value::from(bytes.to_vec())) };
     let entries: Vec<Put> = names.map(entry).collect();
     assert!(machines[0].1.propose(&entries, at(Duration::ZERO)).is_some());
     let events = deliver_messages(machines, at(Duration::ZERO));

@@ -60,7 +60,7 @@ pub(crate) fn has_marker(registers: &Registers, epoch: Epoch) -> bool {
 
 /// Returns the write that marks this epoch's recovery as complete.
 pub(crate) fn recovery_marker(epoch: Epoch) -> Put {
-    Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&epoch).ok().map(Value::Inline) }
+    Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&epoch).ok().map(Value::from) }
 }
 
 /// Returns the marker that an active leader must write when it raises the cluster version to `version`, if it recovered

@@ -133,7 +133,7 @@ pub(crate) fn needs_higher_epoch(node: &mut Node, epoch: Epoch, merged: &Registe
 /// Returns the batch that marks a pending restore as complete, so that no later leader repeats it (S3).
 pub(crate) fn completion_batch(node: &Node) -> Option<Vec<Put>> {
     let (_, restore) = node.acceptor.pending_restore()?;
-    let done_marker = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::Inline) };
+    let done_marker = Put { key: DONE_KEY.to_owned(), value: codec::encode(restore).ok().map(Value::from) };
     Some(vec![done_marker, Put { key: PENDING_KEY.to_owned(), value: None }])
 }
 

@@ -225,7 +225,7 @@ fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
     let leader = &mut three[0].1;
     let now = at(Duration::from_millis(500));
     assert!(leader.lease(now).is_some());
-    let entry = Put { key: "k".to_owned(), value: Some(Value::Inline(vec![1])) };
+    let entry = Put { key: "k".to_owned(), value: Some(Value::from(vec![1])) };
     assert!(leader.propose(&[entry], now).is_some());
     let later = at(Duration::from_millis(500) + leader.node.timing.grant);
     leader.handle_timeout(later);

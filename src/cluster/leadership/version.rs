@@ -120,7 +120,7 @@ pub(crate) fn raise_during_recovery(node: &Node, merged: &mut Registers) {
         highest_common_version(node, &voters.0, stored.unwrap_or_else(|| if was_version_5() { 5 } else { OLDEST }));
     if is_stored(node) && stored < Some(common_version) {
         let write_version = merged.get(VOTERS_KEY).map_or(WriteVersion::default(), |(write_version, _)| *write_version);
-        merged.insert(VERSION_KEY.to_owned(), (write_version, Some(Value::Inline(vec![common_version]))));
+        merged.insert(VERSION_KEY.to_owned(), (write_version, Some(Value::from(vec![common_version]))));
     }
 }
 
@@ -135,7 +135,7 @@ pub(crate) fn possible_raise(node: &Node) -> Option<(u8, u8)> {
 
 /// The write that raises the version.
 pub(crate) fn put(version: u8) -> Put {
-    Put { key: VERSION_KEY.to_owned(), value: Some(Value::Inline(vec![version])) }
+    Put { key: VERSION_KEY.to_owned(), value: Some(Value::from(vec![version])) }
 }
 
 /// Explains that the live voters are too old to become the leader.

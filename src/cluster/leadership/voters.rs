@@ -105,7 +105,7 @@ impl VoterChanges {
 /// Returns the write that stores this voter set.
 pub(crate) fn put(voters: &Voters, watermark: TombstoneWatermark) -> Option<Put> {
     let value = encode_voters(voters, watermark).ok()?;
-    Some(Put { key: VOTERS_KEY.to_owned(), value: Some(Value::Inline(value)) })
+    Some(Put { key: VOTERS_KEY.to_owned(), value: Some(Value::from(value)) })
 }
 
 /// Returns the batch that changes the voters. `swap` is the swap that this change starts.

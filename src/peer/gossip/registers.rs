@@ -59,7 +59,9 @@ impl Core {
         let to_entry = |(key, version, mut value): (String, WriteVersion, Value)| {
             let is_local = match &mut value {
                 Value::Inline(bytes) => {
-                    bytes.truncate(max_bytes);
+                    if bytes.len() > max_bytes {
+                        *bytes = bytes[..max_bytes].into();
+                    }
                     true
                 }
                 Value::Blob { hash, .. } => self.cluster.durable().blobs.contains(hash),

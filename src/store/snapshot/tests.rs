@@ -12,7 +12,7 @@ fn saved(source: Source, lacks: bool) -> std::io::Result<Vec<u8>> {
     let (store, _) = Store::open(dir.path(), &agent, Instance([1; 16]), 0).unwrap();
     let large = Value::Blob { hash: store.blobs().put(LARGE).unwrap(), len: 3000 };
     let absent = lacks.then_some(Value::Blob { hash: BlobHash([1; 32]), len: 3000 });
-    let small = |bytes: &[u8]| Some(Value::Inline(bytes.to_vec()));
+    let small = |bytes: &[u8]| Some(Value::from(bytes.to_vec()));
     let values = [("a", small(b"")), ("b", Some(large)), ("c", absent), ("d", small(b"x")), ("keyring", small(b"k"))];
     let registers = values.map(|(key, value)| (key.to_owned(), (WriteVersion { epoch: Epoch(9), seq: Seq(1) }, value)));
     let origin = Origin { cluster_name: "edge".into(), cluster: ClusterId([0xab; 16]), epoch: Epoch(3), agent, source };

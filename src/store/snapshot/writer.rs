@@ -114,7 +114,7 @@ impl Writer {
             let Some(value) = value else { continue };
             let size = LENGTH_PREFIX_LEN + key.len() + value.len();
             let open_result = match value {
-                Value::Inline(bytes) => Ok((KeyId::from_envelope(&bytes), Contents::Inline(bytes))),
+                Value::Inline(bytes) => Ok((KeyId::from_envelope(&bytes), Contents::Inline(bytes.to_vec()))),
                 Value::Blob { hash, len } => BlobFile::open(blobs, hash, len, header.source)
                     .and_then(|file| Ok((KeyId::from_envelope(&file.read_prefix()?), Contents::File(file)))),
             };

@@ -369,7 +369,7 @@ impl World {
     /// Returns a value's contents, if this disk has them.
     pub(super) fn load(&self, life: ProcessId, value: Value) -> Option<Vec<u8>> {
         match value {
-            Value::Inline(bytes) => Some(bytes),
+            Value::Inline(bytes) => Some(bytes.to_vec()),
             Value::Blob { hash, .. } => {
                 self.hosts[life.host].disk.durable.blobs.get(&hash).map(|hash| self.contents[hash].clone())
             }
@@ -487,7 +487,7 @@ impl World {
         let put = |Entry { key, value }| {
             let value = value.map(|bytes: Vec<u8>| {
                 if bytes.len() <= INLINE_MAX {
-                    return Value::Inline(bytes);
+                    return Value::from(bytes);
                 }
                 let (hash, len) = (BlobHash(*blake3::hash(&bytes).as_bytes()), u32::try_from(bytes.len()).unwrap());
                 self.contents.insert(hash, bytes);

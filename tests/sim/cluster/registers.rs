@@ -11,7 +11,7 @@ use quorate_proto::{Epoch, WriteVersion};
 use super::host::RunNumber;
 
 pub(super) fn entry(key: &str, value: Option<Vec<u8>>) -> Put {
-    Put { key: key.to_owned(), value: value.map(Value::Inline) }
+    Put { key: key.to_owned(), value: value.map(Value::from) }
 }
 
 pub(super) fn write_version(cluster: &Cluster, key: &str) -> Option<WriteVersion> {

@@ -76,7 +76,7 @@ fn mark_replaced(node: &mut Node, election: &mut Election, now: Now) {
     }
     election.retire(node, "another cluster has restored a snapshot of this one", now);
     let write_version = WriteVersion { epoch: node.acceptor.promised_epoch(), seq: Seq(0) };
-    let value = Some(Value::Inline(Vec::new()));
+    let value = Some(Value::from(Vec::new()));
     let changes = vec![Change::Register { key: REPLACED_KEY.to_owned(), version: write_version, value }];
     node.acceptor.apply(&changes);
     node.persist(changes, vec![AfterPersist::Replaced], now);

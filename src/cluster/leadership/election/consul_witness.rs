@@ -176,7 +176,7 @@ fn replicate_witness_setting(node: &mut Node, election: &mut Election, now: Now)
     let write_version = leader_state.writes().next_version();
     let Ok(encoded_generation) = codec::encode(&write_version) else { return };
     election.consul_witness.unused_generation = should_enable.then_some(write_version);
-    let value = should_enable.then_some(Value::Inline(encoded_generation));
+    let value = should_enable.then_some(Value::from(encoded_generation));
     let put = Put { key: CONSUL_WITNESS_KEY.to_owned(), value };
     election.with_leader_state(node, now, |leader_state, node, _| leader_state.write(node, vec![put], None, now));
 }

@@ -250,15 +250,19 @@ impl Acceptor {
         if self.agent_role == AgentRole::Witness && key != VOTERS_KEY && !self.rules.enforces(Rule::WitnessPersists) {
             return None;
         }
-        let existing = self.durable.registers.get(key);
+        let existing = self.durable.registers.get_mut(key);
         let is_below_watermark = version <= self.cache.watermark.obsolete_up_to
             && key != VOTERS_KEY
             && self.rules.supports_watermark()
             && self.rules.enforces(Rule::DeleteBelowWatermark);
-        if !force && (is_below_watermark || existing.is_some_and(|(existing, _)| *existing >= version)) {
+        if !force && (is_below_watermark || existing.as_deref().is_some_and(|(existing, _)| *existing >= version)) {
             return None;
         }
-        let old = self.durable.registers.insert(key.to_owned(), (version, value.cloned()));
+        let register = (version, value.cloned());
+        let old = match existing {
+            Some(existing) => Some(std::mem::replace(existing, register)),
+            None => self.durable.registers.insert(key.to_owned(), register),
+        };
         let was_deleted = matches!(old, Some((_, None)));
         self.cache.tombstone_count =
             (self.cache.tombstone_count + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));

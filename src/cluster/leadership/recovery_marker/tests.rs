@@ -5,7 +5,7 @@ use super::super::fixtures::*;
 use super::*;
 
 fn put(key: &str, value: &[u8]) -> Put {
-    Put { key: key.to_owned(), value: Some(Value::Inline(value.to_vec())) }
+    Put { key: key.to_owned(), value: Some(Value::from(value.to_vec())) }
 }
 
 /// The first leader crashes with an unreplicated batch that updates one key and creates another. The second leader

@@ -31,10 +31,7 @@ const HEADER_EPOCH: Epoch = Epoch(0);
 /// Returns the entry that identifies a batch as one part of this epoch's recovery. It is appended to each part.
 /// `last_seq` is the number of the final part.
 pub(crate) fn header(epoch: Epoch, last_seq: Seq) -> Put {
-    Put {
-        key: RECOVERED_KEY.to_owned(),
-        value: codec::encode(&(HEADER_EPOCH, epoch, last_seq)).ok().map(Value::Inline),
-    }
+    Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&(HEADER_EPOCH, epoch, last_seq)).ok().map(Value::from) }
 }
 
 /// Splits a part into its registers and the number of the last part. Returns `None` for a regular batch.

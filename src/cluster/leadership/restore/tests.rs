@@ -15,7 +15,7 @@ const LOST: ClusterId = ClusterId([5; 16]);
 type Machines = Vec<(u8, Leadership)>;
 
 fn put(key: &str, value: &[u8]) -> Put {
-    Put { key: key.to_owned(), value: Some(Value::Inline(value.to_vec())) }
+    Put { key: key.to_owned(), value: Some(Value::from(value.to_vec())) }
 }
 
 fn values(machine: &Leadership) -> BTreeMap<&str, &[u8]> {

@@ -140,7 +140,7 @@ fn a_cluster_of_version_5_keeps_its_features_while_a_voter_is_unknown() {
         let mut first = machine(1, None);
         tell(&mut first, &[(2, ALIVE, NEWEST)], at(Duration::ZERO));
         let mut merged = first.durable().registers.clone();
-        merged.insert(key.to_owned(), (WriteVersion::default(), Some(Value::Inline(Vec::new()))));
+        merged.insert(key.to_owned(), (WriteVersion::default(), Some(Value::from(Vec::new()))));
         raise_during_recovery(&first.node, &mut merged);
         assert_eq!(registers::version(&merged), Some(expected));
     }
@@ -162,13 +162,13 @@ fn a_newer_or_unreadable_cluster_version_blocks_election_and_is_not_overwritten(
         // Only the others have it, so the claimant finds it in the merge.
         for (_, voter) in &mut three[1..] {
             let (key, version) = (VERSION_KEY.to_owned(), WriteVersion { epoch: Epoch(0), seq: Seq(2) });
-            let value = Some(Value::Inline(value.clone()));
+            let value = Some(Value::from(value.clone()));
             voter.node.acceptor.apply(&[crate::durable::Change::Register { key, version, value }]);
             tell(voter, &[(1, ALIVE, u8::MAX)], at(Duration::ZERO));
         }
         tell(&mut three[0].1, &[(2, ALIVE, NEWEST), (3, ALIVE, NEWEST)], at(Duration::ZERO));
         assert_eq!(leaders(&deliver_messages(&mut three, at(Duration::ZERO))), []);
-        assert_eq!(three[1].1.durable().registers[VERSION_KEY].1, Some(Value::Inline(value)));
+        assert_eq!(three[1].1.durable().registers[VERSION_KEY].1, Some(Value::from(value)));
         assert!(is_too_old(&three[1].1.node, &id("a2")));
     }
 }

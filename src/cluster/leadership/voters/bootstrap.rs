@@ -429,7 +429,7 @@ impl BootstrapMachine {
         self.new_peers.clear();
         self.warn_if_not_paused();
         let record = self.record.clone();
-        let value = quorate_proto::codec::encode(&voters).ok().map(Value::Inline);
+        let value = quorate_proto::codec::encode(&voters).ok().map(Value::from);
         let mut changes = vec![Change::Bootstrap(record), Change::Cluster(cluster)];
         if node.acceptor.voters_version() < BOOTSTRAP_VERSION {
             changes.push(Change::Register { key: VOTERS_KEY.to_owned(), version: BOOTSTRAP_VERSION, value });

@@ -23,5 +23,5 @@ pub(crate) fn put(node: &Node, new_voters: &Voters) -> Option<Put> {
     ids.retain(|id| *id != removed);
     ids.insert(0, removed);
     ids.truncate(PREVIOUS_VOTERS_MAX);
-    Some(Put { key: PREVIOUS_VOTERS_KEY.to_owned(), value: Some(Value::Inline(codec::encode(&ids).ok()?)) })
+    Some(Put { key: PREVIOUS_VOTERS_KEY.to_owned(), value: Some(Value::from(codec::encode(&ids).ok()?)) })
 }

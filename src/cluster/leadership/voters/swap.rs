@@ -26,7 +26,7 @@ pub(crate) fn pending(node: &Node) -> Option<Swap> {
 
 /// Returns the write, batched with `new_voters`, that starts a swap or finishes the stored one.
 pub(super) fn put(node: &Node, new_swap: Option<Swap>, new_voters: Voters) -> Option<Put> {
-    let value = new_swap.and_then(|swap| codec::encode(&(swap, new_voters)).ok()).map(Value::Inline);
+    let value = new_swap.and_then(|swap| codec::encode(&(swap, new_voters)).ok()).map(Value::from);
     (value.is_some() || stored_record(node).is_some()).then(|| Put { key: SWAP_KEY.to_owned(), value })
 }
 

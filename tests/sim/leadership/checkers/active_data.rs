@@ -32,7 +32,7 @@ pub(crate) struct ActiveData {
 /// Returns the unique value in a user key's register.
 pub(crate) fn value_of(value: Option<&message::Value>) -> Option<Value> {
     let bytes = match value? {
-        message::Value::Inline(bytes) => bytes.as_slice(),
+        message::Value::Inline(bytes) => &bytes[..],
         message::Value::Blob { hash, .. } => &hash.0[..8],
     };
     Some(Value::from_le_bytes(bytes.try_into().ok()?))
@@ -148,7 +148,7 @@ mod tests {
     }
 
     fn registers(value: Value) -> Registers {
-        Registers::from([("k".to_owned(), (stamp(2, 1), Some(message::Value::Inline(value.to_le_bytes().to_vec()))))])
+        Registers::from([("k".to_owned(), (stamp(2, 1), Some(message::Value::from(value.to_le_bytes().to_vec()))))])
     }
 
     const WRITTEN: [Fact<'static>; 2] = [

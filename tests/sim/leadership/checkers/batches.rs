@@ -14,7 +14,7 @@ use crate::leadership::facts::Fact;
 /// Returns the second write of the batch with this unique number. The keys rotate, so each differs in age from the
 /// first key.
 pub(crate) fn second_write(number: u64) -> Put {
-    let value = Value::Inline(u128::from(number).to_le_bytes().to_vec());
+    let value = Value::from(u128::from(number).to_le_bytes().to_vec());
     Put { key: format!("second/{}", number % 3), value: Some(value) }
 }
 
@@ -99,7 +99,7 @@ mod tests {
         for (has, expected) in [(&[][..], None), (&[0, 4, 5], None), (&[0], Some("I16")), (&[0, 1, 5], Some("I16"))] {
             let puts = has.iter().copied().map(second_write);
             let mut registers: Registers = puts.map(|put| (put.key, (stamp(9), put.value))).collect();
-            registers.insert(VERSION_KEY.to_owned(), (stamp(9), Some(Value::Inline(vec![NEWEST]))));
+            registers.insert(VERSION_KEY.to_owned(), (stamp(9), Some(Value::from(vec![NEWEST]))));
             let history = [
                 Fact::Batch { stamp: stamp(1), puts: &first },
                 Fact::Batch { stamp: stamp(2), puts: &second },
@@ -115,10 +115,10 @@ mod tests {
         let batch = [0, 1].map(second_write);
         let registers = Registers::from_iter([
             (batch[0].key.clone(), (stamp(3), batch[0].value.clone())),
-            (VERSION_KEY.to_owned(), (stamp(3), Some(Value::Inline(vec![NEWEST])))),
+            (VERSION_KEY.to_owned(), (stamp(3), Some(Value::from(vec![NEWEST])))),
         ]);
         for (epoch, version, expected) in [(2, 6, None), (2, 7, Some("I16")), (1, 6, Some("I16"))] {
-            let version = Value::Inline(vec![version]);
+            let version = Value::from(vec![version]);
             let history = [
                 Fact::Batch { stamp: stamp(1), puts: &batch },
                 Fact::RegisterWritten { key: VERSION_KEY, stamp: stamp(epoch), value: Some(&version) },

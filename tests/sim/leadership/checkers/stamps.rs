@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn two_values_with_the_same_version_are_detected() {
         let stamp = WriteVersion { epoch: Epoch(2), seq: Seq(3) };
-        let [a, b] = [b"a", b"b"].map(|text| Value::Inline(text.to_vec()));
+        let [a, b] = [b"a", b"b"].map(|text| Value::from(text.to_vec()));
         let fact = |value| Fact::RegisterWritten { key: "k", stamp, value: Some(value) };
         assert_eq!(finds(&mut Stamps::default(), &[fact(&a), fact(&a)]), None);
         assert_eq!(finds(&mut Stamps::default(), &[fact(&a), fact(&b)]), Some("I3"));

@@ -122,7 +122,7 @@ impl SlowCluster {
 }
 
 fn value(epoch: u8) -> Value {
-    Value::Inline(vec![epoch; VALUE_BYTES])
+    Value::from(vec![epoch; VALUE_BYTES])
 }
 
 /// Two of three voters, with the data of these epochs, after the first of them has become the leader.

@@ -77,7 +77,7 @@ impl TestCluster {
     }
 
     fn write(&mut self, key: &str) {
-        let put = Put { key: key.to_owned(), value: Some(Value::Inline(vec![1])) };
+        let put = Put { key: key.to_owned(), value: Some(Value::from(vec![1])) };
         self.machines.get_mut(&1).unwrap().propose(&[put], at(self.time)).unwrap();
         self.deliver();
     }

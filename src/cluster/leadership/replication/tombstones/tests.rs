@@ -26,7 +26,7 @@ fn stamp(epoch: u64, seq: u64) -> WriteVersion {
 }
 
 fn put(key: &str, value: Option<&[u8]>) -> Put {
-    Put { key: key.to_owned(), value: value.map(|bytes| Value::Inline(bytes.to_vec())) }
+    Put { key: key.to_owned(), value: value.map(|bytes| Value::from(bytes.to_vec())) }
 }
 
 fn voters(obsolete_up_to: WriteVersion, collected_up_to: WriteVersion) -> Put {
@@ -85,8 +85,7 @@ fn a_delayed_old_write_does_not_restore_a_deleted_key() {
     let (mut here, _) = forgotten();
     write(&mut here, 1, 2, put("gone", Some(b"old")));
     assert!(!lives(here.registers(), "gone"));
-    let register =
-        Register { key: "gone".to_owned(), version: stamp(1, 2), value: Some(Value::Inline(b"old".to_vec())) };
+    let register = Register { key: "gone".to_owned(), version: stamp(1, 2), value: Some(Value::from(b"old".to_vec())) };
     here.catch_up(Epoch(1), vec![register], &leader(1)).unwrap();
     assert!(!lives(here.registers(), "gone"));
     write(&mut here, 1, 9, put("gone", Some(b"again")));

@@ -70,7 +70,7 @@ impl Pair {
             millis: 0,
             events: Vec::new(),
         };
-        let voters = codec::encode(&Voters(vec![voter(1), voter(2)])).ok().map(Value::Inline);
+        let voters = codec::encode(&Voters(vec![voter(1), voter(2)])).ok().map(Value::from);
         for number in [1, 2] {
             let mut durable = Durable::fresh(process(number).id, process(number).instance);
             durable.cluster = Some(ClusterId([7; 16]));
@@ -216,7 +216,7 @@ impl Pair {
 
     /// Whether this agent acknowledges a write soon.
     pub(super) fn writes(&mut self, number: u8, name: &str) -> bool {
-        let entry = Put { key: name.to_owned(), value: Some(Value::Inline(vec![1])) };
+        let entry = Put { key: name.to_owned(), value: Some(Value::from(vec![1])) };
         let now = self.now();
         let Some(id) = self.machines.get_mut(&number).unwrap().propose(&[entry], now) else { return false };
         self.pass(2_000);
