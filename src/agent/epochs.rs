@@ -135,7 +135,7 @@ fn terms_to_store(
                 "it was re-elected later; the end of this term was not observed".to_owned()
             }
             // An election reason explains the end of a term only if it is about that term's leader.
-            _ if next_term.election_reason.starts_with(open_term.leader.as_str()) => next_term.election_reason.clone(),
+            _ if is_about(&next_term.election_reason, &open_term.leader) => next_term.election_reason.clone(),
             _ => "the end of this term was not observed".to_owned(),
         });
         entries.push(StoredLeadership::from(&PastLeader { ended_at: Some(ended_at), end_reason, ..open_term.clone() }));
@@ -148,6 +148,11 @@ fn terms_to_store(
     entries.extend(short_terms.map(StoredLeadership::from));
     entries.push(StoredLeadership::from(new_term));
     entries
+}
+
+/// Whether this member is the subject of an election reason, which may have been stored by an earlier release.
+fn is_about(election_reason: &str, member: &MemberId) -> bool {
+    election_reason.strip_prefix(member.as_str()).is_some_and(|rest| rest.starts_with([' ', '\'']))
 }
 
 /// Combines the stored leadership terms with those that this agent saw, oldest first. The stored ones come from the
@@ -207,6 +212,21 @@ mod tests {
             written[0],
             StoredLeadership::from(&led("a2", 2, 20, Some(90), "the end of this term was not observed"))
         );
+    }
+
+    #[test]
+    fn an_election_reason_explains_only_the_term_of_the_leader_that_it_names() {
+        for (reason, is_used) in [
+            ("a1 is down", true),
+            ("a1's lease expired", true),
+            ("a10 is down", false),
+            ("a1-b's lease expired", false),
+        ] {
+            let new_term = PastLeader { election_reason: reason.to_owned(), ..led("a2", 3, 90, None, "") };
+            let written = terms_to_store(&[led("a1", 1, 10, None, "")], &new_term, &[]);
+            let end_reason = if is_used { reason } else { "the end of this term was not observed" };
+            assert_eq!(written[0], StoredLeadership::from(&led("a1", 1, 10, Some(90), end_reason)));
+        }
     }
 
     #[test]
