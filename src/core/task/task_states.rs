@@ -297,6 +297,11 @@ impl TaskStates {
         self.indexes.one_off_tasks.iter().copied()
     }
 
+    /// Returns the tasks that exist only for a one-off run.
+    pub(super) fn hidden(&self) -> impl Iterator<Item = &TaskState> {
+        self.indexes.hidden_tasks.iter().map(|id| &self[*id])
+    }
+
     /// The number of processes that count against `max_parallel`.
     pub(super) fn process_count(&self) -> usize {
         self.indexes.running_count
@@ -448,6 +453,7 @@ struct IndexKeys {
     run: Option<RunId>,
     uses_capacity: bool,
     has_one_off: bool,
+    is_hidden: bool,
     timer: Option<Timer>,
     tick: Option<DateTime<Local>>,
     ready_key: Option<ReadyQueueKey>,
@@ -461,6 +467,7 @@ impl IndexKeys {
             run: task_state.run.as_ref().map(|run| run.id),
             uses_capacity: task_state.is_started() && !task_state.is_speculative(),
             has_one_off: task_state.one_off_run().is_some(),
+            is_hidden: task_state.definition.is_hidden(),
             timer: task_state.deadlines().min(),
             tick: task_state
                 .schedule
@@ -482,6 +489,7 @@ struct Indexes {
     runs: BTreeMap<RunId, TaskStateId>,
     running_count: usize,
     one_off_tasks: BTreeSet<TaskStateId>,
+    hidden_tasks: BTreeSet<TaskStateId>,
     timers: BTreeSet<(Timer, TaskStateId)>,
     ticks: BTreeSet<(DateTime<Local>, TaskStateId)>,
     ready_queue: BTreeSet<ReadyQueueKey>,
@@ -494,6 +502,7 @@ impl Indexes {
         self.runs.extend(keys.run.map(|run| (run, id)));
         self.running_count += usize::from(keys.uses_capacity);
         self.one_off_tasks.extend(keys.has_one_off.then_some(id));
+        self.hidden_tasks.extend(keys.is_hidden.then_some(id));
         self.timers.extend(keys.timer.map(|timer| (timer, id)));
         self.ticks.extend(keys.tick.map(|tick| (tick, id)));
         self.ready_queue.extend(keys.ready_key);
@@ -505,6 +514,7 @@ impl Indexes {
     fn remove(&mut self, id: TaskStateId, keys: IndexKeys) {
         self.running_count -= usize::from(keys.uses_capacity);
         self.one_off_tasks.remove(&id);
+        self.hidden_tasks.remove(&id);
         if let Some(run) = keys.run {
             self.runs.remove(&run);
         }

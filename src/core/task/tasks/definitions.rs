@@ -137,7 +137,7 @@ impl DefinitionHandler<'_> {
     pub(super) fn task_for_one_off(&mut self, spec: &TaskSpec) -> TaskStateId {
         self.task_states.existing_id(&spec.name).unwrap_or_else(|_| {
             let id = self.define(spec.clone());
-            self.task_states[id].definition.stage = TaskLifecycle::Provisional;
+            self.task_states.update(id, |task_state| task_state.definition.stage = TaskLifecycle::Provisional);
             id
         })
     }
@@ -160,7 +160,7 @@ impl DefinitionHandler<'_> {
 
     /// Removes all not-yet-created placeholder tasks.
     pub(super) fn remove_provisional(&mut self) {
-        let provisional = self.task_states.iter().filter(|task_state| task_state.definition.is_hidden());
+        let provisional = self.task_states.hidden();
         for task in provisional.map(|task_state| task_state.name().clone()).collect::<Vec<_>>() {
             self.remove_task(&task);
         }

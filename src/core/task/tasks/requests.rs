@@ -11,7 +11,7 @@ use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
-use crate::task::task_state::{Moment, PendingOneOff, ReplacedByReload, RunPhase, TaskState};
+use crate::task::task_state::{Moment, PendingOneOff, ReplacedByReload, RunPhase};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
 
@@ -191,17 +191,15 @@ impl RequestHandler<'_> {
         if !self.scheduler.is_leader() || self.holds.is_transferring() {
             return Err(TaskError::NotLeader);
         }
-        let conflicts = |task_state: &TaskState| {
-            if task_state.name() == task {
-                task_state.run.is_some()
-                    || task_state.one_off.is_some()
-                    || task_state.previous_run_wait.is_some() && !self.scheduler.only_one_offs
-            } else {
-                // Two tasks must not differ only in the case of their names.
-                task_state.definition.is_hidden() && task_state.name().eq_ignore_ascii_case(task)
-            }
-        };
-        if self.task_states.iter().any(conflicts) { Err(TaskError::Active(task.clone())) } else { Ok(()) }
+        let is_active = self.task_states.get(task).is_some_and(|task_state| {
+            task_state.run.is_some()
+                || task_state.one_off.is_some()
+                || task_state.previous_run_wait.is_some() && !self.scheduler.only_one_offs
+        });
+        // Two tasks must not differ only in the case of their names.
+        let is_name_reserved =
+            self.task_states.hidden().any(|it| it.name() != task && it.name().eq_ignore_ascii_case(task));
+        if is_active || is_name_reserved { Err(TaskError::Active(task.clone())) } else { Ok(()) }
     }
 
     /// Queues a one-off run with this definition as the task's next run, and returns its ID.

@@ -9,6 +9,7 @@ use super::data::{instances, on_services, service};
 use super::*;
 use crate::cluster::ClusterVersion;
 use crate::hold::{Hold, Reason};
+use crate::task::task_state::TaskState;
 
 const SET_VERSION: u8 = 23;
 const JOIN_CHAIN: u8 = 33;
@@ -124,6 +125,8 @@ proptest! {
             prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
             prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
             prop_assert_eq!(few.tasks.task_states().process_count(), few.starts.len());
+            let states = few.tasks.task_states();
+            prop_assert!(states.iter().filter(|it| it.definition.is_hidden()).map(TaskState::name).eq(states.hidden().map(TaskState::name)));
             let mut expected = all.uncached_reports();
             expected.retain(|report| all.tasks.view().history(&report.name).is_some() || all.tasks.view().removed_specs().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
