@@ -307,6 +307,16 @@ mod tests {
     }
 
     #[test]
+    fn a_child_is_listed_until_it_is_reaped() {
+        let has_kernel_support = fs::exists("/proc/thread-self/children").unwrap();
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        assert_eq!(read_own_children(), has_kernel_support.then(|| [pid].into()));
+        child.wait().unwrap();
+        assert_eq!(read_own_children(), has_kernel_support.then(BTreeSet::new));
+    }
+
+    #[test]
     fn a_name_with_parentheses_and_spaces_does_not_confuse_the_fields() {
         let stat = b"42 (a) b (c) S 7 42 41 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 777 1000 10";
         let expected = Proc { pid: 42, parent: 7, group: 42, session: 41, start_time: 777, zombie: false };
