@@ -238,22 +238,31 @@ impl Watches {
     /// Handles a response, unless its request was canceled.
     pub(super) fn handle_reply(&mut self, ticket: u64, reply: Result<Reply, ConsulError>, now: Duration) {
         let Some((endpoint, _)) = self.tickets.remove(&ticket) else { return };
+        let affected_queries = plan::is_query_specific(&endpoint).then(|| self.affected_queries(&endpoint, true));
         match reply {
             Ok(reply) if self.is_streamed_loss(&endpoint, &reply) => self.query_server(&endpoint, now),
             Ok(reply) => self.handle_response(&endpoint, reply, now),
             Err(error) if self.is_unreadable(&endpoint, &error) => self.skip_service(&endpoint, now),
             Err(error) => self.handle_failure(&endpoint, &error, now),
         }
-        self.handle_timeout(now);
+        match affected_queries {
+            Some(queries) => self.advance(queries.into_iter().collect(), now),
+            None => self.handle_timeout(now),
+        }
     }
 
-    /// Sends the requests that are due.
+    /// Advances all pending refreshes, and sends the requests that are due.
     pub(super) fn handle_timeout(&mut self, now: Duration) {
+        self.advance(self.queries.refreshes.keys().cloned().collect(), now);
+    }
+
+    /// Like [`Self::handle_timeout`], after an event that affects only these queries.
+    fn advance(&mut self, affected_queries: Vec<ConsulQuery>, now: Duration) {
         if self.limit.handle_timeout(now) {
             tracing::debug!("retrying with one Consul connection per service");
             self.rebuild_watches(now);
         }
-        self.advance_refreshes(now);
+        self.advance_refreshes(affected_queries, now);
         self.start_permission_checks(now);
         self.start_pings(now);
         let due_endpoints: Vec<Endpoint> =
@@ -307,17 +316,17 @@ impl Watches {
 
     /// Returns the query errors.
     pub(super) fn faults(&self) -> BTreeMap<ConsulQuery, ConsulError> {
-        let failing: Vec<_> = self
+        let failing = self
             .endpoints
             .iter()
-            .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)))
-            .collect();
+            .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)));
         let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
-        for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
-            let failure = failing.iter().find(|(endpoint, _)| self.depends_on(query, endpoint));
-            faults.extend(
-                failure.map(|(endpoint, error)| (query.clone(), unreadable::query_error(query, endpoint, error))),
-            );
+        // A query reports the error of its first failing endpoint.
+        for (endpoint, error) in failing.rev() {
+            for query in self.dependent_queries(endpoint) {
+                let error = unreadable::query_error(&query, endpoint, error);
+                faults.insert(query, error);
+            }
         }
         faults
     }
@@ -541,9 +550,7 @@ impl Watches {
         endpoint_state.failures.attempts = endpoint_state.failures.attempts.saturating_add(1);
         if endpoint_state.failures.error.replace(error.clone()).as_ref() != Some(error) {
             self.queries.faults_changed = true;
-            let affected: Vec<_> =
-                self.queries.compiled.keys().filter(|it| self.depends_on(it, endpoint)).cloned().collect();
-            for query in affected {
+            for query in self.dependent_queries(endpoint) {
                 let error = unreadable::query_error(&query, endpoint, error);
                 self.outputs.push_back(Output::Notification(query, Err(error)));
             }
@@ -566,27 +573,35 @@ impl Watches {
         }
     }
 
-    /// Returns the queries that a response may affect: those that use it, and those in its datacenter that await
-    /// confirmation.
+    /// Returns the queries that a response may affect: those that use it, and those whose confirmation may be waiting
+    /// for it.
     fn affected_queries(&self, endpoint: &Endpoint, has_changed: bool) -> BTreeSet<ConsulQuery> {
         let is_unpublished = |query: &ConsulQuery| {
             self.queries.states.get(query).is_some_and(|query_state| query_state.published.is_none())
         };
         let readers = self.queries.readers.get(endpoint).into_iter().flatten();
-        let affected_readers = readers.filter(|query| has_changed || is_unpublished(query));
-        let unconfirmed =
-            self.queries.unconfirmed.iter().filter(|query| endpoint.is_in_datacenter(plan::datacenter(query)));
+        let affected_readers =
+            readers.filter(|query| has_changed || is_unpublished(query) || self.queries.unconfirmed.contains(query));
+        // A regexp query may be confirming the loss of a service that it no longer uses.
+        let is_shared = !plan::is_query_specific(endpoint);
+        let unconfirmed = self.queries.unconfirmed.iter().filter(|query| {
+            (is_shared || matches!(query, ConsulQuery::Services(_)))
+                && endpoint.is_in_datacenter(plan::datacenter(query))
+        });
         affected_readers.chain(unconfirmed).cloned().collect_set()
     }
 
-    /// Whether the endpoint's response or failure affects the query.
-    fn depends_on(&self, query: &ConsulQuery, endpoint: &Endpoint) -> bool {
+    /// Returns the queries that fail if this endpoint fails.
+    fn dependent_queries(&self, endpoint: &Endpoint) -> Vec<ConsulQuery> {
+        if plan::is_query_specific(endpoint) {
+            return self.queries.readers.get(endpoint).cloned().unwrap_or_default();
+        }
+        self.queries.compiled.keys().filter(|query| self.depends_on_shared(query, endpoint)).cloned().collect()
+    }
+
+    /// Whether the query depends on an endpoint that also returns unrelated entries, such as the catalog.
+    fn depends_on_shared(&self, query: &ConsulQuery, endpoint: &Endpoint) -> bool {
         match (query, endpoint) {
-            (ConsulQuery::Kv(query), Endpoint::Kv(endpoint_query)) => query == endpoint_query,
-            (ConsulQuery::Service(query), Endpoint::Service { .. }) => Endpoint::for_service(query) == *endpoint,
-            (ConsulQuery::Services(_), Endpoint::Service { .. }) => {
-                self.queries.readers.get(endpoint).is_some_and(|readers| readers.contains(query))
-            }
             (ConsulQuery::Catalog(_), Endpoint::Catalog { .. }) => plan::catalog(query) == *endpoint,
             (ConsulQuery::Services(_), _) => plan::sentinels(&plan::catalog(query).scope()).contains(endpoint),
             (ConsulQuery::Service(service), _) => {

@@ -41,8 +41,7 @@ pub(super) struct Confirmation {
 impl Watches {
     /// Records that the endpoint failed or its index went backward, so Consul may have different data now.
     pub(super) fn mark_inconsistent(&mut self, endpoint: &Endpoint, now: Duration) {
-        let regexps = self.queries.compiled.keys().filter(|query| matches!(query, ConsulQuery::Services(_)));
-        for query in regexps.filter(|query| self.depends_on(query, endpoint)).cloned().collect::<Vec<_>>() {
+        for query in self.dependent_queries(endpoint).into_iter().filter(|it| matches!(it, ConsulQuery::Services(_))) {
             self.queries.states.entry(query).and_modify(|query_state| query_state.inconsistent_since = Some(now));
         }
     }

@@ -186,7 +186,7 @@ impl Watches {
                 self.evaluate(&query, now);
             }
         }
-        self.handle_timeout(now);
+        self.advance(vec![query], now);
     }
 
     /// Keeps withholding a query's response, reports the error if it is new, and schedules another permission check.

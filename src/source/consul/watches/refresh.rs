@@ -28,9 +28,10 @@ impl Watches {
         self.handle_timeout(now);
     }
 
-    /// Schedules the missing requests, and reports completed refreshes.
-    pub(super) fn advance_refreshes(&mut self, now: Duration) {
-        for (query, mut refresh) in std::mem::take(&mut self.queries.refreshes) {
+    /// Schedules the missing requests of these queries, and reports their completed refreshes.
+    pub(super) fn advance_refreshes(&mut self, queries: Vec<ConsulQuery>, now: Duration) {
+        for query in queries {
+            let Some(mut refresh) = self.queries.refreshes.remove(&query) else { continue };
             let period = ConfirmationPeriod { since: refresh.start_time, until: refresh.start_time };
             if refresh.reread_at.is_none() && self.is_confirmed(&query, &self.sources(&query), period, now) {
                 refresh.reread_at = Some(now);

@@ -88,6 +88,23 @@ fn hanging_reads_delay_no_change_or_refresh_in_another_datacenter() {
 }
 
 #[test]
+fn services_that_lose_their_instances_together_are_confirmed_and_refreshed_independently() {
+    for single_max in [0, 32] {
+        let (mut bench, web) = watching(single_max, "", "");
+        let all: BTreeSet<_> = bench.watches.queries.compiled.keys().cloned().collect();
+        assert_eq!(serve(&mut bench, 300, |it| Some(Ok(state(it, 8, &[])))), []);
+        assert_eq!(bench.watches.queries.unconfirmed, all);
+        assert_eq!(bench.watches.affected_queries(&at(&web), false), [web.clone()].into());
+
+        bench.watches.refresh(all, bench.now, bench.now);
+        bench.drain();
+        // Each service is reported twice: its loss, and its refresh.
+        assert_eq!(serve(&mut bench, 1000, |it| (*it != at(&web)).then(|| Ok(state(it, 8, &[])))).len(), 2 * 8);
+        assert_eq!(serve(&mut bench, 1000, |it| (*it == at(&web)).then(|| Ok(state(it, 8, &[])))), vec![(web, 0); 2]);
+    }
+}
+
+#[test]
 fn hanging_acl_checks_do_not_delay_a_loss_in_another_datacenter() {
     for (healthy, failing) in SITES {
         let (mut bench, web) = watching(32, healthy, failing);
