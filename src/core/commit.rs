@@ -250,13 +250,39 @@ fn has_prefix(keys: &BTreeSet<String>, prefix: &str) -> bool {
     keys.range(prefix.to_owned()..).next().is_some_and(|key| key.starts_with(prefix))
 }
 
-/// Enforces the maximum number of keys. The coordinator is exempt and limits its task count instead, because a rejected
-/// write would block all its later writes, including deletions.
+/// Enforces the maximum number of keys.
 fn check_key_limit(puts: &[Put], cluster: &Cluster) -> Result<(), ProposeError> {
-    let is_exempt = |put: &Put| records::COORDINATOR_REGISTERS.iter().any(|register| register.matches_key(&put.key));
-    if puts.iter().all(is_exempt) {
+    if is_exempt_from_key_limit(puts) {
         Ok(())
     } else {
         cluster.check_keys(puts).map_err(|error| ProposeError::Rejected(error.to_string()))
+    }
+}
+
+/// Deletions are exempt because they are the way out of a full store. The coordinator's batches are exempt because a
+/// rejected one would block all later ones, including deletions. It limits its task count instead.
+fn is_exempt_from_key_limit(puts: &[Put]) -> bool {
+    let is_task_record =
+        |put: &Put| records::COORDINATOR_REGISTERS.iter().any(|register| register.matches_key(&put.key));
+    puts.iter().all(|put| put.value.is_none()) || puts.iter().any(is_task_record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::{LAST_APPLY, LOG, Owner, RUN, Register, STATE, TASK, TOKEN};
+
+    #[test]
+    fn a_full_store_accepts_task_changes_and_deletions_but_no_new_logs_states_or_tokens() {
+        let write = |register: Register| Put { key: register.key("t"), value: Some(vec![1].into()) };
+        let delete = |register| Put { value: None, ..write(register) };
+        let mut task_removal: Vec<_> = records::delete_owned(Owner::Task, "t").iter().map(Put::from).collect();
+        task_removal.push(write(TASK.register));
+        assert!(is_exempt_from_key_limit(&task_removal));
+        assert!(is_exempt_from_key_limit(&[write(RUN.register), write(LAST_APPLY.register)]));
+        for register in [LOG, STATE, TOKEN] {
+            assert!(is_exempt_from_key_limit(&[delete(register)]));
+            assert!(!is_exempt_from_key_limit(&[delete(register), write(register)]));
+        }
     }
 }
