@@ -175,9 +175,8 @@ impl<'a> Chooser<'a> {
         retained: &RetainedInstances<'_>,
         choice: &mut ChosenInstances,
     ) -> Vec<ListedInstance<'b>> {
-        let upstream_tasks = self.related_tasks(node, &node.position.upstream, Rule::AdditionsForward);
         let new_ids = match node.progress.provenance {
-            _ if upstream_tasks.is_empty() => IdSet::default(),
+            _ if node.position.upstream.is_empty() => IdSet::default(),
             Provenance::Restored => ids(discovered),
             Provenance::New | Provenance::Joined | Provenance::Success => {
                 Arc::new(difference(&ids(discovered), &node.possibly_applied))
@@ -187,6 +186,7 @@ impl<'a> Chooser<'a> {
         if new_ids.is_empty() && retained.is_empty() {
             return withheld;
         }
+        let upstream_tasks = self.related_tasks(node, &node.position.upstream, Rule::AdditionsForward);
         let retained_ids: BTreeSet<&String> = retained.values().map(|it| &it.instance.id).collect_set();
         for entry in entries(discovered) {
             // A moved instance keeps its key, so its new address must wait until the old one is removed.
