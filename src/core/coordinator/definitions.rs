@@ -249,7 +249,7 @@ pub(super) fn apply_registry_changes(
         let due_tasks = diff.added.iter().chain(&diff.changed).filter(|task| Some(*task) != already_triggered);
         state.trigger_changed(&due_tasks.collect::<Vec<_>>());
         state.update_watches();
-        state.prepare_disabled();
+        state.prepare_disabled(changes.iter().map(|change| &change.name));
     }
     for task in resolved_tasks {
         state.change_holds(task, &HoldChange::Release(Reason::OutdatedFiles));
@@ -264,9 +264,7 @@ pub(super) fn apply_registry_changes(
 fn update_scheduler(changes: &[RegistryChange], state: &mut State) {
     let now = state.time.moment();
     if changes.iter().all(|change| state.registry.preserves_order(change)) {
-        for spec in changes.iter().filter_map(|change| state.registry.task(&change.name)) {
-            state.tasks.definitions().update(spec, now);
-        }
+        state.tasks.definitions().update(changes.iter().filter_map(|change| state.registry.task(&change.name)), now);
     } else {
         state.tasks.definitions().replace(state.registry.tasks(), now);
     }

@@ -259,7 +259,7 @@ impl Recovery {
         state.tasks.handle_lease(epoch, unfinished, now);
         PauseState::continue_forced(state);
         state.replace_watches();
-        state.prepare_disabled();
+        state.prepare_disabled(&state.registry.names());
     }
 
     /// Loads the journal. Returns the runs that may still be running.

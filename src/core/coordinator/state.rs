@@ -180,9 +180,10 @@ impl State {
         self.emit(Output::Watch(queries));
     }
 
-    /// Has the driver prepare the disabled tasks, because no run will.
-    pub(super) fn prepare_disabled(&mut self) {
-        let disabled = self.registry.tasks_where(|task| !task.record.is_enabled());
+    /// Has the driver prepare those of these tasks that are disabled, because no run will.
+    pub(super) fn prepare_disabled<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>) {
+        let names = tasks.into_iter().filter(|task| !self.registry.entry(task).record.is_enabled());
+        let disabled: Vec<_> = names.filter_map(|task| self.registry.task(task)).collect();
         if !disabled.is_empty() && self.settings.mode == Mode::Daemon {
             self.emit(Output::PrepareDisabled(disabled));
         }

@@ -42,15 +42,20 @@ impl DefinitionHandler<'_> {
         self.define(spec);
     }
 
-    /// Like [`Self::replace`] with a new definition for one task, which keeps its position. An unknown task is added at
-    /// the end.
-    pub(crate) fn update(&mut self, spec: TaskSpec, at: Moment) {
-        let Ok(id) = self.task_states.existing_id(&spec.name) else { return self.add(spec, at) };
+    /// Like [`Self::replace`] with new definitions for some tasks, which keep their positions. An unknown task is added
+    /// at the end.
+    pub(crate) fn update(&mut self, specs: impl IntoIterator<Item = TaskSpec>, at: Moment) {
         self.process_due_timers(at);
-        self.sources.order.record_definition(&spec);
-        let cron = self.parse_schedule(&spec);
-        self.task_states
-            .redefine(id, |task_state| set_definition(task_state, spec, cron, self.timers.last_checked_at()));
+        for spec in specs {
+            let Ok(id) = self.task_states.existing_id(&spec.name) else {
+                self.define(spec);
+                continue;
+            };
+            self.sources.order.record_definition(&spec);
+            let cron = self.parse_schedule(&spec);
+            self.task_states
+                .redefine(id, |task_state| set_definition(task_state, spec, cron, self.timers.last_checked_at()));
+        }
     }
 
     /// Like [`Self::replace`] without this task, which may be a placeholder that was never created.

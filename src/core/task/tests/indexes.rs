@@ -92,8 +92,8 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             let start = world.starts.remove(a % world.starts.len());
             tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), at);
         }
-        32 => tasks.definitions().update(if yes { on_services(&task, &["cache"]) } else { spec }, at),
-        JOIN_CHAIN => tasks.definitions().update(after(spec, ["parks", "guarded"][b % 2]), at),
+        32 => tasks.definitions().update([if yes { on_services(&task, &["cache"]) } else { spec }], at),
+        JOIN_CHAIN => tasks.definitions().update([after(spec, ["parks", "guarded"][b % 2])], at),
         _ => {
             world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
             world.tasks.handle_timeout(world.now);
@@ -184,7 +184,7 @@ fn a_finished_run_updates_only_its_task_and_the_next_queued_task() {
 fn updating_a_task_keeps_its_position_and_visits_no_other_task() {
     let mut world = World::idle_leader(["a", "b", "c"].map(command).into());
     world.tasks.handle_timeout(world.now);
-    world.tasks.definitions().update(on_services("b", &["web"]), world.now);
+    world.tasks.definitions().update([on_services("b", &["web"])], world.now);
     assert_eq!(world.tasks.task_states().dirty_ids().len(), 1);
     assert_eq!(world.tasks.definitions().take_changed_queries(), Some([service("web")].into()));
     assert_eq!(world.tasks.reports().iter().map(|report| report.name.as_str()).collect::<Vec<_>>(), ["a", "b", "c"]);

@@ -175,7 +175,7 @@ fn a_task_that_leaves_its_chain_applies_the_changes_that_were_deferred() {
             world.tasks.definitions().remove("lb", world.now);
         } else {
             let unchained = TaskSpec { enabled: disabled != "lb", ..linked(&["lb"]).remove(0) };
-            world.tasks.definitions().update(unchained, world.now);
+            world.tasks.definitions().update([unchained], world.now);
         }
         world.drain();
         assert_eq!(world.apply_all(), expected, "{disabled} is disabled, and the source lists {listed}");
