@@ -60,7 +60,8 @@ pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
         }
         return change_task(flags, Change::Deploy, single_task_name(&args.names, "deploy")?, &DeployRequest::default());
     };
-    let task = read_task_file(file).and_then(|task| PackedTask::pack(&task, std::slice::from_ref(&task)));
+    let task = read_task_file(file)
+        .and_then(|task| PackedTask::pack(&task, std::slice::from_ref(&task), &mut git::Checkouts::default()));
     let task = task.map_err(|failure| flags.report_failure(failure))?;
     task.list_files(flags)?;
     change_task(flags, Change::Deploy, &task.spec.name, &task.request)

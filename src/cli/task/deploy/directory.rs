@@ -80,7 +80,8 @@ fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<PackedTask>, Failure> {
     }
     let mut sorted: Vec<_> = files.iter().collect();
     sorted.stable_sort_by_key(|file| chains.rank(&file.spec));
-    sorted.into_iter().map(|file| PackedTask::pack(file, &files)).collect()
+    let mut checkouts = git::Checkouts::default();
+    sorted.into_iter().map(|file| PackedTask::pack(file, &files, &mut checkouts)).collect()
 }
 
 /// Whether the first pass has found something to deploy.

@@ -1,29 +1,49 @@
 //! Git metadata for a deployment. None is available if Git is not installed or the files are outside a repository.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_api::bodies::TaskDirectoryBody;
-use quorate_cluster::collections::Collect as _;
 
 use crate::cli::output::print_stderr;
 
 const UNREADABLE_WARNING: &str = "==> Warning: `git` cannot read this checkout, so renamed or deleted tasks may not be listed\n    \
                           Install Git. If another user owns the checkout, add it to Git's `safe.directory`";
 
-/// Returns the commit checked out at `dir`, with a `-dirty` suffix if anything under `paths` has uncommitted changes.
-pub(super) fn commit(dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
-    let output = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
-    let (repo_root, commit) = output.trim_end().rsplit_once('\n')?;
-    let paths: BTreeSet<PathBuf> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect_set();
-    let status = git(dir, &["status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"], "")?;
-    // Each entry is two status letters, a space and the path.
-    let mut changed_files =
-        status.split('\0').filter_map(|entry| entry.get(3..)).map(|path| Path::new(repo_root).join(path));
-    let is_dirty = changed_files.any(|file| file.ancestors().any(|path| paths.contains(path)));
-    Some(if is_dirty { format!("{commit}-dirty") } else { commit.to_owned() })
+/// The state of the checkouts that contain task files. Git runs once per directory, however many tasks it has.
+#[derive(Default)]
+pub(super) struct Checkouts(BTreeMap<PathBuf, Option<Checkout>>);
+
+struct Checkout {
+    commit: String,
+    /// The files with uncommitted changes, and the directories above them.
+    dirty_paths: BTreeSet<PathBuf>,
+}
+
+impl Checkouts {
+    /// Returns the commit checked out at `dir`, with a `-dirty` suffix if anything under `paths` has uncommitted changes.
+    pub(super) fn commit(&mut self, dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
+        let Checkout { commit, dirty_paths } =
+            self.0.entry(dir.to_owned()).or_insert_with(|| Checkout::read(dir)).as_ref()?;
+        let is_dirty = paths.iter().filter_map(|path| path.canonicalize().ok()).any(|path| dirty_paths.contains(&path));
+        Some(if is_dirty { format!("{commit}-dirty") } else { commit.clone() })
+    }
+}
+
+impl Checkout {
+    fn read(dir: &Path) -> Option<Self> {
+        let output = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
+        let (repo_root, commit) = output.trim_end().rsplit_once('\n')?;
+        let status = git(dir, &["status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"], "")?;
+        let mut dirty_paths = BTreeSet::new();
+        // Each entry is two status letters, a space and the path.
+        for file in status.split('\0').filter_map(|entry| entry.get(3..)) {
+            dirty_paths.extend(Path::new(repo_root).join(file).ancestors().map(Path::to_owned));
+        }
+        Some(Self { commit: commit.to_owned(), dirty_paths })
+    }
 }
 
 /// Returns the `files` under `dir` that Git ignores.

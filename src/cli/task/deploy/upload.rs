@@ -33,7 +33,11 @@ pub(super) struct PackedTask {
 impl PackedTask {
     /// Packs a task and prints any module warnings. All task files and variable files are excluded from the
     /// module, because they may contain secrets.
-    pub(super) fn pack(task: &TaskFile, all_tasks: &[TaskFile]) -> Result<Self, Failure> {
+    pub(super) fn pack(
+        task: &TaskFile,
+        all_tasks: &[TaskFile],
+        checkouts: &mut git::Checkouts,
+    ) -> Result<Self, Failure> {
         let mut object = task.object.clone();
         let mut paths: BTreeSet<PathBuf> = config_files(task).collect_set();
         let mut packed = Self { spec: task.spec.clone(), request: DeployRequest::default(), files: Vec::new() };
@@ -57,7 +61,7 @@ impl PackedTask {
             packed.files = module.files;
         }
         packed.request.task = Some(TaskObject(object));
-        packed.request.commit = task.path.parent().and_then(|dir| git::commit(dir, &paths));
+        packed.request.commit = task.path.parent().and_then(|dir| checkouts.commit(dir, &paths));
         Ok(packed)
     }
 
