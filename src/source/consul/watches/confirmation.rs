@@ -13,7 +13,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
 
-use super::Watches;
+use super::{INTERVAL_MIN, Watches};
 use crate::consul::acl::Permission;
 use crate::consul::client::Reply;
 use crate::consul::permissions::Baseline;
@@ -141,7 +141,11 @@ impl Watches {
             {
                 continue;
             }
-            let reread_at = if is_leaderless { now + SETTLE_DELAY } else { period.until.min(now + SETTLE_DELAY) };
+            let mut reread_at = if is_leaderless { now + SETTLE_DELAY } else { period.until.min(now + SETTLE_DELAY) };
+            // Each leader check evaluates every unconfirmed query, so losses that are close together share one.
+            if let (Endpoint::Leader(_), Some(requested_at)) = (endpoint, endpoint_state.response.requested_at) {
+                reread_at = reread_at.max(requested_at + INTERVAL_MIN);
+            }
             let due = endpoint_state
                 .due()
                 .filter(|_| endpoint_state.kind == Kind::Read)

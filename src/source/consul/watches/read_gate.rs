@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Watches;
+use crate::consul::plan;
 use crate::consul::request::{Endpoint, Scope};
 
-/// Allows a read to start only once its scope's catalog, health check and node watches have responded. Checks each
-/// scope once.
+/// Allows a read to start only once its scope's catalog, health check and node watches have responded, and not while all
+/// of them are failing. Checks each scope once.
 pub(super) struct ReadGate<'a> {
     watches: &'a Watches,
     scopes: BTreeMap<&'a Scope, bool>,
@@ -21,6 +22,9 @@ impl<'a> ReadGate<'a> {
         let (Endpoint::Service { scope, .. } | Endpoint::NodeDump(scope)) = endpoint else {
             return matches!(endpoint, Endpoint::Leader(_));
         };
-        *self.scopes.entry(scope).or_insert_with(|| self.watches.has_active_watches(scope))
+        let watches = self.watches;
+        let is_failing = |watch: &Endpoint| watches.endpoints.get(watch).is_some_and(|it| it.failures.is_transient());
+        let is_open = || watches.has_active_watches(scope) && !plan::sentinels(scope).iter().all(is_failing);
+        *self.scopes.entry(scope).or_insert_with(is_open)
     }
 }

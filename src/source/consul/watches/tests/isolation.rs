@@ -105,6 +105,40 @@ fn services_that_lose_their_instances_together_are_confirmed_and_refreshed_indep
 }
 
 #[test]
+fn losses_in_quick_succession_share_leader_checks() {
+    let (mut bench, _) = watching(32, "", "");
+    bench.pass(200);
+    for query in bench.watches.queries.compiled.keys().cloned().collect::<Vec<_>>() {
+        bench.reply(&at(&query), Ok((8, instances(&[]))));
+        bench.pass(5);
+    }
+    let mut leader_checks = 0;
+    for _ in 0..1000 {
+        while let Some(endpoint) = bench.out.keys().next().cloned() {
+            leader_checks += usize::from(matches!(endpoint, Endpoint::Leader(_)));
+            bench.reply(&endpoint, Ok(state(&endpoint, 8, &[])));
+        }
+        bench.pass(1);
+    }
+    assert_eq!((bench.news().len(), leader_checks), (9, 2));
+}
+
+#[test]
+fn a_refresh_during_an_outage_reads_no_service_until_consul_is_back() {
+    let (mut bench, _) = watching(0, "", "");
+    serve(&mut bench, 500, |_| Some(Err(server_error())));
+    bench.watches.refresh(bench.watches.queries.compiled.keys().cloned().collect(), bench.now, bench.now);
+    bench.drain();
+    serve(&mut bench, 500, |endpoint| {
+        assert!(!plan::is_query_specific(endpoint), "{endpoint:?}");
+        Some(Err(server_error()))
+    });
+    assert_eq!(bench.watches.faults().len(), 9);
+    serve(&mut bench, 10_000, |it| Some(Ok(state(it, 7, &["a"]))));
+    assert!(bench.watches.queries.refreshes.is_empty() && bench.watches.faults().is_empty());
+}
+
+#[test]
 fn hanging_acl_checks_do_not_delay_a_loss_in_another_datacenter() {
     for (healthy, failing) in SITES {
         let (mut bench, web) = watching(32, healthy, failing);
