@@ -141,13 +141,15 @@ impl Watcher {
 /// if Consul is unreachable.
 pub async fn wait_for_leader(client: &Client) -> Result<(), ConsulError> {
     for attempt in 1..=5 {
+        let wait = Duration::from_secs(1 << attempt);
         match client.query(&Endpoint::LOCAL_LEADER).await {
             Ok(Content::Leader(true)) => return Ok(()),
-            Ok(_) | Err(ConsulError::Leaderless | ConsulError::Response { status: 500..=599, .. }) => {}
+            Ok(_) | Err(ConsulError::Leaderless) => tracing::warn!(?wait, "Consul has no leader yet; retrying"),
+            Err(error @ ConsulError::Response { status: 500..=599, .. }) => {
+                tracing::warn!(?wait, %error, "failed to query Consul for its leader; retrying");
+            }
             Err(error) => return Err(error),
         }
-        let wait = Duration::from_secs(1 << attempt);
-        tracing::warn!(?wait, "Consul has no leader yet; retrying");
         tokio::time::sleep(wait).await;
     }
     match client.query(&Endpoint::LOCAL_LEADER).await {

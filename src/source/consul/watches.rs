@@ -321,6 +321,8 @@ impl Watches {
             .iter()
             .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)));
         let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
+        let unconfirmed = self.queries.unconfirmed.iter();
+        faults.extend(unconfirmed.filter_map(|query| Some((query.clone(), self.leader_check_error(query)?.clone()))));
         // A query reports the error of its first failing endpoint.
         for (endpoint, error) in failing.rev() {
             for query in self.dependent_queries(endpoint) {
@@ -615,6 +617,7 @@ impl Watches {
 
     /// Publishes a query's result if it changed, once any lost entries are confirmed.
     fn evaluate(&mut self, query: &ConsulQuery, now: Duration) {
+        self.queries.faults_changed |= self.leader_check_error(query).is_some();
         if !self.is_consistent(query, now) {
             self.queries.unconfirmed.insert(query.clone());
             return;

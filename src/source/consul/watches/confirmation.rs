@@ -16,6 +16,7 @@ use quorate_core::definition::consul_query::ConsulQuery;
 use super::{INTERVAL_MIN, Watches};
 use crate::consul::acl::Permission;
 use crate::consul::client::Reply;
+use crate::consul::error::ConsulError;
 use crate::consul::permissions::Baseline;
 use crate::consul::plan::{self, Kind};
 use crate::consul::request::Endpoint;
@@ -155,6 +156,11 @@ impl Watches {
             self.cancel(endpoint);
         }
         all_confirmed
+    }
+
+    /// Returns the error of the leader check, without which a result of this query cannot be confirmed.
+    pub(super) fn leader_check_error(&self, query: &ConsulQuery) -> Option<&ConsulError> {
+        self.endpoints.get(&plan::leader(query))?.failures.error.as_ref()
     }
 
     /// Whether a streamed response is missing an instance from the previous response.

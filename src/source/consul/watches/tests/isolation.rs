@@ -70,6 +70,26 @@ fn a_loss_needs_a_leader_in_its_own_datacenter_only() {
 }
 
 #[test]
+fn a_failing_leader_check_is_reported_for_the_queries_whose_loss_it_delays() {
+    let (mut bench, web) = watching(32, "", "");
+    let other = service("s0");
+    for (index, emptied) in [(8, vec![&web]), (9, vec![&other, &web]), (10, vec![&web])] {
+        bench.watches.take_faults_changed();
+        let respond = |it: &Endpoint| match it {
+            Endpoint::Leader(_) => Some(Err(server_error())),
+            _ if emptied.iter().any(|query| at(query) == *it) => Some(Ok(state(it, index, &[]))),
+            _ => Some(Ok(state(it, index, &["a"]))),
+        };
+        assert_eq!(serve(&mut bench, 1000, respond), []);
+        assert!(bench.watches.take_faults_changed());
+        assert_eq!(bench.watches.faults().keys().collect::<Vec<_>>(), emptied);
+    }
+    let respond = |it: &Endpoint| Some(Ok(state(it, 10, if *it == at(&web) { &[] } else { &["a"] })));
+    assert_eq!(serve(&mut bench, 20_000, respond), [(web, 0)]);
+    assert!(bench.watches.faults().is_empty());
+}
+
+#[test]
 fn hanging_reads_delay_no_change_or_refresh_in_another_datacenter() {
     for (healthy, failing) in SITES {
         let (mut bench, web) = watching(0, healthy, failing);
