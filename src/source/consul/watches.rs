@@ -322,7 +322,7 @@ impl Watches {
             .filter_map(|(endpoint, endpoint_state)| Some((endpoint, endpoint_state.failures.error.as_ref()?)));
         let mut faults = self.queries.withheld.errors().map(|(it, error)| (it.clone(), error.clone())).collect_map();
         let unconfirmed = self.queries.unconfirmed.iter();
-        faults.extend(unconfirmed.filter_map(|query| Some((query.clone(), self.leader_check_error(query)?.clone()))));
+        faults.extend(unconfirmed.filter_map(|query| Some((query.clone(), self.leader_check_error(query)?))));
         // A query reports the error of its first failing endpoint.
         for (endpoint, error) in failing.rev() {
             for query in self.dependent_queries(endpoint) {
@@ -486,6 +486,7 @@ impl Watches {
         }
         let is_leaderless = new == Some(Content::Leader(false));
         endpoint_state.response.content = new;
+        self.queries.faults_changed |= old == Some(Content::Leader(false));
         self.queries.faults_changed |= endpoint_state.failures.error.is_some() || endpoint_state.failures.is_skipped;
         endpoint_state.response.index = if index_regressed { 0 } else { reply.index };
         (endpoint_state.request.request_id, endpoint_state.failures) = (None, Failures::default());

@@ -158,9 +158,11 @@ impl Watches {
         all_confirmed
     }
 
-    /// Returns the error of the leader check, without which a result of this query cannot be confirmed.
-    pub(super) fn leader_check_error(&self, query: &ConsulQuery) -> Option<&ConsulError> {
-        self.endpoints.get(&plan::leader(query))?.failures.error.as_ref()
+    /// Returns the error of the last leader check, without which a result of this query cannot be confirmed.
+    pub(super) fn leader_check_error(&self, query: &ConsulQuery) -> Option<ConsulError> {
+        let check = self.endpoints.get(&plan::leader(query))?;
+        let is_leaderless = check.response.content == Some(Content::Leader(false));
+        check.failures.error.clone().or(is_leaderless.then_some(ConsulError::Leaderless))
     }
 
     /// Whether a streamed response is missing an instance from the previous response.

@@ -66,6 +66,14 @@ fn a_loss_needs_a_leader_in_its_own_datacenter_only() {
         let respond =
             |it: &Endpoint| Some(Ok(if *it == leader { (0, Content::Leader(false)) } else { state(it, 8, &[]) }));
         assert_eq!(serve(&mut bench, 7000, respond), [(web, 0)]);
+        // A response can arrive well after its request.
+        bench.pass(1000);
+        bench.reply(&leader, Ok((0, Content::Leader(false))));
+        assert_eq!(bench.watches.faults().into_values().collect::<Vec<_>>(), vec![ConsulError::Leaderless; 8]);
+
+        bench.watches.take_faults_changed();
+        assert_eq!(serve(&mut bench, 7000, |it| Some(Ok(state(it, 8, &[])))).len(), 8);
+        assert!(bench.watches.take_faults_changed() && bench.watches.faults().is_empty());
     }
 }
 
