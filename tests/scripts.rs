@@ -38,17 +38,17 @@ fn pools_example() {
 
 #[test]
 fn pipeline() {
-    passes("scripts/pipeline-test");
+    passes("scripts/suites/pipeline");
 }
 
 #[test]
 fn inventories() {
-    passes("scripts/inventory-test http-sd");
+    passes("scripts/suites/inventories http-sd");
 }
 
 #[test]
 fn shared_http_backend() {
-    passes("scripts/backend-test shared-http");
+    passes("scripts/suites/backends shared-http");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn compose() {
 
 #[test]
 fn newest_terraform() {
-    passes(r#"scripts/test-newest-terraform "${TERRAFORM_TESTS:?scripts/test sets it}""#);
+    passes(r#"scripts/suites/newest-terraform "${TERRAFORM_TESTS:?scripts/test sets it}""#);
 }
 
 #[test]
@@ -91,22 +91,22 @@ fn data_of_releases() {
 
 #[test]
 fn shell_lints() {
-    passes("scripts/lint-scripts shell");
+    passes("scripts/lint/scripts shell");
 }
 
 #[test]
 fn python_lints() {
-    passes("scripts/lint-scripts python");
+    passes("scripts/lint/scripts python");
 }
 
 #[test]
 fn javascript_lints() {
-    passes("scripts/lint-scripts javascript");
+    passes("scripts/lint/scripts javascript");
 }
 
 #[test]
 fn workflow_lints() {
-    passes("scripts/lint-scripts workflows");
+    passes("scripts/lint/scripts workflows");
 }
 
 #[test]

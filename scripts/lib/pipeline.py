@@ -1,4 +1,4 @@
-"""The cluster, proxy, repository and device of scripts/pipeline-test."""
+"""The cluster, proxy, repository and device of scripts/suites/pipeline."""
 
 import contextlib
 import json

@@ -21,7 +21,7 @@ const PROVIDER: &str = "registry.terraform.io/hashicorp/archive/2.8.0/linux_amd6
 const LIMIT: Duration = Duration::from_mins(4);
 const COLD: &str = "driver \"terraform\" { prepare_ahead = false }\n";
 
-/// `scripts/module-search` runs it with more seeds.
+/// `scripts/suites/modules` runs it with more seeds.
 #[test]
 fn after_a_take_over_the_plan_is_empty() {
     let seeds = std::env::var("MODULE_SEEDS").unwrap_or_else(|_| "0..6".to_owned());

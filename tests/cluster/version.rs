@@ -1,4 +1,4 @@
-//! The cluster version. An agent that pins it simulates an older release; `scripts/release/upgrade-test` uses real
+//! The cluster version. An agent that pins it simulates an older release; `scripts/suites/upgrade` uses real
 //! ones. Profile `calm`.
 
 use serde_json::{Value, json};

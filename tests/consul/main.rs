@@ -1,6 +1,6 @@
 //! Tests watches against a real Consul (`scripts/fetch-consul`; `CONSUL` overrides the binary).
 //!
-//! `scripts/test-newer-consul` reruns these tests behind the `newer` proxy.
+//! `scripts/suites/newer-consul` reruns these tests behind the `newer` proxy.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where something is not as it must be")]
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]

@@ -1,7 +1,7 @@
 //! A test matrix that breaks each agent dependency in each role. In every cell, the next change reaches the device
 //! without operator action.
 //!
-//! By default each row runs in one role. `scripts/take-over-test` runs all cells.
+//! By default each row runs in one role. `scripts/suites/failover` runs all cells.
 
 mod cell;
 

@@ -1,1 +1,1 @@
-"""The parts of scripts/inventory-test."""
+"""The parts of scripts/suites/inventories."""

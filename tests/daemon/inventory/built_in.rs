@@ -1,4 +1,4 @@
-//! Built-in inventories, with responses that are hard to get from a real server. `scripts/inventory-test` uses real
+//! Built-in inventories, with responses that are hard to get from a real server. `scripts/suites/inventories` uses real
 //! servers.
 
 use std::io::Write as _;
