@@ -127,28 +127,75 @@ impl Attempt {
         }
     }
 
-    /// Reports the process exit to the scheduler. Returns the outcome, which becomes an interruption if it cannot be
-    /// journaled.
-    fn record_process_end(&self, end: &RunEnd, state: &mut State) -> Outcome {
-        let run = self.entry.run;
-        let is_current_term = self.is_in_current_term(state);
-        // This agent may be the leader again, and may have recorded the success as it would for any previous leader.
-        let is_already_recorded = end.outcome == WireOutcome::Success
-            && self.success_report.is_some()
-            && state.is_recovered
-            && state.tasks.view().history(&self.task).is_some_and(|it| it.is_latest_success(run));
-        let journal_result = if is_current_term || is_already_recorded { Ok(()) } else { Err(ProposeError::NotLeader) };
-        let outcome = journal::outcome(end.outcome.clone().into(), journal_result);
-        let keeps_fingerprint = match &self.basis {
-            Some(basis) if is_current_term && self.kind.applies() => {
-                plans::handle_end(&self.task, &basis.review, &outcome, state)
-            }
-            _ => true,
-        };
-        let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
-        let agent = self.agent(state);
-        state.tasks.run(run).record_process_exit(agent, end.exit_code, fingerprint, state.time.wall);
+    /// Finishes an attempt whose result this leader can store. Returns its outcome.
+    fn end_in_current_term(&self, end: RunEnd, state: &mut State) -> Outcome {
+        let outcome: Outcome = end.outcome.into();
+        if self.is_journaled {
+            let keeps_fingerprint = match &self.basis {
+                Some(basis) if self.kind.applies() => plans::handle_end(&self.task, &basis.review, &outcome, state),
+                _ => true,
+            };
+            let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
+            let agent = self.agent(state);
+            state.tasks.run(self.entry.run).record_process_exit(agent, end.exit_code, fingerprint, state.time.wall);
+        }
+        if !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
+            // The attempt may have failed before it was journaled.
+            state.events.record_start(&self.task, self.entry.run, &state.tasks);
+        }
+        self.record_outcome(&outcome, end.exit_code, state);
+        if state.tasks.view().pending_trigger(&self.task) == Some(Trigger::Reload) {
+            state.clear_cancellation(&self.task);
+        }
+        self.release_revision(&outcome, state);
+        self.record_end(&outcome, end.interrupted, state);
         outcome
+    }
+
+    /// Finishes an attempt of an earlier leadership term. Returns its outcome, which becomes an interruption if the
+    /// journal is missing it.
+    fn end_late(&self, end: RunEnd, state: &mut State) -> Outcome {
+        let mut outcome: Outcome = end.outcome.into();
+        if self.is_journaled {
+            // This agent may be the leader again, and may have recorded the success as it would for any previous leader.
+            let is_already_recorded = outcome == Outcome::Success
+                && self.success_report.is_some()
+                && state.is_recovered
+                && state.tasks.view().history(&self.task).is_some_and(|it| it.is_latest_success(self.entry.run));
+            if !is_already_recorded {
+                outcome = journal::outcome(outcome, Err(ProposeError::NotLeader));
+            }
+            let agent = self.agent(state);
+            state.tasks.run(self.entry.run).record_process_exit(agent, end.exit_code, end.fingerprint, state.time.wall);
+        }
+        self.record_outcome(&outcome, end.exit_code, state);
+        self.release_revision(&outcome, state);
+        outcome
+    }
+
+    /// Passes the outcome to the run's event and to the scheduler, which may schedule a retry.
+    fn record_outcome(&self, outcome: &Outcome, exit_code: Option<i32>, state: &mut State) {
+        state.events.record_attempt(self.entry.run, outcome, exit_code);
+        state.tasks.handle_run_finished(self.entry.run, outcome.clone(), state.time.moment());
+    }
+
+    /// Records the outcome on the attempt's revision, and stops tracking that revision.
+    fn release_revision(&self, outcome: &Outcome, state: &mut State) {
+        revisions::record_outcome(self.entry.run, self, outcome, state);
+        revisions::end_attempt(&self.task, self.entry.run, &self.agent(state), outcome, state);
+    }
+
+    /// Builds the driver's report. Only a local attempt gets the `receipt`.
+    fn into_report(self, outcome: Outcome, counts_in_metrics: bool, receipt: Receipt, state: &State) -> RunReport {
+        RunReport {
+            log: self.log_action(&outcome, state),
+            receipt: self.executor.is_none().then_some(receipt),
+            started_at: counts_in_metrics.then_some(self.tracked_since),
+            task: self.task,
+            run: self.entry.run,
+            attempt: self.number,
+            outcome,
+        }
     }
 
     /// Journals the result and, on success, what was applied. If the task was deleted, also deletes its records.
@@ -423,34 +470,17 @@ impl Runs {
     pub(super) fn end(&mut self, run: RunId, end: RunEnd, state: &mut State) {
         self.cancels.remove(&run);
         let Some(attempt) = self.attempts.remove(&run) else { return };
-        let is_current_term = attempt.is_in_current_term(state);
-        let outcome = if attempt.is_journaled { attempt.record_process_end(&end, state) } else { end.outcome.into() };
-        if is_current_term && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
-            // The attempt may have failed before it was journaled.
-            state.events.record_start(&attempt.task, run, &state.tasks);
-        }
-        state.events.record_attempt(run, &outcome, end.exit_code);
-        state.tasks.handle_run_finished(run, outcome.clone(), state.time.moment());
-        if is_current_term && state.tasks.view().pending_trigger(&attempt.task) == Some(Trigger::Reload) {
-            state.clear_cancellation(&attempt.task);
-        }
-        revisions::record_outcome(run, &attempt, &outcome, state);
-        revisions::end_attempt(&attempt.task, run, &attempt.agent(state), &outcome, state);
-        if is_current_term {
-            attempt.record_end(&outcome, end.interrupted, state);
-        }
-        let has_succeeded = is_current_term && attempt.is_journaled && outcome == Outcome::Success;
-        let success_report = if has_succeeded { attempt.success_report } else { None };
-        self.ending_attempts.push(EndingAttempt { run, is_local: attempt.executor.is_none(), success_report });
-        let log = attempt.log_action(&outcome, state);
-        let receipt = if is_current_term { Receipt::Stored } else { missing_receipt(run, state) };
-        let receipt = attempt.executor.is_none().then_some(receipt);
-        let started_at = end.counts_in_metrics.then_some(attempt.tracked_since);
-        let report = RunReport { task: attempt.task, run, attempt: attempt.number, outcome, started_at, log, receipt };
-        if is_current_term {
+        let counts_in_metrics = end.counts_in_metrics;
+        if attempt.is_in_current_term(state) {
+            let outcome = attempt.end_in_current_term(end, state);
+            let success_report = attempt.success_report.filter(|_| attempt.is_journaled && outcome == Outcome::Success);
+            self.ending_attempts.push(EndingAttempt { run, is_local: attempt.executor.is_none(), success_report });
+            let report = attempt.into_report(outcome, counts_in_metrics, Receipt::Stored, state);
             state.recorder.defer(DeferredAction::RunEnded(report));
         } else {
-            self.report(report, true, state);
+            let outcome = attempt.end_late(end, state);
+            let report = attempt.into_report(outcome, counts_in_metrics, missing_receipt(run, state), state);
+            state.emit(Output::RunEnded(Box::new(report)));
         }
     }
 
