@@ -414,8 +414,8 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         let is_one_off = self.runs.get(run).is_some_and(|attempt| attempt.kind.is_one_off());
-        if is_one_off {
-            state.term.callers.one_off_results.extend(one_off_result.map(|one_off_result| (run, one_off_result)));
+        if is_one_off && let Some(result) = one_off_result {
+            state.term.callers.record_result(run, result);
         }
         if let Some(success) = self.runs.late_success(run, &end, state) {
             state.successes.record(success, true, time.wall);
@@ -447,7 +447,8 @@ impl Coordinator {
     /// Returns what the driver must read before calling [`Self::assign_revision`], or `None` if this leader has no such
     /// run on the process `from`.
     pub fn required_reads(&self, from: &ExecutorProcess, run: RunId, picks_up_edits: bool) -> Option<RequiredReads> {
-        Some(revisions::required_reads(&self.task_for_run(from, run)?, run, picks_up_edits, &self.state))
+        let submission = self.state.term.callers.one_off_run(run).and_then(|it| it.submission.as_ref());
+        Some(revisions::required_reads(&self.task_for_run(from, run)?, run, picks_up_edits, submission, &self.state))
     }
 
     /// Assigns a revision to a run. `module_scan` is the leader's scan of its module directory. If the run gets no
@@ -462,7 +463,9 @@ impl Coordinator {
         let task = self.task_for_run(from, run).ok_or(Reply::NotLeader)?;
         let state = &mut self.state;
         state.time = time;
-        let revision_match = revisions::handle_module_scan(&task, run, module_scan, state);
+        let revision_match = callers::with_one_off(run, state, |one_off, state| {
+            revisions::handle_module_scan(&task, run, module_scan, one_off, state)
+        });
         let uses_desired = revision_match == revisions::RunRevisionMatch::UsesDesired;
         definitions::apply_registry_changes(uses_desired.then_some(&task), &mut self.runs, &self.recovery, state);
         if uses_desired {
@@ -471,8 +474,10 @@ impl Coordinator {
         if state.term.revisions.for_run(run).is_none() && !definitions::uses_local_config(state) {
             return Err(Reply::Rejected("the task was changed or deleted before its run started".to_owned()));
         }
-        revisions::check_files_are_loaded(&task, run, revision_match, state)?;
-        revisions::revision_assignment(&task, run, state).ok_or(Reply::Done)
+        let one_off = state.term.callers.one_off_run(run);
+        revisions::check_files_are_loaded(&task, one_off, revision_match, state)?;
+        let has_submission = one_off.is_some_and(|it| it.submission.is_some());
+        revisions::revision_assignment(&task, run, has_submission, state).ok_or(Reply::Done)
     }
 
     /// Returns the revision of an attempt in progress.
@@ -631,7 +636,9 @@ impl Coordinator {
                     start.tick = state.tasks.view().scheduled_time(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     applied::record_start(&start, state);
-                    revisions::begin_attempt(&start, state);
+                    callers::with_one_off(start.run, state, |one_off, state| {
+                        revisions::begin_attempt(&start, one_off, state);
+                    });
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
@@ -643,7 +650,7 @@ impl Coordinator {
                 TaskOutput::InSync(task) => state.events.enqueue(&task, TaskEventKind::InSync),
                 TaskOutput::HistoryChanged(task) => applied::record_history(&task, state),
                 TaskOutput::OneOffFinished { run, outcome } => {
-                    let one_off_result = state.term.callers.one_off_results.remove(&run);
+                    let one_off_result = state.term.callers.take_result(run);
                     if self.sequence.is_current_run(run) {
                         self.sequence.handle_one_off_finished(outcome, &one_off_result.into(), state);
                     } else {

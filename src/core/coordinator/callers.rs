@@ -81,16 +81,21 @@ struct Waiter {
 pub(super) struct Callers {
     one_off_runs: BTreeMap<RunId, (CallId, OneOffRun)>,
     /// The results of one-off runs that just finished.
-    pub(super) one_off_results: BTreeMap<RunId, OneOffResult>,
+    one_off_results: BTreeMap<RunId, OneOffResult>,
     /// Waiting callers, keyed by run ticket.
     waiters: BTreeMap<u64, Waiter>,
     /// Queued deployments, oldest first.
-    pub(super) queued: Vec<QueuedRequest>,
+    queued: Vec<QueuedRequest>,
 }
 
 impl OneOffRun {
     pub(super) fn new(task: TaskName, purpose: OneOffPurpose, submission: Option<Submission>) -> Box<Self> {
         Box::new(Self { task, purpose, submission, is_outdated: false, retries: None })
+    }
+
+    /// Whether this run inspects the latest revision even if it was rejected.
+    pub(super) fn inspects_newest(&self) -> bool {
+        matches!(self.purpose, OneOffPurpose::InspectNewest)
     }
 
     /// Retries an interrupted inspection, so that another agent executes it.
@@ -124,14 +129,27 @@ impl Callers {
         self.one_off_runs.values().find(|(id, _)| *id == caller).map(|(_, one_off)| &one_off.task)
     }
 
-    /// Returns the submitted, not yet stored revision that this run uses.
-    pub(super) fn submission(&mut self, run: RunId) -> Option<&mut Submission> {
-        self.one_off_runs.get_mut(&run)?.1.submission.as_mut()
+    /// Keeps what a one-off run produced until the scheduler reports that the run finished.
+    pub(super) fn record_result(&mut self, run: RunId, result: OneOffResult) {
+        self.one_off_results.insert(run, result);
     }
 
-    /// Whether this run inspects the latest revision even if it was rejected.
-    pub(super) fn inspects_newest(&self, run: RunId) -> bool {
-        self.one_off_run(run).is_some_and(|one_off| matches!(one_off.purpose, OneOffPurpose::InspectNewest))
+    pub(super) fn take_result(&mut self, run: RunId) -> Option<OneOffResult> {
+        self.one_off_results.remove(&run)
+    }
+
+    pub(super) fn enqueue(&mut self, request: QueuedRequest) {
+        self.queued.push(request);
+    }
+
+    /// Empties the queue and returns its requests, oldest first.
+    pub(super) fn take_queued(&mut self) -> Vec<QueuedRequest> {
+        std::mem::take(&mut self.queued)
+    }
+
+    /// Removes a caller's request from the queue. Returns whether it was queued.
+    pub(super) fn withdraw(&mut self, caller: CallId) -> bool {
+        self.queued.extract_if(.., |queued| queued.caller == caller).count() > 0
     }
 
     /// Whether a deployment is queued or waiting for its plan.
@@ -160,6 +178,19 @@ impl Callers {
             state.emit(Output::Response(caller, Err(error)));
         }
     }
+}
+
+/// Calls `step` with the one-off run that has this ID, if there is one. The run is missing from [`Callers`] during the
+/// call, so `step` must not create, delete, enable or disable a task ([`Callers::mark_stale`]).
+pub(super) fn with_one_off<T>(
+    run: RunId,
+    state: &mut State,
+    step: impl FnOnce(Option<&mut OneOffRun>, &mut State) -> T,
+) -> T {
+    let mut entry = state.term.callers.one_off_runs.remove(&run);
+    let result = step(entry.as_mut().map(|(_, one_off)| one_off), state);
+    state.term.callers.one_off_runs.extend(entry.map(|entry| (run, entry)));
+    result
 }
 
 /// Responds to a caller, or registers it as waiting.

@@ -31,7 +31,7 @@ pub(super) fn serve_or_queue(caller: CallId, request: Request, cx: &mut Context<
     match changes::handle_request(request.clone(), cx) {
         Ok(RequestProgress::Busy(task)) => {
             let deadline = cx.state.time.now.mono + QUEUE_TIMEOUT;
-            cx.state.term.callers.queued.push(QueuedRequest { caller, deadline, task, request });
+            cx.state.term.callers.enqueue(QueuedRequest { caller, deadline, task, request });
         }
         progress => callers::respond_or_wait(caller, progress, cx.state),
     }
@@ -39,7 +39,7 @@ pub(super) fn serve_or_queue(caller: CallId, request: Request, cx: &mut Context<
 
 /// Serves the queued requests whose task is idle, oldest first, and rejects those that timed out.
 pub(super) fn serve_queued(cx: &mut Context<'_>) {
-    for queued in std::mem::take(&mut cx.state.term.callers.queued) {
+    for queued in cx.state.term.callers.take_queued() {
         if !cx.leadership.may_respond(&queued.request, cx.state) {
             cx.state.respond_unchanged(queued.caller, Err(ChangeError::NotLeader));
             continue;
@@ -52,7 +52,7 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
         } else if queued.deadline <= cx.state.time.now.mono {
             cx.state.respond_unchanged(queued.caller, Err(TaskError::Active(queued.task).into()));
         } else {
-            cx.state.term.callers.queued.push(queued);
+            cx.state.term.callers.enqueue(queued);
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 
 pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-use super::callers::{OneOffPurpose, RequestProgress, start_one_off, store_request};
+use super::callers::{OneOffPurpose, OneOffRun, RequestProgress, start_one_off, store_request};
 use super::context::Context;
 use super::state::State;
 use super::{ChangeError, ChangeResponse, Plan, definitions, speculation};
@@ -344,9 +344,10 @@ fn store_and_run(
 pub(super) fn deployment_role(
     start: &StartAttempt,
     revision: &TaskRevision,
+    one_off: Option<&OneOffRun>,
     state: &State,
 ) -> Option<DeploymentRunKind> {
-    if let Some(one_off) = state.term.callers.one_off_run(start.run) {
+    if let Some(one_off) = one_off {
         return match one_off.purpose {
             OneOffPurpose::Deploy(DeploymentStep::Review { .. } | DeploymentStep::AutoApprove { .. }) => {
                 Some(DeploymentRunKind::Plan)

@@ -31,7 +31,7 @@ impl Request {
 /// Cancels this caller's inspection, whether it is queued, waiting or running.
 pub(super) fn abandon(caller: CallId, runs: &mut Runs, state: &mut State) {
     let callers = &mut state.term.callers;
-    if callers.queued.extract_if(.., |queued| queued.caller == caller).count() > 0 {
+    if callers.withdraw(caller) {
         return state.respond_unchanged(caller, Err(ChangeError::Cancelled(CANCEL_REASON.to_owned())));
     }
     let Some(task_name) = callers.one_off_task_name(caller).cloned() else { return };

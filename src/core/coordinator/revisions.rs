@@ -9,6 +9,7 @@ use std::sync::Arc;
 use quorate_proto::MemberId;
 use tracing::warn;
 
+use super::callers::OneOffRun;
 use super::definitions::{self, leader_info};
 use super::runs::Attempt;
 use super::state::State;
@@ -19,7 +20,7 @@ use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::registry::{
     Adoption, LeaderInfo, ModuleScan, ModuleScanRequest, PendingReloadBehavior, Reconciler, ReporterRole,
-    RevisionOutcome, Task, TaskId, TaskRegistry, TaskRevision,
+    RevisionOutcome, Submission, Task, TaskId, TaskRegistry, TaskRevision,
 };
 use crate::revision::{DeploymentRunKind, ModuleSnapshot, RevisionAssignment, RevisionId};
 use crate::rules::Rule;
@@ -71,12 +72,12 @@ impl Revisions {
 /// Selects the revision for a starting attempt: either the one that an operator is trying, or the stored one that
 /// matches the attempt's definition. This need not be the latest, because the scheduler captured the definition
 /// earlier.
-pub(super) fn begin_attempt(start: &StartAttempt, state: &mut State) {
+pub(super) fn begin_attempt(start: &StartAttempt, mut one_off: Option<&mut OneOffRun>, state: &mut State) {
     let registry = &state.registry;
     let task = registry.entry(&start.task);
     let has_definition =
         |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..registry.spec_of(it) } == *start.spec;
-    let (revision, owner) = match state.term.callers.submission(start.run) {
+    let (revision, owner) = match one_off.as_mut().and_then(|it| it.submission.as_mut()) {
         Some(submission) => {
             submission.inputs = Some(start.inputs.data_hash(&start.spec));
             (Some(&submission.revision), None)
@@ -88,7 +89,7 @@ pub(super) fn begin_attempt(start: &StartAttempt, state: &mut State) {
     };
     let Some(revision) = revision.cloned() else { return };
     callers::respond_superseded(&start.tickets, revision.number, state);
-    let deployment_role = deployments::deployment_role(start, &revision, state);
+    let deployment_role = deployments::deployment_role(start, &revision, one_off.as_deref(), state);
     record_revision_number(start.run, Some(revision.number), state);
     state.term.revisions.by_run.insert(
         start.run,
@@ -134,9 +135,15 @@ pub(super) fn last_run_without_stored_module(task: &TaskName, state: &State) -> 
 }
 
 /// Lists what the driver must read before this run gets its revision.
-pub(super) fn required_reads(task: &TaskName, run: RunId, picks_up_edits: bool, state: &State) -> RequiredReads {
+pub(super) fn required_reads(
+    task: &TaskName,
+    run: RunId,
+    picks_up_edits: bool,
+    submission: Option<&Submission>,
+    state: &State,
+) -> RequiredReads {
     let lacks_module = state.term.revisions.for_run(run).is_some_and(|revision| revision.module.is_none());
-    let module = match state.term.callers.one_off_run(run).and_then(|one_off| one_off.submission.as_ref()) {
+    let module = match submission {
         _ if state.settings.mode != Mode::Daemon => None,
         Some(_) if !leader_info(state).stores_modules => None,
         Some(submission) => submission.scan_request(&state.registry),
@@ -165,6 +172,7 @@ pub(super) fn handle_module_scan(
     task: &TaskName,
     run: RunId,
     module_scan: Option<ModuleScan>,
+    mut one_off: Option<&mut OneOffRun>,
     state: &mut State,
 ) -> RunRevisionMatch {
     let leader = leader_info(state);
@@ -176,14 +184,17 @@ pub(super) fn handle_module_scan(
             state.registry.cache_module_scan(task, module_scan);
         }
         let is_reloaded = state.registry.revision(task).is_some_and(|desired| desired.number > in_use.revision.number);
-        let is_one_off = state.term.callers.one_off_run(run).is_some();
-        return if is_reloaded && !is_one_off { RunRevisionMatch::Outdated } else { RunRevisionMatch::KeepsOriginal };
+        return if is_reloaded && one_off.is_none() {
+            RunRevisionMatch::Outdated
+        } else {
+            RunRevisionMatch::KeepsOriginal
+        };
     }
     // An edit made after a deployment's plan is deferred to the next run.
     if matches!(in_use.deployment_role, Some(DeploymentRunKind::Check | DeploymentRunKind::Apply(_))) {
         return RunRevisionMatch::KeepsOriginal;
     }
-    if let Some(submission) = state.term.callers.submission(run) {
+    if let Some(submission) = one_off.as_mut().and_then(|it| it.submission.as_mut()) {
         module_scan.inspect(|module_scan| submission.apply_module_scan(module_scan));
         in_use.revision = submission.revision.clone();
         return RunRevisionMatch::KeepsOriginal;
@@ -205,7 +216,7 @@ pub(super) fn handle_module_scan(
     };
     adopt_module_edit(task, module_scan, registry, adoption, &leader);
     let is_edited = registry.revision(task).map(|it| it.number) != stored_revision.as_ref().map(|it| it.number);
-    if state.term.callers.inspects_newest(run) {
+    if one_off.is_some_and(|it| it.inspects_newest()) {
         registry.retry(task, &leader);
     }
     let Some(desired) = registry.revision(task) else { return RunRevisionMatch::KeepsOriginal };
@@ -267,11 +278,11 @@ fn adopt_module_edit(
 /// run's.
 pub(super) fn check_files_are_loaded(
     task: &TaskName,
-    run: RunId,
+    one_off: Option<&OneOffRun>,
     revision_match: RunRevisionMatch,
-    state: &mut State,
+    state: &State,
 ) -> Result<(), Reply> {
-    let needs_reload = match state.term.callers.submission(run) {
+    let needs_reload = match one_off.and_then(|it| it.submission.as_ref()) {
         Some(submission) => submission.needs_reload(),
         None => state.registry.pending_reload_behavior(task) == Some(PendingReloadBehavior::Wait),
     };
@@ -285,24 +296,21 @@ pub(super) fn check_files_are_loaded(
     } else {
         return Ok(());
     };
-    Err(if state.term.callers.one_off_run(run).is_some() {
-        Reply::Rejected(message)
-    } else {
-        Reply::Postponed(message)
-    })
+    Err(if one_off.is_some() { Reply::Rejected(message) } else { Reply::Postponed(message) })
 }
 
 /// Returns which module a run must use or validate, or `None` if the run uses its agent's local files.
 pub(super) fn revision_assignment(
     task: &TaskName,
     run: RunId,
+    has_submission: bool,
     state: &mut State,
 ) -> Option<(RevisionAssignment, Arc<TaskRevision>)> {
     let in_use = state.term.revisions.by_run.get(&run)?;
     let revision = in_use.revision.clone();
     let deployment_role = in_use.deployment_role;
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
-    let is_persisted = in_use.owner.is_some() || state.term.callers.submission(run).is_some();
+    let is_persisted = in_use.owner.is_some() || has_submission;
     state.tasks.run(run).record_module(module.is_validated.then(|| module.id()));
     record_revision_number(run, is_persisted.then_some(revision.number), state);
     let current = state.registry.entry(task).current().and_then(|current| current.module.as_deref().cloned());
@@ -336,6 +344,7 @@ pub(super) fn store_validated(
     run: RunId,
     kind: RunKind,
     (module, content): (&[u8], &[u8]),
+    submission: Option<&mut Submission>,
     state: &mut State,
 ) -> Result<RevisionId, StoreRevisionError> {
     let module: ModuleSnapshot = serde_json::from_slice(module).map_err(|_| StoreRevisionError::Unreadable)?;
@@ -353,7 +362,7 @@ pub(super) fn store_validated(
         }
         _ => in_use.revision = in_use.revision.with_validated_module(module, content).into(),
     }
-    if let Some(submission) = state.term.callers.submission(run) {
+    if let Some(submission) = submission {
         submission.revision = in_use.revision.clone();
         if kind.applies() {
             state.registry.retain_orphan_revision(&in_use.revision);

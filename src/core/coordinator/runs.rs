@@ -12,7 +12,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::recorder::DeferredAction;
 use super::state::State;
 use super::successes::success_report_for;
-use super::{CallId, LogAction, OneOffResult, Output, Plan, RunReport, plans, revisions};
+use super::{CallId, LogAction, OneOffResult, Output, Plan, RunReport, callers, plans, revisions};
 use crate::cluster::RunSuccess;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
@@ -339,7 +339,11 @@ impl Runs {
             }
             Call::StoreRevision { revision, content, .. } => {
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
-                match revisions::store_validated(&task, run, kind, (&revision, &content), state) {
+                let stored = callers::with_one_off(run, state, |one_off, state| {
+                    let submission = one_off.and_then(|it| it.submission.as_mut());
+                    revisions::store_validated(&task, run, kind, (&revision, &content), submission, state)
+                });
+                match stored {
                     Ok(revision) => state.tasks.run(run).record_module(Some(revision)),
                     Err(error) => return state.emit(Output::Reply(id, Reply::Rejected(error.to_string()))),
                 }
@@ -360,7 +364,7 @@ impl Runs {
                 }
             },
             Call::Inspected { changes_present, text, .. } => {
-                state.term.callers.one_off_results.insert(run, OneOffResult::Plan(Plan { changes_present, text }));
+                state.term.callers.record_result(run, OneOffResult::Plan(Plan { changes_present, text }));
             }
             Call::Changes { changes, .. } => {
                 // The changes are persisted with the run's result.
