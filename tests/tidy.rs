@@ -70,6 +70,11 @@ const CORE: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The coordinator's lower layers, from the bottom up. Each may use only the modules before it, and `leader_state`, which
+/// declares the data of the upper layers.
+const COORDINATOR: &[&str] =
+    &["eligibility", "events", "recorder", "successes", "state", "applied", "workspaces", "task_removal"];
+
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[
     "Instant::now",
@@ -102,6 +107,28 @@ fn core_modules_use_only_lower_layers() {
     assert!(wrong.is_empty(), "a module uses a higher layer:\n{}", wrong.join("\n"));
 }
 
+#[test]
+fn the_lower_layers_of_the_coordinator_do_not_call_upward() {
+    let root = lines_of("src/core/coordinator").into_iter().filter(|(file, ..)| file.ends_with("coordinator.rs"));
+    let modules: Vec<String> =
+        root.filter_map(|(_, _, text)| Some(text.strip_prefix("mod ")?.strip_suffix(';')?.to_owned())).collect();
+    let mut wrong = Vec::new();
+    for (layer, module) in COORDINATOR.iter().enumerate() {
+        assert!(modules.iter().any(|it| it == module), "the coordinator has no module {module}");
+        let is_above = |named: &String| {
+            modules.contains(named) && named != "leader_state" && !COORDINATOR[..=layer].contains(&named.as_str())
+        };
+        // An import list can span several lines.
+        let lines = lines_of(&format!("src/core/coordinator/{module}"));
+        let code: String = lines.iter().filter_map(|(_, _, text)| text.split("//").next()).collect();
+        for statement in code.split(';') {
+            let named = ["super::", "coordinator::"].into_iter().flat_map(|parent| modules_named(statement, parent));
+            wrong.extend(named.filter(is_above).map(|named| format!("{module} uses {named}")));
+        }
+    }
+    assert!(wrong.is_empty(), "move these calls up to their callers: {wrong:#?}");
+}
+
 /// Returns the lines in which a module references a forbidden module.
 fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
@@ -110,7 +137,8 @@ fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<
         if file.iter().any(|folder| folder == "tests") {
             continue;
         }
-        for named in modules_named(&text).into_iter().filter(|named| named != module && is_forbidden(named)) {
+        for named in modules_named(&text, "crate::").into_iter().filter(|named| named != module && is_forbidden(named))
+        {
             found.push(format!("{}:{line}: {module} names {named}: {}", file.display(), text.trim()));
         }
     }
@@ -313,11 +341,11 @@ fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The first segment of each `crate::x` or `crate::{x, y}` in a line of code.
-fn modules_named(text: &str) -> Vec<String> {
+/// The segment after `parent` in each path of a line of code, such as `crate::x` or `crate::{x, y}`.
+fn modules_named(text: &str, parent: &str) -> Vec<String> {
     let code = text.split("//").next().unwrap_or_default();
-    let paths = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
-        Some(list) => list.split(", ").collect(),
+    let paths = code.split(parent).skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+        Some(list) => list.split(',').map(str::trim).collect(),
         None => vec![rest],
     });
     paths.map(|rest| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()).collect()

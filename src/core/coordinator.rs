@@ -14,6 +14,7 @@
 //! | [`workspaces`] | where each task's Terraform state is stored |
 //! | [`renames`] | whether a newly configured task must wait for a removed task's Terraform state |
 //! | [`applied`] | persisting task histories, and retaining guard baselines after a removal or rename |
+//! | [`task_removal`] | which records and holds outlive a removed task |
 //! | [`plans`] | which plans need approval, and when a plan is stale |
 //! | [`pausing`] | pausing and resuming the cluster, and which requests bypass a pause |
 //! | [`removals`] | requests to remove a member that is down |
@@ -72,6 +73,7 @@ mod snapshot;
 mod speculation;
 mod state;
 mod successes;
+mod task_removal;
 mod workspaces;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -106,6 +106,14 @@ pub(super) fn forbid_skip(task: &TaskName, state: &mut State) {
     }
 }
 
+/// Prevents skipping the next run of a newly enabled module task, because operators disable a task to edit its
+/// Terraform state.
+pub(super) fn assume_state_edited(task: &TaskName, state: &mut State) {
+    if state.registry.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
+        forbid_skip(task, state);
+    }
+}
+
 /// Discards the last successful run's inputs when a different module or different variables become current. Their runs
 /// may fail halfway, in which case a rollback legitimately deletes resources.
 pub(super) fn delete_inputs_if_module_changed(task: &TaskName, old_task: &Task, new_task: &Task, state: &mut State) {

@@ -11,6 +11,7 @@ use super::{ChangeError, ChangeResponse, Plan, Request, RunMode, definitions, de
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
+use crate::hold::HoldChange;
 use crate::registry::Source;
 use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName};
@@ -68,7 +69,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::ChangeHolds { task, changes } => {
             cx.state.check_decodable(&task)?;
             for change in &changes {
-                cx.state.change_holds(&task, change);
+                match change {
+                    HoldChange::Dismiss => super::workspaces::dismiss_holds(&task, cx.state),
+                    change => cx.state.change_holds(&task, change),
+                }
             }
             Ok(Unchanged(ChangeResponse::Held(cx.state.tasks.view().hold_message(&task))))
         }

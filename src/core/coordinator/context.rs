@@ -125,7 +125,7 @@ impl<'a> Context<'a> {
         super::rollout::check_removal(task, self.state)?;
         match self.state.registry.delete(task, caller.to_stored(), time.wall.timestamp()) {
             Ok(()) => {
-                self.state.begin_removal(task);
+                super::task_removal::begin(task, self.state);
                 self.state.tasks.definitions().remove(task, time.moment());
                 self.state.update_watches();
             }
@@ -160,7 +160,7 @@ impl<'a> Context<'a> {
         let is_window_closed =
             self.state.tasks.view().spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
         if self.state.term.pause.current().is_some() || is_window_closed && !self.force {
-            self.state.assume_state_edited(task);
+            super::applied::assume_state_edited(task, self.state);
             self.state.trigger_changed(&[task]);
         }
     }
@@ -320,7 +320,7 @@ pub(super) fn wait_for_previous_run(task: &TaskName, recovery: &Recovery, state:
 /// Deletes the stored records of a task that does not exist. Its journal entry, which prevents overlapping runs,
 /// remains until its run is guaranteed to have exited (O5).
 pub(super) fn delete_task_records(task: &TaskName, runs: &Runs, recovery: &Recovery, state: &mut State) {
-    state.purge_task(task);
+    super::task_removal::purge(task, state);
     let may_be_running = runs.has_task(task) || recovery.has_previous_run(task);
     if !may_be_running || !state.settings.rules.is_enabled(Rule::FenceOutlivesTask) {
         state.recorder.write(records::delete_owned(Owner::Run, task));

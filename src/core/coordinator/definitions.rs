@@ -218,7 +218,7 @@ pub(super) fn apply_registry_changes(
     let new_tasks: Vec<TaskName> = diff.added.iter().chain(unvalidated).cloned().collect();
     renames::detect_renames(&new_tasks, None, state);
     for task in &diff.removed {
-        state.begin_removal(task);
+        super::task_removal::begin(task, state);
     }
     if !diff.is_empty() {
         update_scheduler(&changes, state);
@@ -304,7 +304,7 @@ fn handle_presence_change(
     match (old_presence, new_presence) {
         (_, TaskPresence::Absent) => delete_task_records(name, runs, recovery, state),
         (TaskPresence::Absent, _) => wait_for_previous_run(name, recovery, state),
-        (_, TaskPresence::Enabled) => state.assume_state_edited(name),
+        (_, TaskPresence::Enabled) => super::applied::assume_state_edited(name, state),
         (_, TaskPresence::Disabled) => {}
     }
 }

@@ -393,7 +393,7 @@ impl Delegator {
                 journal::exhausted_grace(it.grace, state.time.now.mono.saturating_sub(it.last_heartbeat))
             };
             if runs.get(run).is_some_and(|it| it.kind.applies() && it.is_journaled && was_killed(it)) {
-                state.record_lost_apply(&task, run, id);
+                super::workspaces::record_lost_apply(&task, run, id, state);
             }
             runs.end_interrupted(run, format!("the agent process on {id} exited"), state);
         }
@@ -417,7 +417,7 @@ impl Delegator {
         for Assignment { task, run, executor, .. } in self.delegations.take_expired(now) {
             info!(task = task.as_str(), %run, member = %executor, "run is guaranteed to have exited: its executor has been unresponsive for too long");
             if runs.get(run).is_some_and(|attempt| attempt.kind.applies()) {
-                state.record_lost_apply(&task, run, &executor);
+                super::workspaces::record_lost_apply(&task, run, &executor, state);
             }
             if let Some(attempt) = runs.get(run) {
                 super::detached_runs::assume_exited(&task, &attempt.entry, state);

@@ -114,20 +114,10 @@ fn store(task: &TaskName, state: &mut State) {
     }
 }
 
-/// Returns the lost-apply warning that replaces an unsaved-state hold once a later apply has succeeded. Any duplicate
-/// resources already exist by then, so holding the task would not help.
-pub(super) fn as_lost_apply(task: &str, hold: &Hold, state: &State) -> Option<Hold> {
-    if hold.reason != Reason::UnsavedState || !state.settings.rules.is_enabled(Rule::LaterApplyEndsHold) {
-        return None;
-    }
-    state.tasks.view().history(task)?.success_after(hold.run?)?;
-    Some(Hold::superseded_apply(task, hold.run?, hold.agent.as_ref()?))
-}
-
 /// After a successful apply, converts the unsaved-state holds that were reported during it into lost-apply warnings.
 pub(super) fn handle_success(task: &TaskName, state: &mut State) {
     let unsaved_holds = state.tasks.view().task_holds(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
-    let warnings: Option<Vec<Hold>> = unsaved_holds.map(|hold| as_lost_apply(task, hold, state)).collect();
+    let warnings: Option<Vec<Hold>> = unsaved_holds.map(|hold| state.as_lost_apply(task, hold)).collect();
     let Some(warnings) = warnings.filter(|warnings| !warnings.is_empty()) else { return };
     for change in warnings.into_iter().map(HoldChange::Place).chain([HoldChange::Release(Reason::UnsavedState)]) {
         state.change_holds(task, &change);

@@ -392,7 +392,7 @@ impl Recovery {
                 if previous.run.changes_resources()
                     && journal::exhausted_grace(Duration::from_millis(previous.run.grace_ms), elapsed)
                 {
-                    state.record_lost_apply(task, previous.run.run, agent);
+                    super::workspaces::record_lost_apply(task, previous.run.run, agent, state);
                 }
                 log_reported_exit(task, &previous.run);
                 state.tasks.failover().end_wait_for_previous_run(task);
@@ -446,7 +446,7 @@ impl Recovery {
         }
         super::detached_runs::assume_exited(task, run, state);
         if run.changes_resources() {
-            state.record_lost_apply(task, run.run, agent);
+            super::workspaces::record_lost_apply(task, run.run, agent, state);
         }
     }
 

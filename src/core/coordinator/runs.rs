@@ -207,7 +207,7 @@ impl Attempt {
         }
         let exists = state.registry.has(&self.task);
         if !exists && !state.tasks.view().is_provisional(&self.task) {
-            state.purge_task(&self.task);
+            super::task_removal::purge(&self.task, state);
             state.recorder.write(records::delete_owned(Owner::Run, &self.task));
         }
         if *outcome == Outcome::Success && self.kind.applies() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
-use quorate_proto::{Epoch, MemberId};
+use quorate_proto::Epoch;
 use tracing::{info, warn};
 
 use super::eligibility::EligibilityTracker;
@@ -19,12 +19,12 @@ use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
+use crate::records;
 use crate::records::plans::PlanView;
-use crate::records::{self, Owner};
 use crate::registry::{Adoption, LeaderInfo, LocalConfig, Reconciler, TaskRegistry};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
+use crate::task::{Assigner, ObstacleKind, RunKind, TaskName, Tasks};
 
 /// The data that all coordinator components read and modify.
 #[derive(Debug)]
@@ -220,14 +220,6 @@ impl State {
         self.tasks.definitions().handle_reload(tasks.iter().copied(), self.time.moment());
     }
 
-    /// Prevents skipping the next run of a newly enabled module task, because operators disable a task to edit its
-    /// Terraform state.
-    pub(super) fn assume_state_edited(&mut self, task: &TaskName) {
-        if self.registry.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
-            super::applied::forbid_skip(task, self);
-        }
-    }
-
     /// Writes the journal entry of a task.
     pub(super) fn record_run(&mut self, task: &TaskName, entry: &JournalEntry) {
         self.recorder.write(records::journal::entries(task, entry, &self.view.version));
@@ -249,42 +241,6 @@ impl State {
         let is_new = runs.add(event);
         self.recorder.write(is_new.then(|| runs.entry(task, &self.view.version)));
         is_new
-    }
-
-    /// Prepares to remove a task. Retains its guard baseline with its Terraform state, and releases the holds that do
-    /// not concern that state.
-    pub(super) fn begin_removal(&mut self, task: &TaskName) {
-        super::applied::keep_baseline(task, self);
-        let released_holds: Vec<Hold> =
-            self.tasks.view().task_holds(task).iter().filter(|it| !it.reason.implies_stale_state()).cloned().collect();
-        self.events.record_holds(task, &released_holds, &[]);
-    }
-
-    /// Deletes the stored records of a task that does not exist, except its journal entry.
-    pub(super) fn purge_task(&mut self, task: &TaskName) {
-        self.events.record_removed(task);
-        self.take_plan(task);
-        super::applied::remove_task(task, self);
-        let is_undecodable = self.term.remove(task).undecodable_key.is_some();
-        self.tasks.obstacles().clear_obstacle(task, ObstacleKind::Unreadable);
-        if is_undecodable || !self.tasks.view().task_holds(task).is_empty() {
-            let retained: Vec<Hold> = self
-                .tasks
-                .view()
-                .task_holds(task)
-                .iter()
-                .filter(|hold| hold.reason.implies_stale_state())
-                .cloned()
-                .collect();
-            self.record_holds(task, &retained);
-        }
-        self.recorder.write(
-            (is_undecodable && !self.term.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)),
-        );
-        self.recorder.write(records::delete_owned(Owner::Task, task));
-        if let Some(epoch) = self.recorder.epoch() {
-            self.recorder.defer(DeferredAction::Output(Output::DeleteLogs(epoch, task.clone())));
-        }
     }
 
     /// Records and publishes a task's plan, or the decision on it. The caller must persist it.
@@ -328,11 +284,11 @@ impl State {
 
     // Holds.
 
-    /// Updates and persists a task's holds.
+    /// Updates and persists a task's holds. To dismiss them, call `workspaces::dismiss_holds`.
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &HoldChange) {
         let mut change = change.clone();
         if let HoldChange::Place(hold) = &mut change
-            && let Some(warning) = super::detached_runs::as_lost_apply(task, hold, self)
+            && let Some(warning) = self.as_lost_apply(task, hold)
         {
             *hold = warning;
         }
@@ -340,9 +296,6 @@ impl State {
             hold.blocks |= self.registry.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.view().task_holds(task).to_vec();
-        if change == HoldChange::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
-            super::workspaces::handle_dismissal(task, self);
-        }
         if matches!(change, HoldChange::Dismiss | HoldChange::Release(Reason::OutdatedFiles))
             && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles)
         {
@@ -360,18 +313,18 @@ impl State {
         self.record_holds(task, &holds);
     }
 
-    /// Places a warning on a task whose apply may have exited without saving its Terraform state. If the cluster stores
-    /// the state, the state lock detects this more reliably (`state::holds`).
-    pub(super) fn record_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
-        if !self.settings.stores_terraform_state && self.registry.task(task).is_some_and(|spec| spec.module().is_some())
-        {
-            super::workspaces::record_lost_run(task, self);
-            self.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
+    /// Returns the lost-apply warning that replaces an unsaved-state hold once a later apply has succeeded. Any duplicate
+    /// resources already exist by then, so holding the task would not help.
+    pub(super) fn as_lost_apply(&self, task: &str, hold: &Hold) -> Option<Hold> {
+        if hold.reason != Reason::UnsavedState || !self.settings.rules.is_enabled(Rule::LaterApplyEndsHold) {
+            return None;
         }
+        self.tasks.view().history(task)?.success_after(hold.run?)?;
+        Some(Hold::superseded_apply(task, hold.run?, hold.agent.as_ref()?))
     }
 
     /// Replaces a task's holds: persists them, publishes the changes, and blocks or unblocks the task.
-    fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
+    pub(super) fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
         self.recorder.write([records::holds_entry(task, holds)]);
         if self.registry.has(task) {
             self.events.record_holds(task, self.tasks.view().task_holds(task), holds);

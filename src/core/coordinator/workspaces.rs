@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::collections::Collect as _;
+use quorate_proto::MemberId;
 
 use super::Mode;
 use super::state::State;
@@ -14,7 +15,7 @@ use crate::hold::{Hold, HoldChange, Reason};
 use crate::records::{self, WORKSPACE};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, Trigger};
+use crate::task::{ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 use crate::workspace::usage::Claim;
 
@@ -108,20 +109,28 @@ fn store(task: &TaskName, workspace: Workspace, state: &mut State) {
     }
 }
 
-/// Records that a lost run has exited, so that a later lock is not attributed to it while the task is held (W6).
-pub(super) fn record_lost_run(task: &TaskName, state: &mut State) {
+/// Places a warning on a task whose apply may have exited without saving its Terraform state. If the cluster stores the
+/// state, the state lock detects this more reliably (`state::holds`).
+pub(super) fn record_lost_apply(task: &TaskName, run: RunId, agent: &MemberId, state: &mut State) {
+    if state.settings.stores_terraform_state || state.registry.task(task).is_none_or(|spec| spec.module().is_none()) {
+        return;
+    }
+    // A later lock must not be attributed to the lost run while the task is held (W6).
     if let Some(mut workspace) = state.term.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
         workspace.usage.record_unclean_exit(state.time.wall.timestamp_millis());
         store(task, workspace, state);
     }
+    state.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
 }
 
-/// Clears a state location after an operator dismisses `state-not-found`. Does nothing for a task that was held for
-/// using another task's URL, because it has not lost its own state.
-pub(super) fn handle_dismissal(task: &TaskName, state: &mut State) {
-    if workspace_record(task, state).usage.claim != Some(Claim::Refused) {
+/// Dismisses a task's holds. Dismissing `state-not-found` also clears the state location, unless the task was held for
+/// using another task's URL and so has not lost its own state.
+pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
+    let is_state_missing = state.tasks.view().task_holds(task).iter().any(|hold| hold.reason == Reason::StateNotFound);
+    if is_state_missing && workspace_record(task, state).usage.claim != Some(Claim::Refused) {
         clear_location(task, state);
     }
+    state.change_holds(task, &HoldChange::Dismiss);
 }
 
 /// Clears a task's state location, so that its next run proceeds with whatever the backend contains.
