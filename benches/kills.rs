@@ -182,7 +182,7 @@ fn bootstrap(scenario: &Scenario, arguments: &Arguments, dir: &Path, record: &Pa
         |number| MeasuredAgent::new(&format!("a{}", number + 1), dir, address(number, PORTS), address(number, 0), None);
     let mut agents: Vec<MeasuredAgent> = (0..scenario.nodes).map(agent).collect();
     for agent in &mut agents {
-        agent.configure(&config, &join, Some(record));
+        agent.configure(&config, &join, record);
         agent.start();
     }
     agents

@@ -1,5 +1,5 @@
-//! Measures the speed and footprint of the real binary: `scripts/bench/failover`, `scripts/bench/gossip`,
-//! `scripts/bench/kills`. Also measures the cost of delegation: `scripts/bench/share`.
+//! Measures the speed and footprint of the real binary: `scripts/bench/failover` and `scripts/bench/kills`.
+//! Also measures the cost of delegation: `scripts/bench/share`.
 //!
 //! The benchmarks have no assertions. The results depend on the machine and its load, so each JSON line includes the
 //! load average, and figures that are compared come from the same run.
@@ -21,15 +21,12 @@ mod curve;
 mod disturb;
 mod failover;
 mod failover_arguments;
-mod gossip;
 mod idle;
 mod kills;
-mod program;
 mod rounds;
-mod serf;
 mod support;
 
-/// Measures the release build of quorate. Run it with scripts/bench/failover or scripts/bench/gossip.
+/// Measures the release build of quorate. Run it with scripts/bench/failover or scripts/bench/kills.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Arguments {
@@ -42,7 +39,6 @@ enum Benchmark {
     /// The leader's cost of assigning runs to members
     Assign(assign::Arguments),
     Failover(failover_arguments::Arguments),
-    Gossip(gossip::Arguments),
     Kills(kills::Arguments),
 }
 
@@ -72,7 +68,6 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Benchmark::Failover(arguments) => failover::run(&arguments),
-        Benchmark::Gossip(arguments) => gossip::run(&arguments),
         Benchmark::Kills(arguments) => kills::run(&arguments),
     }
 }

@@ -48,17 +48,15 @@ impl MeasuredAgent {
         Self { agent, guardian: None }
     }
 
-    /// Writes the configuration. With `record`, adds a task that logs its start time to that file.
-    pub(crate) fn configure(&self, config: &SiteConfig, join: &[String], record: Option<&Path>) {
-        let task = record.map(|record| {
-            let exe = std::env::current_exe().expect("this program");
-            let script = r#"exec "$0" mark "$1" "$AGENT""#;
-            let words = ["sh", "-c", script, &exe.display().to_string(), &record.display().to_string()];
-            let env = format!("run_env {{ set {{ AGENT = {:?} }} }}", self.id);
-            // Without a condition it runs once for every leader.
-            format!("\ntask {{\n  name    = \"mark\"\n  command = {words:?}\n  {env}\n}}\n")
-        });
-        let text = config.head(self, join) + &task.unwrap_or_default() + &config.more;
+    /// Writes the configuration, with a task that logs its start time to `record`.
+    pub(crate) fn configure(&self, config: &SiteConfig, join: &[String], record: &Path) {
+        let exe = std::env::current_exe().expect("this program");
+        let script = r#"exec "$0" mark "$1" "$AGENT""#;
+        let words = ["sh", "-c", script, &exe.display().to_string(), &record.display().to_string()];
+        let env = format!("run_env {{ set {{ AGENT = {:?} }} }}", self.id);
+        // Without a condition it runs once for every leader.
+        let task = format!("\ntask {{\n  name    = \"mark\"\n  command = {words:?}\n  {env}\n}}\n");
+        let text = config.head(self, join) + &task + &config.more;
         std::fs::write(self.config(), text).expect("write the configuration");
     }
 

@@ -5,7 +5,7 @@
 
 use std::process::{Command, Stdio};
 
-use test_support::net::{LoopbackNamespace, Net, nft};
+use test_support::net::{Net, nft};
 
 /// Hosts with the addresses 10.77.0.1, .2, .. and their link faults. Removed on drop.
 #[derive(Debug)]
@@ -41,11 +41,6 @@ impl FaultyNetwork {
             format!("add rule netdev bench in ip protocol {{ udp, tcp }} numgen random mod 100 < {percent} drop");
         self.0.hosts().filter(|_| percent > 0).for_each(|host| nft(&host, &rule));
     }
-}
-
-/// A loopback whose traffic can be counted. `None` without root or `ip`: then the benchmark uses that of the machine.
-pub(crate) fn isolated_loopback() -> Option<LoopbackNamespace> {
-    (is_root() && is_installed("ip")).then(LoopbackNamespace::create)
 }
 
 /// The missing prerequisites of simulated hosts, in one line, or `None`.

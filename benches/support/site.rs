@@ -57,7 +57,7 @@ impl BenchCluster {
         let agents = (0..nodes).map(agent).collect();
         let mut site = Self { agents, net, dir };
         for agent in &mut site.agents {
-            agent.configure(&config, &join, Some(&record_path(site.dir.path())));
+            agent.configure(&config, &join, &record_path(site.dir.path()));
             agent.start();
         }
         site.wait_until_stable();
