@@ -4,18 +4,16 @@ A machine is a network namespace. The caller provides fresh network and PID name
 """
 
 import contextlib
-import json
 import os
 import signal
 import socket
 import subprocess
-import time
-import urllib.request
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from .isolated import fail, run, start
+from .harness import Agent, Api, Response, membership, until
+from .isolated import run, start
 
 HUB = "10.0.0.254"
 HAPROXY_PORT = 9999
@@ -60,16 +58,7 @@ resource "terraform_data" "servers" {
 """
 
 
-def poll(what: str, condition: Callable[[], object], pause: float = 0.2) -> Any:
-    """Waits silently until a condition has a true value, and returns that."""
-    end = time.monotonic() + 120
-    while True:
-        with contextlib.suppress(OSError):
-            if value := condition():
-                return value
-        if time.monotonic() > end:
-            fail(f"timed out: {what}")
-        time.sleep(pause)
+poll = partial(until, pause=0.2, limit=120)
 
 
 class Machine:
@@ -79,7 +68,7 @@ class Machine:
         self.name, self.address = f"a{number}", f"10.0.0.{number}"
         holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"]).pid
         self.network = Path(f"/proc/{holder}/ns/net")
-        poll("a network namespace", lambda: not self.network.samefile("/proc/self/ns/net"), 0.01)
+        poll("a network namespace", lambda: not self.network.samefile("/proc/self/ns/net"), pause=0.01)
         self.enter = ["nsenter", f"--net={self.network}"]
         run("ip", "link", "add", self.name, "up", "type", "veth", "peer", "eth0", "netns", str(holder))
         setup = f"ip link set lo up && ip addr add {self.address}/24 dev eth0 && ip link set eth0 up"
@@ -88,17 +77,9 @@ class Machine:
         self.heal()
 
     def start_agent(self, work: Path, config: dict[str, Any]) -> None:
-        home = work / self.name
-        home.mkdir()
-        (home / "agent.json").write_text(json.dumps(config))
-        env = {"PATH": os.environ["PATH"], "HOME": str(home), "CHECKPOINT_DISABLE": "1"}
-        with (work / f"{self.name}.log").open("wb") as log:
-            command = [*self.enter, "quorate", "start", "-config-file=agent.json"]
-            subprocess.Popen(command, cwd=home, env=env, stdout=log, stderr=log)
-
-    def get(self, path: str) -> Any:
-        with urllib.request.urlopen(f"http://{self.address}:8558/v1/{path}", timeout=10) as response:
-            return json.load(response)
+        env = {"PATH": os.environ["PATH"], "HOME": str(work / self.name), "CHECKPOINT_DISABLE": "1"}
+        self.agent = Agent("quorate", work / self.name, config, f"{self.address}:8558", self.enter, env=env)
+        self.agent.timeout = 10
 
     def processes(self) -> set[int]:
         found = set()
@@ -150,24 +131,21 @@ class Site:
 
     def start_agents(self, task: dict[str, Any], profile: str, executors: str) -> None:
         seeds = [f"{machine.address}:8559" for machine in self.machines.values()]
-        gossip = {"join": seeds, "expect": 3, "profile": profile, "encrypt": run("quorate", "keygen").strip()}
+        key = run("quorate", "keygen").strip()
         for machine, seed in zip(self.machines.values(), seeds, strict=True):
-            config = {
-                "id": machine.name,
-                "http_addr": f"{machine.address}:8558",
+            config = membership(seed, seeds, {"executors": executors}, profile=profile, encrypt=key) | {
                 "insecure": True,
                 "buffer_period": {"enabled": False},
                 "consul": {"address": f"{HUB}:8500", "service_registration": {"enabled": False}},
-                "high_availability": {"cluster": {"executors": executors, "gossip": gossip | {"bind": seed}}},
                 "task": [task | {"name": "balancer", "condition": {"services": {"names": ["web"]}}}],
             }
             machine.start_agent(self.work, config)
 
-    def register(self, instance: str) -> bool:
+    def register(self, instance: str) -> Response:
         self.instances.add(instance)
         return consul("register", {"Node": instance, "Address": HUB, "Service": {"Service": "web", "ID": instance}})
 
-    def deregister(self, instance: str) -> bool:
+    def deregister(self, instance: str) -> Response:
         self.instances.remove(instance)
         return consul("deregister", {"Node": instance})
 
@@ -183,7 +161,5 @@ class Site:
         return {row[3] for row in rows if row[1:2] == ["web"] and row[6] == "0"} == self.instances
 
 
-def consul(action: str, body: object) -> bool:
-    request = urllib.request.Request(f"http://{HUB}:8500/v1/catalog/{action}", json.dumps(body).encode(), method="PUT")
-    with urllib.request.urlopen(request, timeout=10):
-        return True
+def consul(action: str, body: object) -> Response:
+    return Api(f"{HUB}:8500").expect("PUT", f"/v1/catalog/{action}", body)

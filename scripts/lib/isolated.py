@@ -4,19 +4,16 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import NoReturn
 
-REPO = Path(__file__).resolve().parents[2]
+from .harness import REPO, attempt, fail, print_logs, run, until
+
+__all__ = ["REPO", "WORK", "attempt", "check", "fail", "isolate", "run", "start", "wait_until"]
+
 # The variable that holds the test's directory, once it is in its namespaces.
 WORK = "QUORATE_TEST_WORK"
-
-
-def fail(why: str) -> NoReturn:
-    sys.exit(f"{Path(sys.argv[0]).name}: {why}")
 
 
 def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path:
@@ -41,23 +38,9 @@ def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path
         unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
         env |= {WORK: work, "HOME": work}
         status = subprocess.run([*unshare, sys.executable, "-B", *sys.argv], env=env, check=False).returncode
-        for log in sorted(Path(work).glob("*.log")) if status else []:
-            print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n", file=sys.stderr)
+        if status:
+            print_logs(Path(work))
     sys.exit(status)
-
-
-def attempt(*words: str | Path) -> tuple[bool, str]:
-    """Whether a command succeeded, and all that it printed."""
-    done = subprocess.run(words, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
-    return done.returncode == 0, done.stdout
-
-
-def run(*words: str | Path) -> str:
-    """The standard output of a command that must succeed."""
-    done = subprocess.run(words, text=True, capture_output=True, check=False)
-    if done.returncode != 0:
-        fail(f"{' '.join(map(str, words))}\n{done.stdout}{done.stderr}")
-    return done.stdout
 
 
 def start(work: Path, *words: str) -> subprocess.Popen[bytes]:
@@ -74,13 +57,5 @@ def check(holds: bool, what: str, seen: object = "") -> None:
 
 def wait_until(what: str, condition: Callable[[], object], limit: float = 300) -> None:
     """Waits for a condition. A server that does not respond yet counts as false."""
-    end = time.monotonic() + limit
-    while time.monotonic() < end:
-        try:
-            if condition():
-                check(True, what)
-                return
-        except OSError:
-            pass
-        time.sleep(0.5)
-    fail(f"not within {limit} s: {what}")
+    until(what, condition, 0.5, limit)
+    check(True, what)

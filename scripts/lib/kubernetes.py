@@ -4,30 +4,29 @@ import json
 import os
 import secrets
 import ssl
-import urllib.request
 from pathlib import Path
 from typing import Any
 
+from lib.harness import Server
 from lib.isolated import run, start, wait_until
 
 SERVER = "https://127.0.0.1:6443"
 
 
-class ApiServer:
+class ApiServer(Server):
     """The server with its etcd, and a client of it. KUBECONFIG has admin credentials."""
 
     def __init__(self, work: Path, *flags: str) -> None:
-        self.token = secrets.token_hex()
+        token = secrets.token_hex()
         key, certificate = f"{work}/key.pem", f"{work}/certificate.pem"
         run(*f"openssl req -x509 -newkey rsa:2048 -nodes -keyout {key} -out {certificate}".split(),
             "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1")  # fmt: skip
-        self.tls = ssl.create_default_context(cafile=certificate)
-        (work / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
+        (work / "tokens").write_text(f"{token},admin,admin,system:masters\n")
         config = {
             "apiVersion": "v1",
             "kind": "Config",
             "clusters": [{"name": "test", "cluster": {"server": SERVER, "certificate-authority": certificate}}],
-            "users": [{"name": "test", "user": {"token": self.token}}],
+            "users": [{"name": "test", "user": {"token": token}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
             "current-context": "test",
         }
@@ -37,7 +36,7 @@ class ApiServer:
         run("ip", "address", "add", "10.0.0.1/32", "dev", "lo")
         start(work, "etcd", f"--data-dir={work}/etcd")
         self.work = work
-        self.command = [
+        command = [
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
             "--bind-address=127.0.0.1",
@@ -52,20 +51,13 @@ class ApiServer:
             "--disable-admission-plugins=ServiceAccount",
             *flags,
         ]
-        self.start()
+        super().__init__(work / "kube-apiserver", command, SERVER.removeprefix("https://"))
+        self.token, self.tls = token, ssl.create_default_context(cafile=certificate)
+        self.wait()
 
-    def start(self) -> None:
-        self.process = start(self.work, *self.command)
+    def wait(self) -> None:
         wait_until("the API server responds", lambda: self.ask("/api/v1/namespaces/default"))
-
-    def stop(self) -> None:
-        self.process.kill()
-        self.process.wait()
 
     def ask(self, path: str, body: object = None, method: str = "GET") -> Any:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(SERVER + path, data, headers, method=method)
-        with urllib.request.urlopen(request, context=self.tls, timeout=60) as answer:
-            return json.load(answer)
+        return self.expect(method, path, body, **{"Content-Type": kind}).json()

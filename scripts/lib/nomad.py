@@ -2,11 +2,11 @@
 
 import atexit
 import contextlib
-import json
 import os
-import urllib.request
 from pathlib import Path
 from typing import Any
+
+from lib.harness import Api
 
 # Nomad queries no cloud, Consul, Vault or Docker, and looks for no updates.
 NOMAD = """
@@ -41,11 +41,8 @@ consul {
 
 def api(path: str, body: object = None, method: str | None = None) -> Any:
     """Calls the test's Nomad agent, which is much cheaper than running its CLI."""
-    data = json.dumps(body).encode() if body else None
-    headers = {"X-Nomad-Token": os.environ.get("NOMAD_TOKEN", "")}
-    request = urllib.request.Request(f"http://127.0.0.1:4646/v1/{path}", data, headers, method=method)
-    with urllib.request.urlopen(request, timeout=30) as response:
-        return json.load(response)
+    nomad = Api("127.0.0.1:4646", os.environ.get("NOMAD_TOKEN", ""))
+    return nomad.expect(method or ("POST" if body else "GET"), f"/v1/{path}", body).json()
 
 
 def run_idle_job(name: str, client: str, services: dict[int, list[dict[str, Any]]]) -> None:

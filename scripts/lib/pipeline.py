@@ -7,6 +7,7 @@ import re
 import subprocess
 from pathlib import Path
 
+from lib.harness import Agent, hcl, membership
 from lib.isolated import attempt, check, run, start, wait_until
 
 IDLE_SECONDS = 8
@@ -15,14 +16,9 @@ CHURN_SECONDS = 6
 AGENTS = (1, 2, 3)
 
 AGENT = """
-high_availability {
-  cluster {
-    gossip { expect = 3  profile = "calm" }
-  }
-}
 buffer_period { enabled = false }
 inventory "site" {
-  command = ["cat", "instances.json"]
+  command = ["cat", "../instances.json"]
   every   = "1s"
 }
 """
@@ -105,13 +101,11 @@ class Site:
 
     def start_cluster(self) -> None:
         os.chdir(self.work)
-        Path("agent.hcl").write_text(AGENT)
         Path("haproxy.cfg").write_text(PROXY)
-        seeds = ",".join(f"127.0.0.1:795{n}" for n in AGENTS)
-        for n in AGENTS:
-            addresses = [f"-http-addr=127.0.0.1:855{n}", f"-gossip-addr=127.0.0.1:795{n}", f"-join={seeds}"]
-            directories = [f"-data-dir=data-{n}", f"-working-dir=work-{n}"]
-            start(self.work, "quorate", "start", "-config-file=agent.hcl", f"-id=a{n}", *addresses, *directories)
+        seeds = [f"127.0.0.1:795{n}" for n in AGENTS]
+        for n, seed in zip(AGENTS, seeds, strict=True):
+            config = hcl(membership(seed, seeds, profile="calm")) + AGENT
+            Agent("quorate", self.work / f"a{n}", config, f"127.0.0.1:855{n}")
         start(self.work, "haproxy", "-db", "-n", "100", "-f", "haproxy.cfg")
         wait_until("all agents are ready", lambda: all(attempt("quorate", "ready")[0] for _ in AGENTS))
 

@@ -4,7 +4,8 @@ import json
 import urllib.request
 from pathlib import Path
 
-from lib.isolated import REPO, run, start, wait_until
+from lib.harness import Agent
+from lib.isolated import REPO, run, wait_until
 
 # A run takes two seconds. The file `delay` sets another duration for the next run only.
 AGENT = """
@@ -33,8 +34,7 @@ def recipes(language: str) -> list[str]:
 
 def start_agent(work: Path, source: str) -> str:
     """Starts the agent with this inventory source. Returns a token that may only read the task."""
-    (work / "agent.hcl").write_text(AGENT.replace("WORK", str(work)).replace("SOURCE", source))
-    start(work, "quorate", "start", f"-config-file={work}/agent.hcl")
+    Agent("quorate", work / "agent", AGENT.replace("WORK", str(work)).replace("SOURCE", source), "127.0.0.1:8558")
     wait_until("the balancer's task has run", (work / "pool").exists)
     admin = f"-http-addr=unix://{work}/data/admin.sock"
     return run("quorate", "token", "create", admin, "-role", "read", "-tasks", "balancer").strip()

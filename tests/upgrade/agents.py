@@ -7,19 +7,22 @@ nobody else's agents.
 from __future__ import annotations
 
 import base64
-import http.client
 import json
 import os
 import random
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib import harness as harness
+from lib.harness import CheckError as CheckError
 
 T = TypeVar("T")
 
@@ -34,19 +37,9 @@ FIRST_PORT = 11_500
 PATIENCE = 120
 
 
-class CheckError(Exception):
-    """The program did not do what the check expects."""
-
-
 def until(what: str, probe: Callable[[], T | None]) -> T:
     """Waits until the probe gives a true value, and returns it."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline:
-        found = probe()
-        if found:
-            return found
-        time.sleep(0.1)
-    raise CheckError(f"waited {PATIENCE} s for {what}")
+    return harness.until(what, probe, limit=PATIENCE, ignore=())
 
 
 def new_key() -> str:
@@ -104,15 +97,16 @@ class Agent:
         self.id = f"a{number}"
         self.dir = site.dir / self.id
         self.port = FIRST_PORT + 2 * number
+        self.address = f"{site.host}:{self.port}"
         self.gossip = f"{site.host}:{self.port + 1}"
         self.program = Path()
-        self.process: subprocess.Popen[bytes] | None = None
+        self.server: harness.Server | None = None
         self.dir.mkdir()
 
     def start(self, program: Path, in_cluster: str = "", flags: tuple[str, ...] = ()) -> None:
         """Starts the program. `in_cluster`: more text for the block `cluster`."""
         site = self.site
-        text = f'id = "{self.id}"\nhttp_addr = "{site.host}:{self.port}"\ndata_dir = "data"\nlog_format = "json"\n'
+        text = f'id = "{self.id}"\nhttp_addr = "{self.address}"\ndata_dir = "data"\nlog_format = "json"\n'
         if len(site.agents) > 1:
             # The lease outlasts the pauses of a busy machine, and the leadership moves only when a check moves it.
             text += f"""
@@ -137,43 +131,24 @@ high_availability {{
 """
         (self.dir / "agent.hcl").write_text(text + site.configuration)
         self.program = program
-        with (self.dir / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [program, "start", "-config-file", "agent.hcl", *flags],
-                cwd=self.dir,
-                env=site.environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
+        words = [str(program), "start", "-config-file", "agent.hcl", *flags]
+        self.server = harness.Server(self.dir, words, self.address, self.dir / "log", env=site.environment)
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> int:
         """Ends the process, and returns its exit code."""
-        if self.process is None:
-            return 0
-        self.process.send_signal(how)
-        code = self.process.wait(PATIENCE)
-        self.process = None
+        code = self.server.stop(how, PATIENCE) if self.server else 0
+        self.server = None
         return code
 
     def log(self) -> list[dict[str, Any]]:
-        lines = (self.dir / "log").read_text().splitlines()
-        return [json.loads(line) for line in lines if line.startswith("{") and line.endswith("}")]
+        return harness.json_lines(self.dir / "log")
 
     def request(self, method: str, path: str, body: object = None, **headers: str) -> Answer:
-        connection = http.client.HTTPConnection(self.site.host, self.port, timeout=PATIENCE)
-        if self.site.token:
-            headers.setdefault("Authorization", f"Bearer {self.site.token}")
-        if body is not None:
-            headers["Content-Type"] = "application/json"
         try:
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-            got = connection.getresponse()
-            return Answer(got.status, got.headers.get_content_type(), got.read(), "X-Quorate-Stale" in got.headers)
-        except (OSError, http.client.HTTPException):
+            got = harness.Api(self.address, self.site.token, timeout=PATIENCE).request(method, path, body, **headers)
+        except harness.UNAVAILABLE:
             return Answer(0)
-        finally:
-            connection.close()
+        return Answer(got.status, got.headers.get_content_type(), got.body, "X-Quorate-Stale" in got.headers)
 
     def expect(self, method: str, path: str, body: object = None) -> Answer:
         """A request that must succeed. It is repeated while there is no leader, or the task is busy."""
@@ -191,7 +166,7 @@ high_availability {{
 
     def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of this agent's program against it, without a terminal and without input."""
-        env = {**self.site.environment, "QUORATE_HTTP_ADDR": f"{self.site.host}:{self.port}"}
+        env = {**self.site.environment, "QUORATE_HTTP_ADDR": self.address}
         if self.site.token:
             env["QUORATE_TOKEN"] = self.site.token
         return run(self.program, *words, cwd=self.dir, env=env)
@@ -264,7 +239,7 @@ class Site:
         (self.dir / name).write_text(new_key() + "\n")
 
     def running(self) -> list[Agent]:
-        return [agent for agent in self.agents if agent.process]
+        return [agent for agent in self.agents if agent.server]
 
     def start(self, program: Path) -> Agent:
         """Starts all agents, and returns the leader."""
@@ -283,8 +258,8 @@ class Site:
 
         def found() -> Agent | None:
             for agent in self.running():
-                if agent.process and agent.process.poll() is not None:
-                    raise CheckError(f"{agent.id} has ended:\n{(agent.dir / 'log').read_text()[-1500:]}")
+                if agent.server:
+                    agent.server.check_running()
                 if not (agent.request("GET", "/readyz").ok and agent.request("GET", "/v1/status").ok):
                     return None
             return next((agent for agent in self.running() if agent.request("GET", "/leader").ok), None)

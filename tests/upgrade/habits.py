@@ -193,7 +193,7 @@ def secret_for_an_application(trial: Trial) -> None:
         for leader in trial.stages(not_in=(FIRST, THIRD)):
             succeed(leader, "app")
         trial.site.stop()
-        works = [consul.request("GET", "acl/token/self", token=token) for token in trial.applied("app")]
+        works = [consul.ask("GET", "acl/token/self", token=token) for token in trial.applied("app")]
         require(works and all(works), "the application's tokens work")
 
 

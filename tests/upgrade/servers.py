@@ -2,49 +2,40 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
-import subprocess
 from typing import Any
 
-from agents import FIRST_PORT, PATIENCE, Site, until
+from agents import FIRST_PORT, Site, harness, until
 
 #: The token that may do everything.
 ROOT = "root"
 
 
-class Server:
+class Server(harness.Server):
     """A process with an HTTP API, which ends with its `with` block."""
 
     def __init__(self, site: Site, name: str, port: int, arguments: list[str]) -> None:
-        self.address = f"{site.host}:{port}"
-        with (site.dir / f"{name}.log").open("wb") as log:
-            command = [os.environ[name.upper()], *arguments]
-            self.process = subprocess.Popen(command, cwd=site.dir, env=site.environment, stdout=log, stderr=log)
+        command = [os.environ[name.upper()], *arguments]
+        super().__init__(site.dir / name, command, f"{site.host}:{port}", env=site.environment)
 
     def __enter__(self) -> Server:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.process.kill()
-        self.process.wait()
+        self.kill()
 
-    def request(self, method: str, path: str, body: object = None, token: str = ROOT) -> Any:
+    def ask(self, method: str, path: str, body: object = None, token: str = ROOT) -> Any:
         """The answer, or None after a failure."""
-        connection = http.client.HTTPConnection(self.address, timeout=PATIENCE)
         try:
-            connection.request(method, f"/v1/{path}", json.dumps(body or {}), {"Authorization": f"Bearer {token}"})
-            answer = connection.getresponse()
-            return json.loads(answer.read() or "true") if answer.status < 300 else None
+            response = self.expect(method, f"/v1/{path}", body or {}, Authorization=f"Bearer {token}")
         except OSError:
             return None
-        finally:
-            connection.close()
+        return json.loads(response.body or "true")
 
     def put(self, path: str, body: object) -> Any:
         """Repeats the request while the server starts."""
-        return until(f"PUT {path}", lambda: self.request("PUT", path, body))
+        return until(f"PUT {path}", lambda: self.ask("PUT", path, body))
 
 
 def start_consul(site: Site) -> Server:

@@ -74,7 +74,7 @@ def restore_release(program: Path, archive: Path) -> None:
 
 
 def peak_mib(agent: Agent) -> int:
-    status = Path(f"/proc/{agent.process and agent.process.pid}/status").read_text()
+    status = Path(f"/proc/{agent.server and agent.server.process.pid}/status").read_text()
     return int(status.split("VmHWM:")[1].split()[0]) // 1024
 
 

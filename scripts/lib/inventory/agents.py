@@ -2,13 +2,13 @@
 
 import json
 import os
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from lib.harness import Agent, membership
 from lib.isolated import REPO, WORK, attempt, check, run, wait_until
 
 Block = dict[str, Any]
@@ -25,58 +25,51 @@ class Agents:
 
     def __init__(self, inventory: Block, count: int, env: dict[str, str]) -> None:
         self.work = Path(tempfile.mkdtemp(dir=os.environ[WORK]))
-        self.count = count
         self.key = run(os.environ["QUORATE"], "keygen").strip()
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.seeds = {f"a{number}": f"127.0.0.1:{8600 + number}" for number in range(count)}
         (self.work / "inputs").touch()
-        self.env = {"PATH": str(self.work), **env}
-        self.files = [self.configure(number, inventory) for number in range(count)]
-        self.start()
+        log, env = Path(os.environ[WORK], "quorate.log"), {"PATH": str(self.work), **env}
+        self.all = [
+            Agent(
+                os.environ["QUORATE"], home, self.config(home.name, inventory), f"unix://{home}/api", log=log, env=env
+            )
+            for home in map(self.work.joinpath, self.seeds)
+        ]
 
-    def start(self) -> None:
-        for number, file in enumerate(self.files):
-            words = [os.environ["QUORATE"], "start", f"-config-file={file}"]
-            with Path(os.environ[WORK], "quorate.log").open("ab") as log:
-                self.processes[number] = subprocess.Popen(words, cwd=self.work, stderr=log, env=self.env)
+    def running(self) -> list[Agent]:
+        """The agents that the test has not stopped or killed."""
+        return [agent for agent in self.all if agent.process.returncode is None]
 
     def stop(self) -> None:
-        for process in self.processes.values():
-            process.terminate()
-        for process in self.processes.values():
-            process.wait()
+        for agent in self.all:
+            agent.process.terminate()
+        for agent in self.all:
+            agent.process.wait()
 
-    def configure(self, number: int, inventory: Block) -> Path:
+    def config(self, name: str, inventory: Block) -> Block:
         condition = {"services": {"inventory": "site", "names": ["web"]}}
         command = ["/bin/sh", "-c", f"(/bin/cat; echo) >> {self.work}/inputs"]
-        config: Block = {
-            "id": f"a{number}",
-            "http_addr": f"unix://{self.work}/api{number}",
-            "data_dir": f"data{number}",
+        cluster = membership(self.seeds[name], list(self.seeds.values()), encrypt=self.key, profile="calm")
+        return (cluster if len(self.seeds) > 1 else {}) | {
+            "data_dir": "data",
             "buffer_period": {"enabled": False},
             "inventory": {"site": inventory},
             "task": [{"name": "t", "command": command, "condition": condition}],
         }
-        if self.count > 1:
-            join = [f"127.0.0.1:{8600 + other}" for other in range(self.count)]
-            gossip = {"bind": join[number], "join": join, "expect": self.count, "encrypt": self.key, "profile": "calm"}
-            config["high_availability"] = {"cluster": {"gossip": gossip}}
-        file = self.work / f"agent{number}.json"
-        file.write_text(json.dumps(config))
-        return file
 
     def reload(self, inventory: Block) -> None:
-        for number in self.processes:
-            self.configure(number, inventory)
-            run(os.environ["QUORATE"], "reload", f"-http-addr=unix://{self.work}/api{number}")
+        for agent in self.running():
+            agent.configure(self.config(agent.name, inventory))
+            agent.cli("reload")
 
     def restart(self) -> None:
         """Stops all agents, then starts all of them, including those that were killed."""
         self.stop()
-        self.start()
+        for agent in self.all:
+            agent.start()
 
     def ask(self, command: str, *arguments: str) -> str:
-        address = f"-http-addr=unix://{self.work}/api{max(self.processes)}"
-        return attempt(os.environ["QUORATE"], *command.split(), address, *arguments)[1]
+        return attempt(*self.running()[-1].command(command, *arguments))[1]
 
     def runs(self) -> list[list[str]]:
         """The addresses and ports that each run had."""
@@ -97,15 +90,14 @@ class Agents:
     def move_to(self, inventory: Block) -> None:
         """Replaces the block, and checks that this changes no field of any instance."""
         before = self.poll()
-        self.configure(0, inventory)
-        said = self.ask("reload")
+        self.reload(inventory)
         after = self.poll()
-        check("examples/inventory" not in self.ask("status", "-json"), "the sample is no longer used", said)
+        check("examples/inventory" not in self.ask("status", "-json"), "the sample is no longer used")
         check(before == after, "the built-in form lists exactly what the sample listed", f"{before}\n{after}")
 
     def kill_leader(self) -> None:
         leader = json.loads(self.ask("inventory show", "-json", "site"))["answered_by"]
-        self.processes.pop(int(leader[1:])).kill()
+        self.all[int(leader[1:])].kill()
         self.shows("another agent is the leader and has polled", "Last answer")
 
 

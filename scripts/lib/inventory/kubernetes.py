@@ -98,7 +98,7 @@ def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
     with agents({"kubernetes": {"kubeconfig": kubeconfig(work, {"exec": program}), "port": "http"}}) as site:
         site.task_gets("a credential program is run", ["10.1.0.2:80", "10.1.0.3:80"])
         site.poll()
-        check((site.work / "calls").read_text() == "\n\n", "it is run again only for a rejected token")
+        check((site.all[0].home / "calls").read_text() == "\n\n", "it is run again only for a rejected token")
 
 
 def mount_account(work: Path) -> None:
@@ -123,9 +123,10 @@ def a_cluster_follows(server: ApiServer) -> None:
         run("kubectl", "delete", "serviceaccount", "edge")
         run("kubectl", "create", "serviceaccount", "edge")
         (ACCOUNT / "token").write_text(run("kubectl", "create", "token", "edge"))
-        server.stop()
+        server.kill()
         site.shows("the outage of the server is shown", "did not respond")
         server.start()
+        server.wait()
         site.task_gets("the task follows again, with the rotated token", move_pod(server, "10.1.0.6"))
         site.task_gets("the watch resumes", move_pod(server, "10.1.0.7"))
         check(all(len(it) == 2 for it in site.runs()), "no run was missing an instance", site.runs())
@@ -257,4 +258,4 @@ def test(work: Path) -> None:
     a_selector_chooses_services(reader)
     pods_need_the_target_port(server, work, reader)
     controller.kill()
-    server.stop()
+    server.kill()

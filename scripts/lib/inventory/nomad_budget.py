@@ -1,12 +1,12 @@
 """Tests with more inventories than Nomad's per-client connection limit."""
 
-import json
 import os
 import signal
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+from lib.harness import Agent, Block
 from lib.isolated import attempt, check, run, wait_until
 from lib.nomad import api, run_idle_job
 
@@ -24,24 +24,21 @@ def server_connections() -> int:
     return len(run("ss", "-Htn", "state", "established", "state", "close-wait", "sport = :4646").splitlines())
 
 
-def configure(home: Path, every: str) -> None:
+def config(home: Path, every: str) -> Block:
     nomad = {"address": os.environ["NOMAD_ADDR"], "token": os.environ["NOMAD_TOKEN"]}
     tasks = [
         {"name": it, "command": ["tee", f"{home}/{it}"], "condition": {"services": {"inventory": it, "names": ["s0"]}}}
         for it in NAMES
     ]
-    config = {
-        "http_addr": f"unix://{home}/api",
+    return {
         "buffer_period": {"enabled": False},
         "inventory": {name: {"nomad": nomad, "every": every, "timeout": "2m"} for name in NAMES},
         "task": tasks,
     }
-    (home / "agent.json").write_text(json.dumps(config))
 
 
 def test(work: Path, client: subprocess.Popen[bytes]) -> None:
-    home, quorate = work / "many", os.environ["QUORATE"]
-    address = f"-http-addr=unix://{home}/api"
+    home = work / "many"
     counts = []
 
     def wait_and_count(what: str, condition: Callable[[], bool]) -> None:
@@ -56,23 +53,19 @@ def test(work: Path, client: subprocess.Popen[bytes]) -> None:
         return all(tag in (home / name).read_text() for name in NAMES)
 
     def all_warn() -> bool:
-        return all("no response from" in attempt(quorate, "inventory", "show", address, name)[1] for name in NAMES)
+        return all("no response from" in attempt(*agent.command("inventory show", name))[1] for name in NAMES)
 
     deploy("first-tag")
-    home.mkdir()
-    configure(home, "1h")
-    with (work / "quorate.log").open("ab") as log:
-        agent = subprocess.Popen([quorate, "start", "-config-file=agent.json"], cwd=home, stderr=log)
+    agent = Agent(os.environ["QUORATE"], home, config(home, "1h"), f"unix://{home}/api")
     wait_and_count(f"each of {len(NAMES)} inventories reaches its task", lambda: all_have("first-tag"))
     deploy("second-tag")
     wait_and_count("each sees a change without a poll", lambda: all_have("second-tag"))
     client.send_signal(signal.SIGSTOP)
-    configure(home, "2h")
-    run(quorate, "reload", address)
+    agent.configure(config(home, "2h"))
+    agent.cli("reload")
     wait_and_count("each polls after a reload, while the Nomad client hangs", all_warn)
     client.send_signal(signal.SIGCONT)
     check("Too many concurrent" not in (work / "nomad.log").read_text(), "Nomad refused no connection")
-    agent.terminate()
-    agent.wait()
+    agent.stop()
     api("job/many", method="DELETE")
     wait_until("the job has stopped", lambda: not api("service/s0"))
