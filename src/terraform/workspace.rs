@@ -49,13 +49,6 @@ pub struct WriteOutcome {
     pub changed: BTreeSet<&'static str>,
 }
 
-impl WriteOutcome {
-    /// Whether the inputs of the module (`terraform.tfvars`) have changed.
-    pub fn inputs_changed(&self) -> bool {
-        self.changed.contains(TFVARS)
-    }
-}
-
 /// The maximum size of an environment variable's value, in bytes. The kernel allows 128 KiB including the name.
 const ENV_MAX: usize = 120 << 10;
 

@@ -133,11 +133,6 @@ impl LeadershipState {
         self.stopping.is_some()
     }
 
-    /// Whether this agent has announced its shutdown to the cluster.
-    pub fn has_announced_leave(&self) -> bool {
-        self.stopping.as_ref().is_some_and(|stopping| stopping.announced_leave)
-    }
-
     fn transfer_phase(&self) -> Option<TransferPhase> {
         self.term.as_ref()?.transfer
     }

@@ -275,11 +275,6 @@ impl Assigner {
         self.members.contains_key(id)
     }
 
-    /// The executor of this run.
-    pub fn executor_of(&self, run: RunId) -> Option<&MemberId> {
-        self.runs.get(&run)
-    }
-
     fn active_run_count(&self, id: &MemberId) -> usize {
         self.runs.values().filter(|member| *member == id).count()
     }
