@@ -33,6 +33,7 @@ mod settings;
 mod source;
 mod span;
 mod task_file;
+pub mod task_keys;
 pub mod task_object;
 mod templates;
 mod tree;

@@ -25,10 +25,26 @@ pub(super) struct Spanned<T> {
     pub(super) key: Span,
 }
 
+/// A key of a block, or the label of a labeled block.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Key {
+    pub(super) name: &'static str,
+    /// The keys inside its value, if that is a block.
+    pub(super) nested: &'static [Key],
+}
+
 /// A type that can be read from a value.
 pub(super) trait Read: Sized {
     /// Whether the type itself is read from a list. For other types, an empty list is treated as unset.
     const TAKES_LISTS: bool = false;
+
+    /// The keys of a block. Empty for other types.
+    const KEYS: &'static [Key] = &[];
+
+    /// Whether a block sets the key with this path, such as `policy.command`.
+    fn is_set(&self, _path: &str) -> bool {
+        false
+    }
 
     /// Reads one value. `path` is its name in messages (`task.buffer_period`). Returns `None` after reporting an error.
     fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self>;
@@ -217,6 +233,17 @@ macro_rules! raw {
         }
 
         impl $crate::read::Read for $name {
+            const KEYS: &'static [$crate::read::Key] =
+                &[$($crate::read::Key { name: $key, nested: <$ty as $crate::read::Read>::KEYS }),*];
+
+            fn is_set(&self, path: &str) -> bool {
+                match path.split_once('.').unwrap_or((path, "")) {
+                    $(($key, rest) => matches!(&self.$field,
+                        Some(it) if rest.is_empty() || $crate::read::Read::is_set(&it.value, rest)),)*
+                    _ => false,
+                }
+            }
+
             fn read(
                 value: &$crate::tree::Value,
                 path: &str,

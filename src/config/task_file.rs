@@ -19,6 +19,7 @@ use super::read::{Read as _, Spanned};
 use super::resolve::{ConfigContext, one_task};
 use super::source;
 use super::span::{Format, SourceFile};
+use super::task_keys::FILE_ONLY;
 use super::task_object::to_unredacted_object;
 use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
 
@@ -239,16 +240,7 @@ fn reject_unsupported_keys(task: &RawTask) -> Result<(), String> {
             return removed_field_error("source_includes_var", "use_as_module_input = true");
         }
     }
-    let config_only_keys = [
-        ("working_dir", task.working_dir.is_some()),
-        ("policy.command", task.policy.as_ref().is_some_and(|policy| policy.value.command.is_some())),
-        ("run_env", task.run_env.is_some()),
-        ("run_as", task.run_as.is_some()),
-        ("no_new_privs", task.no_new_privs.is_some()),
-        ("limits", task.limits.is_some()),
-    ];
-    let rejected_keys: Vec<&str> =
-        config_only_keys.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
+    let rejected_keys: Vec<&str> = FILE_ONLY.into_iter().filter(|key| task.is_set(key)).collect();
     if rejected_keys.is_empty() {
         return Ok(());
     }

@@ -18,57 +18,11 @@ use super::diagnostic::{Diagnostics, Severity};
 use super::json;
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
-use super::raw::task::RawTask;
-use super::read::Spanned;
+use super::raw::task::{CONDITIONS, INPUTS, RawTask};
+use super::read::{Key, Spanned};
 use super::resolve::{ConfigContext, api_buffer, check_task_overlaps, one_task};
 use super::span::{Format, SourceFile, Span};
-
-/// The fields of a task object: every task key, except those that restrict runs (such as `run_as`) or refer to paths on
-/// an agent.
-const FIELDS: [&str; 33] = [
-    "name",
-    "description",
-    "enabled",
-    "module",
-    "command",
-    "version",
-    "providers",
-    "variables",
-    "sensitive_variables",
-    "parallelism",
-    "targets",
-    "only_in",
-    "never_in",
-    "remove_within",
-    "after",
-    "outputs",
-    "condition",
-    "conditions",
-    "module_input",
-    "buffer_period",
-    "approval",
-    "run_on",
-    "grace",
-    "timeout",
-    "policy",
-    "drift",
-    "min_instances",
-    "max_change_percent",
-    "warn_behind",
-    "skip_unchanged",
-    "ignore_data_sources",
-    "terraform_version",
-    "terraform_cloud_workspace",
-];
-/// Condition names in the API and in configuration files. If several are set, the first in this order is used, as in
-/// CTS.
-const CONDITIONS: [(&str, &str); 5] = [
-    ("services", "services"),
-    ("consul_kv", "consul-kv"),
-    ("catalog_services", "catalog-services"),
-    ("schedule", "schedule"),
-    ("members", "members"),
-];
+use super::task_keys::api_fields;
 
 /// Why JSON is not a valid task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +41,7 @@ pub enum ObjectError {
 /// Converts an API task object to a task definition.
 pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, ObjectError> {
     let Value::Object(fields) = object else { return Err(ObjectError::NotAnObject) };
-    reject_unknown_keys(fields, &FIELDS, "task").map_err(ObjectError::Field)?;
+    reject_unknown_keys(fields, &api_fields(), "task").map_err(ObjectError::Field)?;
     let mut fields = fields.clone();
     let buffer = buffer(fields.remove("buffer_period").as_ref()).map_err(ObjectError::Field)?;
     let [single, list] = ["condition", "conditions"].map(|key| fields.remove(key).unwrap_or_default());
@@ -184,18 +138,22 @@ fn condition_block(value: &Value) -> Result<Option<Value>, String> {
     let Value::Object(fields) = value else {
         return if value.is_null() { Ok(None) } else { Err("`condition` must be an object".to_owned()) };
     };
-    reject_unknown_keys(fields, &CONDITIONS.map(|(name, _)| name), "condition")?;
-    let is_set = |(api_name, _): &&(&str, &str)| fields.get(*api_name).is_some_and(|body| !body.is_null());
-    let Some((api_name, config_name)) = CONDITIONS.iter().find(is_set) else { return Ok(None) };
-    let body = normalize_body(fields.get(*api_name).unwrap_or(&Value::Null))?;
-    Ok(Some(Value::Object(Map::from_iter([((*config_name).to_owned(), body)]))))
+    reject_unknown_keys(fields, &CONDITIONS.map(api_name), "condition")?;
+    let with_body = |label: Key| Some((label, fields.get(&api_name(label)).filter(|body| !body.is_null())?));
+    let Some((label, body)) = CONDITIONS.into_iter().find_map(with_body) else { return Ok(None) };
+    Ok(Some(Value::Object(Map::from_iter([(label.name.to_owned(), normalize_body(body)?)]))))
+}
+
+/// Returns the API's name for a type of condition or module input.
+fn api_name(label: Key) -> String {
+    label.name.replace('-', "_")
 }
 
 fn input_blocks(value: &Value) -> Result<Option<Value>, String> {
     let Value::Object(fields) = value else {
         return if value.is_null() { Ok(None) } else { Err("`module_input` must be an object".to_owned()) };
     };
-    reject_unknown_keys(fields, &["services", "consul_kv", "members", "outputs"], "module_input")?;
+    reject_unknown_keys(fields, &INPUTS.map(api_name), "module_input")?;
     let mut blocks = Map::new();
     for (name, body) in fields.iter().filter(|(_, body)| !body.is_null()) {
         blocks.insert(name.replace('_', "-"), normalize_body(body)?);
@@ -220,7 +178,12 @@ fn normalize_body(body: &Value) -> Result<Value, String> {
     Ok(body)
 }
 
-fn reject_unknown_keys(fields: &Map<String, Value>, valid_keys: &[&str], block_name: &str) -> Result<(), String> {
+fn reject_unknown_keys(
+    fields: &Map<String, Value>,
+    valid_keys: &[impl AsRef<str>],
+    block_name: &str,
+) -> Result<(), String> {
+    let valid_keys: Vec<&str> = valid_keys.iter().map(AsRef::as_ref).collect();
     let unknown: Vec<&str> = fields.keys().map(String::as_str).filter(|key| !valid_keys.contains(key)).collect();
     if unknown.is_empty() {
         return Ok(());

@@ -5,8 +5,25 @@ use std::time::Duration;
 
 use super::RawBuffer;
 use crate::diagnostic::Diagnostics;
-use crate::read::{Labeled, Read, Repeated, Spanned, raw};
+use crate::read::{Key, Labeled, Read, Repeated, Spanned, raw};
 use crate::tree::{Kind, Value};
+
+/// The types of `condition`. If an API object sets several, the first in this order is used, as in CTS.
+pub(crate) const CONDITIONS: [Key; 5] = [
+    Key { name: "services", nested: RawServices::KEYS },
+    Key { name: "consul-kv", nested: RawConsulKv::KEYS },
+    Key { name: "catalog-services", nested: RawCatalogServices::KEYS },
+    Key { name: "schedule", nested: RawSchedule::KEYS },
+    Key { name: "members", nested: RawMembers::KEYS },
+];
+
+/// The types of `module_input`.
+pub(crate) const INPUTS: [Key; 4] = [
+    Key { name: "services", nested: RawServices::KEYS },
+    Key { name: "consul-kv", nested: RawConsulKv::KEYS },
+    Key { name: "members", nested: &[] },
+    Key { name: "outputs", nested: RawOutputs::KEYS },
+];
 
 /// A variable's value, as Terraform source. Unlike in other strings, `true` stays `true`.
 #[derive(Debug, Clone, PartialEq)]

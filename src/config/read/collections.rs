@@ -87,6 +87,7 @@ pub(crate) struct Repeated<T>(pub(crate) Vec<Spanned<T>>);
 
 impl<T: Read> Read for Repeated<T> {
     const TAKES_LISTS: bool = true;
+    const KEYS: &'static [super::Key] = T::KEYS;
 
     fn read(value: &Value, path: &str, problems: &mut Diagnostics) -> Option<Self> {
         Vec::read(value, path, problems).map(Self)

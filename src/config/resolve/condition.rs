@@ -5,13 +5,10 @@ use quorate_core::definition::spec::{Condition, ModuleInput};
 use super::query::{self, QueryUse};
 use super::schedule::schedule;
 use crate::diagnostic::{Diagnostic, Diagnostics};
-use crate::raw::task::{RawMembers, RawSchedule, RawTask};
+use crate::raw::task::{CONDITIONS, INPUTS, RawMembers, RawSchedule, RawTask};
 use crate::read::{Labeled, Read, Repeated, Spanned, closest_match, object, reject_unknown_keys};
 use crate::span::Span;
 use crate::tree::Entry;
-
-const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
-const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];
 
 /// Whether the task has a schedule with its own time zone. [`condition`] reports any errors in the schedule.
 pub(super) fn has_own_timezone(task: &RawTask) -> bool {
@@ -90,7 +87,7 @@ fn block(entry: &Entry, default_zone: Option<&str>, problems: &mut Diagnostics) 
             None => Condition::None,
         },
         other => {
-            problems.add(unsupported_type_error("condition", other, entry, &CONDITIONS));
+            problems.add(unsupported_type_error("condition", other, entry, &CONDITIONS.map(|it| it.name)));
             Condition::None
         }
     }
@@ -115,7 +112,7 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Diagn
             continue;
         }
         if condition.blocks().iter().any(|block| block.kind() == Some(entry.key.as_str()))
-            && INPUTS.contains(&entry.key.as_str())
+            && INPUTS.iter().any(|input| input.name == entry.key)
         {
             let message = "condition and module_input variable type must be unique";
             let label = format!("the condition is {:?} too", entry.key);
@@ -137,7 +134,7 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Diagn
                 inputs.extend(query::kv(entry, QueryUse::Input, problems).map(|(kv, _)| ModuleInput::ConsulKv(kv)));
             }
             "outputs" => inputs.extend(super::rollout::outputs_input(entry, problems)),
-            other => problems.add(unsupported_type_error("module_input", other, entry, &INPUTS)),
+            other => problems.add(unsupported_type_error("module_input", other, entry, &INPUTS.map(|it| it.name))),
         }
     }
     inputs

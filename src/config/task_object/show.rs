@@ -4,7 +4,8 @@ use quorate_core::definition::address::redact_credentials;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::duration;
 use quorate_core::definition::spec::{
-    Approval, Condition, ModuleInput, REDACTED, Retry, RetryLater, Services, TaskSpec, Work,
+    Approval, Buffer, Condition, Drift, Guards, ModuleInput, Park, REDACTED, Retry, RetryLater, ReviewSettings,
+    RunOptions, Services, TaskSpec, TerraformWork, Work,
 };
 use quorate_terraform::template::is_template_variable;
 use serde_json::{Map, Value, json};
@@ -34,85 +35,107 @@ pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
 }
 
 /// Returns a task's API object without redaction, for the client that creates the task.
+///
+/// The patterns have no `..`, so that a new field does not compile until it is shown or ignored here.
 pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
-    let mut task = Map::new();
-    let mut put = |key: &str, value: Value| drop(task.insert(key.to_owned(), value));
-    put("name", json!(spec.name));
-    put("description", json!(spec.description));
-    put("enabled", json!(spec.enabled));
-    match &spec.work {
-        Work::Command { argv } => put("command", json!(argv)),
-        Work::Terraform(work) => {
-            put("module", json!(work.module));
-            put("version", json!(work.version));
-            put("providers", json!(work.providers));
-            put("variables", json!(work.variables));
-            if !spec.run.sensitive.is_empty() {
-                put("sensitive_variables", json!(spec.run.sensitive));
-            }
-        }
-    }
-    if spec.run.review.approval != Approval::Never {
-        put("approval", json!(spec.run.review.approval));
-    }
-    if !spec.run.run_on.is_default() {
-        put("run_on", json!(spec.run.run_on));
-    }
-    for (key, value) in run_keys(spec) {
-        put(&key, value);
-    }
-    for (key, value) in json!(spec.run.rollout).as_object().into_iter().flatten() {
-        put(key, value.clone());
-    }
-    put("condition", condition(&spec.condition));
-    if let Condition::Multiple(blocks) = &spec.condition {
-        put("conditions", blocks.iter().map(condition).collect());
-    }
-    put("module_input", spec.inputs.iter().map(input).collect::<Map<_, _>>().into());
-    let is_scheduled = matches!(spec.condition, Condition::Schedule { .. });
-    if is_scheduled || spec.buffer != context.buffer {
-        let (min, max) = spec.buffer.map(|buffer| (buffer.min, buffer.max)).unwrap_or_default();
-        let enabled = spec.buffer.is_some();
-        put("buffer_period", json!({"enabled": enabled, "min": duration::show(min), "max": duration::show(max)}));
-    }
-    Value::Object(task)
-}
-
-/// Returns the timeouts, guards, `drift` and `policy` that differ from the defaults.
-fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
-    let (grace, timeout) = default_grace_and_timeout(&spec.work);
-    let drift = spec.run.drift.map(|drift| {
-        json!({"every": duration::show(drift.every), "action": if drift.corrects { "correct" } else { "report" }})
+    let TaskSpec {
+        name,
+        description,
+        enabled,
+        condition: trigger,
+        inputs,
+        work,
+        buffer,
+        retry,
+        park,
+        guards: Guards { min_instances, max_change_percent },
+        grace,
+        timeout,
+        run,
+        working_dir: _,
+    } = spec;
+    let RunOptions {
+        sensitive,
+        revokes_secrets,
+        review: ReviewSettings { approval, policy: _ },
+        drift,
+        holds_lost_apply,
+        rollout,
+        run_on,
+        retry_later,
+        warn_behind,
+        applies_unchanged,
+        ignores_data_sources,
+        inherited: _,
+        env: _,
+        run_as: _,
+        no_new_privs: _,
+        limits: _,
+    } = run;
+    let (default_grace, default_timeout) = default_grace_and_timeout(work);
+    let drift = drift.map(|Drift { every, corrects }| {
+        json!({"every": duration::show(every), "action": if corrects { "correct" } else { "report" }})
     });
-    without_nulls(json!({
-        "grace": (spec.grace != grace).then(|| duration::show(spec.grace)),
-        "timeout": (spec.timeout != Some(timeout)).then(|| duration::show(spec.timeout.unwrap_or_default())),
-        "min_instances": spec.guards.min_instances,
-        "max_change_percent": spec.guards.max_change_percent,
-        "warn_behind": spec.run.warn_behind.map(duration::show),
-        "skip_unchanged": spec.run.applies_unchanged.then_some(false),
-        "ignore_data_sources": spec.run.ignores_data_sources.then_some(true),
-        "drift": drift,
-        "policy": Some(policy(spec)).filter(|policy| !policy.is_empty()),
-    }))
+    let mut policy = retry_policy(*retry, *park, *retry_later);
+    policy.extend(without_nulls(json!({
+        "lost_apply": holds_lost_apply.then_some("hold"),
+        "revoke_secrets": revokes_secrets.then_some(true),
+    })));
+    let buffer_period = (matches!(trigger, Condition::Schedule { .. }) || *buffer != context.buffer).then(|| {
+        let (min, max) = buffer.map(|Buffer { min, max }| (min, max)).unwrap_or_default();
+        json!({"enabled": buffer.is_some(), "min": duration::show(min), "max": duration::show(max)})
+    });
+    let conditions: Option<Value> = match trigger {
+        Condition::Multiple(blocks) => Some(blocks.iter().map(condition).collect()),
+        _ => None,
+    };
+    let parts = [
+        json!({"name": name, "description": description, "enabled": enabled}),
+        match work {
+            Work::Command { argv } => json!({"command": argv}),
+            Work::Terraform(TerraformWork { module, version, providers, variables }) => json!({
+                "module": module, "version": version, "providers": providers, "variables": variables,
+                "sensitive_variables": (!sensitive.is_empty()).then_some(sensitive),
+            }),
+        },
+        json!({
+            "approval": (*approval != Approval::Never).then_some(approval),
+            "run_on": (!run_on.is_default()).then_some(run_on),
+            "grace": (*grace != default_grace).then(|| duration::show(*grace)),
+            "timeout": (*timeout != Some(default_timeout)).then(|| duration::show(timeout.unwrap_or_default())),
+            "min_instances": min_instances,
+            "max_change_percent": max_change_percent,
+            "warn_behind": warn_behind.map(duration::show),
+            "skip_unchanged": applies_unchanged.then_some(false),
+            "ignore_data_sources": ignores_data_sources.then_some(true),
+            "drift": drift,
+            "policy": (!policy.is_empty()).then_some(policy),
+        }),
+        json!(rollout),
+        json!({
+            "condition": condition(trigger),
+            "conditions": conditions,
+            "module_input": inputs.iter().map(input).collect::<Map<_, _>>(),
+            "buffer_period": buffer_period,
+        }),
+    ];
+    parts.into_iter().flat_map(without_nulls).collect()
 }
 
-fn policy(spec: &TaskSpec) -> Map<String, Value> {
-    let retry = Some(spec.retry).filter(|retry| *retry != Retry::default());
-    let retry_later =
-        Some(spec.run.retry_later).filter(|retry_later| !RetryLater { enabled: None, ..*retry_later }.is_default());
+/// Returns the retry settings in `policy` that differ from the defaults.
+fn retry_policy(retry: Retry, park: Option<Park>, retry_later: RetryLater) -> Map<String, Value> {
+    let retry = Some(retry).filter(|retry| *retry != Retry::default());
+    let backoff = Some(RetryLater { enabled: None, ..retry_later }).filter(|backoff| !backoff.is_default());
     without_nulls(json!({
         "retries": retry.map(|it| it.retries),
         "base": retry.map(|it| duration::show(it.base)),
         "cap": retry.map(|it| duration::show(it.cap)),
-        "park_after": spec.park.map(|it| it.after),
-        "park_base": spec.park.map(|it| duration::show(it.base)),
-        "park_cap": spec.park.map(|it| duration::show(it.cap)),
-        "retry_later": spec.run.retry_later.enabled,
-        "retry_later_base": retry_later.map(|it| duration::show(it.base)),
-        "retry_later_cap": retry_later.map(|it| duration::show(it.cap)),
-        "lost_apply": spec.run.holds_lost_apply.then_some("hold"),
-        "revoke_secrets": spec.run.revokes_secrets.then_some(true),
+        "park_after": park.map(|it| it.after),
+        "park_base": park.map(|it| duration::show(it.base)),
+        "park_cap": park.map(|it| duration::show(it.cap)),
+        "retry_later": retry_later.enabled,
+        "retry_later_base": backoff.map(|it| duration::show(it.base)),
+        "retry_later_cap": backoff.map(|it| duration::show(it.cap)),
     }))
 }
 
