@@ -16,6 +16,7 @@ mod list;
 mod logs;
 mod manual;
 mod names;
+mod older_leader;
 mod outputs;
 mod resources;
 mod run;

@@ -20,6 +20,7 @@ use super::super::exit::Exit;
 use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
+use super::older_leader::send_task;
 
 /// Flags of `task create`.
 #[derive(Debug, Args)]
@@ -75,7 +76,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         Failure::new(format!("unable to {action} '{display_name}'\n{}", error.to_cts_message()))
     };
     print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
-    let response = client.send(CREATE_TASK.with("run", "inspect"), &request);
+    let response = send_task(&client, CREATE_TASK.with("run", "inspect"), &request);
     let inspection: InspectResponse = response
         .and_then(|value| client.deserialize(&value))
         .map_err(|error| to_failure("generate plan for", &error))?;
@@ -103,8 +104,11 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         format!("==> Creating task '{display_name}'...\n\n")
     })?;
     let response = during_run(&name, || {
-        client
-            .send(args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
+        send_task(
+            &client,
+            args.force.apply_to(if is_deferred { CREATE_TASK } else { CREATE_TASK.with("run", "now") }),
+            &request,
+        )
     });
     let created: CreateResponse =
         response.and_then(|value| client.deserialize(&value)).map_err(|error| to_failure("create", &error))?;

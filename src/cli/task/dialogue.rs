@@ -14,6 +14,7 @@ use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::older_leader::send_task;
 use super::{deploy, upgrade};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
@@ -324,7 +325,7 @@ impl ChangeWorkflow<'_> {
         let body = json!(request);
         let mut has_notified = false;
         loop {
-            match self.client.send(endpoint.clone(), &body) {
+            match send_task(self.client, endpoint.clone(), &body) {
                 Err(error) if error.has_code(ErrorCode::TaskActive) => {}
                 response => return response,
             }
