@@ -30,10 +30,10 @@ use quorate_run::state::service::PATH as STATE_PATH;
 pub use self::endpoint::Endpoint;
 pub(crate) use self::operation::Operation;
 use self::route::{
-    ADMIN, ADMIN_ALL, ADMIN_AUTH, ADMIN_TASK, BY_METHOD, OPERATE, OPERATE_ALL, OPERATE_TASK, READ, READ_ALL, READ_TASK,
-    Route, handler, routes,
+    ADMIN, ADMIN_ALL, ADMIN_AUTH, ADMIN_TASK, BY_METHOD, Inspection, OPERATE, OPERATE_ALL, OPERATE_TASK, READ,
+    READ_ALL, READ_TASK, Route, handler, routes,
 };
-pub(crate) use self::route::{Handler, NoLeaderPolicy, StreamKind};
+pub(crate) use self::route::{Audit, Details, Handler, NoLeaderPolicy, StreamKind};
 use super::handlers::{
     agent, approve, attention, cancel, cluster, deploy, events, executors, health, hidden, history, inventories,
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
@@ -96,9 +96,10 @@ routes! {
             .responds_with_text(200, "The metrics.").or_text("application/openmetrics-text");
     GET "/openapi.json" => agent fn agent::openapi, READ =>
         describe("getOpenapi", "Read the OpenAPI document").responds::<Object>(200, "This document.");
-    POST "/v1/cluster/leave", LEAVE => agent async members::leave, ADMIN_ALL, [audit("cluster.leave")] =>
+    POST "/v1/cluster/leave", LEAVE => agent async members::leave, ADMIN_ALL, [audit("cluster.leave", Details::None)] =>
         describe("leave", "Remove this agent from the cluster and stop it").ok::<Left>().errors(&[409, 503, 504]);
-    POST "/v1/cluster/reload", RELOAD => agent async agent::reload, ADMIN_ALL, [audit("cluster.reload")] =>
+    POST "/v1/cluster/reload", RELOAD => agent async agent::reload, ADMIN_ALL,
+        [audit("cluster.reload", Details::None)] =>
         describe("reload", "Reload the configuration files of this agent").ok::<Reloaded>().errors(&[400, 503, 504]);
 
     // The status of tasks.
@@ -121,7 +122,8 @@ routes! {
     GET "/v1/tasks", GET_TASKS => leader fn tasks::list, READ, [stale] =>
         describe("getAllTasks", "List task definitions").ok::<TasksResponse>();
     // The task is named in the body, so the handler checks the permission again.
-    POST "/v1/tasks", CREATE_TASK => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
+    POST "/v1/tasks", CREATE_TASK => leader async tasks::create, ADMIN,
+        [audit("task.create", Details::NewTask), inspects(Inspection::OnRequest), json_only] =>
         describe("createTask", "Create a task")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .run_mode()
@@ -132,13 +134,14 @@ routes! {
     PATCH "/v1/tasks" => leader async patch::patch, OPERATE_ALL;
     DELETE "/v1/tasks" => leader async tasks::delete, ADMIN_ALL;
     ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
-    POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
+    POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK,
+        [slashes, audit("task.run", Details::None)] =>
         describe("runTask", "Run a task now (not in CTS)")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .responds::<crate::bodies::RunRequested>(202, "The run has started or is queued.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
-        [slashes, audit("task.cancel")] =>
+        [slashes, audit("task.cancel", Details::None)] =>
         describe("cancelTask", "Cancel the current run of a task (not in CTS)")
             .about(
                 "The run receives SIGINT, then SIGKILL after its grace period. Its event has the outcome \
@@ -149,7 +152,7 @@ routes! {
             .responds::<Cancelled>(202, "The request was committed; the run is stopping.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/accept-hidden", ACCEPT_HIDDEN => leader async hidden::accept, ADMIN_ALL,
-        [slashes, audit("task.accept-hidden")] =>
+        [slashes, audit("task.accept-hidden", Details::None)] =>
         describe("acceptHidden", "Continue without the data that Consul ACLs hide (not in CTS)")
             .about(
                 "Use this after intentionally removing permissions from the Consul token. The task's failing \
@@ -159,7 +162,7 @@ routes! {
             .responds::<RequestId>(202, "The change was committed.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
-        [slashes, audit("task.approve")] =>
+        [slashes, audit("task.approve", Details::None)] =>
         describe("approvePlan", "Approve and apply the pending plan (not in CTS)")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .about(
@@ -171,7 +174,7 @@ routes! {
             .responds::<PlanDecided>(202, "The approval was committed; the plan is being applied.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/reject", REJECT_PLAN => leader async approve::reject, OPERATE_TASK,
-        [slashes, audit("task.reject")] =>
+        [slashes, audit("task.reject", Details::None)] =>
         describe("rejectPlan", "Reject the pending plan (not in CTS)")
             .about("Nothing is changed. The task's next trigger creates a new plan, but a failover does not.")
             .query("plan", json!({"type": "string", "format": "uuid"}), "The plan ID. Returns 409 if a different plan is pending.")
@@ -180,7 +183,7 @@ routes! {
             .errors(&[404, 409, 500]);
     // Like creating a task, this introduces new code.
     POST "/v1/tasks/{name}/deploy", DEPLOY_TASK => leader async deploy::deploy, ADMIN_TASK,
-        [slashes, body(DEPLOY_BODY), audit("task.deploy")] =>
+        [slashes, body(DEPLOY_BODY), audit("task.deploy", Details::Revisions), inspects(Inspection::OnRequest)] =>
         describe("deployTask", "Create a task, or change it in place (not in CTS)")
             .about(
                 "With run=inspect, returns the differences and the plan without changing anything. With \
@@ -196,7 +199,7 @@ routes! {
             .responds::<DeploymentBody>(200, "The plan, or what was deployed.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/rollback", ROLL_BACK_TASK => leader async deploy::rollback, ADMIN_TASK,
-        [slashes, audit("task.rollback")] =>
+        [slashes, audit("task.rollback", Details::Revisions), inspects(Inspection::OnRequest)] =>
         describe("rollBackTask", "Roll back a task to an earlier revision (not in CTS)")
             .query("revision", json!({"type": "integer", "minimum": 1}), "The revision number. Defaults to the last working revision.")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
@@ -208,7 +211,7 @@ routes! {
             .responds::<DeploymentBody>(200, "The plan, or what was deployed.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
-        [slashes, audit("task.upgrade")] =>
+        [slashes, audit("task.upgrade", Details::None), inspects(Inspection::OnRequestWithOwnAction)] =>
         describe("upgradeTask", "Upgrade a task to the latest allowed module and provider versions (not in CTS)")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .about(
@@ -223,12 +226,12 @@ routes! {
             .responds::<Upgrade>(200, "The revisions before and after.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/inspect", INSPECT_TASK => leader async manual::inspect, OPERATE_TASK,
-        [slashes, audit("task.inspect")] =>
+        [slashes, audit("task.inspect", Details::None), inspects(Inspection::Always)] =>
         describe("inspectTask", "Plan a task without applying (not in CTS)")
             .responds::<InspectResult>(200, "The plan.")
             .errors(&[404, 409]);
     POST "/v1/tasks/{name}/terraform", RUN_TERRAFORM => leader async manual::terraform, ADMIN_TASK,
-        [slashes, audit("task.terraform")] =>
+        [slashes, audit("task.terraform", Details::Command)] =>
         describe("runTerraform", "Run a Terraform command on a task (not in CTS)")
             .about(
                 "For commands such as import, state list, state show, state mv, state rm, output and taint. \
@@ -238,7 +241,7 @@ routes! {
             .responds::<TerraformResult>(200, "The command finished, with any exit code.")
             .errors(&[404, 409, 500]);
     POST "/v1/tasks/{name}/destroy", DESTROY_TASK => leader async manual::destroy, ADMIN_TASK,
-        [slashes, audit("task.destroy")] =>
+        [slashes, audit("task.destroy", Details::None), inspects(Inspection::OnRequest)] =>
         describe("destroyTask", "Destroy the resources of a task and disable it (not in CTS)")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .about(
@@ -252,7 +255,7 @@ routes! {
             .errors(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
     GET "/v1/tasks/{name}/history", GET_TASK_HISTORY => leader async history::list, READ_TASK,
-        [stale, audit("task.history")] =>
+        [stale, audit("task.history", Details::Read)] =>
         describe("getTaskHistory", "List a task's recent revisions (not in CTS)")
             .flag("diff", "Add the changed lines of Terraform files, if the caller has the admin role.")
             .ok::<TaskHistory>()
@@ -303,7 +306,7 @@ routes! {
     GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
         describe("getTask", "Read a task definition").ok::<TaskResponse>().errors(&[404]);
     PATCH "/v1/tasks/{name}", UPDATE_TASK => leader async patch::patch, OPERATE_TASK,
-        [slashes, audit("task.update"), retryable] =>
+        [slashes, audit("task.update", Details::Enabled), inspects(Inspection::OnRequest), retryable] =>
         describe("updateTask", "Enable or disable a task")
             .flag("force", "Run even if the cluster is paused or the task's window is closed.")
             .run_mode()
@@ -311,7 +314,8 @@ routes! {
             .body_schema("TaskPatch")
             .ok::<PatchResponse>()
             .errors(&[404, 409, 500]);
-    DELETE "/v1/tasks/{name}", DELETE_TASK => leader async tasks::delete, ADMIN_TASK, [slashes, audit("task.delete")] =>
+    DELETE "/v1/tasks/{name}", DELETE_TASK => leader async tasks::delete, ADMIN_TASK,
+        [slashes, audit("task.delete", Details::None)] =>
         describe("deleteTask", "Delete a task once it is no longer running")
             .flag("cancel", "Cancel the current run and wait up to 40 s for it to exit.")
             .responds::<Deleted>(202, "Marked for deletion.")
@@ -377,11 +381,11 @@ routes! {
 
     // The leadership and the executors.
     POST "/v1/cluster/step-down", STEP_DOWN => leader async cluster::step_down, OPERATE_ALL,
-        [audit("cluster.step-down")] =>
+        [audit("cluster.step-down", Details::None)] =>
         describe("stepDown", "Transfer leadership").ok::<SteppedDown>().errors(&[409]);
     ANY "/v1/cluster/step-down" => leader fn refusal::reject_on_leader, OPERATE_ALL;
     POST "/v1/cluster/force-leave", FORCE_LEAVE => leader async members::force_leave, ADMIN_ALL,
-        [audit("cluster.force-leave")] =>
+        [audit("cluster.force-leave", Details::Member)] =>
         describe("forceLeave", "Remove a member that is down, and its vote")
             .body::<ForceLeaveWanted>()
             .responds::<Left>(200, "The new voter set was committed.")
@@ -390,7 +394,8 @@ routes! {
         describe("getExecutors", "List executors and their load (not in CTS)")
             .about("Only with delegation (executors = \"members\").")
             .ok::<Executors>();
-    PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_ALL, [audit("cluster.drain")] =>
+    PUT "/v1/cluster/drain", DRAIN => leader async executors::drain, OPERATE_ALL,
+        [audit("cluster.drain", Details::Drain)] =>
         describe("drainMember", "Drain a member so that it gets no new runs, or undo the drain (not in CTS)")
             .about(
                 "Runs in progress on the member finish. The drain is replicated, so it survives member \
@@ -408,7 +413,7 @@ routes! {
             .ok::<InventoryBody>()
             .errors(&[400, 404]);
     POST "/v1/inventories/{inventory}/refresh", REFRESH_INVENTORY => leader async inventories::refresh, OPERATE_ALL,
-        [audit("inventory.refresh")] =>
+        [audit("inventory.refresh", Details::None)] =>
         describe("refreshInventory", "Poll an inventory now (not in CTS)")
             .about("The request body is ignored. Concurrent requests share one poll. Returns 500 if the poll fails.")
             .responds::<InventoryBody>(200, "The poll succeeded.")
@@ -418,7 +423,7 @@ routes! {
     GET "/v1/cluster/pause", GET_PAUSE => leader fn pause::show, READ, [stale, never_redirected] =>
         describe("getPause", "Check whether the cluster is paused (not in CTS)").ok::<PauseStatus>();
     POST "/v1/cluster/pause", PAUSE => leader async pause::pause, OPERATE_ALL,
-        [audit("cluster.pause"), never_redirected] =>
+        [audit("cluster.pause", Details::Pause), never_redirected] =>
         describe("pause", "Pause the cluster, or replace the current pause's reason and expiry (not in CTS)")
             .about(
                 "No runs start automatically, and runs in progress finish. Run requests return 409 unless \
@@ -426,7 +431,8 @@ routes! {
             .body::<PauseWanted>()
             .responds::<PauseStatus>(200, "The pause was committed.")
             .errors(&[409]);
-    POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_ALL, [audit("cluster.resume")] =>
+    POST "/v1/cluster/resume", RESUME => leader async pause::resume, OPERATE_ALL,
+        [audit("cluster.resume", Details::None)] =>
         describe("resume", "Resume the cluster and run each triggered task once (not in CTS)")
             .responds::<PauseStatus>(200, "The cluster is not paused.");
 
@@ -436,14 +442,16 @@ routes! {
             .responds::<Keyring>(200, "The keys.")
             .responds::<Failure>(409, "Cluster traffic is not encrypted.")
             .errors(&[501]);
-    POST "/v1/keyring/install", INSTALL_KEY => leader async keyring::install, ADMIN_ALL, [audit("keyring.install")] =>
+    POST "/v1/keyring/install", INSTALL_KEY => leader async keyring::install, ADMIN_ALL,
+        [audit("keyring.install", Details::Key)] =>
         describe("installKey", "Install a new key on every member for decryption")
             .body_schema("NewKey")
             .ok::<KeyringChanged>()
             .responds::<Failure>(409,
                 "The change would not be safe, or cluster traffic is not encrypted. Nothing changed.")
             .errors(&[501]);
-    POST "/v1/keyring/use", USE_KEY => leader async keyring::make_primary, ADMIN_ALL, [audit("keyring.use")] =>
+    POST "/v1/keyring/use", USE_KEY => leader async keyring::make_primary, ADMIN_ALL,
+        [audit("keyring.use", Details::Key)] =>
         describe("useKey", "Change the primary key that all members encrypt with")
             .flag("force", "Continue even if some connected members are not ready.")
             .body::<NamedKey>()
@@ -452,7 +460,8 @@ routes! {
             .responds::<Failure>(409,
                 "The change would not be safe, or cluster traffic is not encrypted. Nothing changed.")
             .errors(&[501]);
-    POST "/v1/keyring/remove", REMOVE_KEY => leader async keyring::remove, ADMIN_ALL, [audit("keyring.remove")] =>
+    POST "/v1/keyring/remove", REMOVE_KEY => leader async keyring::remove, ADMIN_ALL,
+        [audit("keyring.remove", Details::Key)] =>
         describe("removeKey", "Remove a key")
             .flag("force", "Continue even if some connected members are not ready.")
             .body::<NamedKey>()
@@ -474,7 +483,7 @@ routes! {
             .responds::<Object>(200, "The content.")
             .errors(&[404, 500, 501]);
     PUT "/v1/cluster/state/{name}", PUSH_STATE => state fn state::push, ADMIN_TASK,
-        [body(STATE_CONTENT), audit("state.push")] =>
+        [body(STATE_CONTENT), audit("state.push", Details::None)] =>
         describe("putState", "Replace a Terraform state")
             .query("force", json!({"type": "boolean"}), "Skip the checks of lineage and serial.")
             .body::<Object>()
@@ -496,18 +505,18 @@ routes! {
             .ok::<StateResources>()
             .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/restore", RESTORE_STATE => state fn state::restore, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE_LABEL), audit("state.restore")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.restore", Details::None)] =>
         describe("restoreState", "Restore an earlier state version")
             .query("version", json!({"type": "integer", "minimum": 0}), "A version number from the state history.").required()
             .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 423, 500, 501]);
     POST "/v1/cluster/state/{name}/dismiss", DISMISS_STATE => state fn state::dismiss, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE_LABEL), audit("state.dismiss")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.dismiss", Details::None)] =>
         describe("dismissState", "Clear a task's holds and warnings, and dismiss its unsaved states")
             .responds::<RequestId>(200, "The change was committed.")
             .errors(&[404, 409, 500, 501]);
     POST "/v1/cluster/state/{name}/move", MOVE_STATE => leader async state_move::move_to, ADMIN_TASK,
-        [body(STATE_BODY), label(STATE_LABEL), audit("state.move")] =>
+        [body(STATE_BODY), label(STATE_LABEL), audit("state.move", Details::Destination)] =>
         describe("moveState", "Move a Terraform state to another task name")
             .about(
                 "Resource addresses are updated to the new name, and older versions are deleted. Rejected \
@@ -517,7 +526,7 @@ routes! {
             .responds::<StatePushed>(200, "The change was committed.")
             .errors(&[404, 409, 500]);
     DELETE "/v1/cluster/state/{name}", DELETE_STATE => leader async state_move::delete, ADMIN_TASK,
-        [body(STATE_CONTENT), audit("state.delete")] =>
+        [body(STATE_CONTENT), audit("state.delete", Details::None)] =>
         describe("deleteState", "Delete a Terraform state with all its versions")
             .about("The resources are not destroyed. Rejected while the task is enabled or running.")
             .responds::<RequestId>(200, "The change was committed.")
@@ -526,14 +535,14 @@ routes! {
 
     // Snapshots. They have all states, and the hashes of the tokens.
     GET "/v1/snapshot", SAVE_SNAPSHOT => leader async snapshot::step, ADMIN_AUTH,
-        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save"), stream(StreamKind::Save)] =>
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.save", Details::None), stream(StreamKind::Save)] =>
         describe("saveSnapshot", "Save a snapshot of all cluster data")
             .about("A failed transfer ends short of its Content-Length. Encrypted values stay encrypted.")
             .flag("stale", "Use this agent's replica, even without a leader. It may be missing the latest writes.")
             .responds_with_bytes(200, "The file.")
             .errors(&[409, 500, 501]);
     PUT "/v1/snapshot", RESTORE_SNAPSHOT => leader async snapshot::step, ADMIN_AUTH,
-        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore"), stream(StreamKind::Restore)] =>
+        [body(SNAPSHOT_BODY), never_redirected, audit("snapshot.restore", Details::None), stream(StreamKind::Restore)] =>
         describe("restoreSnapshot", "Replace the cluster's data with a snapshot, and pause the cluster")
             .about("The restore is atomic. After a 504, it is unknown whether it took effect.")
             .restore_options()
@@ -541,7 +550,7 @@ routes! {
             .ok::<SnapshotRestored>()
             .errors(&[409, 500, 501]);
     POST "/v1/snapshot/check", CHECK_SNAPSHOT => leader async snapshot::check, ADMIN_AUTH,
-        [never_redirected, audit("snapshot.check")] =>
+        [never_redirected, audit("snapshot.check", Details::None)] =>
         describe("checkSnapshot", "Check whether a snapshot with this header can be restored, without changing anything")
             .restore_options()
             .body::<SnapshotHeader>()
@@ -551,7 +560,8 @@ routes! {
     // Tokens.
     GET "/v1/tokens", GET_TOKENS => leader fn tokens::list, ADMIN_AUTH =>
         describe("getTokens", "List tokens, without their secrets").ok::<Tokens>().errors(&[409]);
-    POST "/v1/tokens", CREATE_TOKEN => leader async tokens::create, ADMIN_AUTH, [audit("token.create")] =>
+    POST "/v1/tokens", CREATE_TOKEN => leader async tokens::create, ADMIN_AUTH,
+        [audit("token.create", Details::NewToken)] =>
         describe("createToken", "Create a token; its secret is only returned once")
             .body::<TokenWanted>()
             .responds::<TokenMade>(201, "Done.")
@@ -561,17 +571,18 @@ routes! {
         describe("getTokenSelf", "Read the caller's identity and permissions").ok::<TokenSelf>().errors(&[409]);
     ANY "/v1/tokens/self" => leader fn refusal::reject_on_leader, ADMIN_AUTH;
     POST "/v1/tokens/bootstrap", BOOTSTRAP_TOKEN => leader async tokens::bootstrap, ADMIN_AUTH,
-        [audit("token.bootstrap")] =>
+        [audit("token.bootstrap", Details::NewToken)] =>
         describe("bootstrapToken", "Create the first token, once, over admin.sock in an agent's data directory")
             .responds::<TokenMade>(201, "Done.")
             .errors(&[409]);
     ANY "/v1/tokens/bootstrap" => leader fn refusal::reject_on_leader, ADMIN_AUTH;
     GET "/v1/tokens/{accessor}", GET_TOKEN => leader fn tokens::show, ADMIN_AUTH =>
         describe("getToken", "Read a token").ok::<TokenText>().errors(&[404, 409]);
-    DELETE "/v1/tokens/{accessor}", REVOKE_TOKEN => leader async tokens::revoke, ADMIN_AUTH, [audit("token.revoke")] =>
+    DELETE "/v1/tokens/{accessor}", REVOKE_TOKEN => leader async tokens::revoke, ADMIN_AUTH,
+        [audit("token.revoke", Details::None)] =>
         describe("revokeToken", "Revoke a token").ok::<TokenRevoked>().errors(&[404, 409]);
     POST "/v1/tokens/{accessor}/rotate", ROTATE_TOKEN => leader async tokens::rotate, ADMIN_AUTH,
-        [audit("token.rotate")] =>
+        [audit("token.rotate", Details::None)] =>
         describe("rotateToken", "Rotate a token's secret").ok::<TokenMade>().errors(&[404, 409]);
     ANY "/v1/tokens/{accessor}" => leader fn refusal::reject_on_leader, ADMIN_AUTH, [slashes];
 

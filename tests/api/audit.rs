@@ -22,7 +22,7 @@ fn new_lines(path: &Path, before: usize) -> Vec<Value> {
 }
 
 fn site(agents: usize, block: impl Fn(&Path) -> String) -> (Site, PathBuf) {
-    let mut site = Site::new(agents, "lan", "10s", vec![Task::once("once"), Task::long("long")]);
+    let mut site = Site::new(agents, "calm", "10s", vec![Task::once("once"), Task::long("long")]);
     let trail = site.path().join("audit.log");
     site.shape.more = block(&trail);
     for number in 0..agents {
@@ -39,6 +39,14 @@ fn site(agents: usize, block: impl Fn(&Path) -> String) -> (Site, PathBuf) {
 
 fn file(path: &Path) -> String {
     format!("\naudit {{ file = \"{}\" }}\n", path.display())
+}
+
+/// Returns a route's audit action from the API reference, which is generated from the route table.
+fn documented_action(method: &str, path: &str) -> &'static str {
+    let heading = format!("`{} {path}`", method.to_uppercase());
+    let section = include_str!("../../docs/api.md").split("\n### ").find(|it| it.starts_with(&heading)).unwrap();
+    let action = section.lines().find_map(|line| line.strip_prefix("Audit action: `")?.strip_suffix("`."));
+    action.unwrap_or_else(|| panic!("{heading} has no audit action"))
 }
 
 #[test]
@@ -80,7 +88,8 @@ fn each_api_write_logs_one_audit_entry_and_ordinary_reads_log_none() {
             assert_eq!(line["who"], json!({"kind": "anonymous"}), "{line}");
             assert_eq!((line["agent"].as_str(), line["epoch"].as_u64()), (Some("a1"), Some(1)), "{line}");
             assert!(line["from"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
-            assert!(line["action"].as_str().unwrap().contains('.'), "{line}");
+            let action = if method == "patch" { "task.disable" } else { documented_action(method, path) };
+            assert_eq!(line["action"], action, "{line}");
             if let Ok(body) = serde_json::from_str::<Value>(&answer.body)
                 && let Some(id) = body["request_id"].as_str()
             {
@@ -90,8 +99,77 @@ fn each_api_write_logs_one_audit_entry_and_ordinary_reads_log_none() {
     }
     assert!(changes >= 10, "{changes} changes in the document");
     assert_eq!(last, ["/v1/cluster/leave"]);
+    site[0].send("POST", &last[0], None).unwrap();
+    assert_eq!(lines(&trail).pop().unwrap()["action"], documented_action("post", &last[0]));
     let text = std::fs::read_to_string(&trail).unwrap();
     assert!(!text.contains(SECRET), "{text}");
+    site.end();
+}
+
+#[test]
+fn successful_changes_are_audited_with_their_details() {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    let trail = site.path().join("audit.log");
+    site.shape.more = file(&trail) + "access { default = \"deny\" }\n";
+    site.shape.in_cluster = "executors = \"members\"".to_owned();
+    site.start_all();
+    let socket = format!("unix://{}", site[0].data().join("admin.sock").display());
+    let quorate = |command: &str| {
+        let mut quorate = test_support::quorate(&command.split(' ').collect::<Vec<_>>());
+        quorate.current_dir(site.path()).env("QUORATE_HTTP_ADDR", &socket).output().unwrap()
+    };
+    // Runs a command, and returns its audit line with the expected fields.
+    let audited = |command: &str, expected: Value| {
+        let before = lines(&trail).len();
+        let output = quorate(command);
+        assert!(output.status.success(), "{command}: {output:?}");
+        let found = new_lines(&trail, before);
+        let matches = |line: &&Value| expected.as_object().unwrap().iter().all(|(key, value)| line[key] == *value);
+        found.iter().find(matches).unwrap_or_else(|| panic!("{command}: no {expected} in {found:#?}")).clone()
+    };
+    let write = |name: &str, text: &str| std::fs::write(site.path().join(name), text).unwrap();
+    assert!(quorate("ready -wait=2m").status.success());
+
+    for (command, action) in [("token bootstrap", "token.bootstrap"), ("token create -role=read", "token.create")] {
+        assert!(audited(command, json!({"action": action}))["token"].is_string(), "{command}");
+    }
+    write("key", &test_support::new_key());
+    let key = audited("keyring install key", json!({"action": "keyring.install"}))["key"].take();
+    audited(&format!("keyring remove {}", key.as_str().unwrap()), json!({"action": "keyring.remove", "key": key}));
+
+    let module = site.path().join("module");
+    std::fs::create_dir(&module).unwrap();
+    write("module/main.tf", "variable \"services\" { type = any }\nresource \"terraform_data\" \"pool\" {}\n");
+    for (file, grace) in [("1.hcl", "1s"), ("2.hcl", "2s")] {
+        write(file, &format!(r#"task {{ name = "lb" module = "{}" grace = "{grace}" }}"#, module.display()));
+    }
+    let revision = |number: u64| json!({"revision": number});
+    for (command, action, field, value) in [
+        ("task create -auto-approve -task-file=1.hcl", "task.create", "task", json!("lb")),
+        ("task deploy -inspect -task-file=2.hcl", "task.inspect", "after", Value::Null),
+        ("task deploy -auto-approve -task-file=2.hcl", "task.deploy", "after", revision(2)),
+        ("task rollback -auto-approve lb", "task.rollback", "before", revision(2)),
+        (
+            "task terraform lb -- state list",
+            "task.terraform",
+            "after",
+            json!({"command": "state list", "exit_code": 0}),
+        ),
+        ("task disable lb", "task.disable", "before", json!({"enabled": true})),
+        ("task enable -auto-approve lb", "task.enable", "after", json!({"enabled": true})),
+        ("task delete -auto-approve lb", "task.delete", "task", json!("lb")),
+        ("state move -auto-approve lb edge", "state.move", "after", json!({"task": "edge"})),
+        ("pause -reason=repair", "cluster.pause", "after", json!({"reason": "repair", "duration": null})),
+        ("drain a2", "cluster.drain", "after", json!({"member": "a2", "drained": true})),
+        ("drain -off a2", "cluster.undrain", "after", json!({"member": "a2", "drained": false})),
+    ] {
+        audited(command, json!({"action": action, field: value}));
+    }
+
+    site[2].signal(Signal::KILL);
+    eventually("a3 is down and can be removed", || quorate("force-leave -auto-approve a3").status.success());
+    let line = lines(&trail).pop().unwrap();
+    assert_eq!((&line["action"], &line["after"]), (&json!("cluster.force-leave"), &json!({"member": "a3"})));
     site.end();
 }
 
@@ -225,7 +303,7 @@ fn a_required_audit_log_has_an_entry_before_and_after_each_change() {
 
 #[test]
 fn an_unwritable_audit_log_fails_startup_and_config_check() {
-    let mut site = Site::new(1, "lan", "10s", vec![Task::once("once")]);
+    let mut site = Site::new(1, "calm", "10s", vec![Task::once("once")]);
     site.shape.more = "\naudit { file = \"/nowhere/at/all/audit.log\" }\n".to_owned();
     site.configure(0);
     let config = site[0].config().display().to_string();

@@ -4,7 +4,7 @@ use quorate_agent::handle::{ApiRequest, RunMode};
 use quorate_core::access::{RequiredPermission, Role, Scope};
 
 use super::TABLE;
-use super::route::{BY_METHOD, Handler, Permission, Route, handler};
+use super::route::{Audit, BY_METHOD, Handler, Inspection, Permission, Route, handler};
 use crate::handlers::call::Call;
 use crate::handlers::path::percent_decode;
 use crate::handlers::query::values;
@@ -72,12 +72,12 @@ impl Operation {
 
     /// Whether the request only creates a plan, so that it can be canceled if the caller disconnects.
     pub(crate) fn is_inspection(&self, request: &ApiRequest) -> bool {
-        match self.action() {
-            Some("task.inspect") => true,
-            Some("task.create" | "task.update" | "task.deploy" | "task.rollback" | "task.upgrade" | "task.destroy") => {
+        match self.route.inspection {
+            Inspection::Never => false,
+            Inspection::Always => true,
+            Inspection::OnRequest | Inspection::OnRequestWithOwnAction => {
                 patch::run_mode(values(self.call(request).query, "run")) == Ok(RunMode::Inspect)
             }
-            _ => false,
         }
     }
 
@@ -98,9 +98,14 @@ impl Operation {
         }
     }
 
-    /// Returns the audit action name, or `None` for read-only and unsupported requests.
-    pub(crate) fn action(&self) -> Option<&'static str> {
-        self.route.audit_action.filter(|_| !self.path_param.trim_end_matches('/').contains('/'))
+    /// Returns how the route is audited, or `None` for ordinary reads and unsupported requests.
+    pub(crate) fn audit(&self) -> Option<Audit> {
+        self.route.audit.filter(|_| !self.path_param.trim_end_matches('/').contains('/'))
+    }
+
+    /// Whether the request is audited as an inspection instead of the change that it plans.
+    pub(crate) fn is_audited_as_inspection(&self, request: &ApiRequest) -> bool {
+        self.route.inspection == Inspection::OnRequest && self.is_inspection(request)
     }
 
     /// Returns the undecoded task name from the path.
@@ -279,10 +284,13 @@ mod tests {
             let operation = Operation::parse(method, &path.replace("{name}", "web"));
             // A snapshot contains every cluster secret, so reading one is audited. So is reading a task's history.
             let is_recorded = method != "GET" || ["/v1/snapshot", "/v1/tasks/{name}/history"].contains(&path);
-            assert_eq!(operation.action().is_some_and(|it| it.contains('.')), is_recorded, "{method} {path}");
+            assert_eq!(operation.audit().is_some_and(|it| it.action.contains('.')), is_recorded, "{method} {path}");
             assert_eq!(operation.task(), path.contains("{name}").then_some("web"), "{method} {path}");
         }
-        assert_eq!(Operation::parse("PUT", "/v1/cluster/state/web/").action(), Some("state.push"));
+        assert_eq!(
+            Operation::parse("PUT", "/v1/cluster/state/web/").audit().map(|audit| audit.action),
+            Some("state.push")
+        );
         let token = |path| Operation::parse("POST", path).token().map(str::to_owned);
         assert_eq!(token("/v1/tokens/1f2e/rotate").as_deref(), Some("1f2e"));
         assert_eq!(["/v1/tokens/bootstrap", "/v1/tokens", "/v1/tokens/"].map(token), [None, None, None]);
@@ -314,7 +322,12 @@ mod tests {
             ("DELETE", "/v1/tokens/self", "admin whole named", "/v1/tokens/self", true),
         ] {
             let it = Operation::parse(method, path);
-            let found = (words(&it.required_permission()), it.route.label, it.route.requires_leader(), it.action());
+            let found = (
+                words(&it.required_permission()),
+                it.route.label,
+                it.route.requires_leader(),
+                it.audit().map(|audit| audit.action),
+            );
             assert_eq!(found, (need.to_owned(), label, is_of_leader, None), "{method} {path}");
         }
     }

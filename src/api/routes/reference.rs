@@ -108,6 +108,9 @@ fn the_api_reference_page_is_up_to_date() {
             writeln!(details, "{}", escaped(description)).unwrap();
         }
         writeln!(details, "Status codes: {}.", statuses(operation)).unwrap();
+        if let Some(audit) = Operation::parse(&method, path).audit() {
+            writeln!(details, "Audit action: `{}`.", audit.action).unwrap();
+        }
         let parameters = operation.get("parameters").and_then(Value::as_array).into_iter().flatten();
         let parameters: Vec<String> = parameters.filter_map(|definition| parameter(&document, definition)).collect();
         if !parameters.is_empty() {

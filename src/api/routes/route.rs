@@ -24,8 +24,8 @@ pub(crate) struct Route {
     allows_slashes: bool,
     pub(super) permission: Permission,
     pub(crate) handler: Handler,
-    /// The name of the change in the audit trail.
-    pub(super) audit_action: Option<&'static str>,
+    pub(super) audit: Option<Audit>,
+    pub(super) inspection: Inspection,
     /// The path in metrics and in the audit trail. Fixed per route, so clients cannot raise label cardinality.
     pub(crate) label: &'static str,
     /// The format of its error responses.
@@ -83,6 +83,52 @@ pub(super) const ADMIN_ALL: Permission = Permission::AllTasks(Role::Admin);
 pub(super) const ADMIN_AUTH: Permission = Permission::Authenticated(Role::Admin);
 pub(super) const BY_METHOD: Permission = Permission::ByMethod;
 
+/// How the audit trail records a route's requests.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Audit {
+    pub(crate) action: &'static str,
+    pub(crate) details: Details,
+}
+
+/// What an audit line records besides the caller, the path parameter, the flags and the outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Details {
+    None,
+    /// Nothing, and the lines are rate-limited like denials, because the request only reads.
+    Read,
+    /// The name of the task in the request body.
+    NewTask,
+    /// Whether the task was and is enabled. The action becomes `task.enable` or `task.disable`.
+    Enabled,
+    /// The old and the new revision number.
+    Revisions,
+    /// The Terraform command and its exit code.
+    Command,
+    /// The reason and duration of a pause.
+    Pause,
+    /// The member in the request body.
+    Member,
+    /// The member, and whether it is drained. If not, the action becomes `cluster.undrain`.
+    Drain,
+    /// The task that a Terraform state moves to.
+    Destination,
+    /// The accessor of the new token.
+    NewToken,
+    /// The fingerprint of the gossip encryption key.
+    Key,
+}
+
+/// When a request only creates a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Inspection {
+    Never,
+    Always,
+    /// With `run=inspect`. Such a request is audited as `task.inspect`.
+    OnRequest,
+    /// With `run=inspect`. Such a request is audited under the route's own action.
+    OnRequestWithOwnAction,
+}
+
 /// What an agent does if no leader responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoLeaderPolicy {
@@ -123,7 +169,8 @@ impl Route {
             allows_slashes: false,
             permission,
             handler,
-            audit_action: None,
+            audit: None,
+            inspection: Inspection::Never,
             label: path,
             error_format: ErrorFormat::WithRequestId,
             body_limits: limits::BODY,
@@ -140,8 +187,12 @@ impl Route {
         Self { allows_slashes: true, ..self }
     }
 
-    pub(super) const fn audit(self, action: &'static str) -> Self {
-        Self { audit_action: Some(action), ..self }
+    pub(super) const fn audit(self, action: &'static str, details: Details) -> Self {
+        Self { audit: Some(Audit { action, details }), ..self }
+    }
+
+    pub(super) const fn inspects(self, inspection: Inspection) -> Self {
+        Self { inspection, ..self }
     }
 
     pub(super) const fn label(self, label: &'static str) -> Self {
@@ -236,11 +287,11 @@ pub(super) use handler;
 macro_rules! routes {
     ($(
         $method:ident $path:expr $(, $name:ident)? => $who:ident $form:tt $function:path, $permission:ident
-        $(, [$($column:ident $(($value:expr))?),*])? $(=> $description:expr)?;
+        $(, [$($column:ident $(($($value:expr),+))?),*])? $(=> $description:expr)?;
     )*) => {
         static TABLE: &[Route] = &[$(
             Route::new(stringify!($method), $path, handler!($who $form $function), $permission)
-                $($(.$column($($value)?))*)?
+                $($(.$column($($($value),+)?))*)?
         ),*];
 
         /// The routes that the CLI calls.

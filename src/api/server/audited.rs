@@ -18,7 +18,7 @@ use crate::handlers::error::{ErrorFormat, error, message};
 use crate::handlers::path::percent_decode;
 use crate::handlers::query::{flag, values};
 use crate::handlers::{executors, manual, members, patch, pause, state_move};
-use crate::routes::Operation;
+use crate::routes::{Audit, Details, Operation};
 use crate::{ApiContext, limits};
 
 /// Denials based on the caller, its address or its request rate. These are recorded even for reads.
@@ -49,6 +49,7 @@ struct Inner {
     handle: Handle,
     line: AuditLine,
     kind: RequestKind,
+    details: Details,
     error_format: ErrorFormat,
     /// The address of the client, if there is one.
     client: Option<IpAddr>,
@@ -84,9 +85,8 @@ impl PendingAuditLine {
     fn build(trail: &AuditTrail, handle: &Handle, operation: &Operation, request: &ApiRequest) -> Self {
         let Call { method, query, request_id, caller, error_format, .. } = operation.call(request);
         let flags = flags(query);
-        let moved_to =
-            (operation.action() == Some("state.move")).then(|| state_move::parse_target(query).ok()).flatten();
-        let (kind, action) = classify(operation, request);
+        let (kind, Audit { action, details }) = classify(operation, request);
+        let moved_to = (details == Details::Destination).then(|| state_move::parse_target(query).ok()).flatten();
         let cluster = handle.cluster();
         let line = AuditLine {
             time: clock::utc(),
@@ -119,6 +119,7 @@ impl PendingAuditLine {
             handle,
             line,
             kind,
+            details,
             error_format,
             client: None,
             new_value,
@@ -187,11 +188,11 @@ impl PendingAuditLine {
         line.error = SAFE_TEXT_STATUSES.contains(&response.status).then(|| message(&response.body)).flatten();
         if outcome == Outcome::Success {
             line.after = inner.new_value.take();
-            add_from_response(line, &response.body);
+            add_from_response(line, inner.details, &response.body);
         } else if let Some(stored_change) =
             serde_json::from_slice::<Value>(&response.body).unwrap_or_default().get("change")
         {
-            add_from_response(line, stored_change.to_string().as_bytes());
+            add_from_response(line, inner.details, stored_change.to_string().as_bytes());
         }
         if inner.kind == RequestKind::AuditedAction || inner.is_accepted {
             // The trail counts and reports lost lines.
@@ -215,42 +216,45 @@ impl Drop for PendingAuditLine {
 impl Inner {
     /// Adds data that only appears in the request body: the name of the created task, and the new value of a flag.
     async fn add_from_body(&mut self, body: &[u8]) {
-        match self.line.action.as_str() {
-            "task.create" | "task.inspect" if self.line.task.is_none() => {
+        match self.details {
+            Details::NewTask => {
                 let body: Option<Value> = serde_json::from_slice(body).ok();
                 self.line.task = body.and_then(|body| body["task"]["name"].as_str().map(str::to_owned));
             }
-            "task.update" => {
+            Details::Enabled => {
                 let Ok(enabled) = patch::parse_enabled(body) else { return };
-                if !self.line.flags.contains(&"run=inspect") {
-                    if enabled { "task.enable" } else { "task.disable" }.clone_into(&mut self.line.action);
-                    self.new_value = Some(object!({"enabled": enabled}));
-                    self.line.before = self.enabled().await.map(|enabled| object!({"enabled": enabled}));
-                }
+                if enabled { "task.enable" } else { "task.disable" }.clone_into(&mut self.line.action);
+                self.new_value = Some(object!({"enabled": enabled}));
+                self.line.before = self.enabled().await.map(|enabled| object!({"enabled": enabled}));
             }
-            "task.terraform" => {
+            Details::Command => {
                 self.line.after = manual::parse_command(body)
                     .ok()
                     .map(|command| object!({"command": command.redacted_command_line()}));
                 self.new_value.clone_from(&self.line.after);
             }
-            "cluster.pause" => {
+            Details::Pause => {
                 let Ok((reason, duration)) = pause::parse_request(body) else { return };
                 self.new_value = Some(
                     object!({"reason": reason, "duration": duration.map(quorate_core::definition::duration::show)}),
                 );
             }
-            "cluster.force-leave" => {
+            Details::Member => {
                 self.new_value = members::parse_request(body).ok().map(|it| object!({"member": it.as_str()}));
             }
-            "cluster.drain" => {
+            Details::Drain => {
                 let Ok((member, drained)) = executors::parse_request(body) else { return };
                 if !drained {
                     "cluster.undrain".clone_into(&mut self.line.action);
                 }
                 self.new_value = Some(object!({"member": member.as_str(), "drained": drained}));
             }
-            _ => {}
+            Details::None
+            | Details::Read
+            | Details::Revisions
+            | Details::Destination
+            | Details::NewToken
+            | Details::Key => {}
         }
     }
 
@@ -268,41 +272,47 @@ impl Inner {
     }
 }
 
-/// Classifies a request and returns its audit action name.
-fn classify(operation: &Operation, request: &ApiRequest) -> (RequestKind, &'static str) {
-    match operation.action() {
-        Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
-            if operation.is_inspection(request) =>
-        {
-            (RequestKind::AuditedAction, "task.inspect")
+/// Classifies a request and returns what its audit line records.
+fn classify(operation: &Operation, request: &ApiRequest) -> (RequestKind, Audit) {
+    match operation.audit() {
+        Some(Audit { details, .. }) if operation.is_audited_as_inspection(request) => {
+            // Nothing changes, so only the task's name is of interest.
+            let details = if details == Details::NewTask { details } else { Details::None };
+            (RequestKind::AuditedAction, Audit { action: "task.inspect", details })
         }
-        Some(action @ "task.history") => (RequestKind::AuditedRead, action),
-        Some(action) => (RequestKind::AuditedAction, action),
-        None if operation.is_read_only => (RequestKind::UnauditedRead, "read"),
-        None => (RequestKind::Unknown, "unknown"),
+        Some(audit) if audit.details == Details::Read => (RequestKind::AuditedRead, audit),
+        Some(audit) => (RequestKind::AuditedAction, audit),
+        None if operation.is_read_only => {
+            (RequestKind::UnauditedRead, Audit { action: "read", details: Details::None })
+        }
+        None => (RequestKind::Unknown, Audit { action: "unknown", details: Details::None }),
     }
 }
 
 /// Adds the token, key, revision or exit code that only appears in the response.
-fn add_from_response(line: &mut AuditLine, response: &[u8]) {
-    if let ("task.terraform", Some(after)) = (line.action.as_str(), &mut line.after) {
-        after["exit_code"] = serde_json::from_slice::<Value>(response).unwrap_or_default()["exit_code"].take();
-    }
-    if matches!(line.action.as_str(), "task.deploy" | "task.rollback") {
-        let response = serde_json::from_slice::<Value>(response).unwrap_or_default();
-        [line.before, line.after] =
-            ["from", "to"].map(|key| response.get(key).map(|number| object!({"revision": number})));
-    }
-    let creates_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
-    if !creates_token && !line.action.starts_with("keyring.") {
-        return;
-    }
-    let Ok(response) = serde_json::from_slice::<Value>(response) else { return };
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    if creates_token {
-        line.token = text(&response["token"]["accessor"]);
-    } else {
-        line.key = text(&response["fingerprint"]);
+fn add_from_response(line: &mut AuditLine, details: Details, response: &[u8]) {
+    let parse = || serde_json::from_slice::<Value>(response).unwrap_or_default();
+    match details {
+        Details::Command => {
+            if let Some(after) = &mut line.after {
+                after["exit_code"] = parse()["exit_code"].take();
+            }
+        }
+        Details::Revisions => {
+            let response = parse();
+            [line.before, line.after] =
+                ["from", "to"].map(|key| response.get(key).map(|number| object!({"revision": number})));
+        }
+        Details::NewToken => line.token = parse()["token"]["accessor"].as_str().map(str::to_owned),
+        Details::Key => line.key = parse()["fingerprint"].as_str().map(str::to_owned),
+        Details::None
+        | Details::Read
+        | Details::NewTask
+        | Details::Enabled
+        | Details::Pause
+        | Details::Member
+        | Details::Drain
+        | Details::Destination => {}
     }
 }
 
@@ -341,10 +351,10 @@ mod tests {
     #[test]
     fn audit_lines_have_the_token_accessor_or_key_fingerprint_but_no_secret() {
         let mut line = AuditLine { action: "token.create".to_owned(), ..AuditLine::sample() };
-        add_from_response(&mut line, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
+        add_from_response(&mut line, Details::NewToken, br#"{"token": {"accessor": "1f2e"}, "secret": "qrt_5"}"#);
         assert_eq!((line.token.as_deref(), line.to_json().contains("qrt_")), (Some("1f2e"), false));
         let mut line = AuditLine { action: "keyring.use".to_owned(), ..AuditLine::sample() };
-        add_from_response(&mut line, br#"{"fingerprint": "c3e0"}"#);
+        add_from_response(&mut line, Details::Key, br#"{"fingerprint": "c3e0"}"#);
         assert_eq!(line.key.as_deref(), Some("c3e0"));
     }
 
@@ -365,7 +375,7 @@ mod tests {
             ("/v1/tasks?run=inspect&run=now", "task.create"),
         ] {
             let request = ApiRequest::from_member(&member, "POST", target, Vec::new());
-            assert_eq!(classify(&Operation::from_forwarded(&request), &request).1, action, "{target}");
+            assert_eq!(classify(&Operation::from_forwarded(&request), &request).1.action, action, "{target}");
         }
     }
 }
