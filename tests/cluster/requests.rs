@@ -65,7 +65,8 @@ fn a_long_poll_returns_on_failover() {
     site.bootstrap();
     let api_client = site[2].api_client();
     let poll = move |index: u64| -> Cluster {
-        let path = format!("/status/cluster?index={index}&wait=10s");
+        // The client gives up long before this wait ends, so only a change can cause a response.
+        let path = format!("/status/cluster?index={index}&wait=10m");
         api_client.ask("GET", &path, Duration::from_secs(20)).unwrap().json()
     };
     let index = site.view(2).unwrap().index;
@@ -87,6 +88,6 @@ fn a_long_poll_returns_on_failover() {
         first - killed,
         last - killed
     );
-    assert!(view.index > index && first - killed < Duration::from_secs(9), "the change ended the wait, not the clock");
+    assert!(view.index > index);
     site.end();
 }

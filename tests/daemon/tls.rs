@@ -2,10 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use reqwest::{Certificate, Client, Identity};
 use test_support::certificates::{Use, issue, new_ca};
+use test_support::net::is_waiting;
 use test_support::{Sandbox, free_port, poll};
 
 const SERVER_ONLY: &str = "tls {\n  cert = \"server.pem\"\n  key = \"server.key\"\n}\n";
@@ -98,11 +99,8 @@ fn stalled_handshakes_do_not_delay_other_clients() {
     let sandbox = sandbox();
     let agent = sandbox.start(SERVER_ONLY);
     let resting: Vec<TcpStream> = (0..300).map(|_| TcpStream::connect(agent.addr).unwrap()).collect();
-    let started = Instant::now();
     assert_eq!(get(agent.addr, "/livez", Some("ca.pem"), None, &sandbox).unwrap().0, 200);
-    // An idle connection has five seconds for its handshake.
-    assert!(started.elapsed() < Duration::from_secs(4), "took {:?}", started.elapsed());
-    drop(resting);
+    assert!(is_waiting(&resting[299]), "the response came before the stalled handshakes timed out");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! The HTTP API over real sockets, with channels in place of the agent.
 #![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "tests measure on the real clock")]
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

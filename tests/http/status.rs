@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chrono::DateTime;
 use quorate::agent::access::Authorizer;
@@ -79,25 +79,19 @@ fn responses_for_an_unchanged_cluster_differ_only_in_request_id() {
 fn a_long_poll_returns_when_the_index_changes() {
     let agent = ApiServer::following();
     let addr = agent.addr;
-    let started = Instant::now();
-    let poll = std::thread::spawn(move || get(addr, "/v1/status/cluster?index=42&wait=30s"));
-    // The response is the same whether the poll or the change comes first.
+    // The client gives up long before this wait ends, so only the change can cause the response.
+    let poll = std::thread::spawn(move || get(addr, "/v1/status/cluster?index=42&wait=10m"));
+    assert_eq!(agent.get("/v1/status/cluster?index=42&wait=300ms").json()["index"], 42);
+    assert!(!poll.is_finished(), "a longer wait outlasts a shorter one");
     agent.change(|snapshot| snapshot.view.index = 43);
     assert_eq!(poll.join().unwrap().json()["index"], 43);
-    assert!(started.elapsed() < Duration::from_secs(10));
 }
 
 #[test]
 fn a_long_poll_returns_when_its_wait_time_expires() {
     let agent = ApiServer::following();
-    let started = Instant::now();
-    let answer = agent.get("/v1/status/cluster?index=42&wait=300ms");
-    assert_eq!(answer.json()["index"], 42);
-    assert!(started.elapsed() >= Duration::from_millis(300));
-    assert!(started.elapsed() < Duration::from_secs(5));
-    let started = Instant::now();
-    assert_eq!(agent.get("/v1/status/cluster?index=41&wait=30s").json()["index"], 42);
-    assert!(started.elapsed() < Duration::from_secs(5), "the index has passed 41 already");
+    assert_eq!(agent.get("/v1/status/cluster?index=42&wait=300ms").json()["index"], 42);
+    assert_eq!(agent.get("/v1/status/cluster?index=41&wait=10m").json()["index"], 42, "an old index does not wait");
 }
 
 #[test]
@@ -126,13 +120,13 @@ fn shutdown_answers_long_polls_and_is_quick_also_with_idle_and_slow_clients() {
     poll.write_all(b"GET /v1/status/cluster?index=42&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     // A response to a later request on another connection shows that the poll was read.
     assert_eq!(agent.get("/livez").status, 200);
-    let started = Instant::now();
     agent.shutdown.cancel();
     let mut answer = String::new();
     poll.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    agent.stop();
-    assert!(started.elapsed() < Duration::from_secs(5), "took {:?}", started.elapsed());
+    let stopping = std::thread::spawn(move || agent.stop());
+    test_support::eventually("the server stops while clients hold their connections", || stopping.is_finished());
+    stopping.join().unwrap();
     assert!(TcpStream::connect(addr).is_err(), "nobody listens any more");
 }
 

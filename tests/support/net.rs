@@ -13,6 +13,14 @@ pub struct Net {
     hosts: usize,
 }
 
+/// Whether the server has neither closed a connection nor sent anything on it.
+pub fn is_waiting(stream: &std::net::TcpStream) -> bool {
+    stream.set_nonblocking(true).unwrap();
+    let result = stream.peek(&mut [0]);
+    stream.set_nonblocking(false).unwrap();
+    result.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+}
+
 impl Net {
     /// Creates `hosts` hosts with the addresses 10.77.0.1, .2, ..
     pub fn new(hosts: usize) -> Self {
@@ -108,17 +116,6 @@ impl LoopbackNamespace {
     /// Returns the namespace name.
     pub fn name(&self) -> &str {
         &self.0
-    }
-
-    /// Bytes and packets that its loopback has carried, headers included, each counted once.
-    pub fn traffic(&self) -> (u64, u64) {
-        // The file shows the namespace of the thread that opens it.
-        let text = inside(&self.0, || {
-            std::fs::read_to_string("/proc/thread-self/net/dev").expect("read the counters of the loopback")
-        });
-        let line = text.lines().find_map(|line| line.trim().strip_prefix("lo:")).unwrap_or_default();
-        let mut fields = line.split_whitespace().map(|field| field.parse().unwrap_or(0));
-        (fields.next().unwrap_or(0), fields.next().unwrap_or(0))
     }
 }
 
