@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::{ChildStderr, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -143,14 +143,6 @@ impl Agent {
     pub fn start_as(&mut self, command: &mut Command) {
         assert!(self.is_stopped.swap(false, Ordering::Relaxed), "{} runs already", self.id);
         self.process = Some(Running::logging(command, self.namespace.as_deref(), &self.log_file()));
-    }
-
-    /// Starts the agent with its log on a pipe.
-    pub fn start_piped(&mut self) -> ChildStderr {
-        assert!(self.is_stopped.swap(false, Ordering::Relaxed), "{} runs already", self.id);
-        let mut command = self.start_command();
-        let process = Running::start(command.stdout(Stdio::null()).stderr(Stdio::piped()), self.namespace.as_deref());
-        self.process.insert(process).child().stderr.take().expect("the log")
     }
 
     /// Waits until the API responds and the guardian is known.

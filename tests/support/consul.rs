@@ -8,9 +8,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::files::repository;
 use crate::http::ApiClient;
 use crate::ports::free_port;
-use crate::programs::{fetch, isolated};
+use crate::programs::{capture_stdout, isolated};
 use crate::running::Running;
 use crate::wait::until;
 
@@ -211,6 +212,7 @@ impl Consul {
 
 /// Returns the binary in `CONSUL`, or else the one from `scripts/fetch-consul`.
 pub fn binary() -> &'static Path {
-    static PATH: LazyLock<PathBuf> = LazyLock::new(|| fetch("consul", &[]));
+    static PATH: LazyLock<PathBuf> =
+        LazyLock::new(|| capture_stdout(&mut Command::new(repository().join("scripts/fetch-consul"))).into());
     &PATH
 }

@@ -67,7 +67,7 @@ pub fn stderr(output: &Output) -> String {
 }
 
 /// The line that a command prints. The command must succeed.
-fn capture_stdout(command: &mut Command) -> String {
+pub(crate) fn capture_stdout(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "this test needs {command:?}: {}", stderr(&output));
     stdout(&output).trim().to_owned()
