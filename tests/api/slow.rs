@@ -13,7 +13,7 @@ const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const LIMIT: Duration = Duration::from_mins(3);
 
 fn single(more: &str) -> Site {
-    let mut site = Site::new(1, "lan", "10s", vec![Task::once("once")]);
+    let mut site = Site::new(1, "calm", "10s", vec![Task::once("once")]);
     more.clone_into(&mut site.shape.more);
     site.bootstrap();
     site

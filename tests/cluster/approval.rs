@@ -1,5 +1,5 @@
 //! Plans awaiting approval across failovers, with a real Terraform. Needs `terraform` or `tofu` on the PATH. Profile
-//! `lan`.
+//! `calm`.
 
 use std::path::PathBuf;
 
@@ -32,7 +32,7 @@ impl Net {
 
     /// `in_cluster` is added to the block `cluster`.
     fn found_in(in_cluster: &str, more: &str, resources: &[&str]) -> Self {
-        let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+        let mut site = Site::new(3, "calm", "5400ms", Vec::new());
         site.shape.in_cluster = String::from(in_cluster);
         let (module, made) = (site.path().join("module"), site.path().join("made"));
         std::fs::create_dir_all(&module).unwrap();

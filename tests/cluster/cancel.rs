@@ -1,4 +1,4 @@
-//! Runs that are canceled around a failover, and agents that stop during a run. Profile `lan`.
+//! Runs that are canceled around a failover, and agents that stop during a run. Profile `calm`.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn cancelled(site: &Site, number: usize, task: &str) -> String {
 
 #[test]
 fn a_run_is_cancelled_through_a_follower() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long"), Task::once("one")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::long("long"), Task::once("one")]);
     site.bootstrap();
     let answer = site[2].send("POST", "/v1/tasks/long/cancel", None).unwrap();
     assert_eq!(answer.status, 202, "{}", answer.body);
@@ -56,7 +56,7 @@ fn a_run_is_cancelled_through_a_follower() {
 
 #[test]
 fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
-    let mut site = Site::new(1, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(1, "calm", "5400ms", Vec::new());
     site.shape.more = "task {\n name = \"t\"\n command = [\"false\"]\n policy {\n base = \"10m\"\n }\n}\n".to_owned();
     site.bootstrap();
     let get = |path: &str| site[0].get(path).unwrap().json::<Value>();
@@ -73,7 +73,7 @@ fn the_log_of_a_run_that_ends_between_two_attempts_is_complete() {
 
 #[test]
 fn an_acknowledged_cancel_survives_an_immediate_leader_crash() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![slow_to_stop("long", "1s"), Task::once("one")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[1].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
@@ -95,7 +95,7 @@ fn an_acknowledged_cancel_survives_an_immediate_leader_crash() {
 
 #[test]
 fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::long("long")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::long("long")]);
     site.bootstrap();
     assert_eq!(site[0].send("POST", "/v1/tasks/long/cancel", None).unwrap().status, 202);
     cancelled(&site, 0, "long");
@@ -112,7 +112,7 @@ fn the_next_leader_runs_a_cancelled_task_that_was_enabled_in_a_pause() {
 
 #[test]
 fn the_next_leader_starts_a_run_queued_behind_a_canceled_one() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "1s")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![slow_to_stop("long", "1s")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[2].send("POST", "/v1/tasks/long/run", None).unwrap().status, 202);
@@ -131,7 +131,7 @@ fn the_next_leader_starts_a_run_queued_behind_a_canceled_one() {
 
 #[test]
 fn readyz_reports_stopping_until_the_active_run_exits() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![slow_to_stop("long", "4s")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![slow_to_stop("long", "4s")]);
     site.bootstrap();
     wait_slow_to_stop(&site, "a1");
     assert_eq!(site[0].get("/readyz").unwrap().status, 200);

@@ -1,4 +1,4 @@
-//! Deployments and rollbacks through a follower. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
+//! Deployments and rollbacks through a follower. Needs `terraform` or `tofu` on the PATH. Profile `calm`.
 
 mod checkout;
 mod idle_timeout;
@@ -239,7 +239,7 @@ resource "terraform_data" "note" {
 
 #[test]
 fn plans_are_delegated_when_the_leader_is_ineligible_for_the_task() {
-    let mut net = Net { site: Site::new(3, "lan", "3200ms", Vec::new()) };
+    let mut net = Net { site: Site::new(3, "calm", "5400ms", Vec::new()) };
     "executors = \"members\"".clone_into(&mut net.site.shape.in_cluster);
     net.site.bootstrap();
     net.site.wait_all_succeeded(0);

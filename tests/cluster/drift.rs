@@ -1,4 +1,4 @@
-//! Drift checks with a real Terraform, across a failover. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
+//! Drift checks with a real Terraform, across a failover. Needs `terraform` or `tofu` on the PATH. Profile `calm`.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -17,7 +17,7 @@ exec "$(command -v terraform || command -v tofu)" "$@"
 
 /// Three agents with one task that has been applied.
 fn applied(action: &str) -> Site {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let module = site.path().join("module");
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();

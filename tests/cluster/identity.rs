@@ -1,10 +1,10 @@
-//! Two agents with the same identity. Profile `lan`.
+//! Two agents with the same identity. Profile `calm`.
 
 use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_second_agent_with_a_taken_id_is_notified_and_exits() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let twin = site.add_as("a2", "twin");
     site.configure(twin);
@@ -23,7 +23,7 @@ fn a_second_agent_with_a_taken_id_is_notified_and_exits() {
 /// voters.
 #[test]
 fn a_second_agent_is_refused_again_although_the_first_has_just_restarted() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let twin = site.add_as("a1", "twin");
     site.configure(twin);
@@ -48,7 +48,7 @@ fn a_second_agent_is_refused_again_although_the_first_has_just_restarted() {
 
 #[test]
 fn a_second_agent_on_one_data_directory_is_refused_at_start() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let twin = site.add_as("a2", "twin");
     site.configure(twin);
@@ -92,7 +92,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
 
 #[test]
 fn an_old_copy_of_a_data_directory_is_refused_without_harm() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let (data, backup) = (site[1].data(), site.path().join("backup"));
     site[1].kill();

@@ -1,5 +1,5 @@
 //! Terraform's own commands on a task, and the destruction of its resources, through a follower. Needs `terraform` or
-//! `tofu` on the PATH. Profile `lan`.
+//! `tofu` on the PATH. Profile `calm`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -46,7 +46,7 @@ impl Net {
 
     /// Like `found`, with extra `blocks` in the configuration files.
     pub(crate) fn found_with(more: &str, blocks: &str) -> Self {
-        let mut net = Self { site: Site::new(3, "lan", "3200ms", Vec::new()) };
+        let mut net = Self { site: Site::new(3, "calm", "5400ms", Vec::new()) };
         let path = |name: &str| net.site.path().join(name).display().to_string();
         let module = MODULE.replace("RECORD", &path("made")).replace("NAMES", &path("names"));
         std::fs::create_dir_all(path("module")).unwrap();

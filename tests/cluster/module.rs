@@ -1,4 +1,4 @@
-//! A real Terraform module across a failover. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
+//! A real Terraform module across a failover. Needs `terraform` or `tofu` on the PATH. Profile `calm`.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ resource "terraform_data" "it" {
 
 #[test]
 fn the_next_leader_reuses_the_state_and_creates_no_duplicate_resources() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let (module, state, made) = (site.path().join("module"), site.path().join("state"), site.path().join("made"));
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();

@@ -1,4 +1,4 @@
-//! Notifications to an external receiver, across a failover. Profile `lan`.
+//! Notifications to an external receiver, across a failover. Profile `calm`.
 
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -44,7 +44,7 @@ fn ids(received: &Received, kind: &str) -> Vec<String> {
 
 /// A cluster that notifies this port. Its task fails unless the returned file exists.
 fn failing(port: u16) -> (Site, std::path::PathBuf) {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let flag = site.path().join("well");
     site.shape.more = format!(
         r#"
@@ -127,7 +127,7 @@ fn failures_are_reported_once_however_often_the_leader_changes() {
 #[test]
 fn each_member_outage_sends_down_and_alive_notifications() {
     let (port, received) = receiver();
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.shape.more =
         format!("notify \"ops\" {{\n on = [\"member\"]\n webhook = \"http://127.0.0.1:{port}/hook\"\n}}\n");
     site.bootstrap();

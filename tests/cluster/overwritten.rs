@@ -96,7 +96,7 @@ fn without_stored_modules_only_a_combined_module_and_config_edit_requires_a_relo
 
 /// Agents that have applied `5000kbit`. `keys`: more keys of the task.
 fn start(agents: usize, mode: Mode, keys: &str) -> Site {
-    let mut site = Site::new(agents, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(agents, "calm", "5400ms", Vec::new());
     let root = site.path().display().to_string();
     let program = site.path().join("terraform");
     fs::write(&program, TERRAFORM.replace("SITE", &root)).unwrap();

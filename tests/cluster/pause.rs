@@ -1,4 +1,4 @@
-//! Pausing the cluster. Profile `lan`.
+//! Pausing the cluster. Profile `calm`.
 
 use std::process::Output;
 
@@ -7,7 +7,7 @@ use test_support::{Site, Task, eventually};
 
 #[test]
 fn a_pause_survives_failover_and_each_task_catches_up_once() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("web")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("web")]);
     // One initial voter is enough, even if it is not the leader.
     site[2].launcher = ["sh", "-c", r#"exec "$@" -paused"#, "sh"].map(str::to_owned).into();
     site.start_all();

@@ -1,4 +1,4 @@
-//! Delegated runs as users see them: where a task runs, a drain, a task without an executor. Profile `lan`.
+//! Delegated runs as users see them: where a task runs, a drain, a task without an executor. Profile `calm`.
 
 use quorate::api::bodies::{ClusterTaskBody, ClusterTasksBody, ExecutorBody, Executors};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use test_support::{Site, eventually};
 
 /// Three agents with these tasks that share the runs. Each agent has its own label `site`.
 fn shared(tasks: &str) -> Site {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.shape.in_cluster = String::from("executors = \"members\"");
     for number in 0..3 {
         let mut shape = site.shape.clone();

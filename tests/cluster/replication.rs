@@ -13,7 +13,7 @@ fn names(site: &Site, number: usize) -> Vec<String> {
 
 #[test]
 fn task_disable_and_delete_through_a_follower_survive_failover() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag"), Task::once("gone")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick"), Task::once("flag"), Task::once("gone")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
     assert_eq!(site[2].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
@@ -33,7 +33,7 @@ fn task_disable_and_delete_through_a_follower_survive_failover() {
 
 #[test]
 fn task_flags_and_events_survive_killing_all_agents() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("flag")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick"), Task::once("flag")]);
     site.bootstrap();
     site.wait_all_succeeded(0);
     assert_eq!(site[0].send("PATCH", "/v1/tasks/flag", Some(&json!({"enabled": false}))).unwrap().status, 200);
@@ -61,7 +61,7 @@ fn events(site: &Site, number: usize, task: &str) -> Vec<String> {
 
 #[test]
 fn a_reload_updates_the_leaders_tasks_and_reports_followers_with_different_files() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick"), Task::once("old")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick"), Task::once("old")]);
     site.shape.more = String::new();
     site.bootstrap();
     let changed = SiteConfig { tasks: vec![Task::ticking("tick"), Task::once("new")], ..site.shape.clone() };

@@ -1,4 +1,4 @@
-//! Every agent runs the same revision of a module. Needs `terraform` or `tofu`, and `git`, on the PATH. Profile `lan`.
+//! Every agent runs the same revision of a module. Needs `terraform` or `tofu`, and `git`, on the PATH. Profile `calm`.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use test_support::{Site, eventually};
 
 #[test]
 fn only_an_edit_on_the_leader_or_an_upgrade_changes_the_revision() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let repository = site.path().join("repository");
     commit(&site, &repository, "old");
     let call = format!("module \"nested\" {{ source = \"git::file://{}?ref=main\" }}\n", repository.display());
@@ -128,7 +128,7 @@ fn run(site: &Site) -> Value {
 
 #[test]
 fn editing_an_outdated_module_copy_does_not_revert_the_revision() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let write = |site: &Site, agent: usize, text: &str| {
         let module = format!("variable \"services\" {{}}\n{}", resource(site, "it", text));
         put(&site[agent].dir.join("module/main.tf"), &module);
@@ -153,7 +153,7 @@ fn editing_an_outdated_module_copy_does_not_revert_the_revision() {
 
 #[test]
 fn a_failing_revision_suggests_the_rollback_command() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let block = |program: &str| format!("task {{\n name = \"net\"\n command = [\"{program}\"]\n}}\n");
     site.shape.more = block("/no/such/program");
     site.bootstrap();
@@ -179,7 +179,7 @@ fn check_out(site: &Site, limit: u32, unit: &str, more: &str) {
 
 /// A cluster that has applied `5000kbit`.
 fn site_with_limit(more: &str) -> Site {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.shape.more = r#"task { name = "net" module = "./module" variable_files = ["net.tfvars"] }"#.into();
     check_out(&site, 5000, "kbit", more);
     site.bootstrap();
@@ -307,7 +307,7 @@ fn a_module_edit_on_every_agent_is_no_obstacle_and_the_next_run_applies_it() {
 #[test]
 fn files_that_change_before_the_first_election_create_no_task_until_the_reload() {
     for module in ["module", "moved"] {
-        let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+        let mut site = Site::new(3, "calm", "5400ms", Vec::new());
         site.shape.more = r#"task { name = "net" module = "./module" variable_files = ["net.tfvars"] }"#.into();
         check_out(&site, 5000, "kbit", "");
         site.start(0);

@@ -169,7 +169,7 @@ fn an_output_that_contains_a_secret_is_usable_and_hidden_and_a_restart_keeps_the
 }
 
 fn found(agents: usize, tasks: &str) -> Site {
-    let mut site = Site::new(agents, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(agents, "calm", "5400ms", Vec::new());
     for (name, text) in [("fw", FIREWALL), ("lb", BALANCER), ("groups", GROUPS), ("pools", POOLS)] {
         fs::create_dir(site.path().join(name)).unwrap();
         fs::write(site.path().join(name).join("main.tf"), text).unwrap();

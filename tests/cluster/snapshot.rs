@@ -81,7 +81,7 @@ fn found_again(site: &mut Site, numbers: &[usize]) {
 
 #[test]
 fn a_new_cluster_resumes_from_a_snapshot_and_the_old_clusters_agents_stop() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::ticking("tick")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::ticking("tick")]);
     site.bootstrap();
     let (state, saved, bad) = (push(&site, "net", 5000), file(&site, "saved"), file(&site, "bad"));
     assert_eq!(parsed(&site.command(2, &["snapshot", "save", "-json", &saved]))["source"], "leader");
@@ -160,7 +160,7 @@ fn answer_of(mut stream: std::net::TcpStream) -> String {
 
 #[test]
 fn a_restore_whose_leader_dies_halfway_changes_nothing_and_can_be_repeated() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.bootstrap();
     let saved = file(&site, "saved");
     for task in ["a", "b", "c"] {
@@ -197,7 +197,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn an_encrypted_snapshot_can_be_saved_from_a_running_or_stopped_surviving_agent() {
-    let mut site = Site::new(2, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(2, "calm", "5400ms", Vec::new());
     let (key, stale, stopped) = (file(&site, "key"), file(&site, "stale"), file(&site, "stopped"));
     std::fs::write(&key, new_key()).unwrap();
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{key}\" }}");
@@ -237,7 +237,7 @@ fn an_encrypted_snapshot_can_be_saved_from_a_running_or_stopped_surviving_agent(
 #[test]
 fn a_snapshot_of_format_1_is_restored() {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrade/data/format-1.snap");
-    let mut site = Site::new(1, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(1, "calm", "5400ms", Vec::new());
     site.bootstrap();
     let shown = parsed(&offline(&["inspect", "-json", sample]));
     succeeds(&restore(&site, 0, &[sample]));

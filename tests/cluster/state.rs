@@ -1,4 +1,4 @@
-//! Terraform state stored in the cluster, with a real Terraform and no configured backend. Profile `lan`.
+//! Terraform state stored in the cluster, with a real Terraform and no configured backend. Profile `calm`.
 
 use serde_json::Value;
 use test_support::{Site, eventually};
@@ -24,7 +24,7 @@ resource "terraform_data" "slow" {
 "#;
 
 fn site(slow: u32) -> (Site, std::path::PathBuf) {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let (module, made) = (site.path().join("module"), site.path().join("made"));
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();

@@ -1,4 +1,4 @@
-//! Traces of runs, as a collector gets them: the protobuf is decoded with the messages of OpenTelemetry. Profile `lan`.
+//! Traces of runs, as a collector gets them: the protobuf is decoded with the messages of OpenTelemetry. Profile `calm`.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -94,7 +94,7 @@ resource "terraform_data" "it" {
 #[test]
 fn traces_cover_every_run_phase_and_failover() {
     let (port, collector) = collector();
-    let mut site = Site::new(3, "lan", "1h", vec![Task::long("long")]);
+    let mut site = Site::new(3, "calm", "1h", vec![Task::long("long")]);
     let module = site.path().join("module");
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();
@@ -204,7 +204,7 @@ task {{
 
 #[test]
 fn an_unresponsive_collector_does_not_block_runs_or_shutdown() {
-    let mut site = Site::new(1, "lan", "1h", vec![Task::ticking("tick")]);
+    let mut site = Site::new(1, "calm", "1h", vec![Task::ticking("tick")]);
     // Connections to this port are never accepted, so requests hang until they time out.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -37,7 +37,7 @@ fn runs(file: &std::path::Path) -> Vec<usize> {
 #[test]
 fn an_agent_missing_acl_permissions_is_reported_and_does_not_keep_leadership() {
     let consul = consul();
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let file = site.path().join("inputs");
     site.shape.more = format!("consul {{ address = \"{}\" }}\n{}", consul.address(), task(&file));
     for (number, token) in ["root", LIMITED, "root"].into_iter().enumerate() {

@@ -23,7 +23,7 @@ fn single_agent(sandbox: &Sandbox, env: &[(&str, &str)]) -> Agent {
 #[test]
 fn a_task_follows_consul_after_a_failover_and_a_restart() {
     let consul = Consul::start();
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.shape.more = "buffer_period { enabled = false }\n".to_owned();
     for number in 0..3 {
         site[number].env.push(("CONSUL_HTTP_ADDR".to_owned(), consul.address()));
@@ -69,7 +69,7 @@ fn a_single_agent_keeps_its_state_in_files_and_does_not_register() {
 #[test]
 fn a_cluster_that_needs_no_consul_is_ready_and_never_connects() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("t")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("t")]);
     for number in 0..3 {
         site[number].env.push(("CONSUL_HTTP_ADDR".to_owned(), silent.local_addr().unwrap().to_string()));
     }

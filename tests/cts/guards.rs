@@ -11,7 +11,7 @@ fn only_a_run_requested_after_instance_loss_overrides_a_guard_across_failover() 
     for id in ["w1", "w2"] {
         consul.register("web", id, "10.0.0.1");
     }
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     let (file, slow) = (site.path().join("inputs"), site.path().join("slow"));
     let command = json!(["sh", "-c", "echo $(cat) >> $0; while [ -e $1 ]; do sleep 0.1; done", file, slow]);
     site.shape.more = format!(
@@ -59,7 +59,7 @@ fn an_approval_overrides_a_guard_only_for_the_instance_loss_in_its_plan() {
     for id in ["w1", "w2", "w3"] {
         consul.register("web", id, "10.0.0.1");
     }
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     let module = site.path().join("module");
     fs::create_dir(&module).unwrap();
     let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { input = keys(var.services) }\n";
@@ -99,7 +99,7 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
     for id in ["w1", "w2"] {
         consul.register("web", id, "10.0.0.1");
     }
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     let module = site.path().join("module");
     fs::create_dir(&module).unwrap();
     let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { for_each = var.services }\n";

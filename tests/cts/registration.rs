@@ -115,7 +115,7 @@ fn tasks_still_run_when_consul_denies_registration() {
 #[test]
 fn a_second_agent_with_the_same_id_does_not_touch_the_registration() {
     let consul = Consul::start();
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     site.shape.more = format!("consul {{\n address = \"{}\"\n}}\n", consul.address());
     site.bootstrap();
     let port = json!(site[1].addr.port());

@@ -22,7 +22,7 @@ fn read(site: &Site, name: &str) -> String {
 /// Returns a cluster whose task `t` watches the service `web`. `DIR` in `keys` expands to the cluster's directory,
 /// where notifications are written to a file.
 fn site(consul: &Consul, keys: &str) -> Site {
-    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
     let notify = json!(["sh", "-c", "echo $QUORATE_NOTICE $QUORATE_TEXT >> DIR/notices"]);
     let text = format!(
         "consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\nnotify \"n\" {{ command = {notify} }}\n\

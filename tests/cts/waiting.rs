@@ -129,7 +129,7 @@ fn an_id_that_equals_its_service_name_stays_valid_across_a_failover() {
 
 fn found(agents: usize, consul: &Consul) -> Site {
     consul.register("web", "web-3", "10.0.0.3");
-    let mut site = Site::new(agents, "lan", "1h", Vec::new());
+    let mut site = Site::new(agents, "calm", "1h", Vec::new());
     site.shape.more = TASKS.replace("CONSUL", &consul.address()).replace("SITE", site.path().to_str().unwrap());
     site.bootstrap();
     assert_eq!(stdout(&quorate(&site, agents - 1, "task wait")), "Applied: balancer, dns\n");

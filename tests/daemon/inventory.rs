@@ -185,7 +185,7 @@ fn config_check_runs_the_program_only_on_request() {
 
 #[test]
 fn failover_skips_a_follower_that_cannot_poll_and_the_new_leader_polls_before_running() {
-    let (sandbox, mut site) = (Sandbox::new(), test_support::Site::new(3, "lan", "3200ms", Vec::new()));
+    let (sandbox, mut site) = (Sandbox::new(), test_support::Site::new(3, "calm", "5400ms", Vec::new()));
     prints(&sandbox, &json!([web("a")]));
     let dir = sandbox.path("");
     let dir = dir.display();
@@ -211,7 +211,7 @@ fn failover_skips_a_follower_that_cannot_poll_and_the_new_leader_polls_before_ru
 
 #[test]
 fn a_failover_during_an_outage_moves_the_leadership_only_once() {
-    let (sandbox, mut site) = (Sandbox::new(), test_support::Site::new(3, "lan", "3200ms", Vec::new()));
+    let (sandbox, mut site) = (Sandbox::new(), test_support::Site::new(3, "calm", "5400ms", Vec::new()));
     prints(&sandbox, &json!([web("a")]));
     let dir = sandbox.path("");
     let dir = dir.display();

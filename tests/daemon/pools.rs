@@ -82,7 +82,7 @@ fn failed_deployment(sandbox: &Sandbox, site: &Site, inventories: &[&str]) -> St
 }
 
 fn start() -> (Sandbox, Site) {
-    let (sandbox, mut site) = (Sandbox::new(), Site::new(3, "lan", "3200ms", Vec::new()));
+    let (sandbox, mut site) = (Sandbox::new(), Site::new(3, "calm", "5400ms", Vec::new()));
     list(&sandbox, "fra", &["f1"]);
     list(&sandbox, "ams", &["a1"]);
     site.shape.more = CONFIG.replace("DIR/", &sandbox.path("").to_string_lossy());

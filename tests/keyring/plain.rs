@@ -6,7 +6,7 @@ use crate::support::keyring;
 
 #[test]
 fn keyring_commands_on_an_unencrypted_cluster_explain_how_to_enable_encryption() {
-    let mut site = Site::new(3, "lan", "3200ms", vec![Task::once("once")]);
+    let mut site = Site::new(3, "calm", "5400ms", vec![Task::once("once")]);
     site.shape.key = None;
     site.bootstrap();
     let file = site.path().join("some.key");

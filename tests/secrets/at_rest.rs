@@ -79,7 +79,7 @@ fn restart(site: &mut Site, number: usize) {
 
 #[test]
 fn state_is_unreadable_on_disks_and_readable_by_any_leader_with_the_key() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let (module, made, keys) = (site.path().join("module"), site.path().join("made"), site.path().join("keys"));
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();
@@ -106,7 +106,7 @@ fn state_is_unreadable_on_disks_and_readable_by_any_leader_with_the_key() {
 
 #[test]
 fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();
     // Verify the search first: without `at_rest`, every disk contains all the strings.
@@ -147,7 +147,7 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
 
 #[test]
 fn keys_installed_at_runtime_encrypt_data_and_a_removed_key_is_no_longer_needed() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     // First in plaintext, then encrypted with the configured key.
     site.bootstrap();
     make_tasks(&site, 0);
@@ -200,7 +200,7 @@ fn keys_installed_at_runtime_encrypt_data_and_a_removed_key_is_no_longer_needed(
 
 #[test]
 fn an_agent_without_the_key_gives_up_leadership_and_raises_an_alarm() {
-    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let keys = site.path().join("keys");
     std::fs::write(&keys, KEYS[0]).unwrap();
     site.shape.in_cluster = format!("at_rest {{ key_file = \"{}\" }}", keys.display());
@@ -235,7 +235,7 @@ fn an_agent_without_the_key_gives_up_leadership_and_raises_an_alarm() {
 
 #[test]
 fn a_wrong_key_is_reported_and_loses_nothing_and_keys_are_rotated_by_a_list() {
-    let mut site = Site::new(1, "lan", "3200ms", Vec::new());
+    let mut site = Site::new(1, "calm", "5400ms", Vec::new());
     let (module, made, keys) = (site.path().join("module"), site.path().join("made"), site.path().join("keys"));
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();

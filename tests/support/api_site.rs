@@ -46,7 +46,7 @@ impl ApiSite {
         };
         let agents: Vec<Agent> = (0..count).map(agent).collect();
         let join: Vec<String> = agents.iter().map(|agent| agent.gossip.to_string()).collect();
-        let config = (count > 1).then(|| SiteConfig::new("access", count, "lan", "3200ms"));
+        let config = (count > 1).then(|| SiteConfig::new("access", count, "calm", "5400ms"));
         for agent in &agents {
             let (id, addr) = (&agent.id, agent.addr);
             let head = format!("id = \"{id}\"\nhttp_addr = \"{addr}\"\ndata_dir = \"data\"\nlog_level = \"DEBUG\"\n");
