@@ -272,8 +272,8 @@ fn the_tests_that_may_be_skipped_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let needs = fs::read_to_string(root.join("tests/needs.txt")).unwrap();
     let script = fs::read_to_string(root.join("scripts/lib/needs.sh")).unwrap().replace("\\\n", "");
-    let tools = script.lines().find_map(|line| line.trim().strip_prefix("tools ")).unwrap();
-    let tools: Vec<_> = tools.split_whitespace().filter_map(|tool| tool.split(':').next()).collect();
+    let tools = script.lines().filter_map(|line| line.trim().strip_prefix("tools "));
+    let tools: Vec<_> = tools.flat_map(str::split_whitespace).filter_map(|tool| tool.split(':').next()).collect();
     let packages = script.split_once("for package in ").and_then(|(_, rest)| rest.split_once(';')).unwrap().0;
     let mut wrong = Vec::new();
     for line in needs.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -284,19 +284,38 @@ fn the_tests_that_may_be_skipped_exist() {
         let known = script.contains(&format!("missing+=({need})"))
             || tools.contains(&need)
             || packages.split(' ').any(|it| it == need);
-        let dir = root.join("tests").join(binary);
-        let (module, test) = pattern.split_once("::").unwrap_or((pattern, pattern));
-        let files = [dir.with_extension("rs"), dir.join("main.rs"), dir.join(format!("{module}.rs"))];
-        let text: String = files.iter().filter_map(|file| fs::read_to_string(file).ok()).collect();
-        let exists = match pattern {
-            "*" => !text.is_empty(),
-            _ => text.contains(&format!("fn {test}(")) || text.contains(&format!("mod {test};")),
-        };
-        if !known || !exists {
+        if !known || !test_exists(binary, pattern) {
             wrong.push(line.to_owned());
         }
     }
     assert!(wrong.is_empty(), "tests/needs.txt names what is not there: {wrong:#?}");
+}
+
+#[test]
+fn the_tests_of_the_long_tier_exist() {
+    let is_valid = |line: &&str| match line.split(' ').collect::<Vec<_>>()[..] {
+        [binary, "*", count] => test_exists(binary, "*") && count.parse::<u32>().is_ok(),
+        [binary, pattern] => pattern != "*" && test_exists(binary, pattern),
+        _ => false,
+    };
+    let lines = include_str!("long.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let wrong: Vec<_> = lines.filter(|line| !is_valid(line)).collect();
+    assert!(wrong.is_empty(), "these lines of tests/long.txt are malformed or match no test: {wrong:#?}");
+}
+
+/// Whether a test binary has a test or module with this path. `*` stands for the whole binary.
+fn test_exists(binary: &str, pattern: &str) -> bool {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(binary);
+    if pattern == "*" {
+        return dir.is_dir() || dir.with_extension("rs").is_file();
+    }
+    let (files, name) = match pattern.rsplit_once("::") {
+        Some((module, name)) => (vec![dir.join(module.replace("::", "/")).with_extension("rs")], name),
+        None if dir.join(pattern).with_extension("rs").is_file() => return true,
+        None => (vec![dir.with_extension("rs"), dir.join("main.rs")], pattern),
+    };
+    let text: String = files.iter().filter_map(|file| fs::read_to_string(file).ok()).collect();
+    text.contains(&format!("fn {name}(")) || text.contains(&format!("mod {name};"))
 }
 
 /// A proof is `binary: test` in backticks. `unit` stands for the tests beside the code and those of the crate `proto`.

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Installs the test dependencies for scripts/test, and detects those that are unavailable on this machine.
 : "${work:?a directory for temporary files}"
+. scripts/lib/selection.sh
 
 say() { printf '\n== %s\n' "$*"; }
 
@@ -12,6 +13,10 @@ lacks() {
         [[ " ${missing[*]-} " == *" $need "* ]] && return 0
     done
     return 1
+}
+
+nothing_is_missing() {
+    [ "${#missing[@]}" = 0 ] || { echo "required, but missing on this machine: ${missing[*]}"; return 1; }
 }
 
 install() { # Debian packages, when they can be installed.
@@ -50,10 +55,22 @@ skip_python_launcher() {
     [ "$python" -ef "$(command -v python3)" ] || PATH=${python%/*}:$PATH
 }
 
+# Whether to fetch a large tool for the tier that `prepare` was called with.
+is_wanted() {
+    [ "$tier" = all ] || first_tier_needs "$1"
+}
+
+# Installs what the `first` tier or `all` tests need.
 prepare() {
+    local tier=$1
     [ "$(id -u)" = 0 ] || { missing+=(root); echo "not root: no network namespaces, no small file systems"; }
     tools curl git ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
-        dnsmasq:dnsmasq-base faketime chromium chromedriver:chromium-driver chromium-headless-shell
+        dnsmasq:dnsmasq-base faketime
+    if is_wanted chromium; then
+        tools chromium chromedriver:chromium-driver
+        # The browser tests prefer this smaller program, which Ubuntu does not package.
+        command -v chromium-headless-shell >/dev/null || install chromium-headless-shell
+    fi
     lacks python3 || skip_python_launcher
     if ! command -v terraform >/dev/null 2>&1 && ! command -v tofu >/dev/null 2>&1; then
         say "fetching OpenTofu"
@@ -64,7 +81,7 @@ prepare() {
         say "fetching Consul"
         if CONSUL=$(scripts/fetch-consul); then export CONSUL; else missing+=(consul); fi
     fi
-    if [ -z "${PROMTOOL:-}" ]; then
+    if is_wanted promtool && [ -z "${PROMTOOL:-}" ]; then
         say "fetching promtool"
         if PROMTOOL=$(scripts/fetch/promtool); then export PROMTOOL; else missing+=(promtool); fi
     fi
@@ -73,17 +90,18 @@ prepare() {
         scripts/fetch/linters >/dev/null || missing+=(python-linters)
     fi
     # The package test would fetch these tools while the browser tests wait for it. That test reports a tool that is unavailable.
-    scripts/fetch/helm >/dev/null 2>&1
-    scripts/fetch/kubernetes-validate >/dev/null 2>&1
+    ! is_wanted helm || scripts/fetch/helm >/dev/null 2>&1 || missing+=(helm)
+    ! is_wanted kubernetes-validate || scripts/fetch/kubernetes-validate >/dev/null 2>&1 || missing+=(kubernetes-validate)
     local package
     for package in actionlint biome lychee mdbook nomad vault opentofu \
         terraform-provider-archive terraform-provider-consul terraform-provider-null; do
-        scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
+        ! is_wanted "$package" || scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done
-    scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)
+    ! is_wanted newest-terraform || scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)
     # Without it, tests/dependencies.rs still checks licenses, sources and duplicates.
-    scripts/deny --fetch >/dev/null 2>&1 || { missing+=(cargo-deny); echo "cargo-deny is missing: scripts/deny builds it"; }
-    docker info >/dev/null 2>&1 || { missing+=(docker); echo "Docker is not reachable"; }
+    ! is_wanted cargo-deny || scripts/deny --fetch >/dev/null 2>&1 ||
+        { missing+=(cargo-deny); echo "cargo-deny is missing: scripts/deny builds it"; }
+    ! is_wanted docker || docker info >/dev/null 2>&1 || { missing+=(docker); echo "Docker is not reachable"; }
     # A kernel or a container may forbid namespaces although the programs are installed.
     if ! lacks root ip nft && ! namespaces >"$work/namespaces" 2>&1; then
         missing+=(namespaces)
@@ -130,13 +148,4 @@ controllers() {
 small_disk() {
     mkdir -p "$work/disk"
     mount -t tmpfs -o size=1m tmpfs "$work/disk" && umount "$work/disk"
-}
-
-# Prints the nextest filter for the tests that have one of these needs.
-tests_that_need() {
-    awk -v needs=" $* " '
-        /^[^#]/ && index(needs, " " $1 " ") {
-            printf "(%s & %s) | ", ($2 == "unit" ? "kind(lib)" : "binary(=" $2 ")"), ($3 == "*" ? "all()" : "test(/^" $3 "(::|$)/)")
-        }
-        END { print "none()" }' tests/needs.txt
 }
