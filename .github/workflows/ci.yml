@@ -1,14 +1,20 @@
-# CI runs scripts/test and nothing else.
+# CI runs both tiers of scripts/test and nothing else.
 name: ci
-on: [push, pull_request, workflow_call]
+on:
+  push:
+  pull_request:
+  workflow_call:
+    inputs:
+      require-tools:
+        description: Fail if a tool is missing, instead of skipping its tests.
+        type: boolean
 jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 40
+    env:
+      REQUIRE_TOOLS: ${{ inputs.require-tools && '1' || '' }}
     steps:
       - uses: actions/checkout@v4
-      # scripts/test fetches its other tools. Without these, it skips the check of advisories and builds its runner.
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-deny@0.19.0,cargo-nextest@0.9.132
+      - uses: ./.github/actions/tools
       - run: sudo -E env "PATH=$PATH" .ci/run

@@ -8,6 +8,8 @@ permissions:
 jobs:
   test:
     uses: ./.github/workflows/ci.yml
+    with:
+      require-tools: true
 
   package:
     runs-on: ubuntu-latest

@@ -1,0 +1,13 @@
+name: tools
+description: Installs what the test scripts cannot fetch themselves, or would have to compile.
+runs:
+  using: composite
+  steps:
+    - run: rustup toolchain install
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+    - uses: taiki-e/install-action@v2
+      with:
+        tool: cargo-deny@0.19.0,cargo-nextest@0.9.132
