@@ -1,6 +1,5 @@
 //! Tests the binary one agent at a time: startup validation and API responses.
 #![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod busy_agent;
 mod cancel;
