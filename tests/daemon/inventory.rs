@@ -26,6 +26,21 @@ task {
 "#;
 
 #[test]
+fn a_wait_accepts_the_id_of_an_instance_that_left_before_a_restart() {
+    let sandbox = Sandbox::new();
+    prints(&sandbox, &json!([web("a"), web("web")]));
+    let agent = sandbox.start(CONFIG);
+    until("the first run", || runs(&sandbox) == [2]);
+    assert!(quorate(&sandbox, &agent, &["task", "wait"]).status.success());
+    agent.stop();
+
+    prints(&sandbox, &json!([web("a")]));
+    let agent = sandbox.start(CONFIG);
+    let output = quorate(&sandbox, &agent, &["task", "wait", "-removed", "web"]);
+    assert_eq!((output.status.code(), runs(&sandbox)), (Some(0), vec![2, 1]), "{output:?}");
+}
+
+#[test]
 fn a_task_tracks_inventory_changes_and_keeps_the_last_result_when_polls_fail() {
     let sandbox = Sandbox::new();
     prints(&sandbox, &json!([web("a"), web("b")]));

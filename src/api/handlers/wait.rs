@@ -105,7 +105,7 @@ fn parse_poll(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult<WaitPol
 fn advice(hint: &Hint) -> String {
     match hint {
         Hint::CloseMatch(name) => format!("Did you mean '{name}'?"),
-        Hint::LikelyInvalid(problem) => format!("No instance has this ID yet, and {problem}."),
+        Hint::LikelyInvalid(problem) => format!("No known instance has this ID, and {problem}."),
     }
 }
 

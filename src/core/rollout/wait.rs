@@ -33,7 +33,7 @@ use self::pods::PodIndex;
 pub use self::pool::{LastListing, PoolQuery};
 pub use self::selection::select;
 use super::chain::has_instances;
-use crate::access::ScopedRoles;
+use crate::access::{Role, ScopedRoles};
 use crate::definition::{Data, Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
 use crate::ids::TaskName;
 
@@ -133,6 +133,13 @@ pub struct TaskWaitInfo<'a> {
     pub presence: Presence,
 }
 
+impl TaskWaitInfo<'_> {
+    /// Whether the task has inputs that this caller may not read.
+    fn hides_inputs_from(&self, roles: &ScopedRoles) -> bool {
+        !self.queries.is_empty() && !roles.allows_task(Role::Operate, &self.spec.name)
+    }
+}
+
 /// A task's progress toward the goal of a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitStage {
@@ -170,7 +177,7 @@ pub struct WaitStatus {
 pub enum Hint {
     /// A known instance, pod or allocation has this similar name.
     CloseMatch(String),
-    /// The name is invalid, unless an instance with this ID appears.
+    /// The name is invalid, unless it is the ID of an instance that this leader has not seen.
     LikelyInvalid(InstanceArgError),
 }
 
@@ -199,6 +206,8 @@ pub struct Waits {
     freshness: QueryFreshness,
     departures: Departures,
     pods: PodIndex,
+    /// When this leader took over tasks that had already run. It does not know which instances left before then.
+    failover_at: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -225,6 +234,11 @@ struct FreshPoint {
 }
 
 impl Waits {
+    /// Records that this agent became the leader of tasks that had already run.
+    pub fn record_failover(&mut self, now: Duration) {
+        self.failover_at = Some(now);
+    }
+
     /// Records that the response to a query changed.
     pub fn record_result(&mut self, query: &Query, before: Option<&Data>, after: &Data, now: Duration) {
         self.freshness.record_change(query, now);
@@ -303,7 +317,7 @@ impl Waits {
         {
             name.check_unique(tasks, !wants_added, &request.roles)?;
             if !instance_matches.is_seen() {
-                hint = self.check_unmatched(name, request, candidates)?;
+                hint = self.check_unmatched(name, request, tasks, candidates, now)?;
             }
         }
         let status = WaitStatus { tasks: stages, is_seen: instance_matches.is_seen() || request.was_seen, hint };

@@ -242,6 +242,9 @@ impl Tasks {
         self.scheduler.lease = Some(epoch);
         // Tickets must be unique across leaders.
         self.last_ticket = self.last_ticket.max(epoch.0.wrapping_shl(32));
+        if self.task_states.iter().any(|task_state| task_state.history.latest().is_some()) {
+            self.sources.waits.record_failover(at.mono);
+        }
         self.failover().begin(unfinished_runs, at);
     }
 

@@ -117,9 +117,7 @@ impl InstanceName {
         let current = tasks.iter().flat_map(|task| task.listed.iter().chain(&task.applied)).copied();
         let matching: Vec<&Instance> = current.chain(departed.map(|(_, instance)| instance)).collect();
         let is_address = self.ip.is_some() || matching.iter().any(|it| !self.is_id_of(it) && !self.is_workload_of(it));
-        let is_forbidden =
-            |task: &&TaskWaitInfo<'_>| !task.queries.is_empty() && !roles.allows_task(Role::Operate, &task.spec.name);
-        if is_address && let Some(task) = tasks.iter().find(is_forbidden) {
+        if is_address && let Some(task) = tasks.iter().find(|task| task.hides_inputs_from(roles)) {
             return Err(WaitError::AddressHidden(task.spec.name.clone()));
         }
         let services = matching.iter().map(|it| it.name.clone()).collect_set();

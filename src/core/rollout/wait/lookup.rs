@@ -1,13 +1,17 @@
 //! Looks up a caller's argument among all instances and pods that the selected tasks know.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
 use super::argument_errors::close_match;
 use super::instance::workloads;
-use super::{Goal, Hint, InstanceArgError, InstanceName, WaitError, WaitPoll, Waits};
+use super::{Goal, Hint, InstanceArgError, InstanceName, TaskWaitInfo, WaitError, WaitPoll, Waits};
 use crate::definition::{Instance, Query, SourceId};
+
+/// How long after a failover callers may still wait for an instance that only the previous leader saw.
+const FAILOVER_GRACE: Duration = Duration::from_hours(1);
 
 /// What a caller's argument can refer to.
 #[derive(Debug, Default)]
@@ -23,6 +27,13 @@ pub struct Candidates<'a> {
 impl Candidates<'_> {
     fn sources(&self) -> BTreeSet<SourceId> {
         self.queries.iter().map(|query| query.source()).collect_set()
+    }
+
+    /// Whether a service that uses node names as instance IDs has no instance on this node.
+    fn may_have_left_node(&self, node: &str) -> bool {
+        let on_node = self.instances.iter().filter(|it| it.node.eq_ignore_ascii_case(node));
+        let remaining_services: BTreeSet<&str> = on_node.map(|it| it.name.as_str()).collect_set();
+        self.instances.iter().any(|it| it.id == it.node && !remaining_services.contains(it.name.as_str()))
     }
 }
 
@@ -59,7 +70,9 @@ impl Waits {
         &self,
         name: &InstanceName,
         request: &WaitPoll,
+        tasks: &[TaskWaitInfo<'_>],
         candidates: &Candidates<'_>,
+        now: Duration,
     ) -> Result<Option<Hint>, WaitError> {
         if request.was_seen || name.is_known_pod() || name.is_ip() {
             return Ok(None);
@@ -73,11 +86,18 @@ impl Waits {
             && candidates.tasks.contains(&text.as_str())
             && !candidates.queries.iter().any(|query| query.may_list(&text));
         let group_error = candidates.instances.iter().find_map(|it| InstanceArgError::from_group_name(&text, it));
+        let wants_added = matches!(request.goal, Goal::Added(_));
+        // An instance may be named after its service or node. This leader has not seen one that is not passing yet, or
+        // that left before its term.
+        let may_be_id = |error| {
+            wants_added
+                || error != InstanceArgError::Task && self.failover_at.is_some_and(|at| now < at + FAILOVER_GRACE)
+                || error == InstanceArgError::Node && candidates.may_have_left_node(&text)
+        };
         match group_error.or(is_task.then_some(InstanceArgError::Task)) {
-            // An instance that is not passing yet is not listed, and its ID may be the name of its service or node.
-            Some(error) if matches!(request.goal, Goal::Added(_)) => Ok(Some(Hint::LikelyInvalid(error))),
+            Some(error) if may_be_id(error) => Ok(Some(Hint::LikelyInvalid(error))),
             Some(error) => Err(WaitError::NotAnInstance(text, error)),
-            None if matches!(request.goal, Goal::Added(_)) => Ok(None),
+            None if wants_added || tasks.iter().any(|task| task.hides_inputs_from(&request.roles)) => Ok(None),
             None => Ok(self.close_match(&text, candidates).map(Hint::CloseMatch)),
         }
     }

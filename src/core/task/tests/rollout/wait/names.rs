@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
+use crate::access::{AccessRules, AnonymousPolicy, Identity, TokenTable};
 use crate::definition::PodEndpoint;
 use crate::rollout::wait::{Hint, InstanceArgError};
 
@@ -104,6 +105,49 @@ fn only_pods_of_the_selected_tasks_are_suggested() {
     assert_eq!(world.wait_status(&removed("vault1")).unwrap().hint, None);
 }
 
+#[test]
+fn a_new_leader_accepts_names_that_may_be_the_ids_of_instances_that_it_never_saw() {
+    let mut world = balancer("a:1");
+    world.lose();
+    world.lead(2);
+    world.place(&[("web", "a", "n1")]);
+    let names =
+        [("web", InstanceArgError::Service), ("n1", InstanceArgError::Node), ("n1:1", InstanceArgError::NameWithPort)];
+    for (text, mistake) in names {
+        let status = world.wait_status(&removed(text)).unwrap();
+        assert_eq!((status.is_done(), status.is_seen, status.hint), (true, false, Some(Hint::LikelyInvalid(mistake))));
+    }
+    assert!(["a,b", "lb"].iter().all(|text| world.wait_status(&removed(text)).is_err()));
+    world.pass(3600.0);
+    for (text, mistake) in names {
+        assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
+    }
+}
+
+#[test]
+fn a_node_name_is_accepted_if_a_service_that_names_instances_after_nodes_is_not_on_that_node() {
+    let mut world = balancer("a:1");
+    world.place(&[("api", "a", "n2"), ("web", "n1", "n1"), ("web", "b", "n3")]);
+    assert_eq!(world.open(&removed("n2")), DONE);
+    assert_eq!(
+        world.wait_status(&removed("n3")),
+        Err(WaitError::NotAnInstance("n3".to_owned(), InstanceArgError::Node))
+    );
+}
+
+#[test]
+fn the_read_role_gets_no_close_matches() {
+    let rules = AccessRules { default: AnonymousPolicy::Read, open: [].into(), certificates: Vec::new() };
+    let (_, roles) = rules.authenticate(&Identity::Anonymous, &TokenTable::default(), 0).unwrap();
+    let mut world = balancer("web-10.0.0.1:1");
+    world.pods("shop-1=web-10.0.0.1");
+    for text in ["web-", "shop"] {
+        assert!(matches!(world.wait_status(&removed(text)).unwrap().hint, Some(Hint::CloseMatch(_))));
+        let status = world.wait_status(&WaitPoll { roles: roles.clone(), ..removed(text) }).unwrap();
+        assert_eq!((status.is_done(), status.hint), (true, None));
+    }
+}
+
 fn balancer(instances: &str) -> World {
     let mut world = chain(&["lb"]);
     world.register(instances);
@@ -116,6 +160,17 @@ fn removed(text: &str) -> WaitPoll {
 }
 
 impl World {
+    /// Lists and applies instances, each given by its service, ID and node.
+    fn place(&mut self, instances: &[(&str, &str, &str)]) {
+        let instance = |&(name, id, node): &(&str, &str, &str)| Instance {
+            name: name.to_owned(),
+            node: node.to_owned(),
+            ..listed(&format!("{id}:1")).instances()[0].clone()
+        };
+        self.data(&service("web"), Data::Services(instances.iter().map(instance).collect::<Vec<_>>().into()));
+        self.apply_all();
+    }
+
     /// Reports endpoints, each written as `pod=instance`. A leading `!` marks one that is not ready.
     fn pods(&mut self, text: &str) {
         let endpoint = |(pod, instance): (&str, &str)| PodEndpoint {
