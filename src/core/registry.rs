@@ -59,7 +59,7 @@ pub use self::task_revision::{Rejection, TaskRevision};
 use crate::definition::TaskSpec;
 use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rules::{Rule, Rules};
-use crate::task::TaskName;
+use crate::task::{TaskName, definition_features};
 
 /// The tasks by name. Copies share their memory, so a change after a snapshot does not copy the other tasks.
 pub type TasksByName = rpds::RedBlackTreeMapSync<TaskName, Arc<Task>>;
@@ -83,6 +83,16 @@ pub struct LeaderInfo {
     /// Whether the cluster stores modules. If not, each agent runs its own files, so the leader's files always take
     /// effect.
     pub stores_modules: bool,
+    /// The cluster version whose agents must be able to read each revision. `None` if the cluster does not store the
+    /// definitions from configuration files.
+    pub reader_version: Option<u8>,
+}
+
+impl LeaderInfo {
+    /// Whether a revision may have this definition. One unreadable revision makes its whole task unreadable.
+    pub fn may_store(&self, spec: &TaskSpec) -> bool {
+        self.reader_version.is_none_or(|version| definition_features(spec).all(|feature| feature.since() <= version))
+    }
 }
 
 /// Why a registry change was rejected. Nothing changed.

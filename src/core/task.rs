@@ -83,6 +83,7 @@ pub use output::{ExecutorOptions, Inputs, Level, Log, Outcome, StartAttempt, Tas
 pub use report::TaskReport;
 pub use run_kind::RunKind;
 pub use scheduler::SchedulerSettings;
+pub(crate) use scheduler::definition_features;
 pub use seen_names::{NewQueries, SeenNames, SeenNamesByQuery};
 pub use task_state::Moment;
 pub use tasks::{AdoptedRun, PendingCancellation, PreviousRunWait, TaskError, Tasks};

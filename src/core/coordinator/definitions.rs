@@ -45,6 +45,8 @@ pub(super) struct Definitions {
     reports: BTreeMap<String, FilesReport>,
     /// Whether the cluster stores revisions that contain the entire task definition.
     stores_full_revisions: bool,
+    /// The stored cluster version at which the pending changes were last evaluated.
+    cluster_version: u8,
     /// The tasks that are still stored in the format used before cluster version 7.
     legacy_tasks: BTreeMap<TaskName, LegacyTask>,
     /// The tasks in `legacy_tasks` that the previous leader may have defined differently.
@@ -79,7 +81,8 @@ pub(super) fn leader_info(state: &State) -> LeaderInfo {
     let epoch = state.recorder.epoch().unwrap_or_default().0;
     let origin = RevisionOrigin { agent: agents.leader.clone(), instance, epoch, at, cause: RevisionCause::First };
     let may_store = state.view.version.allows(Feature::Revisions) || state.term.definitions.stores_full_revisions;
-    LeaderInfo { agents, origin, stores_modules: may_store && !uses_local_config(state) }
+    let reader_version = state.term.definitions.stores_full_revisions.then_some(state.view.version.stored);
+    LeaderInfo { agents, origin, stores_modules: may_store && !uses_local_config(state), reader_version }
 }
 
 /// Whether the cluster version allows this leader to store revisions that contain the entire task definition.
@@ -102,6 +105,11 @@ pub(super) fn handle_view(state: &mut State) {
         state.term.definitions.legacy_tasks.keys().for_each(|name| state.registry.mark_changed(name));
         migration::confirm_from_reports(state);
         store_reporters(state);
+    }
+    let definitions = &mut state.term.definitions;
+    if definitions.stores_full_revisions && definitions.cluster_version < state.view.version.stored {
+        definitions.cluster_version = state.view.version.stored;
+        state.reconciler(&leader_info(state)).handle_version_raised();
     }
 }
 
@@ -355,7 +363,9 @@ fn write(RegistryChange { name, before }: &RegistryChange, state: &mut State) {
     let is_incomplete = migration::is_incomplete(name, state);
     let leader = leader_info(state);
     let definitions = &mut state.term.definitions;
-    let entries = if is_incomplete || !definitions.stores_full_revisions {
+    let is_too_new =
+        definitions.legacy_tasks.contains_key(name) && task.revisions.iter().any(|it| !leader.may_store(&it.spec));
+    let entries = if is_incomplete || is_too_new || !definitions.stores_full_revisions {
         let instance = (leader.stores_modules && !is_incomplete).then_some(leader.origin.instance.as_str());
         definitions.legacy_tasks.entry(name.clone()).or_default().write(name, &mut task, instance)
     } else if let Some(legacy_task) = definitions.legacy_tasks.remove(name) {

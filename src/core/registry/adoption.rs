@@ -156,6 +156,12 @@ impl Adoption {
         (!missing.is_empty()).then_some((agent, missing))
     }
 
+    /// Returns the leader's definition of a task if it is a pending change that waits for no other agent.
+    pub fn due_definition<'a>(registry: &'a TaskRegistry, name: &str, agents: &Agents) -> Option<&'a TaskSpec> {
+        let is_due = registry.tasks.get(name)?.record.pending_changes.is_due(agents);
+        if is_due { registry.local_config.spec(name) } else { None }
+    }
+
     /// Returns the tasks whose files on `agent` are not in effect, each with the agents that have different files.
     pub fn pending_tasks(registry: &TaskRegistry, agent: &str, agents: &Agents) -> BTreeMap<TaskName, Vec<String>> {
         let lagging_agents = |task: &Task| {

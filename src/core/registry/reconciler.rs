@@ -71,6 +71,14 @@ impl<'a> Reconciler<'a> {
         }
     }
 
+    /// Re-evaluates all tasks after the cluster version is raised, because more of them may be stored now.
+    pub fn handle_version_raised(&mut self) {
+        for name in self.registry.tasks.clone().keys() {
+            self.registry.mark_changed(name);
+            self.decide_and_apply(name, &self.leader.agents.leader);
+        }
+    }
+
     /// Applies the leader's reloaded configuration and modules, and retries the revisions that failed validation.
     pub fn reload(&mut self, specs: Vec<TaskSpec>, module_scans: ModuleScans) {
         let old_registry = self.registry.clone();
@@ -139,7 +147,10 @@ impl<'a> Reconciler<'a> {
         }
         let decision = self.adoption_context(name).decide_for_leader_only();
         self.apply(name, &decision);
-        self.assume_all_have_local_config(name);
+        // Files that wait for the cluster version must still count as a change.
+        if decision != Decision::Ignore(IgnoreReason::ClusterVersion) {
+            self.assume_all_have_local_config(name);
+        }
         decision
     }
 
@@ -180,11 +191,30 @@ impl<'a> Reconciler<'a> {
         if !was_settled {
             self.handle_event(name, Event::Decided);
         }
+        self.drop_unreadable_revisions(name);
         decision
+    }
+
+    /// Drops the replaced revisions that never ran because they need a higher cluster version. They come from release
+    /// 0.5.0, or from before the cluster stored definitions.
+    fn drop_unreadable_revisions(&mut self, name: &TaskName) {
+        let task = self.registry.entry(name);
+        for revision in task.revisions.iter().rev().skip(1) {
+            let number = revision.number;
+            if number != task.record.current && !task.has_succeeded(number) && !self.leader.may_store(&revision.spec) {
+                self.registry.edit(name, self.leader.origin.at, |task| {
+                    task.revisions.retain(|it| it.number != number);
+                    task.record.outcomes.remove(&number);
+                });
+            }
+        }
     }
 
     /// Updates the registry if the decision is that files take effect.
     fn apply(&mut self, name: &TaskName, decision: &Decision) {
+        if *decision == Decision::Ignore(IgnoreReason::ClusterVersion) {
+            warn!(task = name.as_str(), "the task's configuration stays pending until the cluster version is raised");
+        }
         let Decision::Adopt(files, effect) = decision.clone() else { return };
         match effect {
             AdoptionEffect::Revise { revision, with_definition } => {

@@ -4,6 +4,7 @@
 mod adoption;
 mod rollback;
 mod variants;
+mod version;
 
 use super::*;
 use crate::definition::spec::{Condition, TerraformWork, Work};

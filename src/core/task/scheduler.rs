@@ -56,6 +56,19 @@ pub(super) struct Scheduler {
     rng: StdRng,
 }
 
+/// Returns the features that an agent must support to read and run this definition.
+pub(crate) fn definition_features(spec: &TaskSpec) -> impl Iterator<Item = Feature> {
+    let features = [
+        (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
+        (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
+        (spec.run.review.is_on(), Feature::Approval),
+        (spec.condition.has_multiple_blocks(), Feature::RepeatedConditions),
+        (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
+        (spec.inventory_queries().next().is_some(), Feature::Inventory),
+    ];
+    features.into_iter().filter_map(|(is_needed, feature)| is_needed.then_some(feature))
+}
+
 impl Scheduler {
     pub(super) fn new(settings: SchedulerSettings, seed: [u8; 32]) -> Self {
         Self {
@@ -78,19 +91,9 @@ impl Scheduler {
     /// Checks that the cluster version allows the runs of this task.
     pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), VersionTooOld> {
         let needs_delegation = self.assigner.as_ref().is_some_and(|it| !it.may_run_locally(&spec.run.run_on));
-        let required_features = [
-            (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
-            (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
-            (spec.run.review.is_on(), Feature::Approval),
-            (spec.condition.has_multiple_blocks(), Feature::RepeatedConditions),
-            (spec.inventory_queries().any(|query| !query.filter.is_empty()), Feature::InventoryFilter),
-            (spec.inventory_queries().next().is_some(), Feature::Inventory),
-            (needs_delegation, Feature::Delegation),
-        ];
-        required_features
-            .into_iter()
-            .filter(|(is_needed, _)| *is_needed)
-            .try_for_each(|(_, feature)| self.version.require(feature))
+        definition_features(spec)
+            .chain(needs_delegation.then_some(Feature::Delegation))
+            .try_for_each(|feature| self.version.require(feature))
     }
 
     /// Returns the assigner, if delegation is enabled.

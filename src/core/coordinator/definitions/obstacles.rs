@@ -23,6 +23,7 @@ pub(super) fn update_obstacles(name: &TaskName, state: &mut State) {
         .definitions()
         .set_revertible_revision(name, revertible.map(|latest| (latest.number, latest.created_at)));
     for (kind, obstacle) in [
+        (ObstacleKind::ClusterVersion, unsupported_change(name, &task, state)),
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),
         (ObstacleKind::FilesWait, pending_change_obstacle(name, &task, state)),
@@ -61,6 +62,13 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
         return migration::obstacle(name, state);
     };
     Some(ObstacleKind::RevisionUnusable.cleared_by(RELOAD_COMMAND, message))
+}
+
+/// Returns the obstacle for a pending change that needs a higher cluster version, unless the revision already has it.
+fn unsupported_change(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
+    let spec = Adoption::due_definition(&state.registry, name, &state.term.definitions.agents)?;
+    state.tasks.view().check_version(&task.desired()?.spec).ok()?;
+    Some(ObstacleKind::ClusterVersion.self_clearing(state.tasks.view().check_version(spec).err()?.to_string()))
 }
 
 /// Returns the obstacle for a task whose latest revision failed validation while an earlier one remains in use.

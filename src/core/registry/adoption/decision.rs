@@ -46,6 +46,8 @@ pub enum IgnoreReason {
     NeedsReload,
     /// The revision changed after the leader read the module directory. The change stays pending until the next read.
     StaleReading,
+    /// The definition needs a higher cluster version. The change stays pending until the version is raised.
+    ClusterVersion,
 }
 
 impl AdoptionContext<'_> {
@@ -101,6 +103,9 @@ impl AdoptionContext<'_> {
         if leader.stores_modules {
             if let Some(files) = self.files_if_overridden(&files) {
                 return Decision::Adopt(files, AdoptionEffect::KeepOverride);
+            }
+            if self.local_spec().is_some_and(|spec| !leader.may_store(spec)) {
+                return Decision::Ignore(IgnoreReason::ClusterVersion);
             }
             if self
                 .local_module_scan()
