@@ -5,6 +5,7 @@
 mod connection;
 mod failover;
 pub(super) mod local;
+mod loopback;
 mod origin;
 mod response;
 

@@ -15,6 +15,7 @@
 //!
 //! The caller reads the environment, the host name and the current directory, and passes them to [`load`].
 
+mod admin_socket;
 mod check;
 mod diagnostic;
 mod differences;
@@ -42,6 +43,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use admin_socket::AdminSocket;
 pub use check::{BlocksSummary, Check, ClusterSummary, Finding, RolloutSummary, Summary, TaskSummary, TerraformBinary};
 use diagnostic::Diagnostics;
 pub use diagnostic::{Diagnostic, Report, Severity};
@@ -152,6 +154,13 @@ fn no_files_error(sources: &[PathBuf]) -> Diagnostic {
         .help("files that are empty or end in neither .hcl nor .json are skipped; subdirectories are not searched")
 }
 
+fn parse(file: &Arc<SourceFile>) -> Result<tree::Object, Diagnostic> {
+    match file.format {
+        Format::Json => json::parse(file),
+        Format::Hcl | Format::Plain => hcl1::parse(file),
+    }
+}
+
 fn resolve(
     files: &[Arc<SourceFile>],
     overrides: &Overrides,
@@ -163,11 +172,7 @@ fn resolve(
     // If a file could not be read, skip whole-configuration validation, which would report false errors.
     let mut all_parsed = !problems.has_errors();
     for file in files {
-        let parsed = match file.format {
-            Format::Json => json::parse(file),
-            Format::Hcl | Format::Plain => hcl1::parse(file),
-        };
-        match parsed {
+        match parse(file) {
             Ok(mut object) => {
                 templates::check(&object, &mut env_names, &mut problems);
                 repeated::deduplicate(&mut object, &mut problems);

@@ -70,6 +70,18 @@ impl Host {
         assert!(code(&out) == 11 && stderr(&out).contains(why), "{line}: {out:?}");
     }
 
+    /// Starts a second agent, named `plain`, without TLS or access control.
+    fn start_plain(&self, user: u32, address: &str) -> Running {
+        self.shell(&format!(
+            r#"install -d -o {user} lib/plain; echo '::1 localhost' >> etc/hosts
+               echo 'id = "plain" http_addr = "{address}" data_dir = "/var/lib/plain/data"' > lib/plain.hcl
+               echo 'working_dir = "/var/lib/plain/work"' >> lib/plain.hcl"#
+        ));
+        let agent = self.spawn(user, "start -config-file /var/lib/plain.hcl");
+        self.succeeds(ROOT, &format!("ready -wait 1m -http-addr {address}"));
+        agent
+    }
+
     /// Starts the agent, after a command that waits for it.
     fn start(&self) -> Running {
         let ready = self.spawn(ROOT, "ready -wait 1m");
@@ -116,4 +128,37 @@ fn an_agent_with_tls_on_localhost_and_its_own_data_directory_is_found() {
     let _agent = host.start();
     host.succeeds(SERVICE_USER, "reload");
     host.fails(OTHER_USER, "status", "with sudo");
+}
+
+#[test]
+fn another_users_listener_on_the_default_port_is_skipped_even_while_the_agent_is_stopped() {
+    for (agent_address, other_address) in [("10.0.0.1", "127.0.0.1:8558"), ("edge.test", "[::1]:8558")] {
+        let host = Host::new(agent_address);
+        let _other = host.start_plain(OTHER_USER, other_address);
+        host.fails(ROOT, "ready", &OTHER_USER.to_string());
+        let _agent = host.start();
+        for (user, expected) in [(ROOT, "edge-1"), (SERVICE_USER, "edge-1"), (OTHER_USER, "plain")] {
+            assert!(host.succeeds(user, "members").contains(expected), "user {user}, {other_address}");
+        }
+    }
+}
+
+#[test]
+fn any_listener_is_used_only_if_the_configuration_is_known_to_have_no_admin_socket() {
+    let host = Host::new("10.0.0.1");
+    let _other = host.start_plain(OTHER_USER, "127.0.0.1:8558");
+    for (config, expected) in [("access {", 11), ("access {} prt = 1", 11), ("access { enabled = false }", 0), ("", 0)]
+    {
+        host.shell(&format!("echo '{config}' > etc/quorate/cluster.hcl"));
+        assert_eq!(code(&host.run(ROOT, "ready")), expected, "{config}");
+    }
+}
+
+#[test]
+fn every_user_reaches_the_service_users_listener() {
+    let host = Host::new("10.0.0.1");
+    let _agent = host.start_plain(SERVICE_USER, "127.0.0.1:8558");
+    for user in [ROOT, OTHER_USER] {
+        host.succeeds(user, "ready");
+    }
 }

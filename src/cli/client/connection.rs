@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::Endpoint;
@@ -10,9 +11,10 @@ use quorate_base::tls::{self, Probe, TlsProblem, format_causes};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, Url};
 
-use super::RESPONSE_TIMEOUT;
+use super::loopback::TrustedLoopback;
 use super::origin::Origin;
 use super::response::Response;
+use super::{RESPONSE_TIMEOUT, local};
 use crate::cli::address::Address;
 use crate::cli::client_error::ClientError;
 use crate::cli::token_source::Token;
@@ -28,6 +30,8 @@ pub(super) struct Connection {
     display_address: String,
     base: String,
     http: reqwest::Client,
+    /// Restricts the default address to trusted listeners.
+    loopback: Option<Arc<TrustedLoopback>>,
     tls_probe: Option<Probe>,
     has_client_certificate: bool,
     /// Sent with every request.
@@ -57,6 +61,11 @@ impl Connection {
         if let Some(socket) = &origin.socket {
             builder = builder.unix_socket(socket.as_path());
         }
+        let is_default = address.is_default() && origin.socket.is_none();
+        let loopback = is_default.then(local::trusted_loopback).flatten().map(Arc::new);
+        if let Some(loopback) = &loopback {
+            builder = builder.dns_resolver(Arc::clone(loopback));
+        }
         let http = builder.build().map_err(|error| setting_error(&format_causes(&error)))?;
         let mut headers = HeaderMap::new();
         if let Some(mut header) = token.and_then(|token| HeaderValue::try_from(token.bearer()).ok()) {
@@ -67,6 +76,7 @@ impl Connection {
             display_address: origin.display_address,
             base: origin.base,
             http,
+            loopback,
             tls_probe,
             has_client_certificate,
             headers,
@@ -131,8 +141,12 @@ impl Connection {
     /// Whether a TLS server is at this address, trusted or not.
     fn speaks_tls(&self) -> bool {
         let url = Url::parse(&self.display_address).ok().filter(|url| url.scheme() == "http");
-        let probe = url.and_then(|url| Probe::without_verification(url.host_str()?, url.port_or_known_default()?));
-        probe.is_some_and(|probe| probe.speaks_tls())
+        let probe = |host: &str| Probe::without_verification(host, url.as_ref()?.port_or_known_default()?);
+        let speaks_tls = |host: &str| probe(host).is_some_and(|probe| probe.speaks_tls());
+        match &self.loopback {
+            Some(loopback) => loopback.addresses().iter().any(|ip| speaks_tls(&ip.to_string())),
+            None => url.as_ref().and_then(Url::host_str).is_some_and(speaks_tls),
+        }
     }
 }
 

@@ -5,12 +5,12 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use quorate_api::USE_TOKEN_HEADER;
-use quorate_config::{ADMIN_SOCKET, DATA_DIR, Overrides};
+use quorate_config::{ADMIN_SOCKET, AdminSocket, DATA_DIR};
 
 use super::connection::Connection;
+use super::loopback::TrustedLoopback;
 use crate::cli::address::Address;
 use crate::cli::client_error::ClientError;
-use crate::cli::env::Environment;
 use crate::cli::token_source::Token;
 
 /// The configuration directory of the systemd unit.
@@ -27,7 +27,12 @@ pub(super) async fn connect(
     cause: ClientError,
 ) -> Result<Connection, ClientError> {
     let problem = match find_socket() {
-        Ok(None) => return Err(cause),
+        Ok(None) => match trusted_loopback().and_then(|loopback| loopback.skipped_user()) {
+            Some(user) => {
+                format!("the program on that port was skipped because it belongs to user {user}: start the agent")
+            }
+            None => return Err(cause),
+        },
         Err(path) => format!("only root and the agent's user may use {}: run this command with sudo", path.display()),
         Ok(Some(_)) if token.is_none() && address.tls_options()?.identity.is_some() => {
             "the local agent's socket cannot check a client certificate: run this command without one".to_owned()
@@ -51,11 +56,8 @@ pub(super) async fn connect(
 
 /// Finds a socket on which an agent is listening. Fails with the socket's path if permission is denied.
 pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
-    // Try the default locations first, so that a configuration error does not hide a running agent.
-    let default_dirs = [PathBuf::from(SERVICE_DIR), Path::new(SERVICE_DIR).join(DATA_DIR)];
     let mut denied_path = None;
-    for directory in default_dirs.into_iter().chain(std::iter::once_with(configured_data_dir).flatten()) {
-        let path = directory.join(ADMIN_SOCKET);
+    for path in socket_paths(configured_socket()) {
         match UnixStream::connect(&path) {
             Ok(_) => return Ok(Some(path)),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => denied_path = denied_path.or(Some(path)),
@@ -65,9 +67,20 @@ pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
     denied_path.map_or(Ok(None), Err)
 }
 
-fn configured_data_dir() -> Option<PathBuf> {
-    let Environment { env, hostname, .. } = Environment::read();
-    let cwd = Path::new(SERVICE_DIR);
-    let settings = quorate_config::load(&[CONFIG_DIR.into()], &Overrides::default(), &env, &hostname, cwd).ok()?;
-    Some(cwd.join(settings.data_dir))
+/// Returns the resolver for the default address if this host's agent has an admin socket, even while it is stopped.
+pub(super) fn trusted_loopback() -> Option<TrustedLoopback> {
+    let configured = configured_socket();
+    let is_enabled = configured.is_enabled.unwrap_or_else(|| Path::new(SERVICE_DIR).exists());
+    let admin_sockets = socket_paths(configured);
+    (is_enabled || admin_sockets.iter().any(|path| path.exists())).then_some(TrustedLoopback { admin_sockets })
+}
+
+/// Lists the default locations first, so that a configuration error does not hide a running agent.
+fn socket_paths(configured: AdminSocket) -> Vec<PathBuf> {
+    let service_dir = Path::new(SERVICE_DIR);
+    vec![service_dir.join(ADMIN_SOCKET), service_dir.join(DATA_DIR).join(ADMIN_SOCKET), configured.path]
+}
+
+fn configured_socket() -> AdminSocket {
+    AdminSocket::read(Path::new(CONFIG_DIR), Path::new(SERVICE_DIR))
 }
