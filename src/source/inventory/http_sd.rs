@@ -3,6 +3,7 @@
 //! Such lists are edited by hand, so an incomplete entry is skipped without affecting the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +11,24 @@ use futures_util::future::BoxFuture;
 use quorate_base::secret::without_credentials;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Instance;
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use tokio_util::sync::DropGuard;
 
 use super::client::{Client, Connection, nullable, retry_deadline};
-use super::lister::{Failure, Host, InstanceList, Lister, PASSING, PollResult, SkippedEntry, blocking, with_timeout};
+use super::lister::{
+    Failure, Host, INSTANCES_MAX, InstanceList, Lister, PASSING, PollResult, SkippedEntry, blocking, with_timeout,
+};
 use super::output::scalar;
 use super::settings::{self, TOKEN_VARIABLE};
+
+/// The maximum number of targets, including duplicate and incomplete ones. An empty group counts as one.
+const TARGETS_MAX: usize = 2 * INSTANCES_MAX;
+/// The maximum size of all labels once each target has its own copy.
+const LABEL_BYTES_MAX: usize = 512 << 20;
+/// The approximate memory that a label needs in addition to its text.
+const LABEL_OVERHEAD: usize = 64;
 
 /// The list at one URL.
 pub(super) struct HttpSd {
@@ -26,14 +37,17 @@ pub(super) struct HttpSd {
     pub(super) host: Arc<dyn Host>,
 }
 
+/// The groups in a response, or the limit that they exceed. The limits are checked while the response is parsed.
+struct Groups(Result<Vec<Group>, Failure>);
+
 #[derive(Deserialize)]
 #[serde(expecting = "a group with `targets` and `labels`")]
 struct Group {
     /// `None` if the key is missing. NetBox returns a `null` target for a device without a name.
     #[serde(default, alias = "Targets", deserialize_with = "present")]
     targets: Option<Vec<Option<String>>>,
-    #[serde(default, alias = "Labels", deserialize_with = "nullable")]
-    labels: BTreeMap<String, Value>,
+    #[serde(default, alias = "Labels", deserialize_with = "scalar_labels")]
+    labels: BTreeMap<String, String>,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
@@ -42,11 +56,53 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Opti
     nullable(deserializer).map(Some)
 }
 
+fn scalar_labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let labels: BTreeMap<String, Value> = nullable(deserializer)?;
+    Ok(labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect_map())
+}
+
+impl<'de> Deserialize<'de> for Groups {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(GroupsVisitor)
+    }
+}
+
+struct GroupsVisitor;
+
+impl<'de> Visitor<'de> for GroupsVisitor {
+    type Value = Groups;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Groups, A::Error> {
+        let mut groups = Vec::new();
+        let (mut targets, mut label_bytes) = (0, 0_usize);
+        let limit = loop {
+            let Some(group) = items.next_element::<Group>()? else { return Ok(Groups(Ok(groups))) };
+            let copies = group.targets.as_ref().map_or(0, Vec::len).max(1);
+            let bytes: usize = group.labels.iter().map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD).sum();
+            targets += copies;
+            label_bytes = label_bytes.saturating_add(bytes.saturating_mul(copies));
+            if targets > TARGETS_MAX {
+                break format!("{INSTANCES_MAX} instances: it has more than {TARGETS_MAX} targets");
+            }
+            if label_bytes > LABEL_BYTES_MAX {
+                break format!("{} MiB for the labels of all targets", LABEL_BYTES_MAX >> 20);
+            }
+            groups.push(group);
+        };
+        IgnoredAny.visit_seq(items)?;
+        Ok(Groups(Err(Failure::new(format_args!("the list exceeds the limit of {limit}")))))
+    }
+}
+
 /// One target with the labels of its group.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Entry {
-    target: String,
-    labels: BTreeMap<String, String>,
+struct Entry<'a> {
+    target: &'a str,
+    labels: &'a BTreeMap<String, String>,
 }
 
 impl Lister for HttpSd {
@@ -76,13 +132,14 @@ impl Lister for HttpSd {
     }
 }
 
-fn to_instance_list(groups: Vec<Group>, settings: &settings::HttpSd) -> Result<InstanceList, Failure> {
+fn to_instance_list(groups: Groups, settings: &settings::HttpSd) -> Result<InstanceList, Failure> {
+    let groups = groups.0?;
     // A list of other objects must not look like a list of empty groups.
     if let Some(index) = groups.iter().position(|group| group.targets.is_none() && !group.unknown.is_empty()) {
         let failure = Failure::new(format_args!("group {} of the list has unknown keys and no `targets`", index + 1));
         return Err(failure.with_advice("check that `url` serves the http_sd format"));
     }
-    let entries = entries(groups);
+    let entries = entries(&groups);
     if settings.name.is_none() {
         require_label(&entries, "name_label", &settings.name_label)
             .map_err(|failure| failure.with_advice("if all targets belong to one service, set `name` instead"))?;
@@ -97,41 +154,42 @@ fn to_instance_list(groups: Vec<Group>, settings: &settings::HttpSd) -> Result<I
         match entry.instance(settings) {
             Ok(instance) => {
                 addresses.entry(instance.id.clone()).or_default().insert(instance.address.clone());
-                valid_entries.push((entry.target, instance));
+                valid_entries.push((entry, instance));
             }
-            Err(reason) => skipped.push(SkippedEntry { entry: entry.target, reason }),
+            Err(reason) => skipped.push(SkippedEntry { entry: entry.target.to_owned(), reason }),
         }
     }
     let mut ids = BTreeSet::new();
     let mut instances = Vec::new();
-    for (target, mut instance) in valid_entries {
+    for (entry, mut instance) in valid_entries {
         if addresses[&instance.id].len() > 1 {
             instance.id = format!("{}-{}", instance.id, instance.address);
         }
         if ids.insert(instance.id.clone()) {
-            instances.push(instance);
+            instances.push((instance, entry.labels));
         } else {
-            skipped
-                .push(SkippedEntry { entry: target, reason: "another entry has the same ID and address".to_owned() });
+            skipped.push(SkippedEntry {
+                entry: entry.target.to_owned(),
+                reason: "another entry has the same ID and address".to_owned(),
+            });
         }
     }
+    InstanceList::check_count(instances.len())?;
+    let instances = instances.into_iter().map(|(it, labels)| Instance { meta: labels.clone(), ..it }).collect();
     Ok(InstanceList { skipped, ..InstanceList::new(instances)? })
 }
 
 /// Returns the distinct entries, in an order that does not depend on the server's.
-fn entries(groups: Vec<Group>) -> BTreeSet<Entry> {
+fn entries(groups: &[Group]) -> BTreeSet<Entry<'_>> {
     let mut entries = BTreeSet::new();
     for Group { targets, labels, .. } in groups {
-        let labels = labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect_map();
-        entries.extend(
-            targets.into_iter().flatten().map(|it| Entry { target: it.unwrap_or_default(), labels: labels.clone() }),
-        );
+        entries.extend(targets.iter().flatten().map(|it| Entry { target: it.as_deref().unwrap_or_default(), labels }));
     }
     entries
 }
 
 /// Fails if no entry has the label, because a mistyped label would make the list look empty.
-fn require_label(entries: &BTreeSet<Entry>, key: &str, label: &str) -> Result<(), Failure> {
+fn require_label(entries: &BTreeSet<Entry<'_>>, key: &str, label: &str) -> Result<(), Failure> {
     if entries.is_empty() || entries.iter().any(|entry| entry.label(label).is_ok()) {
         return Ok(());
     }
@@ -144,8 +202,8 @@ fn require_label(entries: &BTreeSet<Entry>, key: &str, label: &str) -> Result<()
     })
 }
 
-impl Entry {
-    /// Converts the entry to an instance, or returns the reason to skip it.
+impl Entry<'_> {
+    /// Converts the entry to an instance without `meta`, or returns the reason to skip it.
     fn instance(&self, settings: &settings::HttpSd) -> Result<Instance, String> {
         let name = settings.name.as_deref().map_or_else(|| self.label(&settings.name_label), Ok)?;
         let (host, port) = host_and_port(self.target.trim()).ok_or("its port is not a number from 0 to 65535")?;
@@ -159,7 +217,6 @@ impl Entry {
             name: name.to_owned(),
             address: address.to_owned(),
             port,
-            meta: self.labels.clone(),
             status: PASSING.to_owned(),
             ..Instance::default()
         })
@@ -219,6 +276,20 @@ mod tests {
         let groups = [json!({}), json!({"labels": {"role": "web"}}), json!({"targets": null, "id": 1})];
         assert_eq!(read(&groups), Ok(InstanceList::default()));
         assert!(read(&[json!({"target": ["a"], "labels": {}})]).is_err());
+    }
+
+    #[test]
+    fn a_list_is_measured_before_its_labels_are_copied() {
+        let group = |count: usize, note: &str| {
+            let targets: Vec<String> = (0..count).map(|number| format!("h{number}")).collect();
+            json!({"targets": targets, "labels": {"role": "web", "ip": "10.0.0.1", "note": note}})
+        };
+        let long_note = "x".repeat(1 << 20);
+        assert_eq!(read(&[group(2, &long_note)]).unwrap().instances[1].meta["note"], long_note);
+        for (large, limit) in [(group(TARGETS_MAX, ""), "500000 targets"), (group(513, &long_note), "512 MiB")] {
+            let failure = read(&[group(1, ""), large, group(1, "")]).map(drop).unwrap_err();
+            assert!(failure.fault.message.contains(limit), "{failure}");
+        }
     }
 
     fn read(groups: &[Value]) -> Result<InstanceList, Failure> {

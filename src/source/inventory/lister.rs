@@ -80,11 +80,17 @@ pub struct SkippedEntry {
 }
 
 impl InstanceList {
-    /// Sorts and normalizes the instances, so that equal contents produce equal lists.
-    pub(super) fn new(mut instances: Vec<Instance>) -> Result<Self, Failure> {
-        if instances.len() > INSTANCES_MAX {
+    /// Checks that a list may have this many instances.
+    pub(super) fn check_count(count: usize) -> Result<(), Failure> {
+        if count > INSTANCES_MAX {
             return Err(Failure::new(format_args!("the list exceeds the limit of {INSTANCES_MAX} instances")));
         }
+        Ok(())
+    }
+
+    /// Sorts and normalizes the instances, so that equal contents produce equal lists.
+    pub(super) fn new(mut instances: Vec<Instance>) -> Result<Self, Failure> {
+        Self::check_count(instances.len())?;
         for instance in &mut instances {
             instance.name = instance.name.trim().to_owned();
             instance.address = canonical_address(instance.address.trim());

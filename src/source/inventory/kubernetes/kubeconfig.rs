@@ -152,11 +152,8 @@ fn non_empty(text: &str) -> Option<String> {
 
 impl File {
     fn read(path: &Path) -> Result<Self, Failure> {
-        let file: Self = yaml::parse(&access::read(path)?).map_err(|error| {
-            let location =
-                error.location().map(|position| format!(" at line {} column {}", position.line(), position.column()));
-            Failure::new(format_args!("the kubeconfig {} is invalid{}", path.display(), location.unwrap_or_default()))
-        })?;
+        let file: Self = yaml::parse(&access::read(path)?)
+            .map_err(|error| Failure::new(format_args!("the kubeconfig {} {error}", path.display())))?;
         Ok(Self { path: path.to_owned(), ..file })
     }
 

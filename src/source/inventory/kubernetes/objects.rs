@@ -67,7 +67,7 @@ impl Objects {
             InstanceCollector { namespace, port_name: settings.port.as_deref(), ..InstanceCollector::default() };
         match settings.node_address {
             Some(kind) => self.add_nodes(kind, &mut collector)?,
-            None => self.add_pods(&mut collector),
+            None => self.add_pods(&mut collector)?,
         }
         let mut list = collector.into_result()?;
         let is_empty = if settings.node_address.is_some() { self.services.is_empty() } else { self.slices.is_empty() };
@@ -94,7 +94,7 @@ impl Objects {
         self.slices.values().filter(|slice| slice.implies_ports()).filter_map(Slice::service).collect_set()
     }
 
-    fn add_pods(&self, collector: &mut InstanceCollector<'_>) {
+    fn add_pods(&self, collector: &mut InstanceCollector<'_>) -> Result<(), Failure> {
         let no_port = [PortSpec::default()];
         let services_with_ports = self.services_with_implied_ports();
         for slice in self.slices.values() {
@@ -117,11 +117,12 @@ impl Objects {
                             format!("endpoint {} of service {service}", endpoint.pod().as_ref().unwrap_or(address));
                         collector.skip(entry, "it does not have the service's target port".to_owned());
                     } else {
-                        collector.add(&backend, port, port.number);
+                        collector.add(&backend, port, port.number)?;
                     }
                 }
             }
         }
+        Ok(())
     }
 
     /// Adds each node for each node port, with its address of the type `kind`.
@@ -163,7 +164,7 @@ impl Objects {
                             is_ready: node.is_ready() && !node.is_being_deleted() && can_forward,
                             endpoints,
                         };
-                        collector.add(&backend, port, port.node_port);
+                        collector.add(&backend, port, port.node_port)?;
                     }
                 } else {
                     collector.skip(format!("node {name}"), format!("it has no {kind}"));
@@ -211,10 +212,11 @@ struct InstanceCollector<'a> {
 }
 
 impl InstanceCollector<'_> {
-    fn add(&mut self, backend: &Backend<'_>, port: &PortSpec, number: u16) {
+    /// Adds an instance. Fails as soon as there are too many, because each port multiplies the backends.
+    fn add(&mut self, backend: &Backend<'_>, port: &PortSpec, number: u16) -> Result<(), Failure> {
         if self.port_name.is_some_and(|port_name| port_name != port.name) {
             self.services_with_other_ports.insert(backend.service.to_owned());
-            return;
+            return Ok(());
         }
         let Backend { service, address, node, is_ready, endpoints } = *backend;
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
@@ -224,7 +226,7 @@ impl InstanceCollector<'_> {
         self.pods.extend(pods.map(|(pod, is_ready)| PodEndpoint { instance: id.clone(), pod, is_ready }));
         // An endpoint that moves is in two slices for a moment.
         if !is_ready && self.instances_by_id.contains_key(&id) {
-            return;
+            return Ok(());
         }
         let instance = Instance {
             id: id.clone(),
@@ -238,6 +240,7 @@ impl InstanceCollector<'_> {
             ..Instance::default()
         };
         self.instances_by_id.insert(id, instance);
+        InstanceList::check_count(self.instances_by_id.len())
     }
 
     fn into_result(mut self) -> Result<InstanceList, Failure> {

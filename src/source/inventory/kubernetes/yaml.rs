@@ -1,5 +1,7 @@
 //! Reads YAML as `kubectl` does: only the first document, with merge keys, repeated keys and YAML 1.1 booleans.
 
+mod size;
+
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -7,7 +9,25 @@ use yaml_serde::Error;
 
 use crate::inventory::client::nullable;
 
-pub(super) fn parse<T: DeserializeOwned + Default>(text: &str) -> Result<T, Error> {
+/// Why a file cannot be used. The message continues a sentence about the file, and quotes none of its secrets.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error("exceeds the limit of {} MiB when its aliases are expanded", size::BYTES_MAX >> 20)]
+    TooLarge,
+    #[error("is invalid{}", position(.0))]
+    Invalid(#[from] Error),
+}
+
+fn position(error: &Error) -> String {
+    error.location().map(|it| format!(" at line {} column {}", it.line(), it.column())).unwrap_or_default()
+}
+
+pub(super) fn parse<T: DeserializeOwned + Default>(text: &str) -> Result<T, ParseError> {
+    size::check(text)?;
+    Ok(parse_with_merge_keys(text)?)
+}
+
+fn parse_with_merge_keys<T: DeserializeOwned + Default>(text: &str) -> Result<T, Error> {
     // Reading the text directly keeps the positions of errors and the spelling of unquoted numbers.
     let direct_result = first_document(text);
     // In the tree, the last occurrence of a repeated key takes precedence.
