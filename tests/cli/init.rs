@@ -131,6 +131,24 @@ fn the_env_file_lists_the_current_agents_and_keeps_edits() {
 }
 
 #[test]
+fn a_reformatted_env_file_is_updated_and_a_computed_list_gets_a_warning() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    init(dir, THREE);
+    let env = dir.join("admin/env");
+    edit(&env, "\nexport ", " # a note\n  set -a; ");
+    fs::remove_dir_all(dir.join("edge-1")).unwrap();
+    assert_eq!(stderr(&init(dir, "")), "");
+    assert_eq!(recorded(dir), "10.0.0.2 10.0.0.2,10.0.0.3");
+
+    edit(&env, "ADDRS=", "ADDRS=${MORE}");
+    fs::remove_dir_all(dir.join("edge-3")).unwrap();
+    let before = files(dir);
+    assert!(stderr(&init(dir, "")).contains("QUORATE_HTTP_ADDRS"));
+    assert_eq!(files(dir), before);
+}
+
+#[test]
 fn an_env_file_from_an_earlier_release_gets_the_agent_address_list() {
     let dir = tempfile::tempdir().unwrap();
     init(dir.path(), THREE);

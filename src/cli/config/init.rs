@@ -114,7 +114,7 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
         let machine_config = texts::machine_config(machine, args.witness.contains(&machine.id), &[]);
         members.push(Endpoints::read(&[&machine_config], None));
     }
-    changes.has_new_environment = update_env_file(args, &members, &seeds, directory)?;
+    update_env_file(args, &members, &seeds, directory, &mut changes)?;
     for machine in added {
         check_new_address(machine, &existing_ids, &ca, directory)?;
         for shared_file in [CLUSTER_CONFIG, CA_CERTIFICATE, GOSSIP_KEY, AT_REST_KEY] {
@@ -165,13 +165,14 @@ fn contacts(machine: &Machine, members: &[Endpoints], seeds: &[String]) -> Vec<S
     addresses.filter(|address| *address != own_address && !seeds.contains(address)).take(CONTACTS_MAX).collect()
 }
 
-/// Lists all agents in `admin/env`. Returns whether that changes the file.
+/// Lists all agents in `admin/env`.
 fn update_env_file(
     args: &InitArgs,
     members: &[Endpoints],
     seeds: &[String],
     directory: &mut Directory,
-) -> Result<bool, String> {
+    changes: &mut Changes,
+) -> Result<(), String> {
     let agents = members.iter().filter(|member| !member.is_witness).filter_map(|member| member.api.as_ref());
     let agents: Vec<String> = agents.map(|address| format!("https://{address}")).collect();
     let old = directory.read(ADMIN, ENV)?;
@@ -179,16 +180,18 @@ fn update_env_file(
         let hosts = seeds.iter().filter_map(|seed| seed.rsplit_once(':'));
         let initial_members: Vec<String> =
             hosts.map(|(host, _)| format!("https://{host}:{}", quorate_config::HTTP_PORT)).collect();
-        environment::update(old, &agents, &initial_members)
+        let (new, warnings) = environment::update(old, &agents, &initial_members);
+        changes.warnings.extend(warnings);
+        new
     } else {
         let ca = std::path::absolute(args.out.join(ADMIN).join(CA_CERTIFICATE));
         environment::create(&agents, &ca.map_err(|error| error.to_string())?)
     };
-    let has_changed = old.as_ref() != Some(&new);
-    if has_changed {
+    changes.has_new_environment = old.as_ref() != Some(&new);
+    if changes.has_new_environment {
         directory.replace(ADMIN, ENV, new);
     }
-    Ok(has_changed)
+    Ok(())
 }
 
 /// Reissues an existing machine's certificate if it is missing, expires soon or is for a different address.
