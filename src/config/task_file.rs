@@ -18,10 +18,10 @@ use super::raw::task::RawTask;
 use super::read::{Read as _, Spanned};
 use super::resolve::{ConfigContext, one_task};
 use super::source;
-use super::span::{Format, SourceFile};
+use super::span::SourceFile;
 use super::task_keys::FILE_ONLY;
 use super::task_object::to_unredacted_object;
-use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
+use super::{Diagnostic, Report, parse, repeated};
 
 /// Suffixes of Terraform's own files, which may be in the same directory as task files.
 const TERRAFORM_SUFFIXES: [&str; 4] = [".tfvars.json", ".tf.json", ".terraform.lock.hcl", ".tftest.hcl"];
@@ -198,13 +198,6 @@ fn resolve(
     let variable_files =
         task.variable_files.iter().flat_map(|files| &files.value).map(|it| cwd.join(&it.value)).collect();
     Ok(TaskFile { path, object, spec, variable_files, warnings: diagnostics })
-}
-
-fn parse(file: &Arc<SourceFile>) -> Result<super::tree::Object, Diagnostic> {
-    match file.format {
-        Format::Json => json_text::parse(file),
-        Format::Hcl | Format::Plain => hcl1::parse(file),
-    }
 }
 
 /// Returns the warnings, or the rendered report if there are errors.
