@@ -123,8 +123,12 @@ fn an_id_that_equals_its_service_name_stays_valid_across_a_failover() {
     site.wait_leader(1, &[1, 2]);
     assert!(quorate(&site, 2, "task wait").status.success());
     let resumed = format!("/v1/wait?removed=web&resume={}", first["id"].as_str().unwrap());
-    assert_eq!(site[2].call("GET", &resumed, None).0, 200);
-    assert_eq!(site[2].call("GET", "/v1/wait?removed=web", None).0, 400);
+    for (path, is_seen) in [(resumed.as_str(), true), ("/v1/wait?removed=web", false)] {
+        let status: Value = serde_json::from_str(&site[2].call("GET", path, None).1).unwrap();
+        assert_eq!([&status["done"], &status["seen"]], [true, is_seen], "{status}");
+    }
+    let node = consul.get("catalog/nodes")[0]["Node"].take();
+    assert_eq!(site[2].call("GET", &format!("/v1/wait?removed={}", node.as_str().unwrap()), None).0, 400);
 }
 
 fn found(agents: usize, consul: &Consul) -> Site {

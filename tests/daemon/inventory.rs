@@ -36,8 +36,10 @@ fn a_wait_accepts_the_id_of_an_instance_that_left_before_a_restart() {
 
     prints(&sandbox, &json!([web("a")]));
     let agent = sandbox.start(CONFIG);
-    let output = quorate(&sandbox, &agent, &["task", "wait", "-removed", "web"]);
-    assert_eq!((output.status.code(), runs(&sandbox)), (Some(0), vec![2, 1]), "{output:?}");
+    for when in ["before the run", "after the run"] {
+        let output = quorate(&sandbox, &agent, &["task", "wait", "-removed", "web"]);
+        assert_eq!((output.status.code(), runs(&sandbox)), (Some(0), vec![2, 1]), "{when}: {output:?}");
+    }
 }
 
 #[test]

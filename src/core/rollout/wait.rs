@@ -206,8 +206,6 @@ pub struct Waits {
     freshness: QueryFreshness,
     departures: Departures,
     pods: PodIndex,
-    /// When this leader took over tasks that had already run. It does not know which instances left before then.
-    failover_at: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -234,11 +232,6 @@ struct FreshPoint {
 }
 
 impl Waits {
-    /// Records that this agent became the leader of tasks that had already run.
-    pub fn record_failover(&mut self, now: Duration) {
-        self.failover_at = Some(now);
-    }
-
     /// Records that the response to a query changed.
     pub fn record_result(&mut self, query: &Query, before: Option<&Data>, after: &Data, now: Duration) {
         self.freshness.record_change(query, now);
@@ -317,7 +310,7 @@ impl Waits {
         {
             name.check_unique(tasks, !wants_added, &request.roles)?;
             if !instance_matches.is_seen() {
-                hint = self.check_unmatched(name, request, tasks, candidates, now)?;
+                hint = self.check_unmatched(name, request, tasks, candidates)?;
             }
         }
         let status = WaitStatus { tasks: stages, is_seen: instance_matches.is_seen() || request.was_seen, hint };

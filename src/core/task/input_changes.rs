@@ -125,6 +125,19 @@ pub struct InputChanges {
 }
 
 impl InputChanges {
+    /// Returns the IDs of the removed instances that `causes` lists.
+    pub(super) fn removed_ids(&self) -> impl Iterator<Item = &str> {
+        let is_removal = |it: &&ChangedItem| it.kind == ChangedKind::Service && it.change == ChangeAction::Removed;
+        self.causes.iter().filter(is_removal).map(|it| it.name.as_str())
+    }
+
+    /// Returns the services that lost instances, unless [`Self::removed_ids`] has all of those instances.
+    pub(super) fn services_with_unlisted_removals(&self) -> impl Iterator<Item = &str> {
+        let services = self.names.iter().filter(|it| it.kind == ChangedKind::Service && it.removed > 0);
+        let is_incomplete = services.clone().map(|it| it.removed as usize).sum::<usize>() > self.removed_ids().count();
+        services.filter(move |_| is_incomplete).map(|it| it.name.as_str())
+    }
+
     /// Omits the changes that the revision overrides. This leader's definition may differ from the previous leader's
     /// without any effect.
     #[must_use]

@@ -182,7 +182,12 @@ impl Tasks {
 
     /// Handles callers that wait for tasks.
     pub(crate) fn waits(&mut self) -> WaitHandler<'_> {
-        WaitHandler { task_states: &self.task_states, holds: &self.holds, sources: &mut self.sources }
+        WaitHandler {
+            epoch: self.scheduler.lease,
+            task_states: &self.task_states,
+            holds: &self.holds,
+            sources: &mut self.sources,
+        }
     }
 
     /// Blocks and unblocks tasks.
@@ -242,9 +247,6 @@ impl Tasks {
         self.scheduler.lease = Some(epoch);
         // Tickets must be unique across leaders.
         self.last_ticket = self.last_ticket.max(epoch.0.wrapping_shl(32));
-        if self.task_states.iter().any(|task_state| task_state.history.latest().is_some()) {
-            self.sources.waits.record_failover(at.mono);
-        }
         self.failover().begin(unfinished_runs, at);
     }
 

@@ -1,7 +1,6 @@
 //! Looks up a caller's argument among all instances and pods that the selected tasks know.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
@@ -9,9 +8,6 @@ use super::argument_errors::close_match;
 use super::instance::workloads;
 use super::{Goal, Hint, InstanceArgError, InstanceName, TaskWaitInfo, WaitError, WaitPoll, Waits};
 use crate::definition::{Instance, Query, SourceId};
-
-/// How long after a failover callers may still wait for an instance that only the previous leader saw.
-const FAILOVER_GRACE: Duration = Duration::from_hours(1);
 
 /// What a caller's argument can refer to.
 #[derive(Debug, Default)]
@@ -22,18 +18,15 @@ pub struct Candidates<'a> {
     pub queries: BTreeSet<&'a Query>,
     /// The instances that the queries list or that the tasks may still have, including duplicates.
     pub instances: Vec<&'a Instance>,
+    /// The IDs of the instances that, according to the run history, left before this leader's first run.
+    pub removed_ids: Vec<&'a str>,
+    /// The services that lost instances before that run, if the run history is missing some of their IDs.
+    pub services_with_unlisted_removals: Vec<&'a str>,
 }
 
 impl Candidates<'_> {
     fn sources(&self) -> BTreeSet<SourceId> {
         self.queries.iter().map(|query| query.source()).collect_set()
-    }
-
-    /// Whether a service that uses node names as instance IDs has no instance on this node.
-    fn may_have_left_node(&self, node: &str) -> bool {
-        let on_node = self.instances.iter().filter(|it| it.node.eq_ignore_ascii_case(node));
-        let remaining_services: BTreeSet<&str> = on_node.map(|it| it.name.as_str()).collect_set();
-        self.instances.iter().any(|it| it.id == it.node && !remaining_services.contains(it.name.as_str()))
     }
 }
 
@@ -72,12 +65,14 @@ impl Waits {
         request: &WaitPoll,
         tasks: &[TaskWaitInfo<'_>],
         candidates: &Candidates<'_>,
-        now: Duration,
     ) -> Result<Option<Hint>, WaitError> {
         if request.was_seen || name.is_known_pod() || name.is_ip() {
             return Ok(None);
         }
         let text = name.to_string();
+        if candidates.removed_ids.contains(&text.as_str()) {
+            return Ok(None);
+        }
         if let Some(error) = InstanceArgError::from_syntax(&text) {
             return Err(WaitError::NotAnInstance(text, error));
         }
@@ -87,12 +82,14 @@ impl Waits {
             && !candidates.queries.iter().any(|query| query.may_list(&text));
         let group_error = candidates.instances.iter().find_map(|it| InstanceArgError::from_group_name(&text, it));
         let wants_added = matches!(request.goal, Goal::Added(_));
-        // An instance may be named after its service or node. This leader has not seen one that is not passing yet, or
-        // that left before its term.
-        let may_be_id = |error| {
-            wants_added
-                || error != InstanceArgError::Task && self.failover_at.is_some_and(|at| now < at + FAILOVER_GRACE)
-                || error == InstanceArgError::Node && candidates.may_have_left_node(&text)
+        // An instance may be named after its service or node. Its ID is unknown if it is not passing yet, or if the run
+        // history only counts its removal.
+        let unlisted = &candidates.services_with_unlisted_removals;
+        let may_be_id = |error| match error {
+            _ if wants_added => true,
+            InstanceArgError::Task => false,
+            InstanceArgError::Service => unlisted.contains(&text.as_str()),
+            _ => !unlisted.is_empty(),
         };
         match group_error.or(is_task.then_some(InstanceArgError::Task)) {
             Some(error) if may_be_id(error) => Ok(Some(Hint::LikelyInvalid(error))),

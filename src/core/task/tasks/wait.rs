@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quorate_cluster::collections::Collect as _;
 
+use quorate_proto::Epoch;
+
 use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
@@ -19,6 +21,7 @@ use crate::task::task_states::TaskStates;
 
 /// Handles `task wait` requests and instance lookups.
 pub(crate) struct WaitHandler<'a> {
+    pub(super) epoch: Option<Epoch>,
     pub(super) task_states: &'a TaskStates,
     pub(super) holds: &'a Holds,
     pub(super) sources: &'a mut Sources,
@@ -33,7 +36,8 @@ impl WaitHandler<'_> {
         let status = wait::select(request, &specs).and_then(|selected| {
             let ids = selected.iter().filter_map(|spec| self.task_states.id_by_name(&spec.name));
             let task_states: Vec<_> = ids.map(|id| &self.task_states[id]).collect();
-            let candidates = request.goal.instance().map(|_| self.candidates(&task_states)).unwrap_or_default();
+            let candidates =
+                request.goal.instance().map(|_| self.candidates_with_history(&task_states)).unwrap_or_default();
             let name = request.goal.instance().map(|name| waits.resolve(name, &candidates));
             let mut facts: Vec<_> =
                 task_states.iter().map(|task_state| self.facts(task_state, name.as_ref())).collect();
@@ -92,7 +96,23 @@ impl WaitHandler<'_> {
             tasks: task_states.iter().map(|task_state| task_state.name().as_str()).collect(),
             queries,
             instances,
+            ..Candidates::default()
         }
+    }
+
+    /// Like [`Self::candidates`], with the removals that this leader may not have seen.
+    fn candidates_with_history<'a>(&'a self, task_states: &[&'a TaskState]) -> Candidates<'a> {
+        let mut candidates = self.candidates(task_states);
+        for events in task_states.iter().map(|task_state| &task_state.history.saved().events) {
+            let own_runs = events.iter().take_while(|event| Some(Epoch(event.epoch)) == self.epoch).count();
+            // The first run of a term applies what changed before it.
+            let earlier_runs = events.iter().skip(own_runs.saturating_sub(1));
+            for changes in earlier_runs.filter_map(|event| event.input_changes.as_deref()) {
+                candidates.removed_ids.extend(changes.removed_ids());
+                candidates.services_with_unlisted_removals.extend(changes.services_with_unlisted_removals());
+            }
+        }
+        candidates
     }
 
     /// What a task has applied and what its sources list. With a name, also whether the task has that instance.

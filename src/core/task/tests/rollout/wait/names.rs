@@ -106,33 +106,37 @@ fn only_pods_of_the_selected_tasks_are_suggested() {
 }
 
 #[test]
-fn a_new_leader_accepts_names_that_may_be_the_ids_of_instances_that_it_never_saw() {
-    let mut world = balancer("a:1");
-    world.lose();
-    world.lead(2);
-    world.place(&[("web", "a", "n1")]);
+fn a_new_leader_accepts_the_ids_that_earlier_runs_removed_and_rejects_other_names() {
     let names =
         [("web", InstanceArgError::Service), ("n1", InstanceArgError::Node), ("n1:1", InstanceArgError::NameWithPort)];
-    for (text, mistake) in names {
-        let status = world.wait_status(&removed(text)).unwrap();
-        assert_eq!((status.is_done(), status.is_seen, status.hint), (true, false, Some(Hint::LikelyInvalid(mistake))));
-    }
-    assert!(["a,b", "lb"].iter().all(|text| world.wait_status(&removed(text)).is_err()));
-    world.pass(3600.0);
-    for (text, mistake) in names {
-        assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
+    for (id, _) in names {
+        let mut world = after_removal_and_failover(&[id]);
+        for (text, mistake) in names {
+            let result = world.wait_status(&removed(text)).map(|status| (status.is_done(), status.hint));
+            let rejection = WaitError::NotAnInstance(text.to_owned(), mistake);
+            assert_eq!(result, if text == id { Ok((true, None)) } else { Err(rejection) }, "{id} was removed");
+        }
     }
 }
 
 #[test]
-fn a_node_name_is_accepted_if_a_service_that_names_instances_after_nodes_is_not_on_that_node() {
+fn a_new_leader_only_warns_if_the_history_does_not_list_every_removed_id() {
+    let ids: Vec<&str> = "b c d e f g h i j k l m n1".split(' ').collect();
+    let status = after_removal_and_failover(&ids).wait_status(&removed("n1")).unwrap();
+    assert_eq!((status.is_done(), status.hint), (true, Some(Hint::LikelyInvalid(InstanceArgError::Node))));
+}
+
+/// One run removed these instances of `web`, and then the leader changed. The instance `a` remains on the node `n1`.
+fn after_removal_and_failover(ids: &[&str]) -> World {
     let mut world = balancer("a:1");
-    world.place(&[("api", "a", "n2"), ("web", "n1", "n1"), ("web", "b", "n3")]);
-    assert_eq!(world.open(&removed("n2")), DONE);
-    assert_eq!(
-        world.wait_status(&removed("n3")),
-        Err(WaitError::NotAnInstance("n3".to_owned(), InstanceArgError::Node))
-    );
+    let instances: Vec<_> = ["a"].iter().chain(ids).map(|id| ("web", *id, "n1")).collect();
+    world.place(&instances);
+    world.place(&instances[..1]);
+    world.lose();
+    world.tasks.inputs().clear_results();
+    world.lead(2);
+    world.place(&instances[..1]);
+    world
 }
 
 #[test]
@@ -165,7 +169,8 @@ impl World {
         let instance = |&(name, id, node): &(&str, &str, &str)| Instance {
             name: name.to_owned(),
             node: node.to_owned(),
-            ..listed(&format!("{id}:1")).instances()[0].clone()
+            id: id.to_owned(),
+            ..listed("a:1").instances()[0].clone()
         };
         self.data(&service("web"), Data::Services(instances.iter().map(instance).collect::<Vec<_>>().into()));
         self.apply_all();
