@@ -104,7 +104,8 @@ impl AdoptionContext<'_> {
             if let Some(files) = self.files_if_overridden(&files) {
                 return Decision::Adopt(files, AdoptionEffect::KeepOverride);
             }
-            if self.local_spec().is_some_and(|spec| !leader.may_store(spec)) {
+            // A new task is created, so that it can report its obstacle and other tasks can depend on it.
+            if registry.has(name) && self.local_spec().is_some_and(|spec| !leader.may_store(spec)) {
                 return Decision::Ignore(IgnoreReason::ClusterVersion);
             }
             if self
