@@ -27,18 +27,32 @@ task {
 
 #[test]
 fn a_wait_accepts_the_id_of_an_instance_that_left_before_a_restart() {
+    let on_node = |id: &str, node: &str| {
+        let mut instance = web(id);
+        instance["node"] = node.into();
+        instance
+    };
+    let instances = [on_node("n1", "n1"), on_node("a", "n2"), on_node("n2", "n2")];
     let sandbox = Sandbox::new();
-    prints(&sandbox, &json!([web("a"), web("web")]));
+    prints(&sandbox, &json!(instances));
     let agent = sandbox.start(CONFIG);
-    until("the first run", || runs(&sandbox) == [2]);
+    until("the first run", || runs(&sandbox) == [3]);
     assert!(quorate(&sandbox, &agent, &["task", "wait"]).status.success());
+    assert!(quorate(&sandbox, &agent, &["pause"]).status.success());
     agent.stop();
 
-    prints(&sandbox, &json!([web("a")]));
+    prints(&sandbox, &json!(instances[..2]));
     let agent = sandbox.start(CONFIG);
-    for when in ["before the run", "after the run"] {
-        let output = quorate(&sandbox, &agent, &["task", "wait", "-removed", "web"]);
-        assert_eq!((output.status.code(), runs(&sandbox)), (Some(0), vec![2, 1]), "{when}: {output:?}");
+    until("the wait stays open while the device still has the instance", || {
+        let response = agent.get("/v1/wait?removed=n2&timeout=100ms").unwrap();
+        assert_ne!(response.status, 400, "{}", response.body);
+        let status: Value = response.json();
+        status["done"] == false && status["hint"].is_string()
+    });
+    assert!(quorate(&sandbox, &agent, &["resume"]).status.success());
+    for (name, code) in [("n2", 0), ("web", 11)] {
+        let output = quorate(&sandbox, &agent, &["task", "wait", "-removed", name]);
+        assert_eq!((output.status.code(), runs(&sandbox)), (Some(code), vec![3, 2]), "{output:?}");
     }
 }
 

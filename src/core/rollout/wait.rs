@@ -310,7 +310,10 @@ impl Waits {
         {
             name.check_unique(tasks, !wants_added, &request.roles)?;
             if !instance_matches.is_seen() {
-                hint = self.check_unmatched(name, request, tasks, candidates)?;
+                // A new leader learns which instances left before its term from a task's first run.
+                let awaits_first_run = stages.iter().any(|(_, stage)| *stage != WaitStage::Done)
+                    && tasks.iter().any(|it| it.presence == Presence::Unknown && it.inputs_captured_at.is_none());
+                hint = self.check_unmatched(name, request, tasks, candidates, awaits_first_run)?;
             }
         }
         let status = WaitStatus { tasks: stages, is_seen: instance_matches.is_seen() || request.was_seen, hint };

@@ -28,6 +28,14 @@ impl Candidates<'_> {
     fn sources(&self) -> BTreeSet<SourceId> {
         self.queries.iter().map(|query| query.source()).collect_set()
     }
+
+    /// Whether a service with unlisted removals has instance IDs of this form, such as node names.
+    fn may_have_lost(&self, form: InstanceArgError) -> bool {
+        self.instances.iter().any(|it| {
+            self.services_with_unlisted_removals.contains(&it.name.as_str())
+                && InstanceArgError::from_group_name(&it.id, it) == Some(form)
+        })
+    }
 }
 
 impl Waits {
@@ -65,6 +73,7 @@ impl Waits {
         request: &WaitPoll,
         tasks: &[TaskWaitInfo<'_>],
         candidates: &Candidates<'_>,
+        awaits_first_run: bool,
     ) -> Result<Option<Hint>, WaitError> {
         if request.was_seen || name.is_known_pod() || name.is_ip() {
             return Ok(None);
@@ -82,14 +91,9 @@ impl Waits {
             && !candidates.queries.iter().any(|query| query.may_list(&text));
         let group_error = candidates.instances.iter().find_map(|it| InstanceArgError::from_group_name(&text, it));
         let wants_added = matches!(request.goal, Goal::Added(_));
-        // An instance may be named after its service or node. Its ID is unknown if it is not passing yet, or if the run
-        // history only counts its removal.
-        let unlisted = &candidates.services_with_unlisted_removals;
-        let may_be_id = |error| match error {
-            _ if wants_added => true,
-            InstanceArgError::Task => false,
-            InstanceArgError::Service => unlisted.contains(&text.as_str()),
-            _ => !unlisted.is_empty(),
+        // An instance may be named after its service or node, and one that is not passing yet is not listed.
+        let may_be_id = |error| {
+            wants_added || error != InstanceArgError::Task && (awaits_first_run || candidates.may_have_lost(error))
         };
         match group_error.or(is_task.then_some(InstanceArgError::Task)) {
             Some(error) if may_be_id(error) => Ok(Some(Hint::LikelyInvalid(error))),

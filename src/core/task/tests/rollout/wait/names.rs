@@ -120,10 +120,14 @@ fn a_new_leader_accepts_the_ids_that_earlier_runs_removed_and_rejects_other_name
 }
 
 #[test]
-fn a_new_leader_only_warns_if_the_history_does_not_list_every_removed_id() {
+fn an_unlisted_removal_admits_node_names_only_if_the_service_uses_them_as_ids() {
     let ids: Vec<&str> = "b c d e f g h i j k l m n1".split(' ').collect();
-    let status = after_removal_and_failover(&ids).wait_status(&removed("n1")).unwrap();
+    let mut world = after_removal_and_failover(&ids);
+    assert!(["n1", "web"].iter().all(|text| world.wait_status(&removed(text)).is_err()));
+    world.place(&[("web", "a", "n1"), ("web", "n2", "n2")]);
+    let status = world.wait_status(&removed("n1")).unwrap();
     assert_eq!((status.is_done(), status.hint), (true, Some(Hint::LikelyInvalid(InstanceArgError::Node))));
+    assert!(world.wait_status(&removed("web")).is_err());
 }
 
 /// One run removed these instances of `web`, and then the leader changed. The instance `a` remains on the node `n1`.
