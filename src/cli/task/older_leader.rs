@@ -29,8 +29,8 @@ pub(super) fn send_task(client: &Client, endpoint: Endpoint, body: &Value) -> Re
     let name = clean(body["task"]["name"].as_str().unwrap_or_default());
     if WARNED.lock().is_ok_and(|mut warned| warned.insert(name.clone())) {
         print_stderr(&format!(
-            "==> Warning: the leader is too old to accept `policy.revoke_secrets`, so '{name}' is sent without it and \
-             its secrets stay valid until they expire. Deploy the task again after you upgrade the agents"
+            "==> Warning: the leader is too old to accept `policy.revoke_secrets`. This definition of '{name}' turns \
+             it off, so secrets stay valid until they expire. Deploy the task again after you upgrade the agents"
         ));
     }
     let mut body = body.clone();
