@@ -14,7 +14,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - id: list
-        run: echo "suites=$(scripts/suites/all --list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        shell: bash
+        run: scripts/suites/all --list | jq -Rnr '"suites=\([inputs])"' >>"$GITHUB_OUTPUT"
 
   suite:
     needs: list
