@@ -14,9 +14,10 @@ use test_support::{Site, stdout, within};
 
 use self::generated::Module;
 
-const ARCHIVE: &str =
-    "terraform {\n required_providers {\n archive = { source = \"registry.terraform.io/hashicorp/archive\" }\n }\n}\n";
-const PROVIDER: &str = "registry.terraform.io/hashicorp/archive/2.8.0/linux_amd64";
+const ARCHIVE: &str = "terraform {\n required_providers {\n archive = { source = \"hashicorp/archive\" }\n }\n}\n";
+/// The default provider registries of Terraform and OpenTofu.
+const REGISTRIES: [&str; 2] = ["registry.terraform.io", "registry.opentofu.org"];
+const PROVIDER: &str = "hashicorp/archive/2.8.0/linux_amd64";
 /// Agents prepare with a low priority, beside all other tests.
 const LIMIT: Duration = Duration::from_mins(4);
 const COLD: &str = "driver \"terraform\" { prepare_ahead = false }\n";
@@ -47,7 +48,9 @@ fn after_a_take_over_the_plan_is_empty() {
 
     // The site of the leader is lost, with its modules, its repositories and the source of the providers.
     site[0].kill();
-    fs::remove_dir_all(site[1].dir.join("mirror/registry.terraform.io")).unwrap();
+    for registry in REGISTRIES {
+        fs::remove_dir_all(site[1].dir.join("mirror").join(registry)).unwrap();
+    }
     for module in &modules {
         fs::remove_dir_all(site[0].dir.join(&module.task)).unwrap();
     }
@@ -75,8 +78,11 @@ fn a_standby_reports_a_checksum_mismatch_before_failover() {
     put(&site[0].dir.join("module/main.tf"), &format!("{ARCHIVE}variable \"services\" {{}}\n"));
     commit(&site[0].dir.join("module"));
     let task = format!("task {{\n name = \"net\"\n module = \"git::file://{}/module\"\n}}\n", site[0].dir.display());
-    let extra = site[1].dir.join("mirror").join(PROVIDER).join("of-another-build");
-    put(&extra, "");
+    let extras =
+        REGISTRIES.map(|registry| site[1].dir.join("mirror").join(registry).join(PROVIDER).join("of-another-build"));
+    for extra in &extras {
+        put(extra, "");
+    }
     for agent in 0..3 {
         site.shape.more = mirror(&site[agent].dir) + &task;
         site.start(agent);
@@ -89,7 +95,9 @@ fn a_standby_reports_a_checksum_mismatch_before_failover() {
     assert!(ready.body.contains("ready for 0 of 1 task; net: `init` failed"), "{}", ready.body);
     assert!(site[1].get("/metrics").unwrap().body.contains("quorate_standby_tasks{state=\"failed\"} 1"));
 
-    fs::remove_file(extra).unwrap();
+    for extra in &extras {
+        fs::remove_file(extra).unwrap();
+    }
     eventually("a2 tries again", || status(&site)["standby"]["a2"]["ready"] == 1);
     site[0].kill();
     // a3 may become the leader first, because a2 was ineligible a moment ago.
@@ -254,9 +262,12 @@ fn commit(dir: &Path) {
 /// Gives an agent a mirror with the provider `archive`. Returns the configuration that makes it the only source.
 pub(crate) fn mirror(home: &Path) -> String {
     let (mirror, file, name) = (home.join("mirror"), home.join("terraformrc"), "terraform-provider-archive_v2.8.0");
-    let original = fetch("conda", &["terraform-provider-archive"]).join("plugins").join(PROVIDER).join(name);
-    fs::create_dir_all(mirror.join(PROVIDER)).unwrap();
-    symlink(original, mirror.join(PROVIDER).join(name)).unwrap();
+    let original =
+        fetch("conda", &["terraform-provider-archive"]).join("plugins").join(REGISTRIES[0]).join(PROVIDER).join(name);
+    for package in REGISTRIES.map(|registry| mirror.join(registry).join(PROVIDER)) {
+        fs::create_dir_all(&package).unwrap();
+        symlink(&original, package.join(name)).unwrap();
+    }
     put(&file, &format!("provider_installation {{\n filesystem_mirror {{\n path = {}\n }}\n}}\n", json!(mirror)));
     format!("run_env {{\n set = {{ TF_CLI_CONFIG_FILE = {} }}\n}}\n", json!(file))
 }
