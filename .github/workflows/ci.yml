@@ -13,6 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 40
     env:
+      DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
       REQUIRE_TOOLS: ${{ inputs.require-tools && '1' || '' }}
     steps:
       - uses: actions/checkout@v4

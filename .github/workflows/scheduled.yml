@@ -26,6 +26,7 @@ jobs:
       matrix:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     env:
+      DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
       SUITE: ${{ matrix.suite }}
     steps:
       - uses: actions/checkout@v4

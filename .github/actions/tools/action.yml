@@ -5,6 +5,9 @@ runs:
   steps:
     - run: rustup toolchain install
       shell: bash
+    # scripts/fetch/debian reads the address of Debian's default mirror from this package.
+    - run: sudo apt-get update && sudo apt-get install --yes python-apt-common
+      shell: bash
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
