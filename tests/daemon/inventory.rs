@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use test_support::processes::Process;
 use test_support::{Agent, Sandbox, stderr, stdout, until, wait_for};
 
-/// The program is the script `list`. Each run appends its input to `inputs`.
+/// The program is the script `list`. Each run appends its input to `inputs`. It starts a new line first,
+/// because a shutdown may have interrupted the previous run.
 const CONFIG: &str = r#"
 buffer_period { enabled = false }
 inventory "site" {
@@ -20,7 +21,7 @@ inventory "site" {
 }
 task {
   name    = "t"
-  command = ["sh", "-c", "cat >> inputs; echo >> inputs"]
+  command = ["sh", "-c", "echo >> inputs; cat >> inputs"]
   condition "services" { inventory = "site" names = ["web"] }
 }
 "#;
@@ -221,7 +222,7 @@ fn failover_skips_a_follower_that_cannot_poll_and_the_new_leader_polls_before_ru
     let dir = sandbox.path("");
     let dir = dir.display();
     let program = format!("\"-c\", \"cd {dir} && test $LC_AGENT != broken && cat output && touch polled-$LC_AGENT\"");
-    site.shape.more = CONFIG.replace("\"list\"", &program).replace("cat >>", &format!("cd {dir}; cat >>"));
+    site.shape.more = CONFIG.replace("\"list\"", &program).replace("echo >>", &format!("cd {dir}; echo >>"));
     for (number, name) in ["first", "broken", "third"].into_iter().enumerate() {
         site[number].env.push(("LC_AGENT".to_owned(), name.to_owned()));
     }
@@ -247,7 +248,7 @@ fn a_failover_during_an_outage_moves_the_leadership_only_once() {
     let dir = sandbox.path("");
     let dir = dir.display();
     let program = format!("\"-c\", \"cd {dir} && cat output && touch polled-$LC_AGENT\"");
-    site.shape.more = CONFIG.replace("\"list\"", &program).replace("cat >>", &format!("cd {dir}; cat >>"));
+    site.shape.more = CONFIG.replace("\"list\"", &program).replace("echo >>", &format!("cd {dir}; echo >>"));
     site[2].env.push(("LC_AGENT".to_owned(), "third".to_owned()));
     site.bootstrap();
     until("a1 has run, and a3 has polled", || runs(&sandbox) == [1] && sandbox.path("polled-third").exists());
