@@ -12,6 +12,7 @@
 //! | 6 | 0.2.0, commit `c97e6bac` |
 //! | 7 | 0.3.0, 0.4.0 |
 //! | 8 | 0.5.0 |
+//! | 9 | unreleased |
 //!
 //! `leadership::version` stores and raises the version, and rejects older claimants.
 
@@ -93,6 +94,8 @@ pub enum Feature {
     RepeatedConditions,
     /// A task filters the instances of an inventory.
     InventoryFilter,
+    /// Members report what they cannot do, and the leader publishes the inputs of the cluster's health.
+    PublishedHealth,
 }
 
 impl Feature {
@@ -126,6 +129,7 @@ impl Feature {
             | Self::OrphanLists
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
+            Self::PublishedHealth => 9,
         }
     }
 
@@ -161,6 +165,7 @@ impl Feature {
             Self::OrphanLists => "listing orphaned resources",
             Self::RepeatedConditions => "a task with more than one `condition`",
             Self::InventoryFilter => "`filter` with an inventory",
+            Self::PublishedHealth => "publishing the cluster's health",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }
