@@ -336,6 +336,7 @@ impl Cluster {
             } else {
                 self.leadership.removed_voters().into()
             },
+            retired: self.view.retired.clone(),
             readiness_obstacle: None,
             replication_faults: self.autopilot.faults().to_vec(),
             lower_id_explanation: self.autopilot.lower_id_explanation().cloned(),

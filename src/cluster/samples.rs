@@ -46,6 +46,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         restore_epoch: Epoch(0),
         has_stranded_learners: false,
         removed_voters: [].into(),
+        retired: [].into(),
         readiness_obstacle: None,
         replication_faults: Vec::new(),
         lower_id_explanation: None,

@@ -178,6 +178,9 @@ pub struct View {
     pub version: ClusterVersion,
     /// The most recently removed voters. Only a leader's list is current.
     pub removed_voters: Arc<[MemberId]>,
+    /// The members whose absence is no problem, because an operator removed them or a new agent took their vote. A voter
+    /// that a spare replaced is not listed.
+    pub retired: Arc<[Voter]>,
     /// The voter change that this process waits for before it first becomes ready.
     pub readiness_obstacle: Option<String>,
     /// The pairs of live members that cannot replicate with each other.
@@ -214,6 +217,7 @@ impl View {
             consul_witness: None,
             version: ClusterVersion::default(),
             removed_voters: [].into(),
+            retired: [].into(),
             readiness_obstacle: None,
             replication_faults: Vec::new(),
             lower_id_explanation: None,

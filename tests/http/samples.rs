@@ -53,6 +53,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         restore_epoch: Epoch(0),
         has_stranded_learners: false,
         removed_voters: [].into(),
+        retired: [].into(),
         readiness_obstacle: None,
         replication_faults: Vec::new(),
         lower_id_explanation: None,

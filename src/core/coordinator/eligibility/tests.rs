@@ -258,6 +258,7 @@ impl Leader {
             restore_epoch: Epoch(0),
             has_stranded_learners: false,
             removed_voters: [].into(),
+            retired: [].into(),
             readiness_obstacle: None,
             replication_faults: Vec::new(),
             lower_id_explanation: None,
