@@ -9,7 +9,7 @@ pub use quorate_agent as agent;
 pub use quorate_api as api;
 pub use quorate_base::{build_commit, clock};
 pub use quorate_config as config;
-pub use quorate_core::{access, cluster, coordinator, definition, journal, records, state, task};
+pub use quorate_core::{access, cluster, coordinator, definition, health, journal, records, state, task};
 pub use quorate_daemon as daemon;
 pub use quorate_guardian as guardian;
 pub use quorate_peer as peer;

@@ -11,6 +11,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("rules", &[]),
     ("ids", &[]),
     ("hold", &["ids"]),
+    ("health", &["cluster", "ids"]),
     ("revision", &["ids"]),
     ("definition", &["ids", "revision"]),
     ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
@@ -31,6 +32,7 @@ const CORE: &[(&str, &[&str])] = &[
             "access",
             "cluster",
             "definition",
+            "health",
             "hold",
             "journal",
             "keyring",

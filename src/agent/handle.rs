@@ -28,6 +28,7 @@ pub use super::request::{
 };
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
+use super::snapshot::index_of_now;
 
 /// Timeout for requests to the agent. A leadership transfer waits for the runs' grace period.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
@@ -106,10 +107,13 @@ impl Handle {
         cluster
     }
 
-    /// Returns the cluster as soon as its index is higher than `index`, or after `wait`.
+    /// Returns the cluster as soon as its index is higher than `index` or changes, or after `wait`.
     pub async fn cluster_after(&self, index: u64, wait: Duration) -> Arc<ClusterSnapshot> {
         let mut watch = self.snapshots.cluster.clone();
-        let index_advanced = watch.wait_for(|snapshot| snapshot.view.index > index);
+        let current = watch.borrow().view.index;
+        // The clock was set back since the caller got its index, so the caller may have missed anything.
+        let is_from_future = index > current.max(index_of_now());
+        let index_advanced = watch.wait_for(|snapshot| is_from_future || snapshot.view.index > index.min(current));
         drop(tokio::time::timeout(wait, index_advanced).await);
         self.cluster()
     }

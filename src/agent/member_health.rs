@@ -15,12 +15,13 @@ use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::coordinator::{BlockedTasks, CheckFailures, Eligibility, EligibilityReport};
+use quorate_core::health::{MemberReport, Shortfalls};
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
-use quorate_report::health::{Health, StandbyReport};
+use quorate_report::health::{Health, StandbyReport, TaskScope};
 use quorate_report::metrics::text::MetricsText;
 use quorate_run::revisions::HealthReport;
 use quorate_source::limit::Limit;
@@ -36,6 +37,8 @@ pub const PATH: &str = "/internal/vitals";
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the leader's periodic eligibility queries.
 const ELIGIBILITY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How many of the members that neither vote nor execute runs the leader polls at a time.
+const LEARNERS_PER_ROUND: usize = 8;
 /// How long responses are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 
@@ -83,6 +86,42 @@ pub struct MemberHealth {
     /// The tasks prepared for standby. Absent if the agent prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyReport>,
+    /// The agent's contribution to the cluster's health. Older agents omit this.
+    #[serde(default)]
+    pub report: Option<MemberReport>,
+    /// Whether a `/readyz` check fails. Older agents omit this.
+    #[serde(default)]
+    pub fails_readiness: bool,
+    /// The names of the agent's `notify` blocks. Older agents omit this.
+    #[serde(default)]
+    pub notify: Option<Vec<String>>,
+}
+
+/// What the leader learns from a member in each round.
+#[derive(Debug)]
+pub(crate) struct PolledMember {
+    /// `None` if the member can neither lead nor execute runs.
+    pub(crate) eligibility: Option<EligibilityReport>,
+    pub(crate) report: MemberReport,
+    pub(crate) is_ready: bool,
+}
+
+impl PolledMember {
+    fn new(member: &MemberView, health: MemberHealth, delegates_runs: bool) -> Self {
+        let MemberHealth { eligibility, blocked, failed_checks, report, fails_readiness, .. } = health;
+        let report = report.unwrap_or_else(|| {
+            let shortfalls =
+                blocked.as_ref().filter(|_| eligibility != Eligibility::Unknown).map(|blocked| Shortfalls {
+                    work: TaskScope::default().blocked_work(blocked, delegates_runs),
+                    cause: "is missing something that a task needs".to_owned(),
+                });
+            MemberReport { shortfalls, ..MemberReport::default() }
+        });
+        let failures = classify(failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str())));
+        let may_work = (member.voter || member.leader || delegates_runs) && member.role == AgentRole::Agent;
+        let eligibility = may_work.then_some(EligibilityReport { eligibility, blocked, failures });
+        Self { eligibility, report, is_ready: !fails_readiness }
+    }
 }
 
 /// Classifies failed checks, given as name and error, by whether a file, connection or rate limit caused them.
@@ -114,6 +153,7 @@ pub struct MemberHealthService {
     control: Control,
     replica: Replica,
     health_report: watch::Receiver<HealthReport>,
+    notify_blocks: Vec<String>,
     registration_warning: watch::Sender<Option<String>>,
     /// The last responses with their time (`Now::mono`). Concurrent requests wait for the same responses.
     cache: Mutex<Option<CachedResponses>>,
@@ -127,6 +167,7 @@ impl MemberHealthService {
         control: Control,
         replica: Replica,
         health_report: watch::Receiver<HealthReport>,
+        notify_blocks: Vec<String>,
     ) -> Self {
         Self {
             views,
@@ -135,9 +176,15 @@ impl MemberHealthService {
             control,
             replica,
             health_report,
+            notify_blocks,
             registration_warning: watch::Sender::default(),
             cache: Mutex::default(),
         }
+    }
+
+    /// Watches the status of this agent's task files and Terraform binary.
+    pub(crate) fn watch_files(&self) -> watch::Receiver<HealthReport> {
+        self.health_report.clone()
     }
 
     /// Sets or clears what this agent reports about its service in Consul.
@@ -158,7 +205,8 @@ impl MemberHealthService {
     fn local_health(&self) -> MemberHealth {
         let lease_remaining = self.metrics.lease_remaining();
         let zone = clock::local_zone();
-        let findings = self.health.borrow().dependency_checks.clone();
+        let health = self.health.borrow().clone();
+        let findings = &health.dependency_checks;
         let failed_checks = findings
             .results()
             .filter_map(|(dependency, error)| Some((dependency.as_str().to_owned(), error?.to_owned())));
@@ -171,8 +219,11 @@ impl MemberHealthService {
             utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),
             lease_left_ms: lease_remaining.map(|remaining| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)),
-            not_ready: self.health.borrow().not_ready_reason.clone(),
-            certificate_expiry: self.metrics.api_certificate_expiry(),
+            not_ready: health.not_ready_reason.clone(),
+            report: Some(MemberReport::clone(&health.report)),
+            fails_readiness: health.failed_checks().next().is_some(),
+            notify: Some(self.notify_blocks.clone()),
+            certificate_expiry: self.metrics.api_certificate().map(|validity| validity.not_after),
             registration_warning: self.registration_warning.borrow().clone(),
             commit: quorate_base::build_commit::current().map(str::to_owned),
             health_report: self.health_report.borrow().clone(),
@@ -187,30 +238,19 @@ impl MemberHealthService {
         }
     }
 
-    /// Collects eligibility reports from this agent and from responding members that could be the leader or an
-    /// executor.
-    pub async fn eligibility_reports(&self) -> BTreeMap<MemberId, EligibilityReport> {
+    /// Collects the reports of this agent, the voters and the executors. Other members take turns, by `round`.
+    pub(crate) async fn poll(&self, round: usize) -> BTreeMap<MemberId, PolledMember> {
         let view = self.views.borrow().clone();
         let local_id = &view.observer;
-        let delegation_enabled = self.health.borrow().dependency_checks.delegates_runs;
-        let candidates =
-            view.members.iter().filter(|it| (it.voter || delegation_enabled) && it.role == AgentRole::Agent);
-        let queries =
-            candidates.filter(|it| it.id != *local_id && it.state == MemberState::Alive).map(async |member| {
-                let MemberHealth { eligibility, blocked, failed_checks, .. } =
-                    self.query_member(local_id, member, ELIGIBILITY_TIMEOUT).await?;
-                let failures = classify(failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str())));
-                Some((member.id.clone(), EligibilityReport { eligibility, blocked, failures }))
-            });
-        let peer_reports = join_all(queries).await;
-        let findings = self.health.borrow().dependency_checks.clone();
-        let blocked = Some(findings.blocked_tasks());
-        let failures = classify(findings.results().filter_map(|(check, error)| Some((check.as_str(), error?))));
-        peer_reports
-            .into_iter()
-            .flatten()
-            .chain([(local_id.clone(), EligibilityReport { eligibility: self.local_eligibility(), blocked, failures })])
-            .collect_map()
+        let delegates_runs = self.health.borrow().dependency_checks.delegates_runs;
+        let peers = view.members.iter().filter(|it| it.id != *local_id && it.state == MemberState::Alive);
+        let (mut polled, learners): (Vec<_>, Vec<_>) = peers.partition(|it| it.voter || delegates_runs);
+        let turn = round % learners.len().div_ceil(LEARNERS_PER_ROUND).max(1);
+        polled.extend(learners.into_iter().skip(turn * LEARNERS_PER_ROUND).take(LEARNERS_PER_ROUND));
+        let query = async |member| Some((member, self.query_member(local_id, member, ELIGIBILITY_TIMEOUT).await?));
+        let responses = join_all(polled.into_iter().map(query)).await.into_iter().flatten();
+        let all = responses.chain(view.member(local_id).map(|member| (member, self.local_health())));
+        all.map(|(member, health)| (member.id.clone(), PolledMember::new(member, health, delegates_runs))).collect_map()
     }
 
     /// Returns this agent's response to another agent.

@@ -5,9 +5,10 @@
 //! (`notified/<block>`), so the next leader sends only the missing ones. A duplicate occurs only if a leader dies
 //! between a delivery and that write. Runs that finished before any leader had the block trigger no notifications.
 
+mod history;
+mod problems;
 mod rejection;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,27 +19,27 @@ use quorate_cluster::Lease;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberChange;
 use quorate_core::coordinator::{TaskEvent, TaskEventKind};
+use quorate_core::health::ProblemKind;
 use quorate_core::task::report::{RunResult, Status, TaskReport};
 use quorate_core::task::{ObstacleKind, Trigger};
 use quorate_guardian::run_env;
 use quorate_peer::replica::Replica;
-use quorate_proto::message::Entry as Register;
-use quorate_proto::{MemberId, codec};
+use quorate_proto::MemberId;
 use quorate_report::metrics::Metrics;
 use quorate_report::notify::{self, DeliveryError, Kind, Notification, Sender, Subject};
 use quorate_report::tasks_snapshot::TasksSnapshot;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use self::history::{DeliveryHistory, PREFIX};
+use self::problems::{Change, PendingChanges};
 use self::rejection::Rejection;
 use super::event_stream::{ClusterEvent, Entry, EventStream};
 use super::settings::{Mode, Settings};
 use super::snapshot::ClusterSnapshot;
 
-/// Key prefix of the delivery records in the replicated store.
-const PREFIX: &str = "notified/";
-/// Maximum number of tracked deliveries. Exceeds the number of events that a leader replays from the previous epoch.
-const DELIVERED_MAX: usize = 2_000;
+/// Interval of the check for problems in the cluster's health.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of events per read.
@@ -84,60 +85,20 @@ pub(super) struct Notifier {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// Hashed IDs of the delivered notifications, oldest first.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct DeliveryHistory(VecDeque<u64>);
-
-impl DeliveryHistory {
-    fn hash(id: &str) -> u64 {
-        let mut prefix = [0; 8];
-        prefix.copy_from_slice(&blake3::hash(id.as_bytes()).as_bytes()[..8]);
-        u64::from_le_bytes(prefix)
-    }
-
-    fn contains(&self, id: &str) -> bool {
-        self.0.contains(&Self::hash(id))
-    }
-
-    fn add(&mut self, id: &str) {
-        if !self.contains(id) {
-            self.0.push_back(Self::hash(id));
-        }
-        while self.0.len() > DELIVERED_MAX {
-            self.0.pop_front();
-        }
-    }
-
-    /// Adds or removes an ID.
-    fn set(&mut self, id: &str, is_present: bool) {
-        self.0.retain(|hash| *hash != Self::hash(id));
-        if is_present {
-            self.add(id);
-        }
-    }
-
-    fn decode(value: &[u8]) -> Option<Self> {
-        codec::decode_frame::<Vec<u64>>(value).ok().map(|hashes| Self(hashes.into()))
-    }
-
-    fn to_register(&self, name: &str) -> Register {
-        let hashes: Vec<u64> = self.0.iter().copied().collect();
-        Register::new(format!("{PREFIX}{name}"), codec::encode(&hashes).ok())
-    }
-}
-
 impl Notifier {
     /// Sends notifications whenever this agent is the leader, until it stops.
     pub(super) async fn run(mut self) {
+        let mut changes = PendingChanges::default();
         loop {
-            if self.lease.wait_for(Option::is_some).await.is_err() {
-                return;
-            }
             let lease = *self.lease.borrow();
             if let Some(lease) = lease {
-                self.clone().run_term(lease).await;
+                self.run_term(lease, &mut changes).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.next_health_change(&mut changes, &DeliveryHistory::default());
+            if matches!(tokio::time::timeout(HEALTH_INTERVAL, self.lease.wait_for(Option::is_some)).await, Ok(Err(_))) {
+                return;
+            }
         }
     }
 
@@ -146,7 +107,7 @@ impl Notifier {
     }
 
     /// Sends notifications during one leadership term.
-    async fn run_term(self, lease: Lease) {
+    async fn run_term(&self, lease: Lease, changes: &mut PendingChanges) {
         let name = self.sender.settings().name.clone();
         let stored = match self.replica.get(&format!("{PREFIX}{name}")).await {
             Ok(stored) => stored,
@@ -158,10 +119,11 @@ impl Notifier {
         let mut delivered = stored.as_deref().and_then(DeliveryHistory::decode).unwrap_or_default();
         if is_new_block {
             // Store an empty history now, so that the next leader sends any notifications that this one misses.
-            self.persist(lease, &delivered).await;
+            self.persist(lease, &mut delivered).await;
         }
         // Starts with the first entry of this epoch. The first entries repeat events of the previous epoch.
         let (mut cursor, mut needs_task_resync, mut needs_member_resync) = ((lease.epoch().0, 0), true, true);
+        let mut next_health_check = Duration::ZERO;
         while self.is_leader(lease) {
             let Some(batch) =
                 self.events.entries_after(Some(cursor), BATCH_SIZE).filter(|batch| batch.epoch == cursor.0)
@@ -180,7 +142,7 @@ impl Notifier {
             needs_task_resync |= batch.has_gap;
             needs_member_resync |= batch.has_gap;
             let mut resync_entries = if replayed_entries.len() < BATCH_SIZE && std::mem::take(&mut needs_task_resync) {
-                self.current_task_entries(cursor.0)
+                task_entries(&self.tasks.borrow().clone(), |epoch| epoch == cursor.0)
             } else {
                 Vec::new()
             };
@@ -193,11 +155,18 @@ impl Notifier {
                     return;
                 }
             }
+            // Earlier events about a member come first.
+            if batch.entries.len() < BATCH_SIZE && clock::now().mono >= next_health_check {
+                next_health_check = clock::now().mono + HEALTH_INTERVAL;
+                if let Some(change) = self.next_health_change(changes, &delivered) {
+                    self.send_health_change(lease, change, &mut delivered).await;
+                }
+            }
             if batch.entries.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             } else if is_new_block {
                 // This includes older runs, for which no notification is sent.
-                self.persist(lease, &delivered).await;
+                self.persist(lease, &mut delivered).await;
             }
         }
     }
@@ -260,26 +229,20 @@ impl Notifier {
         true
     }
 
-    /// Returns the current state of the tasks as entries. The previous leader may not have reported it, or some entries
-    /// were dropped.
-    fn current_task_entries(&self, epoch: u64) -> Vec<Entry> {
-        let (tasks, now) = (self.tasks.borrow().clone(), clock::utc());
-        let mut events = Vec::new();
-        for task in tasks.tasks.iter() {
-            events.extend(
-                TaskEvent::end_events(task)
-                    .filter(|end_event| end_event.result().is_some_and(|event| event.epoch == epoch)),
-            );
-            let kinds = task.drift.clone().map(TaskEventKind::Drift).into_iter();
-            let kinds = kinds.chain(task.holds.iter().cloned().map(TaskEventKind::Held));
-            let kinds = kinds.chain(tasks.plans.get(&task.name).cloned().map(TaskEventKind::Plan));
-            let kinds = kinds.chain([task.out_of_sync.clone().map_or(TaskEventKind::InSync, TaskEventKind::Behind)]);
-            events.extend(kinds.map(|kind| TaskEvent { task: task.name.clone(), kind }));
+    fn next_health_change(&self, changes: &mut PendingChanges, delivered: &DeliveryHistory) -> Option<Change> {
+        self.sender.settings().events.get(&Kind::Member)?;
+        let cluster = self.cluster.borrow().clone();
+        changes.next_due(&cluster.view, &cluster.health, delivered, clock::now().mono)
+    }
+
+    async fn send_health_change(&self, lease: Lease, change: Change, delivered: &mut DeliveryHistory) {
+        let (Change { marker, is_problem, member, text }, now) = (change, clock::utc());
+        let id = format!("member-{marker}-{}", now.timestamp_micros());
+        let content = (Kind::Member, id, Subject::Member(member.to_string()), text, String::new());
+        if self.deliver(lease, &self.address(content, lease.epoch().0, now)).await {
+            delivered.set(&marker, is_problem);
+            self.persist(lease, delivered).await;
         }
-        events
-            .into_iter()
-            .map(|event| Entry { number: 0, observed_at: now, event: ClusterEvent::Task(Box::new(event)) })
-            .collect()
     }
 
     /// Returns the current member states as entries.
@@ -288,7 +251,11 @@ impl Notifier {
         members.iter().map(|it| Entry { number: 0, observed_at: now, event: ClusterEvent::Member(it.into()) }).collect()
     }
 
-    async fn persist(&self, lease: Lease, delivered: &DeliveryHistory) {
+    async fn persist(&self, lease: Lease, delivered: &mut DeliveryHistory) {
+        let (tasks, cluster) = (self.tasks.borrow().clone(), self.cluster.borrow().clone());
+        if tasks.is_leader {
+            delivered.prune(|| problems::all_markers(&cluster.view).chain(task_ids(&tasks)).collect());
+        }
         let name = &self.sender.settings().name;
         if let Err(error) = self.replica.propose(lease.epoch(), vec![delivered.to_register(name)]).await {
             warn!(notify = name, %error, "failed to record notification delivery: it may be sent again");
@@ -364,24 +331,57 @@ impl Notifier {
 
     /// Returns this block's notification for an entry, if any.
     fn notification(&self, entry: &Entry, epoch: u64, delivered: &DeliveryHistory) -> Option<Notification> {
-        let cluster = self.cluster.borrow().clone();
-        let (kind, id, subject, text, detail) =
-            describe(entry, epoch, delivered).or_else(|| self.missed_recovery(entry, delivered))?;
-        let subscribed_kinds = &self.sender.settings().events;
-        (subscribed_kinds.contains(&kind) || kind == Kind::OutOfSync && subscribed_kinds.contains(&Kind::InSync)).then(
-            || Notification {
-                id,
-                kind,
-                cluster: self.cluster_name.clone(),
-                agent: cluster.view.observer.to_string(),
-                epoch,
-                timestamp: rfc3339(entry.observed_at),
-                subject,
-                text,
-                detail,
-            },
-        )
+        if let ClusterEvent::Member(MemberChange { id, state: Some(MemberState::Down), .. }) = &entry.event {
+            let view = &self.cluster.borrow().view;
+            if view.member(id).is_some_and(|member| view.is_retired(member)) {
+                return None;
+            }
+        }
+        let content = describe(entry, epoch, delivered).or_else(|| self.missed_recovery(entry, delivered))?;
+        let (kind, subscribed_kinds) = (content.0, &self.sender.settings().events);
+        (subscribed_kinds.contains(&kind) || kind == Kind::OutOfSync && subscribed_kinds.contains(&Kind::InSync))
+            .then(|| self.address(content, epoch, entry.observed_at))
     }
+
+    /// Adds the sender and the time to a notification's content.
+    fn address(&self, content: NotificationContent, epoch: u64, time: DateTime<Utc>) -> Notification {
+        let (kind, id, subject, text, detail) = content;
+        let (cluster, agent) = (self.cluster_name.clone(), self.cluster.borrow().view.observer.to_string());
+        Notification { id, kind, cluster, agent, epoch, timestamp: rfc3339(time), subject, text, detail }
+    }
+}
+
+/// Returns the current state of the tasks as entries. The previous leader may not have reported it, or some entries
+/// were dropped.
+fn task_entries(tasks: &TasksSnapshot, includes_epoch: impl Fn(u64) -> bool) -> Vec<Entry> {
+    let now = clock::utc();
+    let mut events = Vec::new();
+    for task in tasks.tasks.iter() {
+        events.extend(
+            TaskEvent::end_events(task)
+                .filter(|end_event| end_event.result().is_some_and(|event| includes_epoch(event.epoch))),
+        );
+        let kinds = task.drift.clone().map(TaskEventKind::Drift).into_iter();
+        let kinds = kinds.chain(task.holds.iter().cloned().map(TaskEventKind::Held));
+        let kinds = kinds.chain(tasks.plans.get(&task.name).cloned().map(TaskEventKind::Plan));
+        let kinds = kinds.chain([task.out_of_sync.clone().map_or(TaskEventKind::InSync, TaskEventKind::Behind)]);
+        events.extend(kinds.map(|kind| TaskEvent { task: task.name.clone(), kind }));
+    }
+    events
+        .into_iter()
+        .map(|event| Entry { number: 0, observed_at: now, event: ClusterEvent::Task(Box::new(event)) })
+        .collect()
+}
+
+/// Returns every ID that a new leader may look up for these tasks, however long ago it was delivered.
+fn task_ids(tasks: &TasksSnapshot) -> Vec<String> {
+    let mut ids: Vec<_> =
+        tasks.tasks.iter().flat_map(|it| [failing_marker(&it.name), out_of_sync_marker(&it.name)]).collect();
+    for entry in task_entries(tasks, |_| true) {
+        ids.extend(describe(&entry, 0, &DeliveryHistory::default()).map(|(_, id, ..)| id));
+        ids.extend(Rejection::for_entry(&entry, tasks).map(|rejection| rejection.id));
+    }
+    ids
 }
 
 fn rfc3339(time: DateTime<Utc>) -> String {
@@ -390,7 +390,7 @@ fn rfc3339(time: DateTime<Utc>) -> String {
 
 /// Returns the marker ID that is set while a member was last reported down.
 fn down_marker(id: &MemberId) -> String {
-    format!("down-{id}")
+    problems::marker(ProblemKind::Down, Some(id))
 }
 
 /// Returns the marker ID that is set while a task was last reported failing.
@@ -549,18 +549,5 @@ mod tests {
         assert_eq!(see(MemberState::Alive, 0).unwrap().1, "a2 is back");
         assert_eq!(see(MemberState::Alive, 0), None);
         assert_eq!(see(MemberState::Down, 1).unwrap().0, "member-a2-down-1.0.1", "another outage of the same process");
-    }
-
-    #[test]
-    fn delivery_records_are_read_back_and_bounded() {
-        let mut delivered = DeliveryHistory::default();
-        for n in 0..=DELIVERED_MAX {
-            delivered.add(&format!("run-{n}"));
-        }
-        delivered.add("run-7");
-        assert!(!delivered.contains("run-0") && delivered.contains("run-1") && delivered.0.len() == DELIVERED_MAX);
-        let value = delivered.to_register("pager").value.unwrap();
-        assert_eq!(DeliveryHistory::decode(&value), Some(delivered));
-        assert_eq!(DeliveryHistory::decode(b"odd"), None);
     }
 }

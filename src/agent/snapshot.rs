@@ -8,6 +8,7 @@ use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
+use quorate_core::health::ClusterHealth;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
@@ -16,8 +17,10 @@ use super::past_leader::{PAST_LEADERS_MAX, PastLeader};
 /// The cluster as this agent sees it, with wall-clock times for display.
 #[derive(Debug, Clone)]
 pub struct ClusterSnapshot {
-    /// The cluster core's view.
+    /// The cluster core's view. Its index also covers `health`, and keeps rising across restarts.
     pub view: View,
+    /// The verdict on the cluster.
+    pub health: Arc<ClusterHealth>,
     /// Since when each member has been in its state, on this agent's wall clock.
     pub member_state_since: BTreeMap<MemberId, DateTime<Utc>>,
     /// When this agent first saw the current leader.
@@ -37,6 +40,9 @@ pub struct ClusterSnapshot {
 /// Tracks when member states and the leader last changed.
 #[derive(Debug)]
 pub(super) struct ClusterHistory {
+    /// The published index, and the core's index that it stands for. That is `None` after a change of health.
+    index: (u64, Option<u64>),
+    health: Arc<ClusterHealth>,
     /// When this process started to observe.
     started_at: DateTime<Utc>,
     /// The last time at which a leader was known, or `None` if there was none yet.
@@ -54,6 +60,8 @@ pub(super) struct ClusterHistory {
 impl ClusterHistory {
     pub(super) fn new(high_availability: bool, encrypted_at_rest: Option<bool>) -> Self {
         Self {
+            index: (0, None),
+            health: Arc::default(),
             started_at: clock::utc(),
             leader_last_seen: None,
             states: BTreeMap::new(),
@@ -77,9 +85,16 @@ impl ClusterHistory {
         self.past_leaders.clone()
     }
 
+    pub(super) fn set_health(&mut self, health: Arc<ClusterHealth>) {
+        (self.health, self.index.1) = (health, None);
+    }
+
     /// Builds a snapshot from a view. `is_leader` means that this agent's lease is valid.
     pub(super) fn snapshot(&mut self, view: &View, is_leader: bool) -> Arc<ClusterSnapshot> {
         let now = clock::utc();
+        if self.index.1 != Some(view.index) {
+            self.index = (index_of_now().max(self.index.0 + 1), Some(view.index));
+        }
         for member in view.members.iter() {
             let entry = self.states.entry(member.id.clone()).or_insert((member.state, now));
             if entry.0 != member.state {
@@ -108,7 +123,8 @@ impl ClusterHistory {
             self.start_term(leader, view, now);
         }
         Arc::new(ClusterSnapshot {
-            view: view.clone(),
+            view: View { index: self.index.0, ..view.clone() },
+            health: self.health.clone(),
             member_state_since: self.states.iter().map(|(id, (_, since))| (id.clone(), *since)).collect_map(),
             leader_since: self.leader_since.filter(|_| view.leader.is_some()),
             leader_reason: if view.leader.is_some() { self.leader_reason.clone() } else { String::new() },
@@ -177,6 +193,12 @@ impl ClusterHistory {
             None => format!("{previous} is gone"),
         }
     }
+}
+
+/// Returns the lowest index that a change gets now. Indexes follow the clock, so that they exceed those of earlier
+/// processes and are comparable between agents.
+pub(super) fn index_of_now() -> u64 {
+    u64::try_from(clock::utc().timestamp_millis()).unwrap_or_default()
 }
 
 const LOWEST_ID: &str = "lowest id alive";

@@ -49,7 +49,7 @@ pub use self::deployments::{
 };
 pub use self::errors::{ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
-pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
+pub use self::health::{Check, ClusterHealthBody, Health, HealthProblemBody, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
 pub use self::inventories::{InventoryBody, LeftOutBody, UnmatchedNameBody};
@@ -93,7 +93,7 @@ pub struct Cluster {
     pub quorum: Quorum,
     /// The responding agent.
     pub observed_by: String,
-    /// The index for long polling. Increases with every change.
+    /// The index for long polling. Increases with every change, also across restarts.
     pub index: u64,
     /// The request ID.
     pub request_id: String,
@@ -103,6 +103,9 @@ pub struct Cluster {
     /// Problems that need attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<String>,
+    /// Whether tasks keep running if a machine fails now. Absent if an older agent responds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<ClusterHealthBody>,
     /// Additional data for the Quorate CLI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Details>,
@@ -208,7 +211,7 @@ pub struct Details {
     /// agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_encrypted: Option<bool>,
-    /// How many more voter failures the cluster tolerates in the worst case. Absent if it has no voters, or an older
+    /// The same number as `health.failure_tolerance`. Absent if the cluster has no voters, or an older
     /// agent responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,

@@ -51,12 +51,16 @@ routes! {
     GET "/status/cluster" => agent async cluster::status, READ, [label("/v1/status/cluster")] =>
         describe("getClusterStatusShort", "Alias for /v1/status/cluster")
             .long_poll()
+            .enum_param("require", &["healthy"], "Respond with 503 unless the cluster is healthy.")
             .ok::<Cluster>()
+            .responds::<Cluster>(503, "With require=healthy: the cluster is not healthy.")
             .errors(&[400, 405]);
     GET "/v1/status/cluster" => agent async cluster::status, READ =>
         describe("getClusterStatus", "Read this agent's view of the cluster")
             .long_poll()
+            .enum_param("require", &["healthy"], "Respond with 503 unless the cluster is healthy.")
             .ok::<Cluster>()
+            .responds::<Cluster>(503, "With require=healthy: the cluster is not healthy.")
             .errors(&[400, 405]);
     GET "/v1/cluster", GET_CLUSTER => agent async cluster::overview, READ =>
         describe("getClusterDetails", "Read detailed cluster status, including on a standalone agent")
@@ -81,6 +85,7 @@ routes! {
     GET "/readyz", GET_READY => agent fn health::ready, READ =>
         describe("getReady", "Check whether this agent can process changes")
             .flag("verbose", "List every check, passed or not.")
+            .text("exclude", "Skip the check with this name. Can be repeated.")
             .responds::<Readiness>(200, "The agent is ready, as leader or follower.")
             .responds::<Readiness>(503, "The agent is not ready. The body lists the reasons.");
     GET "/leader" => agent fn health::leader, READ =>

@@ -29,7 +29,7 @@ use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
 pub use self::error_text::{TlsProblem, client_rejection_reason, explain, format_causes, tls_problem};
 pub use self::files::{FILE_MAX, FileError, Pem, certificates, private_key};
-pub use self::names::{names, not_after};
+pub use self::names::{names, validity};
 pub use self::probe::Probe;
 
 /// Where to load trusted CA certificates from.

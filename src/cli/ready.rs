@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::Endpoint;
 use quorate_api::endpoints::{GET_LIVE, GET_READY};
 use quorate_base::clock;
 use quorate_core::definition::duration;
@@ -31,9 +32,18 @@ pub(super) struct ReadyArgs {
     /// Wait up to this long for the agent to become ready, such as 90s or 2m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
+    /// Skip a readiness check, such as `eligible` for an agent that is meant to do less than the others. Can be repeated
+    #[arg(long, value_name = "CHECK", conflicts_with = "live")]
+    exclude: Vec<String>,
     /// Output the agent's response in JSON format
     #[arg(long, conflicts_with = "live")]
     json: bool,
+}
+
+impl ReadyArgs {
+    fn endpoint(&self) -> Endpoint {
+        self.exclude.iter().fold(GET_READY, |endpoint, name| endpoint.with("exclude", name))
+    }
 }
 
 #[derive(Deserialize)]
@@ -58,7 +68,7 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     loop {
         let is_last_attempt = || deadline.is_none_or(|deadline| clock::now().mono >= deadline);
         if args.json {
-            match client.get_with_status(GET_READY) {
+            match client.get_with_status(args.endpoint()) {
                 Ok((true, body)) => return print_stdout(&pretty(&body)),
                 Ok((false, body)) if is_last_attempt() => {
                     return print_stdout(&pretty(&body)).and(Err(Failure::new("")));
@@ -67,7 +77,7 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
                 Ok(_) | Err(_) => {}
             }
         } else {
-            match check(&client, args.live) {
+            match check(&client, args) {
                 Ok(message) => return print_stdout(message),
                 Err(failure) if is_last_attempt() => return Err(failure),
                 Err(_) => {}
@@ -77,12 +87,12 @@ pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     }
 }
 
-fn check(client: &Client, live: bool) -> Result<&'static str, Failure> {
-    if live {
+fn check(client: &Client, args: &ReadyArgs) -> Result<&'static str, Failure> {
+    if args.live {
         client.get_bytes(GET_LIVE)?;
         return Ok("alive\n");
     }
-    let (ready, body) = client.get_with_status(GET_READY)?;
+    let (ready, body) = client.get_with_status(args.endpoint())?;
     if ready {
         return Ok("ready\n");
     }

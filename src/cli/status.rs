@@ -17,7 +17,9 @@ mod tests;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
-use quorate_api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody};
+use quorate_api::bodies::{
+    AccessBody, Cluster, ClusterHealthBody, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody,
+};
 use quorate_base::clock;
 use serde_json::Value;
 
@@ -217,6 +219,10 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
             screen.line("Quorum", Style::Warn, &format!("not held: {count}; no known leader yet"));
         }
     }
+    if let Some(health) = cluster.health.as_ref().filter(|_| is_clustered) {
+        let (style, text) = health_line(health);
+        screen.line("Health", style, &text);
+    }
     if let Some(witness) = details.and_then(|details| details.witness.as_ref()).filter(|it| it.error.is_none()) {
         let (style, text) = witness_line(witness);
         screen.line("Witness", style, &text);
@@ -241,6 +247,16 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
             screen.line("At rest", Style::Plain, text);
         }
         None => {}
+    }
+}
+
+/// Shows the verdict. The paragraphs below the members have the details of each problem.
+fn health_line(health: &ClusterHealthBody) -> (Style, String) {
+    let problems: Vec<&str> = health.problems.iter().map(|problem| problem.text.as_str()).collect();
+    match health.status.as_str() {
+        "healthy" => (Style::Good, health.status.clone()),
+        "degraded" => (Style::Warn, format!("degraded: {}", problems.join("; "))),
+        _ => (Style::Bad, health.status.clone()),
     }
 }
 

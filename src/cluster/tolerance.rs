@@ -1,11 +1,10 @@
-//! The failure tolerance of the voter set, now and after a change, as one agent sees it. Used for reporting and by the
-//! commands that change the voters; no safety rule depends on it.
+//! How many votes the voter set can lose, now and after a change, as one agent sees it. This is one input of the cluster's
+//! health, and of the commands that change the voters. No safety rule depends on it.
 
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
 use super::member::MemberState;
-use super::settings::LeadershipMode;
 use super::view::{MemberView, View};
 
 /// The voter counts that determine failure tolerance.
@@ -25,16 +24,26 @@ impl Tolerance {
     /// Returns the tolerance of the current voters, or `None` before bootstrap and in `alive` mode.
     pub fn from_view(view: &View) -> Option<Self> {
         let voters = || view.members.iter().filter(|member| member.voter);
-        (view.formed && view.mode == LeadershipMode::Quorum).then(|| Self {
+        view.has_voters().then(|| Self {
             voters: view.voters,
             alive: view.voters_alive.saturating_sub(voters().filter(|it| is_live(it) && !is_healthy(view, it)).count()),
             agents: voters().filter(|member| is_healthy(view, member) && member.role == AgentRole::Agent).count(),
             witnesses: voters().filter(|member| member.role == AgentRole::Witness).count(),
-            has_consul_witness: view
-                .consul_witness
-                .as_ref()
-                .is_some_and(|it| it.last_error.is_none() && it.listed_voters.len() == 2),
+            has_consul_witness: false,
         })
+    }
+
+    /// Sets whether the Consul witness provides the third vote.
+    #[must_use]
+    pub fn with_consul_witness(self, has_consul_witness: bool) -> Self {
+        Self { has_consul_witness, ..self }
+    }
+
+    /// Returns the tolerance that the same voters have if all of them work.
+    #[must_use]
+    pub fn when_healthy(self, view: &View) -> Self {
+        let agents = self.voters.saturating_sub(self.witnesses);
+        Self { alive: self.voters, agents, has_consul_witness: view.consul_witness.is_some(), ..self }
     }
 
     /// Returns the tolerance without this member, before it is replaced.

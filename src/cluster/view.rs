@@ -104,6 +104,11 @@ impl MemberView {
         }
     }
 
+    /// Whether the member is alive or only suspected.
+    pub fn is_live(&self) -> bool {
+        matches!(self.state, MemberState::Alive | MemberState::Suspect)
+    }
+
     /// Creates the view of a voter that is unknown to gossip. `addr` is its last known gossip address.
     pub fn missing(voter: &Voter, addr: Option<SocketAddr>) -> Self {
         let unknown_addr = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -227,6 +232,24 @@ impl View {
     /// The member with this ID.
     pub fn member(&self, id: &MemberId) -> Option<&MemberView> {
         self.members.iter().find(|member| member.id == *id)
+    }
+
+    /// Whether this member was removed or replaced, so that its absence is no problem.
+    pub fn is_retired(&self, member: &MemberView) -> bool {
+        !member.voter && self.retired.iter().any(|it| it.id == member.id && it.instance == member.instance)
+    }
+
+    /// Whether the cluster has a voter set. It has none before bootstrap, and in `alive` mode.
+    pub fn has_voters(&self) -> bool {
+        self.formed && self.mode == LeadershipMode::Quorum
+    }
+
+    /// Whether enough voters are alive, or none are needed.
+    pub fn has_quorum(&self) -> bool {
+        // Only the leader of a pair knows that it has the vote of the Consul witness.
+        let has_witness_vote =
+            self.consul_witness.is_some() && self.leader.as_ref().is_some_and(|it| *it != self.observer);
+        self.mode == LeadershipMode::Alive || self.voters_alive >= self.quorum_size || has_witness_vote
     }
 
     /// Whether no replication fault is attributed to this member.

@@ -12,6 +12,7 @@ pub mod coordinator;
 pub mod definition;
 pub mod delegation;
 pub mod extensible;
+pub mod health;
 pub mod hold;
 mod ids;
 pub mod journal;

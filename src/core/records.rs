@@ -43,6 +43,7 @@ pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::{CONSUL_WITNESS_KEY, INELIGIBLE_PREFIX, RECOVERED_KEY};
 use crate::cluster::leadership::restore;
 pub use crate::extensible::{self, UnknownFields};
+use crate::health::HealthRecord;
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
@@ -138,6 +139,8 @@ pub const SEEN_NAMES: Record<SeenNamesByQuery> = Record::json("seen/", 6).owned_
 pub const INELIGIBLE: Record<i64> = Record::json(INELIGIBLE_PREFIX, 6);
 /// How often and why a voter transferred leadership because it was ineligible.
 pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/", 8);
+/// The members' health reports. Unencrypted, because an agent without the key needs them too.
+pub const HEALTH: Record<HealthRecord> = Record::compressed_json("health", 9).unencrypted();
 
 // The following registers are encoded by the modules that own them.
 
@@ -222,7 +225,7 @@ pub const ALL: &[&[Register]] = &[
     COORDINATOR_REGISTERS,
     &[RECOVERED, RESTORE, RESTORED, RESTORING, REPLACED],
     &[REVISION_CONTENT.register],
-    &[LAST_APPLY.register],
+    &[LAST_APPLY.register, HEALTH.register],
     &[PART, STAGED.register],
     &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, CONSUL_WITNESS],
 ];

@@ -22,8 +22,14 @@ const EPOCH_STEP: u64 = 1 << 20;
 
 /// Registers excluded from snapshots. The gossip encryption keys would let anyone with the file decrypt the rest and
 /// join the cluster.
-const EXCLUDED_REGISTERS: &[Register] =
-    &[records::KEYRING, records::RECOVERED, records::RESTORE, records::RESTORING, records::REPLACED];
+const EXCLUDED_REGISTERS: &[Register] = &[
+    records::KEYRING,
+    records::RECOVERED,
+    records::RESTORE,
+    records::RESTORING,
+    records::REPLACED,
+    records::HEALTH.register,
+];
 /// Registers that describe cluster membership. The restoring cluster keeps its own.
 const MEMBERSHIP_REGISTERS: &[Register] = &[
     records::VOTERS,
@@ -34,6 +40,7 @@ const MEMBERSHIP_REGISTERS: &[Register] = &[
     records::STEPPED_DOWN.register,
     records::INELIGIBLE.register,
     records::RESIGNATIONS.register,
+    records::HEALTH.register,
 ];
 /// Returns the registers that are restored only where the cluster has no value, because its runs may still be alive and
 /// its tokens are in use. The next leader merges the holds.

@@ -1,12 +1,17 @@
 //! The health of this process.
 
-use std::collections::BTreeMap;
+mod shortfalls;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::coordinator::{BlockedTasks, Eligibility};
 use quorate_core::definition::SourceId;
+use quorate_core::health::MemberReport;
 use quorate_core::task::TaskName;
 use serde::{Deserialize, Serialize};
+
+pub use self::shortfalls::TaskScope;
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +22,8 @@ pub struct Health {
     pub checks: Vec<Check>,
     /// The results of the task dependency checks.
     pub dependency_checks: DependencyChecks,
+    /// This agent's contribution to the cluster's health.
+    pub report: Arc<MemberReport>,
 }
 
 /// A condition that must hold for a change to be processed.
@@ -50,10 +57,14 @@ pub enum Dependency {
     Terraform,
     /// The parent of the task directories.
     WorkingDir,
+    /// Permission to execute the providers that are prepared in `working_dir`.
+    Providers,
+    /// The key that decrypts the stored tasks.
+    StorageKey,
 }
 
 impl Dependency {
-    /// The dependencies that a leader needs even if other members execute the runs.
+    /// The dependencies that serve the queries of tasks.
     pub const SOURCES: [Self; 2] = [Self::Consul, Self::Inventory];
 
     /// Returns the check that covers this source.
@@ -64,6 +75,11 @@ impl Dependency {
         }
     }
 
+    /// Whether a leader needs this even if other members execute the runs.
+    fn is_for_leader(self) -> bool {
+        Self::SOURCES.contains(&self) || self == Self::StorageKey
+    }
+
     /// Returns the name used in the API, logs and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -72,6 +88,8 @@ impl Dependency {
             Self::Vault => "vault",
             Self::Terraform => "terraform",
             Self::WorkingDir => "working-dir",
+            Self::Providers => "providers",
+            Self::StorageKey => "storage-key",
         }
     }
 
@@ -83,6 +101,8 @@ impl Dependency {
             Self::Vault => "Vault",
             Self::Terraform => "Terraform",
             Self::WorkingDir => "its `working_dir`",
+            Self::Providers => "the providers",
+            Self::StorageKey => "the stored data",
         }
     }
 }
@@ -98,7 +118,7 @@ pub enum CheckResult {
     Failed(String),
 }
 
-/// The results of the task dependency checks. They do not affect readiness: the agent still votes and serves requests.
+/// The results of the task dependency checks. An agent whose checks fail still votes and serves requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DependencyChecks {
     /// The dependencies that the tasks need.
@@ -111,6 +131,12 @@ pub struct DependencyChecks {
     pub blocked_by_preparation: Arc<BlockedTasks>,
     /// Whether the tasks are loaded, so that `by_dependency` is complete.
     pub tasks_loaded: bool,
+    /// How the checked tasks relate to the cluster. `None` until this agent has read the leader's tasks.
+    pub scope: Option<Arc<TaskScope>>,
+    /// The dependencies whose first check for the leader's tasks is neither finished nor waiting for a download.
+    pub awaited: BTreeSet<Dependency>,
+    /// The tasks whose stored state is too new for this agent's Terraform.
+    pub newer_states: Arc<Vec<String>>,
     /// Whether runs are delegated to members, in which case the leader only needs access to the sources.
     pub delegates_runs: bool,
     /// The standby status, or `None` if this agent does not prepare tasks in advance.
@@ -150,11 +176,8 @@ impl DependencyChecks {
 
     /// Returns whether this agent is eligible to be the leader.
     pub fn eligibility(&self) -> Eligibility {
-        let leader_checks = || {
-            self.by_dependency
-                .iter()
-                .filter(|(dependency, _)| !self.delegates_runs || Dependency::SOURCES.contains(dependency))
-        };
+        let leader_checks =
+            || self.by_dependency.iter().filter(|(dependency, _)| !self.delegates_runs || dependency.is_for_leader());
         if leader_checks().any(|(_, result)| matches!(result, CheckResult::Failed(_))) {
             Eligibility::Ineligible
         } else if !self.tasks_loaded || leader_checks().any(|(_, result)| *result == CheckResult::Pending) {

@@ -27,7 +27,8 @@ use prometheus_client::registry::Registry;
 use quorate_base::clock;
 use quorate_cluster::View;
 use quorate_cluster::member::MemberState;
-use quorate_cluster::tolerance::Tolerance;
+use quorate_cluster::view::MemberView;
+use quorate_core::health::{CertificateValidity, ClusterHealth, HealthStatus, ProblemKind};
 
 pub use self::classic::CONTENT_TYPE as CLASSIC_CONTENT_TYPE;
 pub use self::groups::CONNECTION_REJECTION_REASONS;
@@ -36,8 +37,8 @@ use self::groups::{
     TrafficMetrics,
 };
 use self::labels::{
-    ByDirection, ByEndpointAndStatus, ByKind, ByNotifyAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
-    ByTaskAndOutcome, LabelValue,
+    ByDirection, ByEndpointAndStatus, ByKind, ByNotifyAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState,
+    ByStatus, ByTask, ByTaskAndOutcome, LabelValue,
 };
 pub use self::labels::{Direction, Outcome, SpanOutcome};
 use self::scrape::ScrapeCollector;
@@ -103,8 +104,10 @@ impl Metrics {
 
     /// Updates the membership, epoch and leadership metrics. `is_leader` means that this agent has a valid lease.
     pub fn observe_view(&self, view: &View, is_leader: bool) {
+        let state_of =
+            |it: &MemberView| if !it.is_live() && view.is_retired(it) { MemberState::Left } else { it.state };
         for state in [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left] {
-            let count = view.members.iter().filter(|member| member.state == state).count();
+            let count = view.members.iter().filter(|member| state_of(member) == state).count();
             let label = ByState { state: LabelValue(state.as_str()) };
             self.membership.members.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
         }
@@ -113,9 +116,22 @@ impl Metrics {
         self.leadership.older_agents.set(i64::try_from(view.version.older_agents.len()).unwrap_or(i64::MAX));
         self.leadership.quorum_held.set(i64::from(view.has_live_lease));
         self.leadership.is_leader.set(i64::from(is_leader));
-        let tolerance = Tolerance::from_view(view).map_or(0, Tolerance::tolerated_failures);
-        self.leadership.failure_tolerance.set(i64::try_from(tolerance).unwrap_or(i64::MAX));
         self.observe_faults(view);
+    }
+
+    /// Updates the metrics that show the cluster's health.
+    pub fn observe_health(&self, health: &ClusterHealth) {
+        let (metrics, number) = (&self.leadership, |count: usize| i64::try_from(count).unwrap_or(i64::MAX));
+        metrics.failure_tolerance.set(number(health.failure_tolerance()));
+        metrics.tolerance_when_healthy.set(number(health.tolerance_when_healthy));
+        for status in HealthStatus::ALL {
+            let label = ByStatus { status: LabelValue(status.as_str()) };
+            metrics.health.get_or_create(&label).set(i64::from(status == health.status));
+        }
+        for kind in ProblemKind::ALL {
+            let count = health.problems.iter().filter(|problem| problem.kind == kind).count();
+            metrics.health_problems.get_or_create(&ByKind { kind: LabelValue(kind.as_str()) }).set(number(count));
+        }
     }
 
     /// Keeps one series for each replication fault. A lasting fault is never missing from a scrape.
@@ -280,12 +296,12 @@ impl MetricsText for Metrics {
         classic::from_openmetrics(&self.text())
     }
 
-    fn api_certificate_expiry(&self) -> Option<i64> {
-        self.scrape.certificate_expiry()
+    fn api_certificate(&self) -> Option<CertificateValidity> {
+        self.scrape.certificate()
     }
 
-    fn set_api_certificate_expiry(&self, expires_at: i64) {
-        self.scrape.set_certificate_expiry(expires_at);
+    fn set_api_certificate(&self, validity: CertificateValidity) {
+        self.scrape.set_certificate(validity);
     }
 
     fn lease_remaining(&self) -> Option<Duration> {

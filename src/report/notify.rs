@@ -35,7 +35,7 @@ pub enum Kind {
     InSync,
     /// The leader changed.
     Leader,
-    /// A member is down, or back.
+    /// A member is down or has another lasting problem, or has recovered.
     Member,
 }
 

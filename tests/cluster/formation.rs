@@ -127,7 +127,7 @@ fn agree(site: Site) {
         let all = site[number].get("/readyz?verbose").unwrap().json::<serde_json::Value>();
         let checks = all["checks"].as_array().unwrap();
         let names: Vec<&str> = checks.iter().map(|it| it["check"].as_str().unwrap()).collect();
-        assert_eq!(names, ["majority", "leader", "caught-up", "vote", "disk", "stopping"], "{all}");
+        assert_eq!(names, ["majority", "leader", "caught-up", "vote", "disk", "stopping", "eligible"], "{all}");
         assert!(checks.iter().all(|it| it["passed"] == true), "{all}");
     }
     site.wait_all_ran(0);

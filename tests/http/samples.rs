@@ -11,6 +11,7 @@ use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
+use quorate::health::{ClusterHealth, HealthRecord, MemberReport};
 use quorate::task::drift::DriftState;
 use quorate::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
 use quorate::task::{RunId, TaskList, Trigger};
@@ -68,6 +69,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         version: ClusterVersion::default(),
     };
     ClusterSnapshot {
+        health: ClusterHealth::assess(&view, &HealthRecord::default(), &MemberReport::default()).into(),
         view,
         member_state_since: [(id("cts-01"), at("2026-11-23T04:00:00.123456Z"))].into(),
         leader_since: Some(at("2026-11-23T04:00:01Z")),

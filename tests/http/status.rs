@@ -32,7 +32,8 @@ fn cluster_status_matches_the_api_contract_exactly() {
             r#""quorum":{"mode":"quorum","voters":3,"alive":3,"needed":2,"held":true},"#,
             r#""observed_by":"cts-02","index":42,"request_id":""#
         );
-        assert_eq!(answer.text(), format!("{expected}{id}\"}}"));
+        let health = r#""health":{"status":"healthy","failure_tolerance":1,"problems":[]}"#;
+        assert_eq!(answer.text(), format!("{expected}{id}\",{health}}}"));
         assert_eq!(answer.header("content-type"), Some("application/json"));
     }
 }
@@ -95,9 +96,24 @@ fn a_long_poll_returns_when_its_wait_time_expires() {
 }
 
 #[test]
+fn a_long_poll_with_an_index_from_the_future_returns_at_once() {
+    let path = format!("/v1/status/cluster?index={}&wait=10m", u64::MAX);
+    assert_eq!(ApiServer::following().get(&path).json()["index"], 42);
+}
+
+#[test]
+fn only_a_request_that_requires_health_gets_503() {
+    let agent = ApiServer::following();
+    let codes = || ["?require=healthy", ""].map(|query| agent.get(&format!("/status/cluster{query}")).status);
+    assert_eq!(codes(), [200, 200]);
+    agent.change(|snapshot| snapshot.health = std::sync::Arc::default());
+    assert_eq!(codes(), [503, 200]);
+}
+
+#[test]
 fn a_bad_long_poll_is_400() {
     let agent = ApiServer::following();
-    for query in ["index=x", "index=1&wait=30", "index=1&wait=-1s"] {
+    for query in ["index=x", "index=1&wait=30", "index=1&wait=-1s", "require=helthy", "require"] {
         let answer = agent.get(&format!("/v1/status/cluster?{query}"));
         assert_eq!(answer.status, 400, "{query}");
         assert!(answer.json()["request_id"].is_string());

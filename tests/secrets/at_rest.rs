@@ -216,7 +216,7 @@ fn an_agent_without_the_key_gives_up_leadership_and_raises_an_alarm() {
     site.configure_as(0, &without);
     site[0].start();
     site[0].wait_up();
-    site[0].wait_log("this agent is permanently giving up leadership");
+    site[0].wait_log("which this agent does not have");
     site.wait_leader(1, &[0, 1, 2]);
     eventually("the tasks go on", || knows_tasks(&site, 1));
     eventually("it says why", || {

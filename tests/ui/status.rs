@@ -102,10 +102,10 @@ fn the_cluster_summary_tracks_member_failures() {
     browser.go(&page(&site, 2, "overview"));
     browser.wait_for_texts(".figure", &["a1", "Healthy", "3 of 3 alive", "2 of 3 in sync"]);
     site[0].kill();
-    browser.wait_for_texts(".figure", &["a2", "At risk", "2 of 3 alive", "2 of 3 in sync"]);
+    browser.wait_for_texts(".figure", &["a2", "Degraded", "2 of 3 alive", "2 of 3 in sync"]);
     browser.wait_for_texts("#summary-members .badge", &["a1 down", "a2", "a3"]);
     site[1].kill();
-    browser.wait_for_texts(".figure", &["None", "Lost", "1 of 3 alive", "0 of 3 in sync"]);
+    browser.wait_for_texts(".figure", &["None", "Unavailable", "1 of 3 alive", "0 of 3 in sync"]);
 }
 
 #[test]

@@ -230,9 +230,16 @@ impl EventLoop {
                     self.files.check(&self.coordinator, false);
                     self.execution.revisions.refresh_health_report(&self.coordinator, false);
                     queues.probes.update_tasks(self.coordinator.registry());
+                    if self.publisher.check_certificate() {
+                        self.publish();
+                    }
                 }
                 Ok(()) = queues.probes.findings.changed() => {
-                    self.publisher.findings = queues.probes.findings.borrow_and_update().clone();
+                    self.publisher.set_findings(queues.probes.findings.borrow_and_update().clone());
+                    self.publish();
+                }
+                Ok(()) = queues.probes.health_record.changed() => {
+                    self.publisher.verdict.set_record(queues.probes.health_record.borrow_and_update().clone());
                     self.publish();
                 }
                 Some(reports) = queues.probes.eligibility_reports.recv() => self.coordinator.handle_eligibility_reports(&reports, time()),

@@ -1,9 +1,10 @@
 //! Periodic health checks of the dependencies that tasks need: sources, Vault, Terraform and the local machine.
 //!
 //! The leader and followers run the same checks, so that results are comparable. The leader collects them for the
-//! coordinator, which chooses the leader and executors.
+//! coordinator, which chooses the leader and executors, and publishes them for the cluster's health.
 
 mod dependencies;
+mod exchange;
 mod machine;
 mod repoll;
 mod requirements;
@@ -13,20 +14,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::runtime;
-use quorate_cluster::Lease;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::{BlockedTasks, EligibilityReport};
+use quorate_core::health::HealthRecord;
 use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
 use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
+use quorate_run::revisions::HealthReport;
 use quorate_run::runner::Standby;
 use quorate_source::Registry;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use self::dependencies::{SourceProbe, TerraformProbe, VaultProbe};
+use self::dependencies::{ProvidersProbe, SourceProbe, StorageKeyProbe, TerraformProbe, VaultProbe};
+use self::exchange::ReportExchange;
 use self::machine::MachineProbe;
 use self::requirements::{Requirements, RequirementsTracker};
 use super::execution::Execution;
@@ -37,8 +40,6 @@ use crate::settings::Settings;
 /// Check interval and timeout. `coordinator::eligibility` relies on all agents detecting an outage within this time of
 /// each other.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval at which the leader polls for results.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This agent's dependency checks, which run until it stops.
 pub(super) struct Probes {
@@ -46,6 +47,8 @@ pub(super) struct Probes {
     pub(super) findings: watch::Receiver<DependencyChecks>,
     /// The reports of the members, while this agent is the leader.
     pub(super) eligibility_reports: mpsc::Receiver<BTreeMap<MemberId, EligibilityReport>>,
+    /// The reports that the leader has published.
+    pub(super) health_record: watch::Receiver<Arc<HealthRecord>>,
 }
 
 impl Probes {
@@ -63,18 +66,30 @@ impl Probes {
             ..DependencyChecks::default()
         });
         let (reports_tx, eligibility_reports) = mpsc::channel(1);
+        let (record_tx, health_record) = watch::channel(Arc::default());
+        if settings.network.is_some() {
+            runtime::spawn(ReportExchange::new(peer, reports_tx, record_tx).run(member_health.clone()));
+        }
         if let Some(member_health) = member_health {
             let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
             let executor = execution.delegation_enabled.then(|| settings.runs.executor.clone());
-            if settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby {
+            let (requirements_tx, requirements) = watch::channel(Arc::default());
+            let prepares_providers =
+                settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby;
+            if prepares_providers {
                 // Several agents on one machine may share a `working_dir`.
                 let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
+                runtime::spawn(run_probe(
+                    ProvidersProbe { dir: dir.clone() },
+                    requirements.clone(),
+                    findings_tx.clone(),
+                ));
                 let file_loader = execution.revisions.file_loader.clone();
                 let standby = Standby { runner: runner.clone(), file_loader, dir, executor: executor.clone() };
                 runtime::spawn(standby.run(findings_tx.clone()));
             }
-            let (requirements_tx, requirements) = watch::channel(Arc::default());
-            let tracker = RequirementsTracker { runner: runner.clone(), reader: peer.task_reader.clone(), executor };
+            let (reader, views) = (peer.task_reader.clone(), peer.views.clone());
+            let tracker = RequirementsTracker { runner: runner.clone(), reader, executor, prepares_providers, views };
             runtime::spawn(tracker.run(task_registry_rx, requirements_tx, findings_tx.clone()));
             for dependency in Dependency::SOURCES {
                 let probe = SourceProbe { dependency, registry: registry.clone(), replica: replica.clone() };
@@ -85,10 +100,11 @@ impl Probes {
                 MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), findings_tx.clone());
             runtime::spawn(run_probe(machine_probe, requirements.clone(), findings_tx.clone()));
             runtime::spawn(run_probe(VaultProbe::new(runner.clone()), requirements.clone(), findings_tx.clone()));
-            runtime::spawn(run_probe(TerraformProbe::new(runner), requirements, findings_tx));
-            runtime::spawn(collect_eligibility_reports(member_health, peer.lease.subscribe(), reports_tx));
+            runtime::spawn(run_probe(StorageKeyProbe, requirements.clone(), findings_tx.clone()));
+            runtime::spawn(track_newer_states(member_health.watch_files(), requirements.clone(), findings_tx.clone()));
+            runtime::spawn(run_probe(TerraformProbe::new(runner, findings_tx.clone()), requirements, findings_tx));
         }
-        Self { task_registry: task_registry_tx, findings, eligibility_reports }
+        Self { task_registry: task_registry_tx, findings, eligibility_reports, health_record }
     }
 
     /// Updates the tasks to check. Call this periodically.
@@ -135,9 +151,10 @@ async fn run_probe<P: Probe>(
         let finding = failure.map_or(CheckResult::Passed, CheckResult::Failed);
         let blocked = Arc::new(blocked);
         findings_tx.send_if_modified(|findings| {
+            let was_awaited = !requirements.has_changed().unwrap_or_default() && findings.awaited.remove(&dependency);
             let Some(last_finding) = findings.by_dependency.get_mut(&dependency) else { return false };
             if findings.blocked_by.insert(dependency, blocked.clone()) == Some(blocked) && *last_finding == finding {
-                return false;
+                return was_awaited;
             }
             let check = dependency.as_str();
             match (&*last_finding, &finding) {
@@ -156,19 +173,17 @@ async fn run_probe<P: Probe>(
     }
 }
 
-/// Forwards the members' eligibility reports while this agent is the leader.
-async fn collect_eligibility_reports(
-    member_health: Arc<MemberHealthService>,
-    mut lease: watch::Receiver<Option<Lease>>,
-    reports_tx: mpsc::Sender<BTreeMap<MemberId, EligibilityReport>>,
+/// Adds the tasks whose state is too new for this agent's Terraform to the findings.
+async fn track_newer_states(
+    mut files: watch::Receiver<HealthReport>,
+    requirements: watch::Receiver<Arc<Requirements>>,
+    findings_tx: watch::Sender<DependencyChecks>,
 ) {
-    let mut ticker = tokio::time::interval(REPORT_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticker.tick().await;
-        let is_leader = lease.wait_for(Option::is_some).await.is_ok();
-        if !is_leader || reports_tx.send(member_health.eligibility_reports().await).await.is_err() {
-            return;
+    while files.changed().await.is_ok() {
+        let (mut tasks, required) = (files.borrow_and_update().too_old_for.clone(), requirements.borrow().clone());
+        tasks.retain(|name| required.tasks.iter().any(|task| task.runs_here && task.spec.name.as_str() == name));
+        if *findings_tx.borrow().newer_states != tasks {
+            findings_tx.send_modify(|findings| findings.newer_states = tasks.into());
         }
     }
 }

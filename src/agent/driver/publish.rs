@@ -12,8 +12,9 @@ use quorate_core::definition::spec::Executors;
 use quorate_core::registry::DefinitionDiff;
 use quorate_core::task::TaskName;
 use quorate_proto::{Epoch, MemberId};
-use quorate_report::health::{DependencyChecks, Health};
+use quorate_report::health::{Dependency, DependencyChecks, Health};
 use quorate_report::metrics::Metrics;
+use quorate_report::metrics::text::MetricsText as _;
 use quorate_report::tasks_snapshot::{SourceReport, TasksSnapshot};
 use quorate_run::runner::ProgressTable;
 use tokio::sync::watch;
@@ -21,6 +22,7 @@ use tracing::{info, warn};
 
 use super::peer_handle::PeerHandle;
 use super::readiness;
+use super::verdict::Verdict;
 use crate::epochs;
 use crate::event_stream::EventStream;
 use crate::past_leader::PastLeader;
@@ -34,7 +36,8 @@ pub(super) struct Publisher {
     pub(super) tasks: watch::Sender<Arc<TasksSnapshot>>,
     pub(super) health: watch::Sender<Health>,
     pub(super) events: Arc<EventStream>,
-    pub(super) findings: DependencyChecks,
+    pub(super) verdict: Verdict,
+    findings: DependencyChecks,
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
     differences: BTreeMap<MemberId, BTreeMap<TaskName, DefinitionDiff>>,
@@ -58,6 +61,7 @@ impl Publisher {
             tasks: watch::Sender::new(Arc::new(TasksSnapshot::default())),
             health: watch::Sender::new(Health::default()),
             events: Arc::default(),
+            verdict: Verdict::new(&peer.views.borrow(), settings.cluster.role),
             findings: DependencyChecks::default(),
             metrics: peer.metrics.clone(),
             differences: BTreeMap::new(),
@@ -75,7 +79,7 @@ impl Publisher {
         sources: BTreeMap<quorate_core::definition::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
-        let (mut view, snapshot) = (Self::view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
+        let (mut view, snapshot) = (self.view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
         let version_error = view.version.require(Feature::Delegation).err();
         if let Some(reason) = version_error.filter(|reason| self.delegation_enabled && !reason.agents.is_empty()) {
             Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {reason}"));
@@ -112,19 +116,42 @@ impl Publisher {
                 executors,
             }
         });
+        self.check_certificate();
+        let unreadable = coordinator.leadership().unreadable_reason().map(|_| Dependency::StorageKey.failure());
+        if self.verdict.update(&view, unreadable.or(self.disk_full.as_ref().map(|_| "has a full disk"))) {
+            self.metrics.observe_health(&self.verdict.health);
+            self.history.set_health(self.verdict.health.clone());
+        }
         self.metrics.observe_view(&view, is_leader);
         self.tasks.send_replace(Arc::new(tasks.unwrap_or_default()));
         self.cluster.send_replace(self.history.snapshot(&view, is_leader));
         self.events.observe(&self.cluster.borrow());
-        let health = readiness::health(&view, coordinator.leadership(), is_leader, self.disk_full.as_deref());
-        self.health.send_replace(Health { dependency_checks: self.findings.clone(), ..health });
+        let (disk_full, ineligible) = (self.disk_full.as_deref(), self.verdict.ineligible_reason.clone());
+        let health = readiness::health(&view, coordinator.leadership(), is_leader, disk_full, ineligible);
+        if health.failed_checks().next().is_none() {
+            self.verdict.mark_ready();
+        }
+        let report = self.verdict.local_report.clone();
+        self.health.send_replace(Health { dependency_checks: self.findings.clone(), report, ..health });
+    }
+
+    pub(super) fn set_findings(&mut self, findings: DependencyChecks) {
+        self.verdict.set_findings(&findings);
+        self.findings = findings;
+    }
+
+    /// Checks whether the API certificate is about to expire. Returns whether the state must be published again.
+    pub(super) fn check_certificate(&mut self) -> bool {
+        self.verdict.set_certificate(self.metrics.api_certificate())
     }
 
     /// Returns the view to publish, including the reason if this agent cannot become the leader.
-    fn view_to_publish(view: &Arc<View>, leadership: &LeadershipState) -> Arc<View> {
-        let Some(reason) = leadership.unreadable_reason() else { return view.clone() };
+    fn view_to_publish(&self, view: &Arc<View>, leadership: &LeadershipState) -> Arc<View> {
+        let key_failure =
+            self.findings.results().find_map(|(check, error)| error.filter(|_| check == Dependency::StorageKey));
+        let Some(reason) = leadership.unreadable_reason().or(key_failure) else { return view.clone() };
         let mut annotated_view = View::clone(view);
-        if annotated_view.leader.is_none() {
+        if annotated_view.leader.is_none() && leadership.unreadable_reason().is_some() {
             reason.clone_into(&mut annotated_view.reason);
         }
         annotated_view.alarms.push(reason.to_owned());

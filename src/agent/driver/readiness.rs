@@ -13,7 +13,13 @@ fn check(name: &'static str, failure: Option<String>, success: impl Into<String>
 }
 
 /// Computes this process's health. `tasks_loaded` means that it is the leader and has loaded the stored tasks.
-pub(super) fn health(view: &View, leadership: &LeadershipState, tasks_loaded: bool, disk_full: Option<&str>) -> Health {
+pub(super) fn health(
+    view: &View,
+    leadership: &LeadershipState,
+    tasks_loaded: bool,
+    disk_full: Option<&str>,
+    ineligible_reason: Option<String>,
+) -> Health {
     let stopping = leadership.is_stopping().then_some("stopping");
     let shutdown_reason = stopping.or(leadership.is_leaving().then_some("leaving the cluster permanently"));
     let bootstrapping = (!view.formed).then(|| view.reason.clone());
@@ -32,6 +38,7 @@ pub(super) fn health(view: &View, leadership: &LeadershipState, tasks_loaded: bo
         check("vote", vote_failure, "this agent is a voter, or does not need to be one"),
         check("disk", disk_full.map(str::to_owned), "the disk is writable"),
         check("stopping", shutdown_reason.map(str::to_owned), "not stopping"),
+        check("eligible", ineligible_reason, "this agent did not start with a new shortfall"),
     ];
     Health {
         not_ready_reason: stopping
@@ -85,12 +92,9 @@ fn describe_leader(view: &View) -> String {
 
 fn quorum_check(view: &View, bootstrapping: Option<String>) -> Check {
     let voter_summary = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.quorum_size);
-    // Only the leader of a pair knows that it has the vote of the Consul witness.
-    let has_witness_vote = view.consul_witness.is_some() && view.leader.as_ref().is_some_and(|it| *it != view.observer);
-    let below_quorum = view.mode == LeadershipMode::Quorum && view.voters_alive < view.quorum_size && !has_witness_vote;
     check(
         "majority",
-        bootstrapping.or_else(|| below_quorum.then(|| format!("no quorum: {voter_summary}"))),
+        bootstrapping.or_else(|| (!view.has_quorum()).then(|| format!("no quorum: {voter_summary}"))),
         voter_summary,
     )
 }

@@ -100,6 +100,7 @@ impl Services {
             control,
             replica,
             self.health_report.subscribe(),
+            settings.reporting.notify.iter().map(|block| block.name.clone()).collect(),
         );
         Handle {
             sources: Arc::default(),

@@ -19,6 +19,7 @@ fn id(name: &str) -> MemberId {
 fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> ClusterSnapshot {
     let view = View { leader: Some(id("a1")), ..quorate_cluster::samples::view(epoch, members) };
     ClusterSnapshot {
+        health: std::sync::Arc::default(),
         view,
         member_state_since: BTreeMap::new(),
         leader_since: None,

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, TimeDelta, Utc};
+use quorate_core::health::ProblemKind;
 use quorate_source::limit;
 
 use super::format_names;
 use crate::bodies::{
-    Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, MemberHealthBody, ProblemBody, Severity,
-    Subject,
+    Cluster, ClusterTaskBody, ClusterTasksBody, DefinitionDiff, Details, Member, MemberHealthBody, ProblemBody,
+    Severity, Subject,
 };
 
-/// How long before expiry a certificate is reported. Matches the `QuorateCertificateExpires` alert.
+/// How long before expiry a certificate is listed. A short-lived one degrades the cluster's health only later.
 const CERTIFICATE_WARNING_PERIOD: TimeDelta = TimeDelta::days(14);
 /// The highest health score that a single late probe can cause.
 const HEALTH_SCORE_NORMAL: u8 = 2;
@@ -39,7 +40,53 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
         problems.extend(standby_problems(id, health));
         problems.extend(certificate_problem(id, health, now));
     }
+    problems.extend(missing_notify_blocks(cluster, details));
+    problems.extend(other_health_problems(cluster, &problems));
     problems
+}
+
+/// Returns the problems in the cluster's health that are not yet listed with more detail.
+fn other_health_problems(cluster: &Cluster, detailed: &[ProblemBody]) -> Vec<ProblemBody> {
+    let is_listed = |problem: &ProblemBody| {
+        let mut kinds = detailed.iter().filter(|it| it.subject == problem.subject).map(|it| it.kind.as_str());
+        kinds.any(|kind| {
+            kind == problem.kind
+                || problem.kind == "cannot-work" && matches!(kind, "not-prepared" | "not-ready" | "terraform-too-old")
+        })
+    };
+    let problems = cluster.health.iter().flat_map(|health| &health.problems).map(|problem| {
+        let subject = problem.member.as_deref().map_or_else(Subject::cluster, Subject::agent);
+        let body = ProblemBody::warning(&problem.kind, subject, &problem.text);
+        match cluster.members.iter().find(|it| problem.kind == "stopped" && it.id == body.subject.name) {
+            Some(member) => ProblemBody {
+                text: format!(
+                    "{}. Start it, or run `quorate force-leave {}` if it is gone for good",
+                    body.text, member.id
+                ),
+                since: member.state_since.clone(),
+                ..body
+            },
+            None => body,
+        }
+    });
+    problems.filter(|problem| !is_listed(problem)).collect()
+}
+
+/// Reports the agents that would not send all notifications as the leader.
+fn missing_notify_blocks(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
+    let blocks_of = |id: &String| details.vitals.get(id)?.notify.as_ref();
+    let Some(leader_blocks) = cluster.leader.as_ref().and_then(blocks_of) else { return Vec::new() };
+    let problems = cluster.members.iter().filter(|member| !member.is_witness()).filter_map(|member| {
+        let (id, blocks) = (&member.id, blocks_of(&member.id)?);
+        let missing: Vec<&String> = leader_blocks.iter().filter(|name| !blocks.contains(name)).collect();
+        let text = format!(
+            "{id} is missing the leader's `notify` blocks {}, so it would not send their notifications as the leader. Add \
+             them to its configuration and restart it",
+            format_names(&missing)
+        );
+        (!missing.is_empty()).then(|| ProblemBody::warning("notify-missing", Subject::agent(id), text))
+    });
+    problems.collect()
 }
 
 /// Reports agents whose configured tasks differ from the cluster's definitions.
@@ -82,7 +129,11 @@ fn down_members(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
     let address_suffix = |address: &str| if address.is_empty() { String::new() } else { format!(" at {address}") };
     let local_member = cluster.members.iter().find(|member| member.id == cluster.observed_by);
     let local = local_member.map(|local| address_suffix(&local.gossip_address)).unwrap_or_default();
-    cluster.members.iter().filter(|member| member.state == "down").map(move |member| {
+    let is_down = |member: &&Member| match &cluster.health {
+        Some(health) => health.has_problem(ProblemKind::Down, &member.id),
+        None => member.state == "down",
+    };
+    cluster.members.iter().filter(is_down).map(move |member| {
         let text =
             format!("this agent{local} gets no response from {}{}", member.id, address_suffix(&member.gossip_address));
         ProblemBody {

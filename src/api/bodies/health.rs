@@ -1,10 +1,55 @@
-//! Bodies for the health of an agent.
+//! Bodies for the health of an agent and of the cluster.
 
 use std::collections::BTreeMap;
 
 use quorate_cluster::collections::Collect as _;
+use quorate_core::health::{ClusterHealth, ProblemKind};
 use quorate_report::health::StandbyReport;
 use serde::{Deserialize, Serialize};
+
+/// The verdict on the cluster's members. It names no task and contains no error output.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ClusterHealthBody {
+    /// `unavailable` without a leader that has a quorum, `degraded` with any other problem, and otherwise `healthy`.
+    #[cfg_attr(test, schemars(extend("enum" = ["healthy", "degraded", "unavailable"])))]
+    pub status: String,
+    /// How many machines, whichever they are, can fail while a quorum and an agent that can run the tasks remain.
+    pub failure_tolerance: usize,
+    /// The reasons for the status, most urgent first. Empty if the cluster is healthy.
+    pub problems: Vec<HealthProblemBody>,
+}
+
+/// One reason why the cluster is not healthy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct HealthProblemBody {
+    /// A stable name, such as `cannot-replicate`. See docs/monitoring.md for the list, which later versions may extend.
+    pub kind: String,
+    /// The ID of the affected member. Absent for `no-leader` and `witness`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// A human-readable description.
+    pub text: String,
+}
+
+impl From<&ClusterHealth> for ClusterHealthBody {
+    fn from(health: &ClusterHealth) -> Self {
+        let problems = health.problems.iter().map(|problem| HealthProblemBody {
+            kind: problem.kind.as_str().to_owned(),
+            member: problem.member.as_ref().map(ToString::to_string),
+            text: problem.text.clone(),
+        });
+        let (status, failure_tolerance) = (health.status.as_str().to_owned(), health.failure_tolerance());
+        Self { status, failure_tolerance, problems: problems.collect() }
+    }
+}
+
+impl ClusterHealthBody {
+    pub(crate) fn has_problem(&self, kind: ProblemKind, member: &str) -> bool {
+        self.problems.iter().any(|it| it.kind == kind.as_str() && it.member.as_deref() == Some(member))
+    }
+}
 
 /// `GET /v1/health`: empty, as in CTS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +74,7 @@ pub struct Readiness {
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct Reason {
     /// The check name.
-    #[cfg_attr(test, schemars(extend("enum" = ["majority", "leader", "caught-up", "vote", "disk", "stopping"])))]
+    #[cfg_attr(test, schemars(extend("enum" = ["majority", "leader", "caught-up", "vote", "disk", "stopping", "eligible"])))]
     pub check: String,
     /// The human-readable result.
     pub reason: String,

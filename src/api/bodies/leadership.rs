@@ -70,6 +70,9 @@ pub struct MemberHealthBody {
     /// The tasks that the member prepared in advance. Absent if it prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<super::StandbyBody>,
+    /// The names of the member's `notify` blocks. Absent if it is an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notify: Option<Vec<String>>,
 }
 
 /// The Consul witness (`witness "consul"`), which is the tiebreaker for two agents, as last read by the responding

@@ -14,12 +14,12 @@ use quorate_cluster::autopilot::faults;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
-use quorate_cluster::tolerance::Tolerance;
 use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
 use quorate_cluster::view::{ConsulWitnessView, MemberView, View};
 use quorate_core::access::Role;
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::duration;
+use quorate_core::health::HealthStatus;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
@@ -39,9 +39,17 @@ pub(crate) async fn status(context: &AgentContext<'_>, call: &Call<'_>) -> ApiRe
         let text = "this endpoint is only available with high availability configured";
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, text));
     }
+    let required = call.query_param("require");
+    if let Some(value) = required.as_ref().filter(|value| *value != HealthStatus::Healthy.as_str()) {
+        return Err(ApiError::invalid(format!("require must be \"healthy\", not {value:?}")));
+    }
     let snapshot = poll(context.api, call).await?;
     let render = || json(StatusCode::OK, &cluster_body(&snapshot, &context.api.service_name, call.request_id));
-    Ok(context.api.cluster_status.respond(&snapshot, call.request_id, render))
+    let mut response = context.api.cluster_status.respond(&snapshot, call.request_id, render);
+    if required.is_some() && snapshot.health.status != HealthStatus::Healthy {
+        response.status = StatusCode::SERVICE_UNAVAILABLE.as_u16();
+    }
+    Ok(response)
 }
 
 /// `GET /v1/cluster`: the cluster status with details. Also works on a standalone agent.
@@ -133,9 +141,8 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
             insecure: context.insecure,
         }),
         state_encrypted: snapshot.encrypted_at_rest.map(|encrypts| encrypts && plain_text_alarm(snapshot).is_none()),
-        losses_survived: Tolerance::from_view(&snapshot.view).map(Tolerance::tolerated_failures),
-        losses_survived_after_leave: Tolerance::after_leave(&snapshot.view, &snapshot.view.observer)
-            .map(Tolerance::tolerated_failures),
+        losses_survived: snapshot.view.has_voters().then(|| snapshot.health.failure_tolerance()),
+        losses_survived_after_leave: snapshot.health.tolerance_after_leave,
         replication_faults: replication_faults(&snapshot.view),
         witness: snapshot.view.consul_witness.as_ref().map(witness_body),
         cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
@@ -211,6 +218,7 @@ async fn add_health_and_history(
             .map(rfc3339),
         registration_warning: health.registration_warning.clone(),
         commit: health.commit.clone(),
+        notify: health.notify.clone(),
         differing_copies: health.health_report.differing.iter().filter(is_visible).cloned().collect(),
         terraform: health.health_report.terraform.clone(),
         terraform_too_old_for: health.health_report.too_old_for.iter().filter(is_visible).cloned().collect(),
@@ -259,6 +267,7 @@ fn cluster_body(snapshot: &ClusterSnapshot, service_name: &str, request_id: &str
         request_id: request_id.to_owned(),
         reason: view.reason.clone(),
         alarms: view.alarms.iter().cloned().chain(plain_text_alarm(snapshot)).collect(),
+        health: Some(snapshot.health.as_ref().into()),
         details: None,
     }
 }

@@ -20,14 +20,20 @@ fn check(name: &str, passed: bool, text: &str) -> Check {
     Check { check: name.to_owned(), passed, text: text.to_owned(), advisory: false }
 }
 
-/// Whether a change can be served now: 200, or 503 with the reasons. `?verbose` lists every check.
+/// Whether a change can be served now: 200, or 503 with the reasons. `?verbose` lists every check. `?exclude=NAME` skips
+/// one. As in Kubernetes, an unknown name is ignored, so that a probe works with every release.
 pub(crate) fn ready(context: &AgentContext<'_>, call: &Call<'_>) -> ApiResponse {
-    let health = context.api.handle.health();
+    let (health, query) = (context.api.handle.health(), form_pairs(call.query));
+    let is_excluded = |name: &str| query.iter().any(|(key, value)| key == "exclude" && value == name);
+    let failed_checks = health.failed_checks().filter(|it| !is_excluded(it.name));
     let reasons: Vec<_> =
-        health.failed_checks().map(|it| Reason { check: it.name.to_owned(), reason: it.text.clone() }).collect();
+        failed_checks.map(|it| Reason { check: it.name.to_owned(), reason: it.text.clone() }).collect();
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let checks = is_verbose(call.query).then(|| {
-        let required_checks = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
+        let required_checks = health
+            .checks
+            .iter()
+            .map(|it| Check { advisory: is_excluded(it.name), ..check(it.name, it.passed, &it.text) });
         let has_failed_check = health.dependency_checks.results().any(|(_, failure)| failure.is_some());
         let standby = health
             .dependency_checks

@@ -13,7 +13,8 @@ use std::time::Duration;
 use quorate_agent::handle::MetricsText;
 pub use quorate_base::tls::CaSource;
 pub use quorate_base::tls::server::{Tls, TlsError};
-use quorate_base::tls::{client_rejection_reason, not_after};
+use quorate_base::tls::{client_rejection_reason, validity};
+use quorate_core::health::CertificateValidity;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -63,8 +64,8 @@ impl ReloadingCertificate {
     }
 
     fn publish_expiry(&self, pair: &CertifiedKey) {
-        if let Some(expires_at) = pair.cert.first().and_then(|certificate| not_after(certificate)) {
-            self.metrics.set_api_certificate_expiry(expires_at);
+        if let Some((not_before, not_after)) = pair.cert.first().and_then(|certificate| validity(certificate)) {
+            self.metrics.set_api_certificate(CertificateValidity { not_before, not_after });
         }
     }
 

@@ -83,7 +83,8 @@ function overview(cluster) {
     ["Epoch", String(cluster.epoch)],
     ["Lease", cluster.leader ? lease(cluster) : null],
     ["Voters", details.high_availability ? voters : "standalone agent"],
-    ["Failure tolerance", details.losses_survived === undefined || !cluster.leader ? null : String(details.losses_survived)],
+    ["Health", cluster.health?.status],
+    ["Failure tolerance", cluster.health && String(cluster.health.failure_tolerance)],
     ["Cluster version", details.high_availability ? version(details.cluster_version) : null],
     ["Reported by", cluster.observed_by],
   ]);

@@ -16,25 +16,25 @@ function tile(title, page, tone, value, ...details) {
   return h("section", { id: `summary-${title.toLowerCase()}`, class: `tile ${tone}` }, h("h2", {}, linkTo(title, page)), h("p", { class: "figure" }, value), details);
 }
 
-function quorumTile({ leader, quorum, details }) {
-  if (quorum.mode === "alive") return tile("Quorum", "cluster", "neutral", "Not required", subline('Leadership mode is "alive"'));
-  if (!details.formed) return tile("Quorum", "cluster", "busy", "Pending", subline("The cluster has not bootstrapped yet"));
-  const tolerance = leader ? details.losses_survived : undefined;
-  let [tone, label] = ["good", "Healthy"];
-  if (!leader) [tone, label] = quorum.alive < quorum.needed ? ["bad", "Lost"] : ["busy", "No leader"];
-  else if (tolerance === 0) [tone, label] = ["busy", "At risk"];
-  else if (quorum.alive < quorum.voters) [tone, label] = ["busy", "Degraded"];
-  return tile("Quorum", "cluster", tone, label,
-    subline(`${quorum.alive} of ${plural(quorum.voters, "voter")}, ${quorum.needed} required`),
-    tolerance === undefined ? null : subline(`Failure tolerance: ${tolerance}`));
+const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["busy", "Degraded"], unavailable: ["bad", "Unavailable"] };
+
+function healthTile({ health, quorum, details }) {
+  // An older agent behind the same proxy has no verdict.
+  const [tone, label] = VERDICTS[health?.status] ?? ["neutral", "Unknown"];
+  let voters = `${quorum.alive} of ${plural(quorum.voters, "voter")}, ${quorum.needed} required`;
+  if (quorum.mode === "alive") voters = 'Leadership mode is "alive"';
+  else if (!details.formed) voters = "The cluster has not bootstrapped yet";
+  return tile("Health", "cluster", tone, label, subline(voters), health && subline(`Failure tolerance: ${health.failure_tolerance}`));
 }
 
-function membersTile({ members }) {
+function membersTile({ members, health }) {
+  const hasProblem = ({ id, state }) => (health ? health.problems.some(({ member }) => member === id) : state === "down");
   const alive = members.filter(({ state }) => state === "alive");
-  const unhealthy = members.filter(({ state }) => state !== "alive" && state !== "left");
-  const all = [...unhealthy, ...alive];
+  const unhealthy = members.filter((member) => member.state === "suspect" || hasProblem(member));
+  const all = [...new Set([...unhealthy, ...alive])];
+  const chip = (member) => badge(member.state === "alive" ? member.id : `${member.id} ${member.state}`, member.state !== "down" && hasProblem(member) ? "suspect" : member.state);
   return tile("Members", "cluster", unhealthy.length ? "busy" : "good", `${alive.length} of ${all.length} alive`,
-    h("p", { class: "chips" }, all.slice(0, MAX_MEMBERS).map(({ id, state }) => badge(state === "alive" ? id : `${id} ${state}`, state)),
+    h("p", { class: "chips" }, all.slice(0, MAX_MEMBERS).map(chip),
       all.length > MAX_MEMBERS && linkTo(`${all.length - MAX_MEMBERS} more`, "cluster")));
 }
 
@@ -42,7 +42,7 @@ function clusterTiles(cluster) {
   const { leader, epoch, details } = cluster;
   if (!details.high_availability) return tile("Agent", "cluster", "neutral", cluster.observed_by, subline("Standalone, without high availability"));
   const term = [details.leader_since && subline("Elected ", relativeTime(details.leader_since)), subline(`Epoch ${epoch}`)];
-  return [tile("Leader", "cluster", leader ? "good" : "bad", leader || "None", leader ? term : subline("No tasks can run")), quorumTile(cluster), membersTile(cluster)];
+  return [tile("Leader", "cluster", leader ? "good" : "bad", leader || "None", leader ? term : subline("No tasks can run")), healthTile(cluster), membersTile(cluster)];
 }
 
 function tasksTile(tasks) {

@@ -30,8 +30,8 @@ pub fn names(certificate: &[u8]) -> Vec<String> {
     names
 }
 
-/// Returns a certificate's expiry as a Unix timestamp, or `None` if it cannot be parsed.
-pub fn not_after(certificate: &[u8]) -> Option<i64> {
+/// Returns the start and end of a certificate's validity as Unix timestamps, or `None` if it cannot be parsed.
+pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    Some(certificate.validity().not_after.timestamp())
+    Some((certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp()))
 }

@@ -23,6 +23,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
         role: String::new(),
     };
     let cluster = Cluster {
+        health: None,
         cluster_name: "edge".to_owned(),
         members: vec![
             member(1, "alive", Some("2026-11-23T04:00:00.123Z")),

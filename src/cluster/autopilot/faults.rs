@@ -85,7 +85,8 @@ pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
     messages.collect()
 }
 
-pub(super) fn protocol_name(protocol: Protocol) -> &'static str {
+/// Returns the name of a protocol for messages.
+pub fn protocol_name(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Udp => "UDP",
         Protocol::Tcp => "TCP",

@@ -14,8 +14,8 @@ use prometheus_client::registry::Registry;
 use quorate_proto::seal::DropReason;
 
 use super::labels::{
-    ByDirection, ByEndpointAndStatus, ByKind, ByNotifyAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
-    ByTaskAndOutcome, LabelValue, Outcome, RunSeconds,
+    ByDirection, ByEndpointAndStatus, ByKind, ByNotifyAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState,
+    ByStatus, ByTask, ByTaskAndOutcome, LabelValue, Outcome, RunSeconds,
 };
 use crate::udp_queue;
 
@@ -38,7 +38,11 @@ pub(super) struct MembershipMetrics {
 impl MembershipMetrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        registry.register("members", "Members by gossip state, this agent included", metrics.members.clone());
+        registry.register(
+            "members",
+            "Members by gossip state, this agent included; a removed or replaced member that is down counts as left",
+            metrics.members.clone(),
+        );
         registry.register("suspicions", "Times this agent saw a member become suspect", metrics.suspicions.clone());
         registry.register("refutations", "Suspicions that were refuted", metrics.refutations.clone());
         registry.register(
@@ -64,6 +68,9 @@ pub(super) struct LeadershipMetrics {
     pub(super) is_leader: Gauge,
     pub(super) quorum_held: Gauge,
     pub(super) failure_tolerance: Gauge,
+    pub(super) tolerance_when_healthy: Gauge,
+    pub(super) health: Family<ByStatus, Gauge>,
+    pub(super) health_problems: Family<ByKind, Gauge>,
     pub(super) replication_faults: Family<ByPath, Gauge>,
     /// The faults that `replication_faults` shows.
     pub(super) exported_faults: Mutex<Vec<ByPath>>,
@@ -87,8 +94,19 @@ impl LeadershipMetrics {
         );
         registry.register(
             "failure_tolerance",
-            "How many more voters can fail, counting only those that are alive and can replicate",
+            "How many machines, whichever they are, can fail while tasks keep running",
             metrics.failure_tolerance.clone(),
+        );
+        registry.register(
+            "failure_tolerance_when_healthy",
+            "The failure tolerance that the same voters have without problems",
+            metrics.tolerance_when_healthy.clone(),
+        );
+        registry.register("cluster_health", "1 for the cluster's current health status", metrics.health.clone());
+        registry.register(
+            "cluster_health_problems",
+            "Problems that degrade the cluster's health, by kind",
+            metrics.health_problems.clone(),
         );
         registry.register(
             "replication_fault",

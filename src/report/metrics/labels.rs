@@ -20,6 +20,11 @@ pub(super) struct ByState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct ByStatus {
+    pub(super) status: LabelValue,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct ByDirection {
     pub(super) direction: LabelValue,
 }

@@ -146,15 +146,22 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         assert!(readiness_source.contains(&format!("check(\"{name}\"")), "{name} is no longer a /readyz check");
         Check { name, passed: true, text: String::new() }
     };
-    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
-    let by_dependency =
-        [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform, Dependency::WorkingDir]
-            .map(|dependency| (dependency, CheckResult::Passed))
-            .into();
+    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping", "eligible"].map(check).into();
+    let by_dependency = [
+        Dependency::Consul,
+        Dependency::Inventory,
+        Dependency::Vault,
+        Dependency::Terraform,
+        Dependency::WorkingDir,
+        Dependency::Providers,
+        Dependency::StorageKey,
+    ]
+    .map(|dependency| (dependency, CheckResult::Passed))
+    .into();
     let dependency_checks =
         DependencyChecks { by_dependency, standby: Some(Arc::default()), ..DependencyChecks::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
-    let (health_sender, health) = watch::channel(Health { not_ready_reason: None, checks, dependency_checks });
+    let (health_sender, health) = watch::channel(Health { checks, dependency_checks, ..Health::default() });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});
     let token: TokenRecord = serde_json::from_value(token).unwrap();
     let tokens = TokenTable::new(BTreeMap::from([("1".to_owned(), token)]));
@@ -168,7 +175,8 @@ fn example() -> String {
     let metrics = Metrics::new();
     let (sources, _senders) = sources();
     metrics.set_sources(sources);
-    metrics.set_api_certificate_expiry(1);
+    metrics.set_api_certificate(CertificateValidity { not_before: 0, not_after: 1 });
+    metrics.observe_health(&ClusterHealth::default());
     let mut view = quorate_cluster::samples::view(7, &[("a", MemberState::Alive)]);
     let fault = |cause| Fault { member: view.observer.clone(), peer: MemberId::new("b").unwrap(), cause };
     view.replication_faults =

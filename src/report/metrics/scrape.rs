@@ -14,6 +14,7 @@ use prometheus_client::metrics::MetricType;
 use quorate_base::plain_text;
 use quorate_cluster::collections::Collect as _;
 use quorate_core::access::TokenTable;
+use quorate_core::health::CertificateValidity;
 use quorate_core::records::Pause;
 use quorate_core::task::report::TaskReport;
 use quorate_proto::identity::AgentRole;
@@ -41,8 +42,7 @@ pub struct Sources {
 #[derive(Debug, Default)]
 pub(super) struct ScrapeCollector {
     sources: OnceLock<Sources>,
-    /// The API certificate's expiry, in Unix seconds.
-    certificate_expiry: Mutex<Option<i64>>,
+    certificate: Mutex<Option<CertificateValidity>>,
 }
 
 impl ScrapeCollector {
@@ -51,12 +51,12 @@ impl ScrapeCollector {
         let _first = self.sources.set(sources);
     }
 
-    pub(super) fn set_certificate_expiry(&self, expires_at: i64) {
-        *self.certificate_expiry.lock().unwrap_or_else(PoisonError::into_inner) = Some(expires_at);
+    pub(super) fn set_certificate(&self, validity: CertificateValidity) {
+        *self.certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(validity);
     }
 
-    pub(super) fn certificate_expiry(&self) -> Option<i64> {
-        *self.certificate_expiry.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn certificate(&self) -> Option<CertificateValidity> {
+        *self.certificate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the existing tasks. Only the leader knows them.
@@ -71,7 +71,7 @@ impl Collector for ScrapeCollector {
         let out = &mut encoder;
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1_i64)];
         labeled_gauge(out, "build_info", "The version of this agent; always 1", version)?;
-        if let Some(expires_at) = self.certificate_expiry() {
+        if let Some(expires_at) = self.certificate().map(|it| it.not_after) {
             let help = "API certificate expiry time, in Unix seconds";
             gauge(out, "api_certificate_expiry_timestamp_seconds", help, &expires_at)?;
         }

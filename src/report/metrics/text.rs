@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_core::health::CertificateValidity;
+
 /// Renders the metrics of the process as Prometheus text.
 pub trait MetricsText: std::fmt::Debug + Send + Sync {
     /// Renders the metrics in the OpenMetrics format.
@@ -12,13 +14,13 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
         self.text()
     }
 
-    /// Sets the API certificate's expiry, in Unix seconds.
-    fn set_api_certificate_expiry(&self, expires_at: i64) {
-        let _ = expires_at;
+    /// Sets the API certificate's validity period.
+    fn set_api_certificate(&self, validity: CertificateValidity) {
+        let _ = validity;
     }
 
-    /// Returns the API certificate's expiry, or `None` without a certificate.
-    fn api_certificate_expiry(&self) -> Option<i64> {
+    /// Returns the API certificate's validity period, or `None` without a certificate.
+    fn api_certificate(&self) -> Option<CertificateValidity> {
         None
     }
 

@@ -9,7 +9,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::directory::DirectoryError;
 use quorate_terraform::template;
-use rustix::fs::Access;
+use rustix::fs::{Access, StatVfsMountFlags};
 
 use super::Runner;
 use super::run_user::{RunUser, RunUserError};
@@ -37,6 +37,11 @@ pub enum MachineError {
     /// The directory's disk is out of inodes.
     #[error("the disk containing {0} is full: no free inodes")]
     NoInode(PathBuf),
+    /// Nothing in this directory can be executed.
+    #[error(
+        "providers cannot start from {0}, because its file system is mounted with noexec: remount it, or move `working_dir`"
+    )]
+    NoExec(PathBuf),
     /// An interpreter's script is missing.
     #[error("script {0} not found")]
     NoScript(String),
@@ -122,6 +127,14 @@ pub fn check_writable(dir: &Path) -> Result<(), MachineError> {
         return Err(MachineError::NoInode(dir.to_owned()));
     }
     Ok(())
+}
+
+/// Checks that providers could be started from this directory.
+pub fn check_executable(dir: &Path) -> Result<(), MachineError> {
+    match dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) {
+        Some(disk) if disk.f_flag.contains(StatVfsMountFlags::NOEXEC) => Err(MachineError::NoExec(dir.to_owned())),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that the script of a command such as `sh /srv/sync.sh` exists.

@@ -1,4 +1,4 @@
-//! Health checks for sources, Vault and Terraform. Each reports which tasks a failure affects.
+//! Health checks for sources, Vault, Terraform, providers and the storage key. Each reports which tasks a failure affects.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,9 +13,10 @@ use quorate_core::coordinator::BlockedTasks;
 use quorate_core::records::SEEN_NAMES;
 use quorate_core::task::seen_names;
 use quorate_peer::replica::Replica;
-use quorate_report::health::Dependency;
-use quorate_run::runner::Runner;
+use quorate_report::health::{Dependency, DependencyChecks};
+use quorate_run::runner::{Runner, machine};
 use quorate_source::{ProbeFailure, Registry, vault};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::requirements::Requirements;
@@ -109,14 +110,15 @@ impl Probe for VaultProbe {
 /// Checks Terraform and downloads it if it is missing. The binary is executed again only if its file changes.
 pub(super) struct TerraformProbe {
     runner: Arc<Runner>,
+    findings: watch::Sender<DependencyChecks>,
     verified_binary: Option<(PathBuf, FileVersion)>,
     /// Start time of the last download that did not fix the check.
     last_download: Option<Instant>,
 }
 
 impl TerraformProbe {
-    pub(super) fn new(runner: Arc<Runner>) -> Self {
-        Self { runner, verified_binary: None, last_download: None }
+    pub(super) fn new(runner: Arc<Runner>, findings: watch::Sender<DependencyChecks>) -> Self {
+        Self { runner, findings, verified_binary: None, last_download: None }
     }
 }
 
@@ -138,7 +140,15 @@ impl Probe for TerraformProbe {
         if may_download {
             self.last_download = Some(Instant::now());
         }
-        match self.runner.terraform.check(&self.runner.environment.agent_env, may_download).await {
+        let mut check = Box::pin(self.runner.terraform.check(&self.runner.environment.agent_env, may_download));
+        let result = loop {
+            if let Ok(result) = timeout(PROBE_INTERVAL, &mut check).await {
+                break result;
+            }
+            // Readiness waits for a download that fails at once, but not for one that is under way.
+            self.findings.send_if_modified(|findings| findings.awaited.remove(&Dependency::Terraform));
+        };
+        match result {
             Ok(path) => {
                 self.verified_binary = file_version(&path).await.map(|version| (path, version));
                 self.last_download = None;
@@ -146,6 +156,39 @@ impl Probe for TerraformProbe {
             }
             Err(reason) => block_dependent_tasks(self.dependency(), reason.to_string(), requirements),
         }
+    }
+}
+
+/// Checks that the providers that this agent prepares in `dir` can start. That needs no download.
+pub(super) struct ProvidersProbe {
+    pub(super) dir: PathBuf,
+}
+
+impl Probe for ProvidersProbe {
+    fn dependency(&self) -> Dependency {
+        Dependency::Providers
+    }
+
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let dir = self.dir.clone();
+        match runtime::spawn_blocking(move || machine::check_executable(&dir)).await {
+            Ok(Err(error)) => block_dependent_tasks(self.dependency(), error.to_string(), requirements),
+            _ => ProbeResult::default(),
+        }
+    }
+}
+
+/// Reports that the stored tasks could not be decrypted.
+pub(super) struct StorageKeyProbe;
+
+impl Probe for StorageKeyProbe {
+    fn dependency(&self) -> Dependency {
+        Dependency::StorageKey
+    }
+
+    async fn check(&mut self, requirements: &Arc<Requirements>) -> ProbeResult {
+        let failure = requirements.read_error.clone();
+        ProbeResult { blocked: BlockedTasks { cannot_decrypt: failure.is_some(), ..BlockedTasks::default() }, failure }
     }
 }
 

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
-use quorate_report::health::{CheckResult, Dependency, DependencyChecks};
+use quorate_report::health::{CheckResult, Dependency, DependencyChecks, TaskScope};
 use quorate_run::runner::Runner;
 use quorate_source::vault::Access;
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
@@ -21,12 +23,30 @@ use crate::driver::task_reader::TaskReader;
 #[derive(Debug, Default)]
 pub(super) struct Requirements {
     pub(super) tasks: Vec<TaskRequirements>,
+    /// Why the stored tasks cannot be decrypted. `tasks` then has only those in this agent's configuration.
+    pub(super) read_error: Option<String>,
     dependencies: BTreeSet<Dependency>,
 }
 
 impl Requirements {
     pub(super) fn has(&self, dependency: Dependency) -> bool {
         self.dependencies.contains(&dependency)
+    }
+
+    /// Drops the results of the checks that are no longer needed, and marks the new checks as pending.
+    fn start_checks(&self, findings: &mut DependencyChecks) {
+        findings.by_dependency.retain(|dependency, _| self.has(*dependency));
+        findings.blocked_by.retain(|dependency, _| self.has(*dependency));
+        findings.awaited.retain(|dependency| self.has(*dependency));
+        if findings.scope.is_none() {
+            findings.awaited.clone_from(&self.dependencies);
+        }
+        if self.tasks.is_empty() {
+            findings.unmet_requirements = Arc::default();
+        }
+        for dependency in &self.dependencies {
+            findings.by_dependency.entry(*dependency).or_insert(CheckResult::Pending);
+        }
     }
 
     /// Returns the names of the tasks that meet a condition.
@@ -58,67 +78,100 @@ pub(super) struct RequirementsTracker {
     pub(super) reader: TaskReader,
     /// This agent's executor settings, or `None` if the leader executes all runs.
     pub(super) executor: Option<Executor>,
+    pub(super) prepares_providers: bool,
+    pub(super) views: watch::Receiver<Arc<View>>,
 }
 
 impl RequirementsTracker {
     pub(super) async fn run(
-        self,
+        mut self,
         mut task_registry_rx: watch::Receiver<Option<TaskRegistry>>,
         requirements_tx: watch::Sender<Arc<Requirements>>,
         findings_tx: watch::Sender<DependencyChecks>,
     ) {
-        let mut last_inputs = None;
-        while task_registry_rx.changed().await.is_ok() {
-            let Some(mut task_registry) = task_registry_rx.borrow_and_update().clone() else { continue };
-            let files_version = task_registry.version();
-            if let Ok(stored) = self.reader.tasks().await {
-                task_registry = stored.registry(&task_registry);
+        let (mut last_inputs, mut has_caught_up) = (None, false);
+        let is_caught_up =
+            |view: &Arc<View>| view.leader.is_some() && view.caught_up || view.mode == LeadershipMode::Alive;
+        loop {
+            tokio::select! {
+                changed = task_registry_rx.changed() => if changed.is_err() { return },
+                true = async { self.views.wait_for(is_caught_up).await.is_ok() }, if !has_caught_up => has_caught_up = true,
             }
-            // This comparison is cheap, because an unchanged task is the same object.
-            if last_inputs.replace((files_version, task_registry.stored_tasks().clone())) == last_inputs {
-                continue;
-            }
-            let enabled = task_registry.expected_tasks().into_iter().filter(|task| task.enabled);
-            let tasks: Vec<_> = enabled.map(|spec| (task_registry.missing_value(&spec.name), spec)).collect();
-            let previous = requirements_tx.borrow().clone();
-            let previous_tasks = previous.tasks.iter().map(|task| (&task.missing_config, &task.spec));
-            if findings_tx.borrow().tasks_loaded
-                && previous_tasks.eq(tasks.iter().map(|(missing_config, spec)| (missing_config, spec)))
-            {
-                continue;
-            }
-            let tasks: Vec<_> =
-                tasks.into_iter().map(|(missing_config, spec)| self.task_requirements(spec, missing_config)).collect();
-            let requirements = Requirements {
-                dependencies: tasks.iter().flat_map(|task| &task.dependencies).copied().collect_set(),
-                tasks,
+            let Some(files) = task_registry_rx.borrow_and_update().clone() else { continue };
+            let files_version = files.version();
+            let (registry, read_error) = match self.reader.tasks().await {
+                Ok(stored) => (stored.registry(&files), None),
+                Err(error) => (files, Some(format!("the stored tasks cannot be decrypted: {}", error.reason()))),
             };
+            // This comparison is cheap, because an unchanged task is the same object.
+            let inputs = (files_version, registry.stored_tasks().clone(), read_error.clone(), has_caught_up);
+            if last_inputs.replace(inputs) == last_inputs {
+                continue;
+            }
+            let mut tasks = registry.expected_tasks();
+            tasks.retain(|task| task.enabled);
+            let scope = has_caught_up.then(|| Arc::new(self.scope(&tasks, &registry)));
+            let previous = requirements_tx.borrow().clone();
+            let is_unchanged = previous.read_error == read_error && self.still_hold(&previous, &tasks, &registry);
+            let requirements = (!is_unchanged).then(|| self.requirements(tasks, &registry, read_error));
             findings_tx.send_modify(|findings| {
-                findings.tasks_loaded = true;
-                findings.by_dependency.retain(|dependency, _| requirements.has(*dependency));
-                findings.blocked_by.retain(|dependency, _| requirements.has(*dependency));
-                if requirements.tasks.is_empty() {
-                    findings.unmet_requirements = Arc::default();
+                // The probes publish under the same lock, so they can tell whether a result is for these requirements.
+                if let Some(requirements) = requirements {
+                    requirements.start_checks(findings);
+                    requirements_tx.send_replace(Arc::new(requirements));
                 }
-                for dependency in &requirements.dependencies {
-                    findings.by_dependency.entry(*dependency).or_insert(CheckResult::Pending);
-                }
+                (findings.tasks_loaded, findings.scope) = (true, scope);
             });
-            requirements_tx.send_replace(Arc::new(requirements));
         }
     }
 
-    fn task_requirements(&self, spec: TaskSpec, missing_config: Option<String>) -> TaskRequirements {
+    fn scope(&self, tasks: &[TaskSpec], registry: &TaskRegistry) -> TaskScope {
+        let is_placed = |task: &&TaskSpec| {
+            let run_on = &task.run.run_on;
+            self.executor.is_some() && self.runs_here(task) && !(run_on.ids.is_empty() && run_on.labels.is_empty())
+        };
+        TaskScope {
+            unstored: tasks.iter().map(|task| &task.name).filter(|name| !registry.has(name)).cloned().collect_set(),
+            placed: tasks.iter().filter(is_placed).map(|task| task.name.clone()).collect_set(),
+            has_labels: self.executor.as_ref().is_some_and(|executor| !executor.labels.is_empty()),
+        }
+    }
+
+    /// Whether these tasks need exactly what the previous ones needed.
+    fn still_hold(&self, previous: &Requirements, tasks: &[TaskSpec], registry: &TaskRegistry) -> bool {
+        previous.tasks.len() == tasks.len()
+            && previous.tasks.iter().zip(tasks).all(|(previous, spec)| {
+                previous.spec == *spec
+                    && previous.missing_config == registry.missing_value(&spec.name)
+                    && previous.dependencies.contains(&Dependency::Providers) == self.needs_providers(spec, registry)
+            })
+    }
+
+    fn runs_here(&self, spec: &TaskSpec) -> bool {
+        self.executor.as_ref().is_none_or(|executor| spec.run.run_on.allows(&self.runner.me, &executor.labels))
+    }
+
+    fn needs_providers(&self, spec: &TaskSpec, registry: &TaskRegistry) -> bool {
+        let module = registry.revision(&spec.name).and_then(|revision| revision.module.as_ref());
+        self.prepares_providers && self.runs_here(spec) && module.is_some_and(|module| !module.providers.is_empty())
+    }
+
+    fn requirements(&self, tasks: Vec<TaskSpec>, registry: &TaskRegistry, read_error: Option<String>) -> Requirements {
+        let tasks: Vec<_> = tasks.into_iter().map(|spec| self.task_requirements(spec, registry)).collect();
+        let of_tasks = tasks.iter().flat_map(|task| &task.dependencies).copied();
+        let dependencies = of_tasks.chain(read_error.as_ref().map(|_| Dependency::StorageKey)).collect_set();
+        Requirements { tasks, read_error, dependencies }
+    }
+
+    fn task_requirements(&self, spec: TaskSpec, registry: &TaskRegistry) -> TaskRequirements {
+        let providers = self.needs_providers(&spec, registry).then_some(Dependency::Providers);
         let mut requirements = TaskRequirements {
-            runs_here: self
-                .executor
-                .as_ref()
-                .is_none_or(|executor| spec.run.run_on.allows(&self.runner.me, &executor.labels)),
+            runs_here: self.runs_here(&spec),
             queries: spec.queries().into_iter().collect_set(),
             kv_queries: BTreeSet::new(),
             secrets: BTreeSet::new(),
-            dependencies: [Dependency::WorkingDir].into(),
-            missing_config,
+            dependencies: providers.into_iter().chain([Dependency::WorkingDir]).collect_set(),
+            missing_config: registry.missing_value(&spec.name),
             spec,
         };
         if requirements.runs_here {

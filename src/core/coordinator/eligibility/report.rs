@@ -43,6 +43,12 @@ pub struct BlockedTasks {
     /// For each task with several sources, the number of sites that the agent cannot read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unreadable_sites: BTreeMap<TaskName, usize>,
+    /// The names of those sites, which only the agent itself knows.
+    #[serde(skip)]
+    pub site_names: BTreeSet<(TaskName, String)>,
+    /// Whether the agent cannot decrypt the stored tasks, and so can neither list nor run them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_decrypt: bool,
 }
 
 impl BlockedTasks {
@@ -58,20 +64,26 @@ impl BlockedTasks {
             self.as_leader.insert(task.name.clone());
         }
         if task.is_pool() || task.condition.has_multiple_blocks() {
-            self.unreadable_sites
-                .insert(task.name.clone(), failed_queries.iter().map(|query| query.site()).collect_set().len());
+            let sites = failed_queries.iter().map(|query| query.site()).collect_set();
+            self.unreadable_sites.insert(task.name.clone(), sites.len());
+            self.site_names.extend(sites.iter().map(|site| (task.name.clone(), site.to_string())));
         }
     }
 
     /// Whether the agent cannot read some sites of pools, and can still run every task.
     pub fn is_only_missing_sites(&self) -> bool {
-        !self.unreadable_sites.is_empty() && self.as_leader.is_empty() && self.as_executor.is_empty()
+        !self.unreadable_sites.is_empty()
+            && self.as_leader.is_empty()
+            && self.as_executor.is_empty()
+            && !self.cannot_decrypt
     }
 
     /// Adds the findings of another check.
     pub fn add(&mut self, other: &Self) {
         self.as_leader.extend(other.as_leader.iter().cloned());
         self.as_executor.extend(other.as_executor.iter().cloned());
+        self.site_names.extend(other.site_names.iter().cloned());
+        self.cannot_decrypt |= other.cannot_decrypt;
         for (task, count) in &other.unreadable_sites {
             *self.unreadable_sites.entry(task.clone()).or_default() += count;
         }
@@ -111,9 +123,10 @@ impl EligibilityReport {
     }
 }
 
-/// How much work a voter could not do as the leader. Lower is better, and the task count is compared first.
+/// How much work a voter could not do as the leader. Lower is better, and the fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Shortfall {
+    cannot_decrypt: bool,
     tasks: usize,
     sites: usize,
     fails_check: bool,
@@ -151,6 +164,7 @@ pub(super) fn shortfalls<'a>(
         let blocked = report.blocked.as_ref().filter(|_| compares_tasks);
         let sites = blocked.into_iter().flat_map(|it| &it.unreadable_sites).filter(|(task, _)| exists(task));
         Shortfall {
+            cannot_decrypt: blocked.is_some_and(|blocked| blocked.cannot_decrypt),
             tasks: blocked.map_or(0, |blocked| count_blocked(id, blocked)),
             sites: sites.map(|(_, count)| *count).fold(0, usize::saturating_add),
             fails_check: report.eligibility == Eligibility::Ineligible,

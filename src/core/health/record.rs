@@ -1,0 +1,95 @@
+//! The members' reports as the leader publishes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_cluster::collections::Sort as _;
+use quorate_proto::MemberId;
+use serde::{Deserialize, Serialize};
+
+use super::report::{Duty, MemberReport};
+use crate::cluster::View;
+use crate::cluster::view::MemberView;
+
+/// The maximum number of entries, which keeps the record small in a large cluster.
+const ENTRIES_MAX: usize = 64;
+
+/// The last known reports of the members. A member's entry outlasts its process, until gossip forgets the member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthRecord {
+    members: BTreeMap<String, MemberEntry>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct MemberEntry {
+    report: MemberReport,
+    /// The work that the member could not do when it was last ready. `None` if it has never been ready.
+    tolerated: Option<BTreeSet<Duty>>,
+    /// Whether other agents may have the `tolerated` shortfalls too: the member is a voter, or awaits its successor.
+    is_precedent: bool,
+    was_voter_when_last_live: bool,
+}
+
+impl HealthRecord {
+    /// Records a member's latest report, and whether the member passes all readiness checks.
+    pub fn add_report(&mut self, member: &MemberId, report: MemberReport, is_ready: bool) {
+        let entry = self.members.entry(member.to_string()).or_default();
+        if is_ready {
+            let tolerated = entry.tolerated.get_or_insert_default();
+            if let Some(shortfalls) = &report.shortfalls {
+                tolerated.clone_from(&shortfalls.work);
+            }
+        }
+        // Restarting repairs nothing until the checks have passed.
+        let shortfalls = report.shortfalls.or(entry.report.shortfalls.take());
+        entry.report = MemberReport { shortfalls, ..report };
+    }
+
+    /// Follows the changes of members and voters. Call it after each round of reports.
+    pub fn follow_view(&mut self, view: &View) {
+        let has_been_ready = |id: &MemberId| self.entry(id).is_some_and(|entry| entry.tolerated.is_some());
+        let has_vacancy = if view.consul_witness.is_some() { view.voters < 2 } else { view.voters.is_multiple_of(2) };
+        let awaits_successor = has_vacancy || !view.voter_set.iter().all(|voter| has_been_ready(&voter.id));
+        self.members.retain(|id, entry| {
+            let member = view.members.iter().find(|member| member.id.as_str() == id);
+            let is_live = member.is_some_and(MemberView::is_live);
+            let is_voter = view.voter_set.iter().any(|voter| voter.id.as_str() == id);
+            entry.is_precedent = is_voter || entry.is_precedent && (is_live || awaits_successor);
+            if is_live {
+                entry.was_voter_when_last_live = is_voter;
+            }
+            member.is_some() || entry.is_precedent
+        });
+        if self.members.len() > ENTRIES_MAX {
+            let mut entries: Vec<_> = std::mem::take(&mut self.members).into_iter().collect();
+            entries.stable_sort_by_key(|(_, entry)| (!entry.is_precedent, !entry.has_problem()));
+            self.members.extend(entries.into_iter().take(ENTRIES_MAX));
+        }
+    }
+
+    pub(super) fn report(&self, member: &MemberId) -> Option<&MemberReport> {
+        Some(&self.entry(member)?.report)
+    }
+
+    pub(super) fn was_voter_when_last_live(&self, member: &MemberId) -> bool {
+        self.entry(member).is_some_and(|entry| entry.was_voter_when_last_live)
+    }
+
+    /// Whether this member or a voter was ready although it could not do this work.
+    pub(super) fn tolerates(&self, member: &MemberId, work: &Duty) -> bool {
+        let precedents = self.members.iter().filter(|(id, entry)| entry.is_precedent || *id == member.as_str());
+        precedents.filter_map(|(_, entry)| entry.tolerated.as_ref()).any(|tolerated| work.is_in(tolerated))
+    }
+
+    fn entry(&self, member: &MemberId) -> Option<&MemberEntry> {
+        self.members.get(member.as_str())
+    }
+}
+
+impl MemberEntry {
+    fn has_problem(&self) -> bool {
+        let MemberReport { shortfalls, expiring_certificate, .. } = &self.report;
+        expiring_certificate.is_some() || shortfalls.as_ref().is_some_and(|it| !it.work.is_empty())
+    }
+}
