@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} cannot reach a quorum of voters"
           runbook: docs/operations.md#quoratenomajority
+      - alert: QuorateFailureToleranceLow
+        expr: min by (job) (quorate_failure_tolerance < quorate_failure_tolerance_when_healthy and quorate_quorum_held == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the cluster survives only {{ $value }} more failures; see `quorate status`"
+          runbook: docs/operations.md#quoratefailuretolerancelow
       - alert: QuorateMemberDown
         expr: max by (job) (quorate_members{state="down"}) > 0
         for: 5m
@@ -80,6 +87,7 @@ groups:
         # Service discovery removes a stopped agent instead of reporting it as down.
         expr: >-
           max_over_time((count by (job) (up{job=~"quorate.*"}))[6h:15m]) - count by (job) (up{job=~"quorate.*"}) > 0
+          unless on (job) quorate_cluster_health{status="healthy"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -291,7 +299,10 @@ groups:
           summary: "{{ $labels.job }}: the {{ $labels.sink }} audit sink on {{ $labels.instance }} is failing"
           runbook: docs/operations.md#quorateauditsinkfails
       - alert: QuorateCertificateExpires
-        expr: quorate_api_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        # A short-lived certificate is a problem only in the last twentieth of its lifetime.
+        expr: >-
+          quorate_api_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless on (job, instance) quorate_cluster_health_problems{kind="certificate"} == 0
         for: 1h
         labels: {severity: warning}
         annotations:

@@ -127,6 +127,52 @@ tests:
             exp_annotations:
               summary: "quorate-edge: a3 at 10.0.0.3:8559 cannot replicate (tcp)"
               runbook: docs/operations.md#quoratecannotreplicate
+  # three voters tolerate no failure, and a cluster of one never did
+  - interval: 30s
+    input_series:
+      - series: 'quorate_failure_tolerance{job="quorate-edge", instance="a1"}'
+        values: "1 0x20"
+      - series: 'quorate_failure_tolerance_when_healthy{job="quorate-edge", instance="a1"}'
+        values: "1x21"
+      - series: 'quorate_quorum_held{job="quorate-edge", instance="a1"}'
+        values: "1x21"
+      - series: 'quorate_failure_tolerance{job="quorate-lab", instance="b1"}'
+        values: "0x21"
+      - series: 'quorate_failure_tolerance_when_healthy{job="quorate-lab", instance="b1"}'
+        values: "0x21"
+      - series: 'quorate_quorum_held{job="quorate-lab", instance="b1"}'
+        values: "1x21"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateFailureToleranceLow
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: QuorateFailureToleranceLow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge}
+            exp_annotations:
+              summary: "quorate-edge: the cluster survives only 0 more failures; see `quorate status`"
+              runbook: docs/operations.md#quoratefailuretolerancelow
+  # a healthy cluster has a one-day certificate, and a machine that was removed
+  - interval: 1m
+    input_series:
+      - series: 'quorate_api_certificate_expiry_timestamp_seconds{job="quorate-edge", instance="a1"}'
+        values: "86400x70"
+      - series: 'quorate_cluster_health_problems{job="quorate-edge", instance="a1", kind="certificate"}'
+        values: "0x70"
+      - series: 'quorate_cluster_health{job="quorate-edge", instance="a1", status="healthy"}'
+        values: "1x70"
+      - series: 'up{job="quorate-edge", instance="a1"}'
+        values: "1x70"
+      - series: 'up{job="quorate-edge", instance="a4"}'
+        values: "1x20 stale"
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: QuorateCertificateExpires
+        exp_alerts: []
+      - eval_time: 65m
+        alertname: QuorateAgentMissing
+        exp_alerts: []
   # one of three is down
   - interval: 30s
     input_series:
