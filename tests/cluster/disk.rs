@@ -34,10 +34,10 @@ fn a_leader_whose_disk_fails_stops_with_a_clear_error_and_the_others_elect() {
 }
 
 /// A file system of its own on a directory, unmounted when dropped.
-struct Tmpfs(std::path::PathBuf);
+pub(crate) struct Tmpfs(std::path::PathBuf);
 
 impl Tmpfs {
-    fn mount(path: &std::path::Path, mebibytes: u32) -> Self {
+    pub(crate) fn mount(path: &std::path::Path, mebibytes: u32) -> Self {
         std::fs::create_dir_all(path).unwrap();
         let size = format!("size={mebibytes}m");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(path).status();

@@ -27,6 +27,7 @@ mod disk;
 mod drift;
 mod failover;
 mod formation;
+mod health;
 mod holds;
 mod identity;
 mod interrupted;

@@ -14,7 +14,8 @@ use test_support::{Site, stdout, within};
 
 use self::generated::Module;
 
-const ARCHIVE: &str = "terraform {\n required_providers {\n archive = { source = \"hashicorp/archive\" }\n }\n}\n";
+pub(crate) const ARCHIVE: &str =
+    "terraform {\n required_providers {\n archive = { source = \"hashicorp/archive\" }\n }\n}\n";
 /// The default provider registries of Terraform and OpenTofu.
 const REGISTRIES: [&str; 2] = ["registry.terraform.io", "registry.opentofu.org"];
 const PROVIDER: &str = "hashicorp/archive/2.8.0/linux_amd64";

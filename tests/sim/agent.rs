@@ -18,6 +18,7 @@
 //! - `devices` has tasks with ordering, a target and a window. `deployments` compares each apply with the reviewed
 //!   plan.
 //! - `blips` has network outages, paused machines and recovery time bounds.
+//! - `health` compares the health verdict with what a rollout or a failure then does.
 //! - `pools` has tasks with several sources, and `sites` has those sources and their outages.
 //!
 //! Encryption, run logs and tokens are not simulated.
@@ -36,6 +37,7 @@ mod exit_reports;
 mod faults;
 mod files;
 mod guards;
+mod health;
 mod holds;
 mod host;
 mod manual;
@@ -89,7 +91,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         let client_stats = ["ticks", "first runs", "changes acknowledged", "reads"];
         let mut required_stats = vec!["processes"];
         required_stats.extend((!scenario.has_pools()).then_some("states stored"));
-        required_stats.extend(client_stats.iter().filter(|_| !scenario.has_blips() && !scenario.has_pools()));
+        let has_clients = !scenario.has_blips() && !scenario.has_pools() && !scenario.checks_health();
+        required_stats.extend(client_stats.iter().filter(|_| has_clients));
         assert!(
             trace || required_stats.iter().all(|stat| band.stats.get(stat) > 0),
             "{}: {}",
@@ -290,6 +293,17 @@ fn removing_any_rollout_rule_or_setting_breaks_its_invariant() {
         let run = |seed| run(&scenario, rules, seed, false);
         let band = run_seeds(scenario.name, 1..300, run, |found| found.invariant == invariant);
         println!("{invariant}, {rules:?}: {band}");
+        assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
+    }
+}
+
+#[test]
+fn a_health_verdict_without_one_of_its_inputs_breaks_an_invariant() {
+    use health::Defect;
+    for (defect, invariant) in [(Defect::NothingIsPublished, "tolerance"), (Defect::NobodyIsRetired, "healthy")] {
+        let scenario = Scenario { defect: Some(defect), ..Scenario::HEALTH };
+        let run = |seed| run(&scenario, Rules::default(), seed, false);
+        let band = run_seeds(scenario.name, 1..1_000, run, |found| found.invariant == invariant);
         assert!(band.failures.iter().any(|found| found.violation.invariant == invariant), "{invariant}: {band}");
     }
 }

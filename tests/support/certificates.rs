@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
@@ -41,4 +42,13 @@ pub fn self_signed(dir: &Path, name: &str) {
     let certificate = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     fs::write(dir.join(format!("{name}.pem")), certificate.pem()).unwrap();
     fs::write(dir.join(format!("{name}.key")), certificate.key().serialize_pem()).unwrap();
+}
+
+/// Writes a certificate that is decades old and expires tomorrow, and its key.
+pub fn expiring(dir: &Path, name: &str) {
+    let (key, mut params) =
+        (KeyPair::generate().unwrap(), CertificateParams::new(vec!["localhost".to_owned()]).unwrap());
+    params.not_after = (SystemTime::now() + Duration::from_hours(24)).into();
+    fs::write(dir.join(format!("{name}.pem")), params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();
 }

@@ -28,7 +28,7 @@ pub(super) struct Checks {
     /// canceled.
     must_sync: BTreeSet<Definition>,
     /// The Consul value that each task last applied successfully.
-    applied: BTreeMap<Definition, u64>,
+    pub(super) applied: BTreeMap<Definition, u64>,
     ticks: BTreeMap<RunId, (Definition, DateTime<Utc>)>,
     /// The scheduled runs that must not repeat.
     completed_ticks: BTreeSet<(Definition, DateTime<Utc>)>,

@@ -109,7 +109,11 @@ fn host_of(address: SocketAddr) -> usize {
 
 impl Host {
     pub(super) fn new(host: usize, rng: &mut Rng) -> Self {
-        let id = MemberId::new(format!("n{}", host + 1)).unwrap();
+        Self::with_id(host, &format!("n{}", host + 1), rng)
+    }
+
+    pub(super) fn with_id(host: usize, id: &str, rng: &mut Rng) -> Self {
+        let id = MemberId::new(id).unwrap();
         let number = u8::try_from(host + 1).unwrap();
         Self {
             clock: HostClock::new(1.0 + 0.0009 * rng.signed_unit(), Duration::from_millis(rng.range(0, 5_000_000))),
@@ -194,7 +198,7 @@ impl World {
             contacts: Vec::new(),
             bootstraps_paused: self.restores.lost_cluster.is_some(),
             role: AgentRole::Agent,
-            consul_witness: agents == 2,
+            consul_witness: self.scenario.agents == 2,
             version: version::NEWEST,
         };
         let rules = leadership::Rules::default();

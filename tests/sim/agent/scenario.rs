@@ -12,6 +12,7 @@ use quorate_core::definition::{Query, TaskSpec};
 use super::backends::EXTERNAL;
 use super::editions;
 use super::faults::Fault;
+use super::health::Defect;
 use super::host::Host;
 use crate::leadership::clock::SimTime;
 
@@ -60,6 +61,7 @@ pub(super) struct Scenario {
     /// Modifies every file-defined task without informing the checkers.
     pub(super) mutate_task: fn(&mut TaskSpec),
     pub(super) faults: &'static [Fault],
+    pub(super) defect: Option<Defect>,
 }
 
 const MIXED_FAULTS: &[Fault] = &[
@@ -84,6 +86,7 @@ impl Scenario {
         pauses: false,
         mutate_task: |_| {},
         faults: MIXED_FAULTS,
+        defect: None,
     };
     pub(super) const PAUSES: Self = Self { name: "agent-pauses", pauses: true, ..Self::MIXED };
     pub(super) const HOLDS: Self = Self { name: "agent-holds", ..Self::MIXED };
@@ -222,7 +225,14 @@ impl Scenario {
         ..Self::MIXED
     };
     pub(super) const POOLS_DELEGATED: Self = Self { name: "agent-pools-delegated", delegates: true, ..Self::POOLS };
+    /// A scenario with only [`MODULE`], whose faults are defined in `health`.
+    pub(super) const HEALTH: Self = Self { name: "agent-health", faults: &[], ..Self::MIXED };
+    const HEALTH_PAIR: Self = Self { name: "agent-health-pair", agents: 2, ..Self::HEALTH };
+    const HEALTH_FIVE: Self = Self { name: "agent-health-five", agents: 5, ..Self::HEALTH };
     pub(super) const ALL: &[Self] = &[
+        Self::HEALTH,
+        Self::HEALTH_PAIR,
+        Self::HEALTH_FIVE,
         Self::POOLS,
         Self::POOLS_DELEGATED,
         Self::BLIPS,
@@ -316,7 +326,9 @@ impl Scenario {
 
     /// Returns the events that must occur in a seed range of this scenario.
     pub(super) fn due(&self) -> &'static [&'static str] {
-        if self.has_edits() {
+        if self.checks_health() {
+            &["rollouts", "tolerated losses"]
+        } else if self.has_edits() {
             &["plans applied", "states replaced"]
         } else if self.is_operated() {
             &[
@@ -387,7 +399,11 @@ impl Scenario {
     }
 
     pub(super) fn has_outages(&self) -> bool {
-        self.name == Self::OUTAGES.name
+        self.name == Self::OUTAGES.name || self.checks_health()
+    }
+
+    pub(super) fn checks_health(&self) -> bool {
+        self.name.starts_with(Self::HEALTH.name)
     }
 
     /// Whether every run result reaches a majority.
@@ -451,6 +467,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         let mut files = super::advice::tasks(host.site.edition);
         files.iter_mut().for_each(scenario.mutate_task);
         return files;
+    }
+    if scenario.checks_health() {
+        return vec![module(MODULE, on_consul())];
     }
     if scenario.has_blips() {
         return super::blips::tasks();

@@ -21,7 +21,7 @@ use self::Step::{
 /// The orders in which an operator can update three agents.
 pub(super) const ORDERS: [[usize; 3]; 6] = [[1, 2, 3], [3, 2, 1], [2, 1, 3], [1, 3, 2], [2, 3, 1], [3, 1, 2]];
 /// A start time late enough that a stopped agent never restarts automatically.
-const NEVER: SimTime = 1_000_000 * SECOND;
+pub(super) const NEVER: SimTime = 1_000_000 * SECOND;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {

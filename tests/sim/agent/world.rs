@@ -163,6 +163,9 @@ impl World {
         for host in 0..self.hosts.len() {
             self.after_random(200 * MS, move |world| world.start(host));
         }
+        if self.scenario.checks_health() {
+            return self.play_health();
+        }
         if self.scenario.has_blips() {
             return self.play_blips();
         }
@@ -286,7 +289,9 @@ impl World {
         if self.scenario.has_pools() {
             return !self.pools.faults_enabled;
         }
-        self.now >= CALM_FROM || [Scenario::STORIES.name, Scenario::ADVICE.name].contains(&self.scenario.name)
+        self.now >= CALM_FROM
+            || self.scenario.checks_health()
+            || [Scenario::STORIES.name, Scenario::ADVICE.name].contains(&self.scenario.name)
     }
 
     pub(super) fn fail(&mut self, invariant: &'static str, text: String) {

@@ -1,0 +1,196 @@
+//! Compares the health verdict with what then happens, in a cluster that has been quiet for [`QUIET`].
+//!
+//! - "healthy": if nothing is broken, also after a rollout, every agent reports `healthy` and the full tolerance.
+//! - "tolerance": if an agent that replicates reports a tolerance of N, tasks still run after the loss of N agents.
+//! - "rollout": an agent that cannot read the source, which all others can, does not become ready.
+
+use quorate_core::coordinator::Coordinator;
+use quorate_core::health::{
+    ClusterHealth, Duty, EligibilityGate, ExpectedWork, HealthRecord, HealthStatus, MemberReport, Shortfalls,
+    WitnessAccess,
+};
+use quorate_core::records::HEALTH;
+
+use super::host::Host;
+use super::scenario::{MODULE, MS, SECOND};
+use super::stories::NEVER;
+use super::world::{ProcessId, World};
+use crate::leadership::clock::SimTime;
+use crate::leadership::facts::Violation;
+
+/// Long enough to find a replication fault, and to move leadership to an eligible agent.
+const QUIET: SimTime = 40 * SECOND;
+/// The time limit for a new agent to become ready, and for a change to be applied after a failure.
+const LIMIT: SimTime = 60 * SECOND;
+
+/// A deliberate defect, which shows that an invariant can fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    NothingIsPublished,
+    NobodyIsRetired,
+}
+
+impl World {
+    pub(super) fn play_health(&mut self) -> Result<(), Violation> {
+        self.publish_health();
+        self.run_until(10 * SECOND)?;
+        if self.rng.percent(50) {
+            self.roll_out()?;
+        }
+        self.run_until(self.now + QUIET)?;
+        for life in self.running() {
+            let health = self.health_of(life);
+            let is_healthy =
+                health.status == HealthStatus::Healthy && health.failure_tolerance() == self.scenario.agents / 2;
+            self.expect("healthy", is_healthy, || format!("n{} reports {health:?}", life.host + 1))?;
+        }
+        for _ in 0..self.rng.index(4) {
+            self.break_something();
+        }
+        self.run_until(self.now + QUIET)?;
+        self.lose_tolerated_agents()
+    }
+
+    /// Replaces every machine, and waits only for readiness. The new IDs sort first or last.
+    fn roll_out(&mut self) -> Result<(), Violation> {
+        let (starts_first, is_clean) = (self.rng.percent(50), self.rng.percent(50));
+        for old in 0..self.scenario.agents {
+            let new = self.hosts.len();
+            let id = format!("{}{}", ["a", "z"][self.rng.index(2)], new + 1);
+            self.hosts.push(Host::with_id(new, &id, &mut self.rng));
+            if !starts_first {
+                self.shut_down(old, is_clean);
+                self.run_until(self.now + 3 * SECOND)?;
+            }
+            if self.rng.percent(20) {
+                self.outages.disconnected.insert(new);
+                self.start(new);
+                let is_held = !self.becomes(15 * SECOND, |world| world.is_ready(new))?;
+                self.expect("rollout", is_held, || format!("{id} is ready without its source"))?;
+                self.outages.disconnected.clear();
+                self.notify_watches();
+            }
+            self.start(new);
+            let is_ready = self.becomes(LIMIT, |world| world.is_ready(new))?;
+            self.expect("rollout", is_ready, || format!("{id} does not become ready"))?;
+            self.shut_down(old, is_clean);
+            self.run_until(self.now + 10 * SECOND)?;
+        }
+        self.stats.count("rollouts");
+        Ok(())
+    }
+
+    fn break_something(&mut self) {
+        let running = self.running();
+        let Some(ProcessId { host, .. }) = running.get(self.rng.index(running.len().max(1))).copied() else { return };
+        let fault = self.rng.index(7);
+        self.trace(|| format!("fault {fault} on n{}", host + 1));
+        match fault {
+            0 | 1 => self.shut_down(host, fault == 0),
+            2 => self.isolate(host, NEVER, true),
+            3 => self.witness.down_until = NEVER,
+            _ => drop(self.outages.disconnected.insert(host)),
+        }
+    }
+
+    fn lose_tolerated_agents(&mut self) -> Result<(), Violation> {
+        let mut survivors = self.running();
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let replicating = survivors.iter().filter(|it| **it == leader || self.is_connected(it.host, leader.host));
+        let tolerance = replicating.map(|life| self.health_of(*life).failure_tolerance()).max().unwrap_or_default();
+        let is_fault_shared = survivors.iter().all(|life| self.outages.disconnected.contains(&life.host));
+        if tolerance == 0 || is_fault_shared {
+            return Ok(());
+        }
+        for _ in 0..tolerance {
+            let lost = survivors.swap_remove(self.rng.index(survivors.len()));
+            self.shut_down(lost.host, false);
+        }
+        self.stats.count("tolerated losses");
+        self.consul += 1;
+        self.notify_watches();
+        let is_applied =
+            |world: &Self| world.checks.applied.iter().any(|(task, value)| task.0 == MODULE && *value == world.consul);
+        let keeps_running = self.becomes(LIMIT, is_applied)?;
+        self.expect("tolerance", keeps_running, || {
+            format!("the tolerance was {tolerance}, but {survivors:?} run no task")
+        })
+    }
+
+    /// Collects and stores the reports every two seconds, as `agent::driver::probes::exchange` does.
+    fn publish_health(&mut self) {
+        self.after(2 * SECOND, Self::publish_health);
+        let Some(leader) = self.leader().filter(|_| self.scenario.defect != Some(Defect::NothingIsPublished)) else {
+            return;
+        };
+        let stored = self.record_of(leader);
+        let mut record = stored.clone();
+        for life in self.running().into_iter().filter(|life| self.is_connected(life.host, leader.host)) {
+            record.add_report(&self.hosts[life.host].id, self.report_of(life), self.is_ready(life.host));
+        }
+        let view = self.cluster_of(leader).view();
+        record.follow_view(view);
+        if record != stored {
+            self.propose(leader, view.epoch, vec![HEALTH.put("", &record)], Box::new(|_, _| {}));
+        }
+    }
+
+    fn report_of(&self, life: ProcessId) -> MemberReport {
+        let work = self.outages.disconnected.get(&life.host).map(|_| Duty::Task(MODULE.into())).into_iter().collect();
+        MemberReport {
+            shortfalls: Some(Shortfalls { work, cause: "cannot read from Consul".to_owned() }),
+            expiring_certificate: None,
+            witness: Some(WitnessAccess::from_view(self.cluster_of(life).view())),
+        }
+    }
+
+    fn record_of(&self, life: ProcessId) -> HealthRecord {
+        let value = self.cluster_of(life).registers().get(HEALTH.register.name).and_then(|(_, value)| value.clone());
+        value.and_then(|value| HEALTH.decode(&self.load(life, value)?)).unwrap_or_default()
+    }
+
+    fn health_of(&self, life: ProcessId) -> ClusterHealth {
+        let mut view = self.cluster_of(life).view().clone();
+        if self.scenario.defect == Some(Defect::NobodyIsRetired) {
+            view.retired = [].into();
+        }
+        ClusterHealth::assess(&view, &self.record_of(life), &self.report_of(life))
+    }
+
+    fn is_ready(&self, host: usize) -> bool {
+        let Some(life) = self.life_of(host) else { return false };
+        let (view, shortfalls) = (self.cluster_of(life).view(), self.report_of(life).shortfalls);
+        let failure =
+            EligibilityGate::Starting.check(view, &self.record_of(life), shortfalls.as_ref(), ExpectedWork::All);
+        view.leader.is_some() && view.caught_up && view.readiness_obstacle.is_none() && failure.is_none()
+    }
+
+    fn cluster_of(&self, life: ProcessId) -> &quorate_core::cluster::Cluster {
+        &self.hosts[life.host].process.as_ref().unwrap().cluster
+    }
+
+    fn running(&self) -> Vec<ProcessId> {
+        (0..self.hosts.len()).filter_map(|host| self.life_of(host)).collect()
+    }
+
+    fn shut_down(&mut self, host: usize, is_clean: bool) {
+        self.hosts[host].down_until = NEVER;
+        match self.life_of(host) {
+            Some(life) if is_clean => self.with_coordinator(life, Coordinator::stop),
+            _ => self.kill(host, true),
+        }
+    }
+
+    /// Runs until the condition holds, or for at most `limit`. Returns whether it holds.
+    fn becomes(&mut self, limit: SimTime, condition: impl Fn(&Self) -> bool) -> Result<bool, Violation> {
+        let end = self.now + limit;
+        while !condition(self) && self.now < end {
+            self.run_until(self.now + 200 * MS)?;
+        }
+        Ok(condition(self))
+    }
+
+    fn expect(&self, invariant: &'static str, holds: bool, text: impl FnOnce() -> String) -> Result<(), Violation> {
+        if holds { Ok(()) } else { Err(Violation { invariant, text: text(), at: self.now }) }
+    }
+}
