@@ -8,6 +8,7 @@ mod credentials;
 mod descriptors;
 pub mod env;
 pub mod exit;
+mod image_volume;
 pub mod inventories;
 mod objects;
 pub mod preflight;
@@ -120,6 +121,11 @@ pub fn run(
     }
     if let Some(reason) = mode_error(&mode, &settings) {
         return Err(LaunchError::Mode(reason));
+    }
+    if mode == Mode::Daemon
+        && let Some(volume) = environment.env.get(image_volume::VARIABLE)
+    {
+        image_volume::link(&settings.data_dir, volume.as_ref());
     }
     if mode == Mode::Daemon
         && let Some(message) = stored_id::restore(&mut settings)
