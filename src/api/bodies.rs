@@ -463,6 +463,10 @@ pub struct ClusterTaskBody {
     /// Warnings about `condition` blocks that had different values for the same key at the latest run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub key_conflicts: Vec<String>,
+    /// A warning that a run left processes listening on a port, which were terminated. Cleared by a successful run that
+    /// leaves none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub killed_listener_warning: Option<String>,
     /// The module or the command.
     pub source: String,
     /// Provider IDs.

@@ -276,6 +276,7 @@ fn render_task(
         ("Warning", schedule.as_ref().map_or_else(String::new, |it| it.warnings.join("; "))),
         ("Warning", super::inventory::unmatched_warning(&task.unmatched_names)),
         ("Warning", task.key_conflicts.join("; ")),
+        ("Warning", task.killed_listener_warning.clone().unwrap_or_default()),
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),

@@ -96,6 +96,8 @@ pub enum Feature {
     InventoryFilter,
     /// Members report what they cannot do, and the leader publishes the inputs of the cluster's health.
     PublishedHealth,
+    /// A member tells the leader which listening processes a run left behind.
+    KilledListeners,
 }
 
 impl Feature {
@@ -129,7 +131,7 @@ impl Feature {
             | Self::OrphanLists
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
-            Self::PublishedHealth => 9,
+            Self::PublishedHealth | Self::KilledListeners => 9,
         }
     }
 
@@ -146,6 +148,7 @@ impl Feature {
             Self::Delegation => "`executors = \"members\"`",
             Self::HistoryBlocks => "storing events in blocks",
             Self::ResourceChanges => "the changed resources of delegated runs",
+            Self::KilledListeners => "the killed listeners of delegated runs",
             Self::RunOptions => "an API-created task with run options",
             Self::CompressedParts => "a larger state or plan",
             Self::Inventory => "`inventory` in a task",

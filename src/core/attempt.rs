@@ -39,6 +39,18 @@ pub fn matches_last_apply(start: &StartAttempt, fingerprint: Option<Fingerprint>
     fingerprint.is_some() && fingerprint == start.skip_if_fingerprint
 }
 
+/// Returns the warning for a run that left these processes listening on a port, if there are any.
+pub fn killed_listener_warning(listeners: &[String]) -> Option<String> {
+    (!listeners.is_empty()).then(|| {
+        format!(
+            "a run left {} listening in the background. Quorate terminates such processes, so the service may be \
+             down. Start a daemon outside of the task, and reload it with `systemctl reload`, a signal or its control \
+             socket",
+            listeners.join(", ")
+        )
+    })
+}
+
 /// Builds the report of a finished attempt for the leader. See [`RunEnd`] for the arguments after `start`.
 pub fn completion_report(
     start: &StartAttempt,

@@ -30,7 +30,7 @@ use super::frames::{FRAME_MAX, FrameDecoder, frame};
 use super::leftovers::{Record, RecordedRun};
 use super::message::{
     EncodedSpawn, Exit, ExitCause, Expiry, FromGuardian, OnDeath, OnSuccess, RunKey, SpawnRejection, StateRelay,
-    Stream, ToGuardian,
+    Stream, TerminatedProcess, ToGuardian,
 };
 use super::orphans::{self, KnownRun};
 use super::server::{CORE_LIMIT, NO_CGROUPS};
@@ -83,6 +83,8 @@ pub enum GuardianEvent {
         cause: ExitCause,
         /// Number of processes, other than the main process, that had to be terminated (SIGTERM or SIGKILL).
         terminated_count: u32,
+        /// The first of the terminated processes.
+        terminated: Vec<TerminatedProcess>,
         /// Whether the kernel killed a process because the run exceeded its memory limit.
         out_of_memory: bool,
         /// When the last process exited. An agent that was frozen gets this event much later.
@@ -604,6 +606,7 @@ impl Listener {
                 exit,
                 cause,
                 terminated_count,
+                terminated,
                 out_of_memory,
                 exited_at: Expiry { boot, mono },
             } => {
@@ -621,6 +624,7 @@ impl Listener {
                     exit,
                     cause,
                     terminated_count,
+                    terminated,
                     out_of_memory,
                     exited_at: Now { mono, boot },
                 }

@@ -72,7 +72,8 @@ pub use client::{Containment, Guardian, GuardianError, GuardianEvent};
 pub use environment::{RUN_ID, run_env};
 pub use leftovers::kill_leftovers;
 pub use message::{
-    Datagram, Exit, ExitCause, LaunchOptions, OnDeath, OnSuccess, ResourceLimits, RunKey, SpawnRejection, Stream, User,
+    Datagram, Exit, ExitCause, LaunchOptions, OnDeath, OnSuccess, ResourceLimits, RunKey, SpawnRejection, Stream,
+    TerminatedProcess, User,
 };
 pub use server::main;
 pub use spawn_request::Spawn;

@@ -213,7 +213,27 @@ pub(super) enum FromGuardian {
     /// A chunk of output. `dropped_bytes` bytes were dropped before it because the agent was not reading.
     Output { run: RunKey, stream: Stream, bytes: Vec<u8>, dropped_bytes: u64 },
     /// All of the run's processes have exited.
-    Exited { run: RunKey, exit: Exit, cause: ExitCause, terminated_count: u32, out_of_memory: bool, exited_at: Expiry },
+    Exited {
+        run: RunKey,
+        exit: Exit,
+        cause: ExitCause,
+        terminated_count: u32,
+        terminated: Vec<TerminatedProcess>,
+        out_of_memory: bool,
+        exited_at: Expiry,
+    },
+}
+
+/// A process that a run left behind, and that the guardian terminated.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct TerminatedProcess {
+    /// The process ID.
+    pub pid: i32,
+    /// The program name. The arguments are omitted, because they may contain secrets.
+    pub name: String,
+    /// The first ports on which the process listened, such as `tcp/80`. Only known if the run exited on its own.
+    pub ports: Vec<String>,
 }
 
 /// Where output came from.

@@ -43,6 +43,7 @@ pub(super) const SOURCE_HASH: u64 = hash_sources(&[
     include_bytes!("server/spawn.rs"),
     include_bytes!("server/startup.rs"),
     include_bytes!("server/state_relay.rs"),
+    include_bytes!("server/terminated.rs"),
     include_bytes!("server/tracker.rs"),
     include_bytes!("server/wakeups.rs"),
 ]);

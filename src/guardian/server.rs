@@ -13,6 +13,7 @@ mod run;
 mod spawn;
 mod startup;
 mod state_relay;
+mod terminated;
 mod tracker;
 mod wakeups;
 
@@ -381,12 +382,14 @@ impl Server {
         if self.agent.has_capacity() {
             for (run, finished) in std::mem::take(&mut self.finished) {
                 if finished.outputs.iter().all(output::Output::is_empty) || !self.agent.is_open() {
-                    let FinishedRun { exit, cause, terminated_count, out_of_memory, exited_at, .. } = finished;
+                    let FinishedRun { exit, cause, terminated_count, terminated, out_of_memory, exited_at, .. } =
+                        finished;
                     self.agent.send(&FromGuardian::Exited {
                         run,
                         exit,
                         cause,
                         terminated_count,
+                        terminated,
                         out_of_memory,
                         exited_at,
                     });

@@ -18,6 +18,7 @@ mod acceptance;
 mod attempt;
 mod attempt_error;
 mod authority;
+mod boot;
 mod command;
 mod data_sources;
 mod directory_locks;
@@ -46,6 +47,7 @@ mod speculative;
 mod standby;
 mod state;
 mod steps;
+mod terminated;
 mod terraform_tools;
 mod working_dir;
 

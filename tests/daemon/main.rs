@@ -1,6 +1,7 @@
 //! Tests the binary one agent at a time: startup validation and API responses.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod background;
 mod busy_agent;
 mod cancel;
 mod certificates;
@@ -14,6 +15,7 @@ mod large;
 mod many_tasks;
 mod pools;
 mod process;
+mod reboot;
 mod restart;
 mod socket;
 mod support;

@@ -114,6 +114,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
         Arc::new(TaskReport {
             stale_sites: Vec::new(),
             conflicts: Vec::new(),
+            killed_listeners: Vec::new(),
             obstacles: Vec::new(),
             out_of_sync: None,
             name: name.into(),

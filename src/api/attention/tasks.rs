@@ -32,6 +32,7 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         let warning = |kind, text: &String| ProblemBody::warning(kind, Subject::task(&task.name), text);
         problems.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
         problems.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
+        problems.extend(task.killed_listener_warning.iter().map(|text| warning("killed-listener", text)));
     }
     if task.files_rolled_back {
         let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \

@@ -117,5 +117,6 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
             Vec::new()
         },
         conflicts: Vec::new(),
+        killed_listeners: Vec::new(),
     }
 }

@@ -105,6 +105,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         unmatched_names: Vec::new(),
         stale_sources: Vec::new(),
         key_conflicts: Vec::new(),
+        killed_listener_warning: None,
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],
         timeout: Some("10m".to_owned()),

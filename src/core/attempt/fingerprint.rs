@@ -48,6 +48,15 @@ pub fn with_watched(start: &StartAttempt, base: Fingerprint) -> Fingerprint {
     with_module_prefix(&base, Hasher::new().update(&base).update(watched.to_string().as_bytes()))
 }
 
+/// Limits a command's fingerprint to one `boot` of a machine or container, because the command's effect may not outlive
+/// it. A scheduled command waits for its next scheduled time instead. Returns `None` if the boot matters and is unknown.
+pub fn with_boot(start: &StartAttempt, base: Fingerprint, boot: Option<&str>) -> Option<Fingerprint> {
+    if start.spec.module().is_some() || start.spec.runs_only_on_schedule() {
+        return Some(base);
+    }
+    Some(*Hasher::new().update(&base).update(boot?.as_bytes()).finalize().as_bytes())
+}
+
 /// Finalizes the hash, keeping the module hash as a prefix so that an event can report a module change.
 fn with_module_prefix(module: &[u8; 32], hasher: &Hasher) -> Fingerprint {
     let mut hash = *hasher.finalize().as_bytes();

@@ -138,6 +138,8 @@ impl Attempt {
             let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
             let agent = self.agent(state);
             state.tasks.run(self.entry.run).record_process_exit(agent, end.exit_code, fingerprint, state.time.wall);
+        } else if let (Outcome::Unchanged, Some(fingerprint)) = (&outcome, end.fingerprint) {
+            state.tasks.run(self.entry.run).record_skipped(fingerprint);
         }
         if !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // The attempt may have failed before it was journaled.
@@ -298,6 +300,7 @@ impl Runs {
         | Call::StoreWorkspace { run, .. }
         | Call::StoreRevision { run, .. }
         | Call::Outputs { run, .. }
+        | Call::KilledListeners { run, .. }
         | Call::Changes { run, .. }) = call
         else {
             return false;
@@ -314,6 +317,7 @@ impl Runs {
         | Call::StoreRevision { from, run, .. }
         | Call::Outputs { from, run, .. }
         | Call::Inspected { from, run, .. }
+        | Call::KilledListeners { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Rejected("this call is only for executors".to_owned())));
@@ -369,6 +373,10 @@ impl Runs {
             Call::Changes { changes, .. } => {
                 // The changes are persisted with the run's result.
                 state.tasks.run(run).add_resources(changes);
+                return state.emit(Output::Reply(id, Reply::Done));
+            }
+            Call::KilledListeners { listeners, .. } => {
+                state.tasks.run(run).record_killed_listeners(listeners);
                 return state.emit(Output::Reply(id, Reply::Done));
             }
             _ => self.journal_start(run, state),

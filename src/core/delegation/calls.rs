@@ -172,6 +172,8 @@ pub enum Call {
     Inspected { from: ExecutorProcess, run: RunId, changes_present: bool, text: String },
     /// From any agent: reports runs that lost their leader. The reply is [`Reply::Kill`].
     Detached { agent: MemberId, runs: Vec<DetachedRun> },
+    /// From an executor: the listening processes that the attempt left behind. Stored together with the run's result.
+    KilledListeners { from: ExecutorProcess, run: RunId, listeners: Vec<String> },
 }
 
 /// The response to a `Call`.

@@ -226,6 +226,12 @@ impl History {
         self.saved.drift.as_ref().is_some_and(|drift| drift.detected.is_some())
     }
 
+    /// Returns the listeners that were last killed, unless a later run succeeded without leaving any behind.
+    pub(super) fn killed_listeners(&self) -> Vec<String> {
+        let is_decisive = |it: &&RunEvent| !it.killed_listeners.is_empty() || is_applied(it) && !it.is_skipped;
+        self.saved.events.iter().find(is_decisive).map(|event| event.killed_listeners.clone()).unwrap_or_default()
+    }
+
     /// Returns the latest event.
     pub(super) fn latest(&self) -> Option<&RunEvent> {
         self.saved.events.front()
@@ -234,6 +240,13 @@ impl History {
     /// Returns the fingerprint of the latest run, if it succeeded.
     pub(super) fn latest_success_fingerprint(&self) -> Option<Fingerprint> {
         self.saved.events.front().filter(|event| event.is_success()).and(self.saved.last_success.fingerprint)
+    }
+
+    /// Replaces the fingerprint of the last success with an equivalent one, unless it was cleared.
+    pub(super) fn replace_fingerprint(&mut self, fingerprint: Fingerprint) {
+        if let Some(stored) = &mut self.saved.last_success.fingerprint {
+            self.is_dirty |= std::mem::replace(stored, fingerprint) != fingerprint;
+        }
     }
 
     /// Clears the fingerprint of the last success, so that no run is skipped. Returns whether there was one.

@@ -65,6 +65,9 @@ pub struct RunEvent {
     /// The exit code of the run's last process, or `None` if it is unknown or the process was stopped or killed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exit_code: Option<i32>,
+    /// The processes that the run left listening on a port, and that were terminated, such as `haproxy (tcp/80)`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub killed_listeners: Vec<String>,
     /// The revision that the run used, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<RevisionId>,
@@ -95,6 +98,7 @@ impl RunEvent {
             resources: None,
             agent: None,
             exit_code: None,
+            killed_listeners: Vec::new(),
             revision: None,
             revision_number: None,
             unknown: UnknownFields::default(),
@@ -283,6 +287,8 @@ pub struct TaskReport {
     pub stale_sites: Vec<Site>,
     /// The conflicts between the task's `condition` blocks in its latest run.
     pub conflicts: Vec<KeyConflict>,
+    /// The listening processes that were terminated after the last successful run, or after a later one.
+    pub killed_listeners: Vec<String>,
 }
 
 /// The number of events retained per task.

@@ -15,9 +15,10 @@ use rustix::process::{Signal, getpgrp};
 use super::output::Output;
 use super::phase::{Phase, ScanSummary};
 use super::startup::Startup;
+use super::terminated::Terminated;
 use crate::cgroup::Cgroup;
 use crate::limits::LimitCgroups;
-use crate::message::{EncodedSpawn, Exit, ExitCause, Expiry, Stream};
+use crate::message::{EncodedSpawn, Exit, ExitCause, Expiry, Stream, TerminatedProcess};
 use crate::signals;
 use crate::tree::{self, Proc};
 
@@ -39,7 +40,7 @@ pub(super) struct Run {
     /// Whether a second SIGINT is still to follow the first.
     second_interrupt: bool,
     streams: Streams,
-    terminated: BTreeSet<(i32, u64)>,
+    terminated: Terminated,
 }
 
 /// The cgroups of a run.
@@ -66,6 +67,7 @@ pub(super) struct FinishedRun {
     pub(super) exit: Exit,
     pub(super) cause: ExitCause,
     pub(super) terminated_count: u32,
+    pub(super) terminated: Vec<TerminatedProcess>,
     /// Whether the kernel killed a process because the run exceeded its memory limit.
     pub(super) out_of_memory: bool,
     /// When the guardian found that no process was left.
@@ -106,7 +108,7 @@ impl Run {
                     Output::new(Stream::Stderr, stderr.into(), request.output_buffer_size)?,
                 ],
             },
-            terminated: BTreeSet::new(),
+            terminated: Terminated::default(),
         };
         Ok((run, main))
     }
@@ -172,7 +174,8 @@ impl Run {
     pub(super) fn signal_all(&mut self, members: &[Proc], signal: Signal) {
         let main = self.has_main().then_some(self.pid);
         let leftovers = members.iter().filter(|process| Some(process.pid) != main);
-        self.terminated.extend(leftovers.map(|process| (process.pid, process.start_time)));
+        // A run that is being stopped had no chance to close its ports, and SIGKILL must not be delayed.
+        self.terminated.add(leftovers, signal == Signal::TERM && self.phase.cause() == ExitCause::Natural);
         if signal == Signal::KILL {
             if let Some(cgroup) = &self.cgroups.tracking {
                 cgroup.kill();
@@ -230,7 +233,8 @@ impl Run {
             // A run only finishes after its main process was reaped.
             exit: self.exit.unwrap_or(Exit::Signal(0)),
             cause: self.phase.cause(),
-            terminated_count: u32::try_from(self.terminated.len()).unwrap_or(u32::MAX),
+            terminated_count: self.terminated.count(),
+            terminated: self.terminated.finish(),
         }
     }
 }

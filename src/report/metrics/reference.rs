@@ -105,6 +105,7 @@ fn report() -> TaskReport {
         agent: None,
         stale_sites: Vec::new(),
         conflicts: Vec::new(),
+        killed_listeners: Vec::new(),
         no_executor_reason: None,
     }
 }

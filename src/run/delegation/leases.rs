@@ -192,7 +192,18 @@ impl DelegatedLeases {
     /// Reports an attempt's resource changes to the leader. Not retried, because they could be counted twice.
     pub(crate) async fn report_changes(&self, run: RunId, changes: ResourceChanges) {
         let call = Call::Changes { from: self.executor_process(), run, changes };
-        let is_supported = self.transport.views.borrow().version.allows(Feature::ResourceChanges);
+        self.report_once(run, call, Feature::ResourceChanges).await;
+    }
+
+    /// Reports the listening processes that an attempt left behind to the leader.
+    pub(crate) async fn report_killed_listeners(&self, run: RunId, listeners: Vec<String>) {
+        let call = Call::KilledListeners { from: self.executor_process(), run, listeners };
+        self.report_once(run, call, Feature::KilledListeners).await;
+    }
+
+    /// Sends a detail of the run's event, unless the leader may predate `feature`.
+    async fn report_once(&self, run: RunId, call: Call, feature: Feature) {
+        let is_supported = self.transport.views.borrow().version.allows(feature);
         if !self.contains(run) {
             self.transport.call_local(call).await;
         } else if is_supported {

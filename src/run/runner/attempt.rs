@@ -23,7 +23,7 @@ use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
 use super::working_dir::WorkingDir;
-use super::{RunOutcome, Runner, speculative};
+use super::{RunOutcome, Runner, boot, speculative};
 
 /// One attempt of a run on this agent.
 pub(super) struct Attempt<'a> {
@@ -156,12 +156,14 @@ impl<'a> Attempt<'a> {
                 Err(error) => return Outcome::from(error).into(),
             }
         }
-        if let Some(fingerprint) =
-            known_fingerprint.filter(|fingerprint| attempt::matches_last_apply(start, *fingerprint))
+        let with_boot = |base: Option<Fingerprint>| attempt::fingerprint::with_boot(start, base?, boot::current());
+        // Releases up to 0.5 stored a command's fingerprint without the boot. The skipped run replaces that one.
+        let matches = |base| [with_boot(base), base].into_iter().any(|it| attempt::matches_last_apply(start, it));
+        if let Some(fingerprint) = known_fingerprint.filter(|fingerprint| matches(*fingerprint))
             && !self.must_read_data_sources(run).await
         {
             info!(task = task.as_str(), "skipping run: nothing has changed since the last apply or plan");
-            return AttemptResult { fingerprint, ..Outcome::Unchanged.into() };
+            return AttemptResult { fingerprint: with_boot(fingerprint), ..Outcome::Unchanged.into() };
         }
         self.record_start();
         if counts_as_run || start.kind == RunKind::Terraform {
@@ -182,7 +184,11 @@ impl<'a> Attempt<'a> {
         } else {
             known_fingerprint
         };
-        AttemptResult { fingerprint: known_fingerprint.unwrap_or(result.fingerprint), counts_as_run, ..result }
+        AttemptResult {
+            fingerprint: with_boot(known_fingerprint.unwrap_or(result.fingerprint)),
+            counts_as_run,
+            ..result
+        }
     }
 
     /// Whether to run despite unchanged inputs, because a data source may return a different result.

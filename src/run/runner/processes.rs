@@ -9,7 +9,7 @@ use quorate_cluster::{Lease, Now, RunSuccess};
 use quorate_core::definition::spec::Limits;
 use quorate_core::task::RunId;
 use quorate_guardian::{
-    Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, SpawnRejection, Stream,
+    Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, SpawnRejection, Stream, TerminatedProcess,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -151,7 +151,15 @@ impl Processes {
     pub(super) fn subscribe<'a>(&'a self, run: RunKey, interruption: &'a Interruption) -> Process<'a> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.subscribers().insert(run.clone(), sender);
-        Process { processes: self, run, events: receiver, interruption, was_killed: false }
+        Process {
+            processes: self,
+            run,
+            events: receiver,
+            interruption,
+            was_killed: false,
+            terminated_count: 0,
+            terminated: Vec::new(),
+        }
     }
 
     fn subscribers(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
@@ -167,6 +175,10 @@ pub(super) struct Process<'a> {
     interruption: &'a Interruption,
     /// Whether the process died without a chance to clean up.
     pub(super) was_killed: bool,
+    /// The number of processes that this one left behind.
+    pub(super) terminated_count: u32,
+    /// The first of those processes.
+    pub(super) terminated: Vec<TerminatedProcess>,
 }
 
 impl Drop for Process<'_> {
@@ -232,7 +244,16 @@ impl Process<'_> {
                         Stream::Stderr => stderr.push(&bytes, lost_bytes),
                     }
                 }
-                Some(GuardianEvent::Exited { exit, cause, out_of_memory, exited_at, .. }) => {
+                Some(GuardianEvent::Exited {
+                    exit,
+                    cause,
+                    out_of_memory,
+                    exited_at,
+                    terminated_count,
+                    terminated,
+                    ..
+                }) => {
+                    (self.terminated_count, self.terminated) = (terminated_count, terminated);
                     self.processes.exits.update(|exits| exits.record_exit(self.run.id().into(), exited_at));
                     // SIGINT only kills Terraform before it has started its work. After a panic, it exits with 11.
                     self.was_killed = matches!(exit, Exit::Signal(_) | Exit::Code(11)) && exit != Exit::Signal(2);

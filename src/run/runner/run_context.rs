@@ -23,6 +23,7 @@ use super::recorder::Recorder;
 use super::resource_changes::ChangedResources;
 use super::revision::RunRevision;
 use super::secrets::RunSecrets;
+use super::terminated;
 use crate::logs::{LiveLog, Logs};
 use crate::traces::{Span, Traces};
 
@@ -177,6 +178,9 @@ impl RunContext<'_> {
         let result = process.wait_with_output(self.mask(), output_kind, on_output).await;
         self.was_killed.store(process.was_killed, Ordering::Relaxed);
         recorder.finish();
+        if process.terminated_count > 0 {
+            Box::pin(terminated::report(self, &process.terminated, process.terminated_count as usize)).await;
+        }
         result
     }
 }

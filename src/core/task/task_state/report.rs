@@ -41,6 +41,7 @@ impl TaskState {
             no_executor_reason: self.missing_executor().map(ToString::to_string),
             stale_sites: self.stale_sites.clone(),
             conflicts: self.last_run.conflicts.clone(),
+            killed_listeners: self.history.killed_listeners(),
         }
     }
 

@@ -33,6 +33,8 @@ pub(in crate::task) struct Run {
     pub(in crate::task) input_changes: Option<Arc<InputChanges>>,
     /// The resources that the attempts changed, or `None` if unknown.
     pub(in crate::task) resources: Option<ResourceChanges>,
+    /// The listening processes that an attempt left behind.
+    pub(in crate::task) killed_listeners: Vec<String>,
     /// The caller that canceled the run.
     pub(in crate::task) cancelled_by: Option<String>,
     pub(in crate::task) approval: ApprovalUse,
@@ -105,6 +107,7 @@ impl Run {
             request: RunTickets::default(),
             input_changes: None,
             resources: None,
+            killed_listeners: Vec::new(),
             cancelled_by: None,
             replaced: None,
             has_warning: false,
@@ -123,6 +126,7 @@ impl Run {
             input_changes: self.input_changes.clone(),
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
+            killed_listeners: self.killed_listeners.clone(),
             revision: self.attempt.revision,
             revision_number: self.attempt.revision_number,
             ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.started_at)

@@ -62,6 +62,20 @@ impl RunHandler<'_> {
         }
     }
 
+    /// Records the listening processes that the attempt left behind, and that were terminated.
+    pub(crate) fn record_killed_listeners(&mut self, listeners: Vec<String>) {
+        if let Some(run) = self.task_states.run_mut(self.id) {
+            run.killed_listeners = listeners;
+        }
+    }
+
+    /// Records the fingerprint of a skipped attempt, which its executor found equivalent to the last success.
+    pub(crate) fn record_skipped(&mut self, fingerprint: Fingerprint) {
+        if let Some(task_state) = self.task_states.get_by_run_mut(self.id) {
+            task_state.history.replace_fingerprint(fingerprint);
+        }
+    }
+
     /// Records the module outputs that the attempt read.
     pub(crate) fn record_outputs(&mut self, task: &TaskName, outputs: Outputs) {
         self.order.record_outputs(task, self.id, outputs);
