@@ -19,6 +19,7 @@ fn passes(line: &str) {
 #[test]
 fn demo() {
     passes("scripts/demo --quiet");
+    passes("DEMO_TERRAFORM= scripts/demo --quiet");
 }
 
 #[test]
