@@ -21,6 +21,30 @@ high_availability {
   }
 }
 
+# The containers of the service `web`.
+inventory "docker" {
+  command = ["/etc/quorate/list-web"]
+  every   = "1s"
+}
+
+# Updates HAProxy each time they change.
+task {
+  name    = "balancer"
+  command = ["/etc/quorate/set-pool"]
+  condition "services" {
+    inventory = "docker"
+    names     = ["web"]
+  }
+  buffer_period { min = "1s" }
+
+  # Keeps trying while HAProxy is down.
+  policy {
+    retry_later      = true
+    retry_later_base = "5s"
+    retry_later_cap  = "30s"
+  }
+}
+
 # Writes the members to a file each time they change.
 task {
   name    = "members"

@@ -93,7 +93,7 @@ prepare() {
     ! is_wanted helm || scripts/fetch/helm >/dev/null 2>&1 || missing+=(helm)
     ! is_wanted kubernetes-validate || scripts/fetch/kubernetes-validate >/dev/null 2>&1 || missing+=(kubernetes-validate)
     local package
-    for package in actionlint biome lychee mdbook nomad vault opentofu \
+    for package in actionlint biome docker-compose lychee mdbook nomad vault opentofu \
         terraform-provider-archive terraform-provider-consul terraform-provider-null; do
         ! is_wanted "$package" || scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done
