@@ -47,7 +47,7 @@ impl WatchedConsul {
         Self::with(&json!({"primary_datacenter": "dc1", "acl": acl, "http_config": {"block_endpoints": blocked}}))
     }
 
-    fn with(more: &Value) -> Self {
+    pub(crate) fn with(more: &Value) -> Self {
         let server = Consul::on_disk(more, Some(ROOT));
         let newer = std::env::var_os("CONSUL_AS_NEWER").map(|_| Newer::before(server.port()));
         Self { server, newer }

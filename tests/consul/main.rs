@@ -6,6 +6,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod agent;
+mod enterprise;
 mod filters;
 mod many;
 mod newer;

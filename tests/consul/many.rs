@@ -10,8 +10,8 @@ use serde_json::json;
 use test_support::wait::LIMIT;
 
 use super::agent::WatchedConsul;
-use super::service;
 use super::watcher::TestWatcher;
+use super::{enterprise, regexp, service};
 
 /// Counts the local connections to a port.
 fn connections(port: u16) -> usize {
@@ -137,4 +137,44 @@ async fn no_kind_of_change_goes_unnoticed_when_services_are_watched_together() {
         watcher.until(what, |it| it.last[&web] != before).await;
     }
     assert_eq!(watcher.instances(&web).unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_services_are_read_despite_a_rate_limit() {
+    let consul = WatchedConsul::with(&json!({"limits": {"rpc_rate": 20, "rpc_max_burst": 20}}));
+    for batch in 0..3 {
+        let node = json!({"Node": {"Verb": "set", "Node": {"Node": "n", "Address": "10.0.0.1"}}});
+        let names = (0..50).map(|n| format!("s{batch}-{n}"));
+        let services =
+            names.map(|it| json!({"Service": {"Verb": "set", "Node": "n", "Service": {"ID": it, "Service": it}}}));
+        let body: serde_json::Value = [node].into_iter().chain(services).collect();
+        test_support::until("Consul accepts the services", || {
+            consul.send("PUT", "txn", Some(body.to_string())).is_some()
+        });
+    }
+    let all = regexp("^s");
+    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&all)).await;
+    watcher.until("all instances", |it| it.instances(&all).is_some_and(|it| it.len() == 150)).await;
+    watcher.until_healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_failure_is_noticed_in_an_enterprise_namespace() {
+    let consul = WatchedConsul::start();
+    for n in 0..40 {
+        consul.register_node("n", &format!("s{n}"), "passing");
+    }
+    consul.register_node("m", "s0", "passing");
+    let settings =
+        Settings { address: enterprise::proxy(consul.port()), namespace: "team".into(), ..Settings::default() };
+    let all = regexp("^s");
+    let mut watcher = TestWatcher::start(&settings, std::slice::from_ref(&all)).await;
+    for (status, count) in [("passing", 41), ("critical", 40)].repeat(2) {
+        let check = json!({"CheckID": "alive", "Status": status});
+        consul.put(
+            "catalog/register",
+            &json!({"Node": "m", "Address": "10.0.0.1", "SkipNodeUpdate": true, "Check": check}),
+        );
+        watcher.until(status, |it| it.instances(&all).is_some_and(|it| it.len() == count)).await;
+    }
 }

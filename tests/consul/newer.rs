@@ -92,14 +92,14 @@ fn forward(client: TcpStream, consul: u16, streams: &Streams) -> io::Result<()> 
 }
 
 /// A request or response. Header names are lowercase.
-struct Message {
-    first: String,
+pub(crate) struct Message {
+    pub(crate) first: String,
     headers: Vec<(String, String)>,
-    body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Message {
-    fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Self> {
+    pub(crate) fn read(stream: &mut BufReader<TcpStream>) -> io::Result<Self> {
         let mut message = Self { first: line(stream)?, headers: Vec::new(), body: Vec::new() };
         while let Some((name, value)) = line(stream)?.split_once(':') {
             message.headers.push((name.to_lowercase(), value.trim().to_owned()));
@@ -119,7 +119,7 @@ impl Message {
         }
     }
 
-    fn write(&self, stream: &mut TcpStream) -> io::Result<()> {
+    pub(crate) fn write(&self, stream: &mut TcpStream) -> io::Result<()> {
         let headers = self.headers.iter().filter(|(name, _)| name != "transfer-encoding" && name != "content-length");
         let headers: Vec<String> = headers.map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         let head = format!("{}\r\n{}content-length: {}\r\n\r\n", self.first, headers.concat(), self.body.len());

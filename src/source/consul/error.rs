@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::limit::Limit;
+
 /// The reason that a Consul request failed. The messages never contain a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConsulError {
@@ -114,13 +116,18 @@ impl ConsulError {
         matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_) | Self::OpenFileLimit(_))
     }
 
+    /// Whether Consul or a proxy rejected the request because of a rate limit.
+    pub(super) fn is_rate_limit(&self) -> bool {
+        matches!(self, Self::Response { .. }) && Limit::from_error(&self.to_string()) == Some(Limit::RequestRate)
+    }
+
     /// Whether this machine may have hit Consul's connection limit. Consul then closes the connection, often after
-    /// a 429. Its rate limit uses the same status with a different message. The agent's own open-file limit is
-    /// included, because the remedy is the same.
+    /// a 429. Its rate limits use the same status with a different message or none, and a proxy's 429 can mean either.
+    /// The agent's own open-file limit is included, because the remedy is the same.
     pub(super) fn is_connection_limit(&self) -> bool {
         match self {
             Self::Unreachable { is_closed, .. } => *is_closed,
-            Self::Response { status: 429, body } => !body.contains("rate limit exceeded"),
+            Self::Response { status: 429, body } => !body.is_empty() && !body.contains("rate limit exceeded"),
             Self::OpenFileLimit(_) => true,
             _ => false,
         }

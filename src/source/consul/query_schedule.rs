@@ -81,6 +81,8 @@ pub(super) struct LastResponse {
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     pub(super) attempts: u32,
+    /// The requests that a rate limit rejected. They are not included in `attempts`.
+    pub(super) rate_limited: u32,
     /// When Consul first refused a connection since the last response.
     pub(super) refused_at: Option<Duration>,
     pub(super) error: Option<ConsulError>,

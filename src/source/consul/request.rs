@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use quorate_core::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
+/// The Consul Enterprise namespace that contains the node checks.
+pub(super) const DEFAULT_NAMESPACE: &str = "default";
+
 /// A blocking query: Consul responds when something changes after `index`, or after `wait`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Blocking {
@@ -53,6 +56,8 @@ pub(crate) enum Endpoint {
     Catalog { scope: Scope, node_meta: BTreeMap<String, String> },
     /// All checks. The index grows with each change of health.
     Checks(Scope),
+    /// The node checks, for a scope whose namespace does not contain them.
+    NodeChecks(Scope),
     /// All nodes. When only a node's address or metadata changes, no other index grows.
     Nodes(Scope),
     /// All nodes with their instances and checks. It shows which services have changed.
@@ -85,6 +90,7 @@ impl Endpoint {
             Self::Service { scope, .. }
             | Self::Catalog { scope, .. }
             | Self::Checks(scope)
+            | Self::NodeChecks(scope)
             | Self::Nodes(scope)
             | Self::NodeDump(scope) => scope.clone(),
             Self::Kv(query) => Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() },
@@ -98,6 +104,7 @@ impl Endpoint {
             Self::Service { scope, .. }
             | Self::Catalog { scope, .. }
             | Self::Checks(scope)
+            | Self::NodeChecks(scope)
             | Self::Nodes(scope)
             | Self::NodeDump(scope) => &scope.datacenter,
             Self::Kv(KvQuery { datacenter, .. }) | Self::Leader(datacenter) => datacenter,
@@ -114,7 +121,7 @@ impl Endpoint {
         match self {
             Self::Service { name, .. } => vec!["v1", "health", "service", name],
             Self::Catalog { .. } => vec!["v1", "catalog", "services"],
-            Self::Checks(_) => vec!["v1", "health", "state", "any"],
+            Self::Checks(_) | Self::NodeChecks(_) => vec!["v1", "health", "state", "any"],
             Self::Nodes(_) => vec!["v1", "catalog", "nodes"],
             Self::NodeDump(_) => vec!["v1", "internal", "ui", "nodes"],
             Self::Kv(query) => ["v1", "kv"].into_iter().chain(query.path.split('/')).collect(),
@@ -129,7 +136,7 @@ impl Endpoint {
         namespace: &str,
         partition: &str,
     ) -> Vec<(&str, String)> {
-        let scope = self.scope();
+        let mut scope = self.scope();
         let mut parameters = Vec::new();
         let mut add = |key, value: &str| {
             if !value.is_empty() {
@@ -150,6 +157,10 @@ impl Endpoint {
                 for (key, value) in node_meta {
                     add("node-meta", &format!("{key}:{value}"));
                 }
+            }
+            Self::NodeChecks(_) => {
+                add("filter", "ServiceID == \"\"");
+                DEFAULT_NAMESPACE.clone_into(&mut scope.namespace);
             }
             Self::Checks(_) | Self::Nodes(_) | Self::NodeDump(_) => {}
         }

@@ -44,7 +44,7 @@ pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Con
                 names.into_iter().map(|(name, tags)| (name, tags.unwrap_or_default())).collect_map(),
             ))
         }
-        Endpoint::Checks(_) => Content::Checks(Arc::new(hash_checks(body)?)),
+        Endpoint::Checks(_) | Endpoint::NodeChecks(_) => Content::Checks(Arc::new(hash_checks(body)?)),
         Endpoint::Nodes(_) => Content::Nodes,
         Endpoint::NodeDump(_) => Content::NodeDump(Arc::new(NodeDump::parse(body)?)),
         Endpoint::Kv(_) if status == 404 => Content::Kv(Arc::default()),

@@ -78,7 +78,7 @@ impl Watcher {
         let health = Arc::new(Mutex::new(Health::default()));
         let driver = Driver {
             client: client.clone(),
-            watches: Watches::new(settings.watch_connections, seed),
+            watches: Watches::new(settings.watch_connections, settings.namespace.clone(), seed),
             requests: JoinSet::new(),
             sockets: SocketBudget::default(),
             pings: JoinSet::new(),
@@ -145,7 +145,7 @@ pub async fn wait_for_leader(client: &Client) -> Result<(), ConsulError> {
         match client.query(&Endpoint::LOCAL_LEADER).await {
             Ok(Content::Leader(true)) => return Ok(()),
             Ok(_) | Err(ConsulError::Leaderless) => tracing::warn!(?wait, "Consul has no leader yet; retrying"),
-            Err(error @ ConsulError::Response { status: 500..=599, .. }) => {
+            Err(error @ ConsulError::Response { status: 429 | 500..=599, .. }) => {
                 tracing::warn!(?wait, %error, "failed to query Consul for its leader; retrying");
             }
             Err(error) => return Err(error),

@@ -23,8 +23,10 @@
 mod confirmation;
 mod connection_limit;
 mod invalidation;
+mod namespace;
 mod outage;
 mod permission_check;
+mod rate_limit;
 mod read_gate;
 mod refresh;
 mod unreadable;
@@ -45,6 +47,7 @@ use self::connection_limit::ConnectionLimit;
 use self::invalidation::PreviousResponse;
 use self::outage::Outages;
 use self::permission_check::WithheldResponses;
+use self::rate_limit::RateLimits;
 use self::read_gate::ReadGate;
 use super::client::Reply;
 use super::error::ConsulError;
@@ -135,6 +138,9 @@ impl Queries {
 /// The state of all watches.
 pub(super) struct Watches {
     limit: ConnectionLimit,
+    rate_limits: RateLimits,
+    /// The namespace of the queries that specify none. Empty if unknown.
+    namespace: String,
     outages: Outages,
     queries: Queries,
     endpoints: BTreeMap<Endpoint, EndpointState>,
@@ -148,9 +154,11 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn new(max_individual_watches: usize, seed: u64) -> Self {
+    pub(super) fn new(max_individual_watches: usize, namespace: String, seed: u64) -> Self {
         Self {
             limit: ConnectionLimit::new(max_individual_watches),
+            rate_limits: RateLimits::default(),
+            namespace,
             outages: Outages::default(),
             queries: Queries::default(),
             endpoints: BTreeMap::new(),
@@ -242,6 +250,7 @@ impl Watches {
         match reply {
             Ok(reply) if self.is_streamed_loss(&endpoint, &reply) => self.query_server(&endpoint, now),
             Ok(reply) => self.handle_response(&endpoint, reply, now),
+            Err(error) if error.is_rate_limit() => self.handle_rate_limit(&endpoint, &error, now),
             Err(error) if self.is_unreadable(&endpoint, &error) => self.skip_service(&endpoint, now),
             Err(error) => self.handle_failure(&endpoint, &error, now),
         }
@@ -288,6 +297,7 @@ impl Watches {
             self.schedule.set_due(&endpoint, endpoint_state, None);
             self.schedule.set_priority(&endpoint, endpoint_state, Priority::Sweep);
             endpoint_state.request.start(ticket, is_blocking, now);
+            self.rate_limits.record_request(endpoint.datacenter(), endpoint_state.kind, now);
             self.tickets.insert(ticket, (endpoint.clone(), endpoint_state.kind));
             self.outputs.push_back(Output::Request { ticket, endpoint, blocking, known_index });
         }
@@ -340,7 +350,13 @@ impl Watches {
         };
         let mut gate = ReadGate::new(self);
         let reads = Priority::READS.into_iter().flat_map(due).filter(|endpoint| gate.allow(endpoint));
-        due(Priority::Watch).chain(reads.take(self.free_reads(&queue.datacenter))).cloned().collect()
+        let (watches, reads) = (due(Priority::Watch), reads.take(self.free_reads(&queue.datacenter)));
+        match self.rate_limits.pace(&queue.datacenter) {
+            None => watches.chain(reads).cloned().collect(),
+            Some(pace) if now < pace.next_request => Vec::new(),
+            Some(pace) if pace.prefers_read => reads.chain(watches).take(1).cloned().collect(),
+            Some(_) => watches.chain(reads).take(1).cloned().collect(),
+        }
     }
 
     /// When the next request of a queue can start.
@@ -350,7 +366,8 @@ impl Watches {
         let priorities = Priority::READS.into_iter().filter(|_| has_capacity);
         let reads =
             priorities.filter_map(|priority| queue.with_priority(priority).find(|(_, endpoint)| gate.allow(endpoint)));
-        reads.chain(queue.with_priority(Priority::Watch).next()).map(|(due, _)| due).min()
+        let due = reads.chain(queue.with_priority(Priority::Watch).next()).map(|(due, _)| due).min()?;
+        Some(self.rate_limits.pace(&queue.datacenter).map_or(due, |pace| due.max(pace.next_request)))
     }
 
     fn free_reads(&self, datacenter: &str) -> usize {
@@ -371,7 +388,7 @@ impl Watches {
     /// Whether the scope's catalog, health check and node watches have all responded, so that no change after a read
     /// goes undetected.
     fn has_active_watches(&self, scope: &Scope) -> bool {
-        plan::sentinels(scope).iter().all(|it| self.content(it).is_some())
+        self.sentinels(scope).all(|it| self.content(&it).is_some())
     }
 
     fn content(&self, endpoint: &Endpoint) -> Option<&Content> {
@@ -405,9 +422,10 @@ impl Watches {
 
     /// Recomputes which endpoints the queries need, and adds or removes endpoints to match.
     fn rebuild_watches(&mut self, now: Duration) {
-        let plan = plan::endpoints(&self.queries.compiled, self.limit.max_individual_watches(), |endpoint| {
+        let mut plan = plan::endpoints(&self.queries.compiled, self.limit.max_individual_watches(), |endpoint| {
             self.content(endpoint)
         });
+        self.add_node_checks(&mut plan);
         let unused_endpoints: Vec<_> = self.endpoints.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
         for endpoint in unused_endpoints {
             self.remove(&endpoint);
@@ -454,6 +472,7 @@ impl Watches {
     fn handle_response(&mut self, endpoint: &Endpoint, mut reply: Reply, now: Duration) {
         let min_interval = self.jitter(INTERVAL_MIN, 5);
         self.limit.handle_response(now);
+        self.rate_limits.record_response(endpoint.datacenter());
         let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         let is_recovered = endpoint_state.failures.attempts > 0;
         let was_unavailable = endpoint_state.failures.is_transient();
@@ -516,6 +535,7 @@ impl Watches {
             .filter(|_| !is_recovered && !index_regressed && !invalidates_scope)
             .map(|content| PreviousResponse { content, index });
         self.invalidate(endpoint, previous, now);
+        self.learn_namespace(endpoint, now);
         if has_changed && matches!(endpoint, Endpoint::Catalog { .. }) {
             self.rebuild_watches(now);
         }
@@ -551,6 +571,12 @@ impl Watches {
             (None, 0, None);
         self.schedule.set_due(endpoint, endpoint_state, Some(now + wait));
         endpoint_state.failures.attempts = endpoint_state.failures.attempts.saturating_add(1);
+        self.record_error(endpoint, error, now);
+    }
+
+    /// Fails the queries that depend on an endpoint, and reacts to a possible connection limit.
+    fn record_error(&mut self, endpoint: &Endpoint, error: &ConsulError, now: Duration) {
+        let Some(endpoint_state) = self.endpoints.get_mut(endpoint) else { return };
         if endpoint_state.failures.error.replace(error.clone()).as_ref() != Some(error) {
             self.queries.faults_changed = true;
             for query in self.dependent_queries(endpoint) {
@@ -606,11 +632,11 @@ impl Watches {
     fn depends_on_shared(&self, query: &ConsulQuery, endpoint: &Endpoint) -> bool {
         match (query, endpoint) {
             (ConsulQuery::Catalog(_), Endpoint::Catalog { .. }) => plan::catalog(query) == *endpoint,
-            (ConsulQuery::Services(_), _) => plan::sentinels(&plan::catalog(query).scope()).contains(endpoint),
+            (ConsulQuery::Services(_), _) => self.sentinels(&plan::catalog(query).scope()).any(|it| it == *endpoint),
             (ConsulQuery::Service(service), _) => {
                 let is_read =
                     self.endpoints.get(&Endpoint::for_service(service)).is_some_and(|it| it.kind == Kind::Read);
-                is_read && plan::sentinels(&plan::catalog(query).scope()).contains(endpoint)
+                is_read && self.sentinels(&plan::catalog(query).scope()).any(|it| it == *endpoint)
             }
             _ => false,
         }

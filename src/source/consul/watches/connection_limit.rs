@@ -106,8 +106,9 @@ impl Watches {
 
     /// Whether sharing blocking queries among services would use fewer connections than are in use now.
     fn can_save_connections(&self) -> bool {
-        let shared_plan =
+        let mut shared_plan =
             plan::endpoints(&self.queries.compiled, FALLBACK_WATCHES_MAX, |endpoint| self.content(endpoint));
+        self.add_node_checks(&mut shared_plan);
         let shared_watch_count = shared_plan.values().filter(|kind| **kind == Kind::Watch).count();
         shared_watch_count < self.endpoints.values().filter(|endpoint_state| endpoint_state.kind == Kind::Watch).count()
     }

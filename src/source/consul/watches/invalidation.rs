@@ -56,7 +56,8 @@ impl Watches {
         if matches!(endpoint, Endpoint::NodeDump(_)) {
             return self.compare_dumps(&scope, previous, now);
         }
-        let Some(endpoint_state) = self.endpoints.get(endpoint).filter(|_| plan::sentinels(&scope).contains(endpoint))
+        let Some(endpoint_state) =
+            self.endpoints.get(endpoint).filter(|_| self.sentinels(&scope).any(|it| it == *endpoint))
         else {
             return;
         };
@@ -65,6 +66,12 @@ impl Watches {
             return;
         }
         let (changed, possibly_changed, identifies_services) = match (&content, &endpoint_state.response.content) {
+            (Content::Checks(old), Some(Content::Checks(new))) if matches!(endpoint, Endpoint::NodeChecks(_)) => {
+                // The scope's node dump does not show these checks.
+                let affected =
+                    if old.get("") == new.get("") { PossiblyChanged::NewerThan(index) } else { PossiblyChanged::All };
+                return self.schedule_rereads(&scope, &BTreeSet::new(), affected, now);
+            }
             (Content::Checks(old), Some(Content::Checks(new))) => {
                 let changed = changed_names(old, new);
                 let node_check_changed = changed.contains("");
@@ -115,6 +122,7 @@ impl Watches {
         let Some(Content::NodeDump(dump)) = self.content(&endpoint) else { return false };
         let is_usable = dump.instances <= self.watched_service_count(scope) * DUMP_INSTANCES_MAX;
         let interval = if is_usable { scaled_interval(DUMP_INTERVAL, dump.instances) } else { DUMP_RETRY };
+        let interval = interval.max(self.rate_limits.dump_interval(&scope.datacenter));
         let Some(endpoint_state) = self.endpoints.get_mut(&endpoint) else { return false };
         self.schedule.request(&endpoint, endpoint_state, interval, now);
         is_usable

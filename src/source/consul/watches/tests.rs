@@ -8,7 +8,9 @@ mod clearance;
 mod confirmation;
 mod connection_limit;
 mod isolation;
+mod namespace;
 mod node_dump;
+mod rate_limit;
 
 /// The watches, a clock, and the in-flight requests.
 struct Bench {
@@ -73,7 +75,7 @@ impl Bench {
 
     fn with(single_max: usize, queries: &[ConsulQuery]) -> Self {
         let mut bench = Self {
-            watches: Watches::new(single_max, 1),
+            watches: Watches::new(single_max, String::new(), 1),
             now: Duration::from_secs(1),
             out: BTreeMap::new(),
             known: BTreeMap::new(),

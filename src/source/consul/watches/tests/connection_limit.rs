@@ -22,7 +22,7 @@ fn answer(bench: &mut Bench, endpoint: &Endpoint) {
     let content = match endpoint {
         Endpoint::Service { .. } => instances(&["a"]),
         Endpoint::Catalog { .. } => names(&["a"]),
-        Endpoint::Checks(_) => checks(&[]),
+        Endpoint::Checks(_) | Endpoint::NodeChecks(_) => checks(&[]),
         Endpoint::Nodes(_) => Content::Nodes,
         Endpoint::NodeDump(_) => Content::NodeDump(Arc::default()),
         Endpoint::Kv(_) => Content::Kv(Arc::default()),
