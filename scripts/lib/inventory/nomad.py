@@ -6,7 +6,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from lib.inventory import nomad_budget, nomad_pending
+from lib.inventory import nomad_budget, nomad_pending, nomad_shared
 from lib.inventory.agents import Agents, agents, fails, sample
 from lib.isolated import attempt, check, run, start, wait_until
 from lib.nomad import NOMAD
@@ -208,6 +208,7 @@ def test(work: Path) -> None:
     tls_works(work)
     nomad = Nomad(work)
     token = nomad.token("read-job")
+    nomad_shared.test(work)
     nomad_pending.test(work, lambda: nomad.restart_client("east"))
     nomad_budget.test(work, nomad.clients["east"])
     health_counts(nomad, token)

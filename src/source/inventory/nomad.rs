@@ -7,6 +7,7 @@
 mod api;
 mod budget;
 mod health;
+mod shared_checks;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
-use self::api::{Api, Catalog, ChecksResponse, REQUESTS_MAX};
+use self::api::{Api, Catalog, Check, ChecksResponse, REQUESTS_MAX};
 use self::health::{AllocationsByNode, Health};
 use super::lister::{Failure, Host, InstanceList, LastKnownHealth, Lister, PollResult, with_timeout};
 use super::settings;
@@ -164,7 +165,7 @@ impl Reader {
         for allocation in allocations {
             let Some(node) = self.health().node_of(&allocation) else { continue };
             let checks = match api.checks(&node, &allocation, self.timeout / 2).await? {
-                ChecksResponse::Checks(checks) => Some(checks),
+                ChecksResponse::Checks(checks) => Some(self.with_other_owners(api, &allocation, checks).await?),
                 ChecksResponse::Unavailable => None,
                 ChecksResponse::TimedOut => {
                     self.health().handle_timeout(&allocation, self.now());
@@ -174,6 +175,28 @@ impl Reader {
             self.health().handle_checks(&allocation, checks, self.now());
         }
         Ok(())
+    }
+
+    /// Adds the services that share these checks, if that could affect their health.
+    async fn with_other_owners(
+        &self,
+        api: &Api,
+        allocation: &str,
+        mut checks: Vec<Check>,
+    ) -> Result<Vec<Check>, Failure> {
+        let needs_job = self.health().needs_job(allocation, &checks);
+        let spec = if needs_job {
+            with_timeout(self.timeout, api.name(), api.allocation_spec(allocation)).await?
+        } else {
+            None
+        };
+        self.health().set_job_unreadable(allocation, needs_job && spec.is_none());
+        if let Some(spec) = spec {
+            for check in &mut checks {
+                check.other_owners = spec.other_owners(check);
+            }
+        }
+        Ok(checks)
     }
 
     fn instance_list(&self, api: &Api, catalog: &Catalog) -> Result<InstanceList, Failure> {

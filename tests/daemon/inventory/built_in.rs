@@ -63,6 +63,41 @@ fn a_pod_name_identifies_an_instance_but_never_reaches_or_triggers_a_task() {
 }
 
 #[test]
+fn a_nomad_check_counts_for_every_service_that_defines_it() {
+    // In both allocations, the check of `admin` fails at first. Only in `same` is that of `web` identical.
+    let server = Server::start(|path, step| {
+        let service = |name: &str, path: &str| json!({"Name": name, "Checks": [{"Name": "up", "Path": path}]});
+        let allocations = ["same", "other"];
+        Some(match path.split('?').next().unwrap().split('/').collect::<Vec<_>>()[2..] {
+            ["services"] if path.contains(&format!("index={}", step + 1)) => return None,
+            ["services"] => json!([{"Services": [{"ServiceName": "admin"}, {"ServiceName": "web"}]}]),
+            ["service", name] => json!(allocations.map(|id| {
+                json!({"ID": format!("{id}-{name}"), "AllocID": id, "NodeID": id, "ServiceName": name, "JobID": "shop",
+                       "Datacenter": "dc1", "Address": "10.0.0.1", "Port": 80})
+            })),
+            ["allocations"] => json!(allocations.map(|id| json!({"ID": id, "ClientStatus": "running"}))),
+            ["allocation", id] => {
+                let group = json!({"Name": "g", "Services": [service("admin", "same"), service("web", id)]});
+                json!({"TaskGroup": "g", "Job": {"TaskGroups": [group]}})
+            }
+            ["client", ..] => {
+                json!({"1": {"Service": "admin", "Check": "up", "Status": if step == 0 { "failure" } else { "success" }}})
+            }
+            _ => json!({}),
+        })
+    });
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(&config(&format!("nomad {{ address = {:?} }}", server.address)));
+    for expected in [1, 2] {
+        until("the task has the passing instances", || {
+            quorate(&sandbox, &agent, &["inventory", "refresh", "site"]);
+            runs(&sandbox).last() == Some(&expected)
+        });
+        server.advance();
+    }
+}
+
+#[test]
 fn nomad_is_watched_with_one_connection_and_a_client_that_hangs_stops_nothing() {
     let server = Server::start(|path, step| {
         let each = |item: fn(String) -> Value| (0..=step).map(|number| item(format!("a{number}"))).collect();

@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::budget::{ConnectionBudget, Requirements};
+use super::shared_checks::{AllocationSpec, CheckOwner};
 use crate::inventory::client::{Client, Connection, basic_auth_header, nullable};
 use crate::inventory::lister::{Failure, PollEnvironment};
 use crate::inventory::settings::{Nomad, TOKEN_VARIABLE, Tls};
@@ -109,7 +110,7 @@ pub(super) struct DeploymentStatus {
     pub(super) healthy: Option<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Check {
     /// The service name as written in the job, which may contain variables.
@@ -118,6 +119,11 @@ pub(super) struct Check {
     #[serde(default)]
     pub(super) task: String,
     pub(super) status: String,
+    #[serde(default, rename = "Check")]
+    pub(super) name: String,
+    /// The other services with this check. They are looked up only while a check of the allocation does not pass.
+    #[serde(skip)]
+    pub(super) other_owners: Vec<CheckOwner>,
 }
 
 #[derive(Deserialize)]
@@ -220,6 +226,14 @@ impl Api {
                 *backoff_until = (max_wait >= CLIENT_TIMEOUT).then(|| Instant::now() + UNRESPONSIVE_BACKOFF);
                 Ok(ChecksResponse::TimedOut)
             }
+        }
+    }
+
+    /// Reads an allocation's job. Returns `None` if the allocation is gone, or a proxy does not allow the request.
+    pub(super) async fn allocation_spec(&self, allocation: &str) -> Result<Option<AllocationSpec>, Failure> {
+        match self.get(&["v1", "allocation", allocation], &[]).await {
+            Err(failure) if matches!(failure.status, Some(403 | 404)) => Ok(None),
+            result => result,
         }
     }
 

@@ -16,6 +16,7 @@ use quorate_core::definition::Instance;
 use quorate_core::task::SeenNames;
 
 use super::api::{Allocation, Catalog, Check, ClientStatus, Registration, UNRESPONSIVE_BACKOFF};
+use super::shared_checks::could_expand_to;
 use crate::inventory::lister::{Failure, InstanceList, LastKnownHealth, SkippedEntry, status};
 
 /// New allocations that do not pass yet are also queried between polls: for this long, and `STARTING_MAX` at a time.
@@ -53,6 +54,8 @@ struct AllocationState {
     is_unresponsive: bool,
     /// Whether the last response had fewer checks and awaits confirmation. To edit a check, Nomad first removes it.
     is_losing_checks: bool,
+    /// Whether the job was needed to find shared checks, and could not be read.
+    is_job_unreadable: bool,
     /// The job version with which the allocation was seen starting, until it reports a check.
     unchecked_version: Option<u64>,
 }
@@ -102,6 +105,18 @@ impl Health {
         if !state.is_losing_checks && checks != state.checks {
             state.checks = checks;
             self.change_count += 1;
+        }
+    }
+
+    /// Whether an unsuccessful check may also belong to another service of the allocation, which only its job shows.
+    pub(super) fn needs_job(&self, allocation: &str, checks: &[Check]) -> bool {
+        !checks.iter().all(Check::passes)
+            && self.allocations.get(allocation).is_some_and(|it| it.registrations.len() > 1)
+    }
+
+    pub(super) fn set_job_unreadable(&mut self, allocation: &str, is_unreadable: bool) {
+        if let Some(state) = self.allocations.get_mut(allocation) {
+            state.is_job_unreadable = is_unreadable;
         }
     }
 
@@ -205,7 +220,7 @@ impl Health {
         });
         let skipped =
             without_address.iter().map(|it| SkippedEntry { entry: it.id.clone(), reason: "it has no address".into() });
-        let warnings = self.warning().into_iter().collect();
+        let warnings = self.warning().into_iter().chain(self.unreadable_job_warning()).collect();
         Ok(InstanceList { skipped: skipped.collect(), warnings, ..InstanceList::new(instances.collect())? })
     }
 
@@ -237,6 +252,14 @@ impl Health {
         }
     }
 
+    fn unreadable_job_warning(&self) -> Option<String> {
+        let (id, _) =
+            self.allocations.iter().find(|(_, it)| it.is_job_unreadable && it.status == Some(ClientStatus::Running))?;
+        Some(format!(
+            "cannot read /v1/allocation/{id}, so a service may pass although a check that it shares is failing"
+        ))
+    }
+
     fn warning(&self) -> Option<String> {
         let unresponsive =
             self.allocations.values().filter(|it| it.is_unresponsive && it.status == Some(ClientStatus::Running));
@@ -265,9 +288,10 @@ fn passes(registration: &Registration, checks: &[Check]) -> Option<bool> {
         check.service_name() == registration.service_name && !check.belongs_to_other_task(registration)
     };
     let has_name_match = checks.iter().any(|check| matches_name(&check));
-    let service_checks = checks
-        .iter()
-        .filter(|check| if has_name_match { matches_name(check) } else { check.could_match(registration) });
+    let service_checks = checks.iter().filter(|check| {
+        let is_own = if has_name_match { matches_name(check) } else { check.could_match(registration) };
+        is_own || check.other_owners.iter().any(|owner| owner.matches(registration))
+    });
     let mut unsuccessful = service_checks.filter(|check| !check.passes()).peekable();
     if unsuccessful.peek().is_none() {
         return Some(true);
@@ -299,13 +323,11 @@ impl Check {
     fn could_match(&self, registration: &Registration) -> bool {
         let Registration { id, allocation, service_name, .. } = registration;
         let name_template = self.service_name();
-        let Some((prefix, tail)) = name_template.split_once("${") else { return false };
-        let suffix = tail.rsplit('}').next().unwrap_or_default();
         let task_prefix =
             if self.task.is_empty() { "group-".to_owned() } else { format!("{}-{service_name}-", self.task) };
         let is_same_task =
             id.strip_prefix(&format!("_nomad-task-{allocation}-")).is_none_or(|it| it.starts_with(&task_prefix));
-        is_same_task && service_name.strip_prefix(prefix).is_some_and(|tail| tail.ends_with(suffix))
+        is_same_task && name_template.contains("${") && could_expand_to(&name_template, service_name)
     }
 }
 
@@ -330,7 +352,8 @@ mod tests {
             ("w${meta.a}b", "web", true),
             ("${NOMAD_JOB_NAME}-admin", "web", false),
         ] {
-            let check = Check { service: service.into(), task: task.into(), status: "failure".into() };
+            let check =
+                Check { service: service.into(), task: task.into(), status: "failure".into(), ..Check::default() };
             assert_eq!(passes(&registration(0), &[check]), Some(!counts), "{service} of {task}");
         }
     }
@@ -340,8 +363,8 @@ mod tests {
         let of = |owner: &str| Registration { id: format!("_nomad-task-a0-{owner}-web-http"), ..registration(0) };
         for (written, group_passes) in [("web", false), ("${NOMAD_META_role}", true)] {
             let checks = [
-                Check { service: "web".into(), task: "app".into(), status: "success".into() },
-                Check { service: written.into(), task: "app-2".into(), status: "failure".into() },
+                Check { service: "web".into(), task: "app".into(), status: "success".into(), ..Check::default() },
+                Check { service: written.into(), task: "app-2".into(), status: "failure".into(), ..Check::default() },
             ];
             let passing = ["app", "app-2", "group-shop"].map(|owner| passes(&of(owner), &checks));
             assert_eq!(passing, [true, false, group_passes].map(Some), "{written}");
@@ -463,7 +486,12 @@ mod tests {
     }
 
     fn checks(statuses: &str) -> Vec<Check> {
-        let check = |status: &str| Check { service: "web".into(), task: String::new(), status: status.into() };
+        let check = |status: &str| Check {
+            service: "web".into(),
+            task: String::new(),
+            status: status.into(),
+            ..Check::default()
+        };
         statuses.split_whitespace().map(check).collect()
     }
 
