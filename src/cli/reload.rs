@@ -52,7 +52,7 @@ fn render(body: &Body) -> String {
         } else {
             format!(", which are not yet loaded on {}", agents.join(", "))
         };
-        let hint = format!("`quorate task deploy {task}` deploys the leader's files");
+        let hint = format!("`quorate task deploy {task}` deploys the leader's files over the current revision");
         let reason = format!("task {task} does not use this agent's configuration files{missing_note}; {hint}");
         lines.push(format!("    waits: {}", clean(&reason)));
     }

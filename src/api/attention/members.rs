@@ -249,7 +249,8 @@ fn module_mismatch(
     if cluster.leader.as_deref() != Some(id) {
         return Some(problem("runs use the revision"));
     }
-    let explanation = "new module edits take effect on the next run, but older files only if you deploy them";
+    let explanation = "new module edits take effect on the next run, but older files only if you deploy them, \
+                       which replaces the current revision";
     Some(problem(explanation).with_command(format!("quorate task deploy {task}")))
 }
 

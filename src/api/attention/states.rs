@@ -20,7 +20,8 @@ pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>
     for name in orphaned_states(states, tasks) {
         let text = format!(
             "{name} has no task, so its resources are unmanaged. Delete the state with `quorate state delete \
-             {name}`, or move it to a task"
+             {name}`, which cannot be undone, or move it to a task, whose next run destroys the resources that its \
+             module does not define"
         );
         let problem = ProblemBody::warning("unused-state", Subject::state(name), text);
         problems.push(problem.with_command(format!("quorate state move {name} TASK")));

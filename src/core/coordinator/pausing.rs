@@ -69,7 +69,9 @@ impl PauseState {
                 Self::set(Some(pause), state);
             }
             StoredPause::New if state.view.bootstrapped_paused => {
-                let reason = "the new cluster is waiting for `quorate snapshot restore` or `quorate resume`".to_owned();
+                let reason = "the new cluster is waiting for `quorate snapshot restore` or `quorate resume`; resuming \
+                              without a restore may create existing resources again"
+                    .to_owned();
                 Self::begin(Pause::new("start -paused".to_owned(), reason, state.time.wall.to_utc(), None), state);
             }
             StoredPause::Paused(_) | StoredPause::New | StoredPause::Running => Self::set(None, state),

@@ -398,6 +398,6 @@ impl State {
 fn undecodable_message(task: &TaskName, key: &str) -> String {
     format!(
         "the stored record {key:?} cannot be read, so task '{task}' is left as it is: a newer version may have written \
-         it. Upgrade this agent, or delete the task"
+         it. Upgrade this agent, or delete the task, which leaves its resources unmanaged"
     )
 }

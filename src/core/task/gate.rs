@@ -355,8 +355,10 @@ fn deferred_obstacle(changes: &[DeferredChanges], remove_within: Option<Duration
 fn window_obstacle(task: &TaskName, ClosedWindow { reason, until, is_exact }: ClosedWindow) -> Obstacle {
     match until {
         Some(until) if is_exact => ObstacleKind::Window.until(until.into(), reason),
-        _ => ObstacleKind::Window
-            .cleared_by(format!("quorate task run -force {task}"), reason + ", and no upcoming opening was found"),
+        _ => ObstacleKind::Window.cleared_by(
+            format!("quorate task run -force {task}"),
+            reason + ", and no upcoming opening was found. `-force` overrides the window",
+        ),
     }
 }
 

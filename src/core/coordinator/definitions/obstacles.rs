@@ -114,7 +114,10 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
         _ => Some("deploy"),
     };
     Some(match subcommand {
-        Some(subcommand) => kind.cleared_by(format!("quorate task {subcommand} {name}"), message),
+        Some(subcommand) => {
+            let command = format!("quorate task {subcommand} {name}");
+            kind.cleared_by(&command, message + side_effect(&command))
+        }
         None => kind
             .self_clearing(format!("{message}. Copy the files to each of these agents and run `quorate reload` there")),
     })
@@ -126,12 +129,22 @@ pub(super) fn hold_for_config_conflict(task: &TaskName, reason: &str, state: &mu
     let command = decision_command(task, state);
     let message = format!(
         "the configuration files on the leader, {}, {reason}. `{}` runs the task as shown by `quorate task show \
-         {task}`. Otherwise, make sure that these files are up to date",
+         {task}`. Otherwise, make sure that these files are up to date{}",
         state.settings.local_id,
         dismiss_command(task),
+        side_effect(&command),
     );
     let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, message) };
     state.change_holds(task, &HoldChange::Place(hold));
+}
+
+/// Returns a sentence to append to a message whose suggested command discards the task's current definition.
+fn side_effect(command: &str) -> &'static str {
+    match command.split(' ').nth(2) {
+        Some("delete") => ". Deleting the task stops its runs and leaves its resources unmanaged",
+        Some("deploy") => ". Deploying the leader's files replaces the current revision, even a newer one",
+        _ => "",
+    }
 }
 
 /// Updates the suggested command in an `OutdatedFiles` hold, which can change after a failover or reload.

@@ -437,6 +437,7 @@ fn moved_state_error(task: &str, cluster_summary: &StateSummary) -> AttemptError
     AttemptError::Failed(format!(
         "the state of task {task} was moved from the cluster to another backend, and this agent cannot find \
          it there: configure that backend again, or restore the state with `quorate state push {task} FILE` \
-         or `quorate state restore {task} -version {latest_version}`"
+         or `quorate state restore {task} -version {latest_version}`. That version is missing the resources created \
+         since the move"
     ))
 }
