@@ -108,7 +108,9 @@ impl_from_response! {
     Option<Plan>: ChangeResponse::Plan(plan) => Some(plan), ChangeResponse::Done => None;
     (RunId, ManualResult): ChangeResponse::Manual(run, result) => (run, result);
     CancellationReport: ChangeResponse::Cancelled(report) => report;
-    Option<u64>: ChangeResponse::Ticket(ticket) => ticket, ChangeResponse::Done => None;
+    (Option<u64>, Option<usize>):
+        ChangeResponse::RunRequested { ticket, guarded_removals } => (ticket, guarded_removals),
+        ChangeResponse::Done => (None, None);
     (PlanView, Option<u64>): ChangeResponse::PlanDecided(plan, ticket) => (plan, ticket);
     Deployment: ChangeResponse::Deployment(report) => report;
     Option<String>: ChangeResponse::Held(reason) => reason;

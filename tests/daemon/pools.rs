@@ -70,6 +70,78 @@ fn a_leader_that_cannot_read_a_site_transfers_leadership_to_an_agent_that_can() 
     site.end();
 }
 
+#[test]
+fn a_guard_ignores_stale_instances_and_an_override_says_what_it_removes() {
+    let (sandbox, site) = start();
+    list(&sandbox, "ams", &["a1", "a2"]);
+    wait(&site, &["-added", "a2"]);
+    lose_ams(&sandbox, &site);
+    list(&sandbox, "fra", &[]);
+    until("the guard blocks the task", || report(&site)["sync"]["reason"]["name"] == "guard");
+    let reason = &report(&site)["sync"]["reason"];
+    assert!(reason["text"].as_str().unwrap().contains("overrides the guard"), "{reason}");
+    assert_eq!(reason["command"], "quorate task run lb");
+    assert_eq!(device(&sandbox), ["f1", "a1", "a2"]);
+
+    assert!(succeed(&site, &["task", "run", "-wait", "lb"]).contains("guard and removes 1 instance."));
+    assert_eq!(device(&sandbox), ["a1", "a2"]);
+    assert!(!succeed(&site, &["task", "run", "lb"]).contains("guard"));
+    site.end();
+}
+
+#[test]
+fn a_pool_can_be_deployed_and_rolled_back_while_a_site_is_down() {
+    let (sandbox, site) = start();
+    lose_ams(&sandbox, &site);
+    let config = &site.shape.more;
+    let task = config[config.find("task {").unwrap()..].replace(r#"["web"]"#, r#"["web", "api"]"#);
+    let file = format!("-task-file={}", sandbox.file("lb.hcl", task).display());
+    for (verb, argument, id) in [("deploy", file.as_str(), "f2"), ("rollback", "lb", "f3")] {
+        succeed(&site, &["task", verb, "-auto-approve", argument]);
+        list(&sandbox, "fra", &[id]);
+        wait(&site, &["-added", id]);
+        assert_eq!(device(&sandbox), [id, "a1"]);
+        assert_eq!(report(&site)["sync"]["state"], "behind");
+    }
+    site.end();
+}
+
+#[test]
+fn a_restored_pool_does_not_wait_for_the_task_of_a_dead_site() {
+    let firewall =
+        r#"task { name = "fw"  command = ["true"]  condition "services" { inventory = "ams"  names = ["web"] } }"#;
+    let (sandbox, site) = start_with(&(CONFIG.replace("min_instances = 2", r#"after = ["fw"]"#) + firewall));
+    let snapshot = sandbox.path("snapshot").display().to_string();
+    succeed(&site, &["snapshot", "save", &snapshot]);
+    lose_ams(&sandbox, &site);
+    succeed(&site, &["snapshot", "restore", "-auto-approve", "-force", &snapshot]);
+    until("the cluster resumes", || site.command(1, &["resume"]).status.success());
+    list(&sandbox, "fra", &["f2"]);
+    wait(&site, &["-added", "f2", "lb"]);
+    assert_eq!(device(&sandbox), ["f2", "a1"]);
+
+    list(&sandbox, "ams", &["a2"]);
+    wait(&site, &[]);
+    assert_eq!(device(&sandbox), ["f2", "a2"]);
+    site.end();
+}
+
+fn lose_ams(sandbox: &Sandbox, site: &Site) {
+    fs::remove_file(sandbox.path("ams")).unwrap();
+    until("the site is stale", || report(site)["stale_sources"][0].is_object());
+}
+
+fn report(site: &Site) -> Value {
+    serde_json::from_slice(&site.command(1, &["task", "show", "-json", "lb"]).stdout).unwrap_or_default()
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+fn succeed(site: &Site, arguments: &[&str]) -> String {
+    let output = site.command(1, arguments);
+    assert!(output.status.success(), "{output:?}");
+    stdout(&output)
+}
+
 /// Deploys the task with only these inventories, and returns the output.
 fn failed_deployment(sandbox: &Sandbox, site: &Site, inventories: &[&str]) -> String {
     let block = |name: &&str| format!("condition \"services\" {{ inventory = {name:?}  names = [\"web\"] }}");
@@ -82,10 +154,14 @@ fn failed_deployment(sandbox: &Sandbox, site: &Site, inventories: &[&str]) -> St
 }
 
 fn start() -> (Sandbox, Site) {
+    start_with(CONFIG)
+}
+
+fn start_with(config: &str) -> (Sandbox, Site) {
     let (sandbox, mut site) = (Sandbox::new(), Site::new(3, "calm", "5400ms", Vec::new()));
     list(&sandbox, "fra", &["f1"]);
     list(&sandbox, "ams", &["a1"]);
-    site.shape.more = CONFIG.replace("DIR/", &sandbox.path("").to_string_lossy());
+    site.shape.more = config.replace("DIR/", &sandbox.path("").to_string_lossy());
     for number in 0..3 {
         site[number].env.push(("LC_AGENT".to_owned(), format!("agent-{number}")));
     }
@@ -102,8 +178,7 @@ fn list(sandbox: &Sandbox, inventory: &str, ids: &[&str]) {
 }
 
 fn wait(site: &Site, goal: &[&str]) {
-    let output = site.command(1, &[&["task", "wait", "-timeout", "90s"], goal].concat());
-    assert!(output.status.success(), "{output:?}");
+    succeed(site, &[&["task", "wait", "-timeout", "90s"], goal].concat());
 }
 
 /// The keys of `services` at the last run.

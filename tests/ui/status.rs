@@ -74,6 +74,25 @@ fn every_status_has_a_distinct_badge_on_every_page() {
 }
 
 #[test]
+fn running_a_guarded_task_asks_whether_to_override_the_guard() {
+    let guarded = r#"
+        inventory "empty" { command = ["echo", "[]"] }
+        task {
+          name = "lb"  command = ["true"]  min_instances = 1
+          condition "services" { inventory = "empty"  names = ["web"] }
+        }"#;
+    let site = site(1, guarded);
+    open_gate(&site);
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks/lb"));
+    browser.wait_for("min_instances is 1");
+    browser.press("Run now");
+    browser.wait_for("Override the guard of lb?");
+    browser.press("Override guard");
+    browser.wait_for_texts("h1 .status", &["in sync"]);
+}
+
+#[test]
 fn a_phone_shows_tasks_that_need_attention_first() {
     let site = site(1, "task { name = \"alpha\"  command = [\"true\"] }");
     open_gate(&site);

@@ -149,6 +149,9 @@ pub struct RunRequested {
     /// The handle for `GET /v1/runs?task=NAME&request=HANDLE`. Absent if there is no run, or not all agents are upgraded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// How many previously applied instances the run removes. Present only if the request overrides a guard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_instances: Option<usize>,
 }
 
 /// A change that preceded a run.

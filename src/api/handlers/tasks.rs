@@ -101,9 +101,10 @@ pub(crate) async fn delete(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
 
 /// `POST /v1/tasks/{name}/run`, which is not in the CTS API.
 pub(crate) async fn run(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
-    let ticket: Option<u64> = context
+    let (ticket, removed_instances): (Option<u64>, Option<usize>) = context
         .handle
         .request(call.apply_force_flag(Request::Run { caller: call.to_caller(), task: call.task()? }))
         .await?;
-    Ok(json(StatusCode::ACCEPTED, &RunRequested { request_id: call.id(), request: ticket.map(|it| it.to_string()) }))
+    let request = ticket.map(|it| it.to_string());
+    Ok(json(StatusCode::ACCEPTED, &RunRequested { request_id: call.id(), request, removed_instances }))
 }

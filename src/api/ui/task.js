@@ -186,6 +186,7 @@ export function taskPage(name, initialTab, context) {
   function buttons(task, definition, denial, refresh) {
     const button = (text, onclick, disabled) => actionButton(denial, { key: text, onclick, disabled }, text);
     const running = task.activity.state === "running";
+    const guard = task.obstacles?.find((it) => it.name === "guard");
     const setEnabled = (enabled) => act({
       title: `${enabled ? "Enable" : "Disable"} ${name}?`,
       text: enabled ? "The task will run when its condition triggers it." : `The task will not run until you enable it${running ? ". The active run will continue" : ""}.`,
@@ -196,6 +197,7 @@ export function taskPage(name, initialTab, context) {
       task.enabled ? button("Run now", () => act({
         title: `Run ${name} now?`, text: running ? "A run is in progress. The new run will start when it finishes." : "The task will run immediately with its current inputs.",
         button: "Start run", method: "POST", path: `${path}/run`, done: `Requested a run of ${name}`,
+        ...guard && { title: `Override the guard of ${name}?`, text: `A guard blocks this task: ${guard.text}.`, button: "Override guard" },
       })) : null,
       definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
       running ? button("Cancel run", () => act({

@@ -68,7 +68,7 @@ impl Batch {
         patterns: &[String],
         verb: &'static str,
         json: bool,
-        skip_reason: impl Fn(&ClusterTaskBody) -> Option<&'static str>,
+        mut skip_reason: impl FnMut(&ClusterTaskBody) -> Option<&'static str>,
     ) -> Result<Self, Failure> {
         let ClusterTasksBody { mut tasks, .. } = client.fetch(GET_CLUSTER_TASKS)?;
         select(&mut tasks, patterns)?;

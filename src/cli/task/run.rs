@@ -13,7 +13,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::confirm::Approval;
-use super::super::output::{Failure, pretty, print_stdout};
+use super::super::output::{Failure, pretty, print_message, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, StepResult};
 use super::follow::{RequestedRun, check_not_rejected, follow};
@@ -49,15 +49,20 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let display_name = clean(name);
     let to_failure = |error: ClientError| Failure::new(format!("unable to run '{display_name}'\n{error}"));
     let endpoint = args.force.apply_to(RUN_TASK.with_path_param(name));
+    let print_override_note = |response: &Value| {
+        override_note(response).map_or(Ok(()), |note| print_message(args.json, &format!("==> {note}\n")))
+    };
     if !args.wait {
         let response = client.call(endpoint).map_err(to_failure)?;
         let window_note = if args.json { String::new() } else { args.force.window_note(&client, name) };
         let text = format!(
             "==> Task '{display_name}' will run as soon as possible ('task show' shows the result).\n{window_note}"
         );
-        return print_stdout(&if args.json { pretty(&response) } else { text });
+        print_stdout(&if args.json { pretty(&response) } else { text })?;
+        return print_override_note(&response);
     }
     let requested_run = RequestedRun::send(&client, name, endpoint).map_err(to_failure)?;
+    print_override_note(&requested_run.response)?;
     let run = follow(&client, name, &requested_run, !args.json)?;
     let rejection_check = check_not_rejected(&client, name, &run);
     let run_result = logs::require_success(&run);
@@ -78,16 +83,24 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
 /// Requests all runs before it waits for any, so that the leader decides their order.
 fn run_all(args: &RunArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
-    let mut batch =
-        Batch::select(&client, &args.names, "run", args.json, |task| (!task.enabled).then_some("disabled"))?;
-    if !batch.confirm(&args.approval, "")? {
+    let mut guarded = Vec::new();
+    let mut batch = Batch::select(&client, &args.names, "run", args.json, |task| {
+        if task.enabled && task.obstacles.iter().any(|it| it.name == "guard") {
+            guarded.push(clean(&task.name));
+        }
+        (!task.enabled).then_some("disabled")
+    })?;
+    let suffix =
+        if guarded.is_empty() { String::new() } else { format!(" and override the guard of {}", guarded.join(", ")) };
+    if !batch.confirm(&args.approval, &suffix)? {
         return Ok(());
     }
     let requested_runs = Mutex::new(BTreeMap::new());
     let lock_runs = || requested_runs.lock().unwrap_or_else(PoisonError::into_inner);
     batch.run_step(|name, _| {
         let requested_run = RequestedRun::send(&client, name, args.force.apply_to(RUN_TASK.with_path_param(name)))?;
-        let step_result = StepResult::new("requested", requested_run.response.clone());
+        let details = override_note(&requested_run.response).map(|note| format!("    {note}\n")).unwrap_or_default();
+        let step_result = StepResult { details, ..StepResult::new("requested", requested_run.response.clone()) };
         lock_runs().insert(name.to_owned(), requested_run);
         Ok(step_result)
     })?;
@@ -104,6 +117,16 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
         Ok(StepResult::new(summary, as_json(run, &requested_run)))
     })?;
     batch.finish("ran")
+}
+
+/// Says what a requested run removes, if the request overrides a guard.
+fn override_note(response: &Value) -> Option<String> {
+    let removal = match response["removed_instances"].as_u64()? {
+        0 => String::new(),
+        1 => " and removes 1 instance".to_owned(),
+        count => format!(" and removes {count} instances"),
+    };
+    Some(format!("This run overrides the task's guard{removal}."))
 }
 
 fn is_planned(run: &RunBody) -> bool {

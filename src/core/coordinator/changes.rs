@@ -37,8 +37,9 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::SetEnabled { caller, task, enabled, run } => set_enabled(task, enabled, run, caller, cx),
         Request::Run { caller, task } => {
             let ticket = request_run(&task, &caller, cx)?;
+            let guarded_removals = cx.state.tasks.view().guarded_removals(&task);
             retry_rejected(&task, cx);
-            Ok(Changed(ChangeResponse::Ticket(ticket)))
+            Ok(Changed(ChangeResponse::RunRequested { ticket, guarded_removals }))
         }
         Request::Manual { caller, task, run } => manual::begin(task, run, caller, cx),
         Request::ReplaceState { task } => {

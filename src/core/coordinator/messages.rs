@@ -184,8 +184,13 @@ pub enum ChangeResponse {
     Manual(RunId, ManualResult),
     /// The response to [`Request::Cancel`].
     Cancelled(CancellationReport),
-    /// The ticket that identifies the run for [`Request::Run`]. `None` if the cluster version does not store tickets.
-    Ticket(Option<u64>),
+    /// The response to [`Request::Run`].
+    RunRequested {
+        /// Identifies the run. `None` if the cluster version does not store tickets.
+        ticket: Option<u64>,
+        /// How many instances the run removes, if the request overrides a guard.
+        guarded_removals: Option<usize>,
+    },
     /// The response to [`Request::DecidePlan`], with the run ticket if the plan was approved.
     PlanDecided(PlanView, Option<u64>),
     /// The response to [`Request::PlanRevision`] and [`Request::SubmitRevision`].

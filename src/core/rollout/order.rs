@@ -26,11 +26,11 @@ use quorate_proto::Epoch;
 
 pub use self::choice::DeferredChanges;
 use self::choice::{Chooser, ChosenInstances};
-use self::fallback::Fallbacks;
 pub(super) use self::fallback::RESPONSE_TIMEOUT;
+use self::fallback::{Fallbacks, inherited_instances};
 use self::position::{ChainPosition, chain_positions, needs_position};
 use super::Outputs;
-use super::instances::{IdSet, InstanceId, Instances};
+use super::instances::{IdSet, Instances};
 use super::progress::{self, ChainAttempt, DependencyProgress, Effect, InstancesByQuery, ListedInstance, Provenance};
 use crate::definition::{Data, Instance, Query, QueryResult, TaskSpec};
 use crate::extensible::UnknownFields;
@@ -57,6 +57,8 @@ pub struct RolloutOrder {
     timers: BTreeSet<(Duration, TaskName)>,
     /// The instances in the latest response to each query of the tracked tasks.
     source_instances: BTreeMap<Query, Instances>,
+    /// The instance queries of each pending one-off run of a pool, such as the plan of a deployment.
+    one_offs: Vec<(TaskName, Vec<Query>)>,
     /// When inputs were last chosen. Inputs are chosen before each run starts.
     now: Duration,
     /// Tasks whose inputs must be chosen again.
@@ -95,6 +97,8 @@ struct InputTimes {
     chosen_at: Duration,
     /// The time of the oldest source change that was deferred.
     deferred_since: Option<Duration>,
+    /// See [`RolloutOrder::replaced_count`].
+    replaced_count: usize,
 }
 
 /// What changed when a task's inputs were recomputed.
@@ -194,12 +198,24 @@ impl RolloutOrder {
         self.outdated.extend(self.nodes.iter().filter(|(_, node)| node.position.is_pool).map(|(task, _)| task.clone()));
     }
 
+    /// Sets the definitions of the pending one-off runs, whose queries need fallbacks too.
+    pub(crate) fn set_one_offs<'a>(&mut self, definitions: impl Iterator<Item = &'a TaskSpec>) {
+        let queries = |task: &TaskSpec| task.queries().into_iter().filter(Query::lists_instances).collect();
+        let pools = definitions.filter(|task| task.is_pool() && self.nodes.contains_key(&task.name));
+        let one_offs: Vec<_> = pools.map(|task| (task.name.clone(), queries(task))).collect();
+        if one_offs != self.one_offs {
+            self.outdated.extend(one_offs.iter().chain(&self.one_offs).map(|(task, _)| task.clone()));
+            self.one_offs = one_offs;
+        }
+    }
+
     /// Records that an attempt started with the chosen instances. A destroy attempt has no instances.
     pub fn begin_attempt(&mut self, task: &TaskName, run: RunId, is_destroy: bool) {
         let Some(node) = self.nodes.get_mut(task) else { return };
         node.running_attempt = Some(InputTimes {
             chosen_at: self.now,
             deferred_since: node.choice.as_ref().and_then(ChosenInstances::deferred_since),
+            replaced_count: node.next_replaced_count(),
         });
         let node = &self.nodes[task];
         let instances = match &node.choice {
@@ -247,7 +263,7 @@ impl RolloutOrder {
         self.outdated.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task.clone()));
         self.now = now;
         self.refresh_source_instances(results);
-        let changed_pools = self.update_fallbacks(is_failing);
+        let changed_pools = self.update_fallbacks(results, is_failing);
         for task in self.outdated.clone() {
             let new_node = self.nodes.get(&task).filter(|node| node.progress.provenance == Provenance::New);
             if let Some((current_instances, may_have_applied)) =
@@ -327,6 +343,12 @@ impl RolloutOrder {
         self.nodes.get(task)?.last_success.map_or(Some(Duration::ZERO), |times| times.deferred_since)
     }
 
+    /// Returns how many removed instances a pool's last successful run retained alongside their replacements. Zero if a
+    /// previous leader started that run.
+    pub(crate) fn replaced_count(&self, task: &str) -> usize {
+        self.nodes.get(task).and_then(|node| node.last_success).map_or(0, |it| it.replaced_count)
+    }
+
     /// Returns the instances that a task may have applied, each with whether it is guaranteed to be applied with that
     /// status. Returns `None` if no successful run is known.
     pub fn applied(&self, task: &str, filter: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
@@ -386,7 +408,10 @@ impl RolloutOrder {
         let node = self.nodes.get(task).filter(|node| node.has_unknown_instances())?;
         let is_blocking = |name: &&TaskName| match self.nodes.get(*name).map(|earlier| earlier.progress.provenance) {
             Some(Provenance::Success) => false,
-            Some(Provenance::Joined | Provenance::Restored) => node.position.upstream.contains(*name),
+            Some(Provenance::Joined | Provenance::Restored) => {
+                node.position.upstream.contains(*name)
+                    && !node.choice.as_ref().is_some_and(|it| it.unreachable_upstream.contains(*name))
+            }
             Some(Provenance::New) | None => true,
         };
         node.position.after.union(&node.position.upstream).find(is_blocking)
@@ -442,18 +467,37 @@ impl RolloutOrder {
     }
 
     /// Updates the fallbacks of the outdated pools. Returns the pools in which a fallback started or stopped.
-    fn update_fallbacks(&mut self, is_failing: &dyn Fn(&Query) -> bool) -> BTreeSet<TaskName> {
+    fn update_fallbacks(
+        &mut self,
+        results: &ResultsByQuery,
+        is_failing: &dyn Fn(&Query) -> bool,
+    ) -> BTreeSet<TaskName> {
         let is_enabled = !self.are_fallbacks_disabled && self.rules.is_enabled(Rule::StaleSourceKeepsInstances);
         let mut changed = BTreeSet::new();
         for task in &self.outdated {
             let Some(DependencyNode { position, progress, fallbacks, .. }) = self.nodes.get_mut(task) else {
                 continue;
             };
-            let applied = progress.last_applied().filter(|_| is_enabled && position.is_pool);
-            // The plan of a rollback may need a failing query that the current revision no longer has.
-            let is_needed = |query: &Query| position.queries.contains(query) || is_failing(query);
-            let has_no_response = |query: &Query| !self.source_instances.contains_key(query) && is_needed(query);
-            if fallbacks.update(applied, &has_no_response, is_failing, self.now) {
+            let mut unanswered = BTreeMap::new();
+            if let Some(applied) = progress.last_applied().filter(|_| is_enabled && position.is_pool) {
+                // If its site responds to another query, an edited query is slow or wrong, so the task waits for it.
+                let is_site_up = |query: &Query| {
+                    let is_healthy = |it: &Query| results.contains_key(it) && !is_failing(it);
+                    position.queries.iter().any(|it| is_healthy(it) && it.site() == query.site())
+                };
+                let one_offs = self.one_offs.iter().filter(|(name, _)| name == task).map(|(_, queries)| queries);
+                for definition in one_offs.chain([&position.queries]) {
+                    for query in definition.iter().filter(|query| !results.contains_key(query)) {
+                        let instances = match applied.iter().find(|(it, _)| it == query) {
+                            Some((_, instances)) => Some(instances.clone()),
+                            None if fallbacks.get(query).is_none() && is_site_up(query) => None,
+                            None => inherited_instances(query, definition, applied),
+                        };
+                        unanswered.extend(instances.map(|it| (query, it)));
+                    }
+                }
+            }
+            if fallbacks.update(unanswered, is_failing, self.now) {
                 changed.insert(task.clone());
             }
         }
@@ -552,8 +596,22 @@ impl DependencyNode {
         }
     }
 
-    fn may_have(&self, id: InstanceId) -> bool {
-        self.possibly_applied.contains(&id) || self.progress.provenance == Provenance::Restored
+    /// Returns [`RolloutOrder::replaced_count`] for a run with the current choice.
+    fn next_replaced_count(&self) -> usize {
+        let choice = self.choice.as_ref().filter(|it| self.position.is_pool && it.retained_count() > 0);
+        let Some((choice, applied)) = choice.zip(self.progress.last_applied()) else { return 0 };
+        let already_replaced = self.last_success.map_or(0, |it| it.replaced_count);
+        let surplus = (choice.instance_ids.len() + already_replaced).saturating_sub(progress::ids(applied).len());
+        surplus.min(choice.retained_count())
+    }
+
+    /// Whether the task may have applied an instance. After a restore, that is any instance of its sites.
+    fn may_have(&self, entry: &ListedInstance<'_>) -> bool {
+        let covers = |query: &Query| {
+            query.source() == entry.query.source() && query.may_cover_datacenter(&entry.instance.node_datacenter)
+        };
+        self.possibly_applied.contains(&entry.id)
+            || self.progress.provenance == Provenance::Restored && self.position.queries.iter().any(covers)
     }
 
     /// Whether the task's applied instances are unknown, because it is new or was restored from a snapshot.

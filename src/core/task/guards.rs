@@ -1,13 +1,16 @@
 //! The `min_instances` and `max_change_percent` guards, which compare a task's current instances with its last
 //! successful apply.
+//!
+//! A pool's stale instances may all be dead, so they do not count toward `min_instances` when a run would lower the
+//! number of live ones.
 
 use std::collections::BTreeSet;
 
 use super::sources::Sources;
 use super::task_state::TaskState;
 use super::{AcceptedLoss, Obstacle, ObstacleKind};
-use crate::definition::TaskSpec;
 use crate::definition::spec::Guards;
+use crate::definition::{TaskSpec, hashed_name};
 
 /// Returns the guard obstacle that blocks a task, unless an operator overrode the guard.
 pub(super) fn obstacle(task_state: &TaskState, sources: &Sources) -> Option<Obstacle> {
@@ -42,11 +45,17 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     // A guard override propagates to the upstream task, whose success triggers this one again.
     let was_accepted =
         |it: &BTreeSet<u64>| !spec.run.rollout.after.is_empty() && success.instances.as_ref() == Some(it);
-    let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !was_accepted(it);
-    let text = if is_too_few(&instances) {
-        let subject = if instances.len() == 1 { "instance is" } else { "instances are" };
-        let text = format!("only {} {subject} available and min_instances is {min}", instances.len());
-        if !is_too_few(&expected) {
+    let replaced_count = sources.order.replaced_count(task_state.name());
+    let shortage = |it: &BTreeSet<u64>| {
+        if it.len() < min && !was_accepted(it) {
+            return Some(format!("only {} available and min_instances is {min}", instances_are(it.len())));
+        }
+        let live_count = too_few_live(spec, success.baseline()?, replaced_count, it, sources)?;
+        let (live, stale_count) = (instances_are(live_count), it.len() - live_count);
+        Some(format!("only {live} available and min_instances is {min}, not counting {stale_count} from stale sources"))
+    };
+    let text = if let Some(text) = shortage(&instances) {
+        if shortage(&expected).is_none() {
             let pending_changes: Vec<String> = deferred.iter().map(ToString::to_string).collect();
             return Some(ObstacleKind::Guard.self_clearing(format!("{text}: {}", pending_changes.join(", and "))));
         }
@@ -60,7 +69,55 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
             "{removed_count} of {total} previously applied instances are missing and max_change_percent is {percent}"
         )
     };
+    let text = format!("{text}. {}", override_warning(task_state, sources));
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
+}
+
+/// Returns how many previously applied instances a run with the current inputs removes.
+pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> usize {
+    let baseline = task_state.history.saved().last_success.baseline();
+    baseline.map_or(0, |it| it.difference(&sources.instances(&task_state.definition.spec)).count())
+}
+
+/// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
+fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
+    let effect = match removed_count(task_state, sources) {
+        0 => "applies too few instances".to_owned(),
+        1 => "removes 1 missing instance".to_owned(),
+        count => format!("removes {count} missing instances"),
+    };
+    let precaution = if task_state.definition.spec.module().is_some() {
+        format!("review the plan first with `quorate task inspect {}`", task_state.name())
+    } else {
+        "use it only if that is intended".to_owned()
+    };
+    format!(
+        "The task resumes when enough instances are back. `task run` overrides the guard and {effect}, so {precaution}"
+    )
+}
+
+fn instances_are(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "instance is" } else { "instances are" })
+}
+
+/// Returns the number of a pool's live instances if it is below both `min_instances` and their number in `baseline`.
+/// `replaced_count` instances of the baseline were applied alongside their replacements, and are not counted twice.
+fn too_few_live(
+    spec: &TaskSpec,
+    baseline: &BTreeSet<u64>,
+    replaced_count: usize,
+    current: &BTreeSet<u64>,
+    sources: &Sources,
+) -> Option<usize> {
+    let mut stale = Some(sources.stale_instances(spec)).filter(|it| !it.is_empty())?;
+    let live_count = current.difference(&stale).count();
+    // What a site lost just before it failed must not block changes to the live sites.
+    if live_count > 0 {
+        let applied = sources.order.last_applied(&spec.name).filter(|(query, _)| sources.is_stale(spec, query));
+        stale.extend(applied.flat_map(|(_, instances)| instances).map(hashed_name).filter(|it| !current.contains(it)));
+    }
+    let previous_count = baseline.difference(&stale).count().saturating_sub(replaced_count);
+    (live_count < previous_count.min(min_instances(spec))).then_some(live_count)
 }
 
 /// Whether the guards reject the additional loss since an operator accepted `accepted_instances` as the remaining
@@ -68,6 +125,7 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
 fn exceeds_accepted_loss(spec: &TaskSpec, accepted_instances: &BTreeSet<u64>, sources: &Sources) -> bool {
     let current = sources.instances(spec);
     current.len() < accepted_instances.len().min(min_instances(spec))
+        || too_few_live(spec, accepted_instances, 0, &current, sources).is_some()
         || spec
             .guards
             .max_change_percent

@@ -236,7 +236,8 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     /// Formats one line that includes the obstacle's documented name and the command that clears it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.text.contains(self.kind.name()) {
+        // A guard's text has the name only in its advice.
+        if self.kind == ObstacleKind::Guard || !self.text.contains(self.kind.name()) {
             write!(f, "{}: ", self.kind.name())?;
         }
         f.write_str(&self.text)?;

@@ -88,6 +88,7 @@ impl Sources {
             let has_succeeded = history.events.iter().any(|event| event.result == RunResult::Success);
             has_succeeded.then_some(|instance: &Instance| history.last_success.may_have(instance))
         };
+        self.order.set_one_offs(task_states.one_off_ids().map(|id| task_states[id].next_spec()));
         let changes = self.order.choose(&self.data, &|query| self.faults.contains_key(query), may_have, now);
         for change in &changes {
             if !change.queries.is_empty() || change.outputs_changed {
@@ -157,6 +158,19 @@ impl Sources {
         }
         let stale_queries = task_state.definition.queries.iter().filter(|query| self.is_stale(spec, query));
         stale_queries.map(Query::site).collect_set().into_iter().collect()
+    }
+
+    /// Hashed names of the instances that only stale queries of this task list, if it is a pool.
+    pub(super) fn stale_instances(&self, spec: &TaskSpec) -> BTreeSet<u64> {
+        let (stale, live): (Vec<_>, Vec<_>) = spec.queries().into_iter().partition(|query| self.is_stale(spec, query));
+        if stale.is_empty() || !spec.is_pool() {
+            return BTreeSet::new();
+        }
+        let names = |queries: &[Query]| {
+            let results = queries.iter().flat_map(|query| [self.result(spec, query), self.latest_result(spec, query)]);
+            results.flatten().flat_map(|it| &it.hashes).map(|(name, _)| *name).collect_set()
+        };
+        &names(&stale) - &names(&live)
     }
 
     /// Returns a counter that increases with each change to a task's inputs, even one that reverts the previous change.

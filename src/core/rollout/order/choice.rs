@@ -34,6 +34,8 @@ pub(super) struct ChosenInstances {
     pub(super) deferred: Vec<DeferredChanges>,
     /// An earlier task that may still turn out to watch an instance in the first responses.
     pub(super) undecided_upstream: Option<TaskName>,
+    /// The earlier tasks that a restored task does not wait for, because they watch only sites that are down.
+    pub(super) unreachable_upstream: BTreeSet<TaskName>,
     /// When the next [`MAX_RESPONSE_SKEW`] or `remove_within` expires.
     pub(super) expires_at: Option<Duration>,
     /// When the first responses arrived.
@@ -82,6 +84,11 @@ impl ChosenInstances {
         retained.chain(&self.pending_additions).map(|(_, since)| *since).min()
     }
 
+    /// Returns the number of removed instances that this choice retains.
+    pub(super) fn retained_count(&self) -> usize {
+        self.pending_removals.keys().filter(|id| self.instance_ids.contains(id)).count()
+    }
+
     /// Whether this choice drops an instance that the task may have applied.
     pub(super) fn has_removals(&self) -> bool {
         self.pending_removals.keys().any(|id| !self.instance_ids.contains(id))
@@ -128,6 +135,7 @@ impl<'a> Chooser<'a> {
         let previous = node.choice.as_ref();
         let mut choice = ChosenInstances {
             first_response_at: previous.map_or(self.now, |it| it.first_response_at),
+            unreachable_upstream: self.unreachable_upstream(node),
             ..ChosenInstances::default()
         };
         let departing = removed_instances(node, &discovered);
@@ -165,6 +173,29 @@ impl<'a> Chooser<'a> {
     /// Returns the response or fallback for a query from [`DependencyNode::listed_instances`].
     fn result(&self, node: &'a DependencyNode, query: &Query) -> &'a QueryResult {
         node.fallbacks.get(query).map_or_else(|| &self.results[query], |fallback| &fallback.result)
+    }
+
+    /// Whether a query is failing, or the task falls back for it.
+    fn is_stale(&self, node: &DependencyNode, query: &Query) -> bool {
+        (self.is_failing)(query) || node.fallbacks.get(query).is_some()
+    }
+
+    /// Returns the earlier tasks whose sites are all down, if this task was restored and has a site that is up.
+    fn unreachable_upstream(&self, node: &DependencyNode) -> BTreeSet<TaskName> {
+        if node.progress.provenance != Provenance::Restored {
+            return BTreeSet::new();
+        }
+        let [stale_sites, live_sites] = [true, false].map(|is_stale| {
+            node.position.queries.iter().filter(|it| self.is_stale(node, it) == is_stale).map(Query::site).collect_set()
+        });
+        let is_down = |query: &Query| {
+            let is_silent = !self.results.contains_key(query) && stale_sites.contains(&query.site());
+            !live_sites.contains(&query.site()) && (is_silent || (self.is_failing)(query))
+        };
+        let is_unreachable = |name: &&TaskName| {
+            !live_sites.is_empty() && self.nodes.get(*name).is_some_and(|it| it.position.queries.iter().all(is_down))
+        };
+        node.position.upstream.iter().filter(is_unreachable).cloned().collect_set()
     }
 
     /// Returns the source's instances that must still be withheld from a task.
@@ -225,8 +256,7 @@ impl<'a> Chooser<'a> {
         }
         for downstream in self.related_tasks(node, &node.position.downstream, Rule::RemovalsBackward) {
             let irremovable = self.irremovable_instances(downstream.node);
-            for entry in departing.iter().filter(|it| downstream.node.may_have(it.id) && !irremovable.contains(&it.id))
-            {
+            for entry in departing.iter().filter(|it| downstream.node.may_have(it) && !irremovable.contains(&it.id)) {
                 // The condition may have changed. An instance that it deliberately excludes is no longer watched.
                 let is_watched =
                     |it: &ListedInstance<'_>| it.query == entry.query || !downstream.other_instances.contains(&it.id);
@@ -268,7 +298,8 @@ impl<'a> Chooser<'a> {
         };
         let moved = moved_instances(&removed_instances(node, &discovered), &discovered);
         let mut remaining = BTreeSet::new();
-        for entry in node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)) {
+        let is_live = |it: &ListedInstance<'_>| !node.position.is_pool || !self.is_stale(node, it.query);
+        for entry in node.progress.possibly_applied().filter_map(|it| node.assign_to_query(it)).filter(is_live) {
             if !moved.contains(&entry.id) && remaining.insert(entry.instance.key()) && remaining.len() >= min {
                 return BTreeSet::new();
             }
@@ -285,14 +316,17 @@ impl<'a> Chooser<'a> {
         choice: &mut ChosenInstances,
     ) -> Option<&'a TaskName> {
         let ListedInstance { query, id, instance } = entry;
-        // A task that is waiting for its first apply is inspected with the instances that it will receive.
-        let blocks_first_apply = |other: &RelatedTask<'_>| {
-            node.has_unknown_instances() && other.node.progress.provenance != Provenance::Success
-        };
-        for other in upstream_tasks
-            .iter()
-            .filter(|other| !other.node.definitely_applied.contains(&id) && !blocks_first_apply(other))
-        {
+        for other in upstream_tasks.iter().filter(|other| !other.node.definitely_applied.contains(&id)) {
+            let is_exempt = if choice.unreachable_upstream.contains(other.name) {
+                // An outage removes nothing that the snapshot has.
+                node.possibly_applied.contains(&id)
+            } else {
+                // A task that is waiting for its first apply is inspected with the instances that it will receive.
+                node.has_unknown_instances() && other.node.progress.provenance != Provenance::Success
+            };
+            if is_exempt {
+                continue;
+            }
             let queries = &other.node.position.queries;
             if queries.contains(query)
                 || other.other_instances.contains(&id)
@@ -432,7 +466,7 @@ fn retain_last_instances<'a>(
 }
 
 /// Sorts instances in the same order as the query's source, so that equal sets produce equal results.
-fn sort(query: &Query, instances: &mut [&Instance]) {
+pub(super) fn sort(query: &Query, instances: &mut [&Instance]) {
     match query {
         Query::Inventory(_) => instances.sort_by_key(|it| (&it.name, &it.node, &it.id)),
         Query::Consul(_) => instances.sort_by_key(|it| (&it.node, &it.id, &it.name)),

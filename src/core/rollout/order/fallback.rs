@@ -1,13 +1,17 @@
-//! Keeps a pool running when one of its sources does not respond to a new leader.
+//! Keeps a pool running when one of its sources does not respond to a new leader, or to an edited query.
 //!
-//! The task then *falls back* to that query's instances from its last successful apply. A query that the task has never
-//! applied has no fallback: its instances are unknown, not empty.
+//! The task then *falls back* to that query's instances from its last successful apply. An edited query inherits them
+//! from the queries that it replaced. A site that the task has never applied has no fallback: its instances are
+//! unknown, not empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::definition::{Data, Query, QueryResult};
+use quorate_cluster::collections::Collect as _;
+
+use super::choice::sort;
+use crate::definition::{Data, Instance, Query, QueryResult};
 use crate::rollout::instances::Instances;
 use crate::rollout::progress::InstancesByQuery;
 
@@ -39,26 +43,46 @@ impl Fallbacks {
         self.deadlines.values().copied().min()
     }
 
-    /// Decides which of the `applied` queries fall back. Returns whether that set has changed.
+    /// Decides which of the `unanswered` queries fall back to their instances. Returns whether that set has changed.
     pub(super) fn update(
         &mut self,
-        applied: Option<&InstancesByQuery>,
-        has_no_response: &dyn Fn(&Query) -> bool,
+        unanswered: BTreeMap<&Query, Instances>,
         is_failing: &dyn Fn(&Query) -> bool,
         now: Duration,
     ) -> bool {
         let old = std::mem::take(self);
-        for (query, instances) in applied.into_iter().flatten().filter(|(query, _)| has_no_response(query)) {
+        for (query, instances) in unanswered {
             let deadline = old.deadlines.get(query).copied().unwrap_or(now + RESPONSE_TIMEOUT);
             let previous = old.get(query).map(|it| &it.result);
             // A fault clears just before the first response arrives, so only a response stops a fallback.
             if previous.is_some() || is_failing(query) || deadline <= now {
                 let result = QueryResult::new(Arc::new(Data::Services(Arc::clone(&instances.list))), previous);
-                self.active.insert(query.clone(), Fallback { instances: instances.clone(), result });
+                self.active.insert(query.clone(), Fallback { instances, result });
             } else {
                 self.deadlines.insert(query.clone(), deadline);
             }
         }
         !self.active.keys().eq(old.active.keys())
     }
+}
+
+/// Returns the applied instances that `query` takes over from the queries of its site that `definition` no longer has,
+/// or `None` if that site was never applied. Filters and regexps are assumed to match.
+pub(super) fn inherited_instances(
+    query: &Query,
+    definition: &[Query],
+    applied: &InstancesByQuery,
+) -> Option<Instances> {
+    let site = query.site();
+    let mut in_site = applied.iter().filter(|(it, _)| it.site() == site).peekable();
+    in_site.peek()?;
+    let orphans = in_site.filter(|(it, _)| !definition.contains(it)).flat_map(|(_, it)| it.iter()).collect_map();
+    let mut inherited: Vec<&Instance> = orphans.values().copied().filter(|it| query.may_list(&it.name)).collect();
+    if inherited.is_empty() {
+        // A service that was swapped for another stays until the instances of the new one are known.
+        let is_watched = |service: &str| definition.iter().any(|it| it.may_list(service) && it.site() == site);
+        inherited.extend(orphans.into_values().filter(|it| !is_watched(&it.name)));
+    }
+    sort(query, &mut inherited);
+    Some(Instances::new(Arc::new(inherited.into_iter().cloned().collect()), None))
 }

@@ -226,6 +226,12 @@ impl<'a> TasksView<'a> {
         guards::violation(self.task_states.get(task)?, self.sources)
     }
 
+    /// How many instances a run removes by overriding the task's guards. `None` if they accept its current inputs.
+    pub(crate) fn guarded_removals(self, task: &str) -> Option<usize> {
+        self.guard_violation(task)?;
+        Some(guards::removed_count(self.task_states.get(task)?, self.sources))
+    }
+
     /// The loss of instances that an operator accepted for the next attempt. `None` if the task has no guards.
     pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a AcceptedLoss> {
         self.task_states

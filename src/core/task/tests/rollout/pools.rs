@@ -108,6 +108,84 @@ fn guards_count_stale_site_instances_and_treat_block_removal_as_a_loss() {
 }
 
 #[test]
+fn stale_instances_do_not_count_when_a_run_lowers_the_number_of_live_ones() {
+    let mut world = site(vec![with_min(3, pool("lb", vec![on_web("fra"), on_web("ams")]))], 0);
+    world.list("fra", "a:1");
+    world.list("ams", "x:1 y:1 z:1");
+    world.apply_all();
+    world.cut_off(&["ams"]);
+    for live in ["b:1", "b:1 c:1", "b:1 c:1 d:1 e:1", "b:1 c:1 d:1"] {
+        world.list("fra", live);
+        assert_eq!(world.apply_all(), [format!("lb x:1 y:1 z:1 {live}")]);
+    }
+    world.list("fra", "b:1");
+    let text = world.obstacle("lb", ObstacleKind::Guard).text;
+    assert!(text.contains("not counting 3 from stale sources") && text.contains("removes 2 missing"), "{text}");
+    world.cut_off(&["ams", "fra"]);
+    assert_eq!((world.starts.len(), world.reason("lb")), (0, Some("guard")));
+    world.cut_off(&[]);
+    assert_eq!(world.apply_all(), ["lb x:1 y:1 z:1 b:1"]);
+}
+
+#[test]
+fn a_guarded_chain_replaces_and_moves_instances_while_a_site_is_down() {
+    let mut world = site(chain_on(&["fra", "ams"], &["fra", "ams"]).map(|it| with_min(3, it)).into(), 0);
+    world.list("fra", "a:1 b:1");
+    world.list("ams", "x:1 y:1");
+    world.apply_all();
+    world.cut_off(&["ams"]);
+    for live in ["a:1 c:1", "a:1 c:2"] {
+        world.list("fra", live);
+        let runs = world.apply_all();
+        assert!(["fw", "lb"].iter().all(|task| runs.contains(&format!("{task} x:1 y:1 {live}"))), "{runs:?}");
+    }
+    world.list("fra", "a:1");
+    assert_eq!((world.starts.len(), world.reason("lb")), (0, Some("guard")));
+}
+
+#[test]
+fn an_edited_block_keeps_the_instances_of_its_dead_site() {
+    let filtered = ServiceQuery { filter: "Service.Port == 1".into(), ..web("ams") };
+    let other = ServiceQuery { name: "api".into(), ..web("ams") };
+    for queries in [vec![filtered], vec![web("ams"), other.clone()], vec![other]] {
+        let mut world = two_sites("x:1");
+        world.cut_off(&["ams"]);
+        let services =
+            Services::Names(queries.into_iter().map(|query| NamedService { query, meta: BTreeMap::new() }).collect());
+        world.replace(vec![pool(
+            "lb",
+            vec![on_web("fra"), Condition::Services { services, use_as_module_input: true }],
+        )]);
+        world.drain();
+        for (epoch, live) in [(2, "b"), (3, "c")] {
+            world.list("fra", &format!("{live}:1"));
+            world.pass(5.0);
+            assert_eq!(world.apply_all(), [format!("lb x:1 {live}:1")]);
+            assert_eq!(world.reason("lb"), Some("source-failing"));
+            world.fail_over(epoch);
+        }
+    }
+}
+
+#[test]
+fn after_a_restore_a_pool_does_not_wait_for_the_task_of_a_dead_site() {
+    for (tasks, pool) in [(chain_on(&["ams"], &["fra", "ams"]), "lb"), (chain_on(&["fra", "ams"], &["ams"]), "fw")] {
+        let mut world = site(tasks.into(), 0);
+        world.list("fra", "a:1");
+        world.list("ams", "x:1");
+        world.apply_all();
+        world.start_term(9, Epoch(9));
+        world.list("fra", "b:1");
+        world.pass(5.0);
+        assert_eq!(world.apply_all(), [format!("{pool} x:1 b:1")]);
+        world.list("ams", "x:1 y:1");
+        let runs = world.apply_all();
+        assert!(runs.iter().find(|it| it.contains("y:1")).unwrap().starts_with("fw"), "{runs:?}");
+        assert_eq!([world.reason("fw"), world.reason("lb")], [None, None]);
+    }
+}
+
+#[test]
 fn an_upstream_task_on_an_unreachable_site_does_not_block_other_sites() {
     let mut balancer = pool("lb", vec![on_web("fra"), on_web("ams")]);
     balancer.run.rollout.after.insert("fw".into());
@@ -217,6 +295,19 @@ fn pool(name: &str, blocks: Vec<Condition>) -> TaskSpec {
     without_retry(TaskSpec { condition: Condition::from_blocks(blocks), ..command(name) })
 }
 
+fn with_min(min: u8, mut task: TaskSpec) -> TaskSpec {
+    task.guards.min_instances = Some(min.into());
+    task
+}
+
+/// The task `lb` after the task `fw`, each on these datacenters.
+fn chain_on(firewall: &[&str], balancer: &[&str]) -> [TaskSpec; 2] {
+    let mut tasks = [("fw", firewall), ("lb", balancer)]
+        .map(|(task, sites)| pool(task, sites.iter().copied().map(on_web).collect()));
+    tasks[1].run.rollout.after.insert("fw".into());
+    tasks
+}
+
 fn document(start: &StartAttempt) -> Value {
     start.inputs.document(&start.spec).to_map().into()
 }
@@ -250,13 +341,17 @@ impl World {
 
     /// Starts a leadership term with no source responses, and only the stored form of the progress records.
     fn fail_over(&mut self, epoch: u64) {
+        self.start_term(epoch, Epoch(0));
+    }
+
+    fn start_term(&mut self, epoch: u64, restore_epoch: Epoch) {
         let mut stored = BTreeMap::new();
         while let Some((task, progress)) = self.tasks.poll_unsaved_progress() {
             stored.insert(task, serde_json::from_str(&json!(progress).to_string()).unwrap());
         }
         self.lose();
         self.tasks.inputs().clear_results();
-        let order = RolloutOrder::new(stored, Epoch(epoch), Epoch(0), Rules::default());
+        let order = RolloutOrder::new(stored, Epoch(epoch), restore_epoch, Rules::default());
         self.tasks.failover().restore_rollout(order, crate::rollout::Targets::default());
         self.lead(epoch);
     }
