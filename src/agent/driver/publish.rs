@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_base::clock;
 use quorate_base::runtime;
+use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, LeadershipState, Snapshot};
@@ -86,6 +87,7 @@ impl Publisher {
         }
         let is_leader = snapshot.is_some();
         self.progress_version = progress.update_count();
+        self.forget_retired_agents(&view);
         let tasks = snapshot.map(|snapshot| {
             let Snapshot {
                 tasks,
@@ -143,6 +145,14 @@ impl Publisher {
     /// Checks whether the API certificate is about to expire. Returns whether the state must be published again.
     pub(super) fn check_certificate(&mut self) -> bool {
         self.verdict.set_certificate(self.metrics.api_certificate())
+    }
+
+    /// Drops the differences of agents that neither run nor vote. An agent that returns reports them again.
+    fn forget_retired_agents(&mut self, view: &View) {
+        self.differences.retain(|id, _| {
+            let member = view.members.iter().find(|member| member.id == *id);
+            member.is_some_and(|it| it.voter || !matches!(it.state, MemberState::Down | MemberState::Left))
+        });
     }
 
     /// Returns the view to publish, including the reason if this agent cannot become the leader.
