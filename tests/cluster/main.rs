@@ -30,6 +30,7 @@ mod formation;
 mod health;
 mod holds;
 mod identity;
+mod images;
 mod interrupted;
 mod late_success;
 mod leftovers;

@@ -97,6 +97,7 @@ pub(super) fn handle_view(state: &mut State) {
     if state.term.definitions.agents != agents {
         state.term.definitions.reports.retain(|agent, _| agents.all.contains(agent));
         state.term.definitions.agents = agents;
+        adopt_shared_overrides(state);
         state.reconciler(&leader_info(state)).handle_agents_changed();
         migration::confirm_from_reports(state);
     }
@@ -110,6 +111,19 @@ pub(super) fn handle_view(state: &mut State) {
     if definitions.stores_full_revisions && definitions.cluster_version < state.view.version.stored {
         definitions.cluster_version = state.view.version.stored;
         state.reconciler(&leader_info(state)).handle_version_raised();
+    }
+}
+
+/// Adopts the per-agent overrides that all voters share, unless the files of a voter are still unknown.
+fn adopt_shared_overrides(state: &mut State) {
+    let Definitions { agents, reporters, reports, .. } = &state.term.definitions;
+    let is_known = |agent: &String| {
+        *agent == agents.leader
+            || reports.contains_key(agent)
+            || agents.down.contains(agent) && reporters.has_reported(agent)
+    };
+    if agents.all.iter().all(is_known) {
+        state.reconciler(&leader_info(state)).adopt_shared_overrides();
     }
 }
 
@@ -152,6 +166,7 @@ pub(super) fn handle_report(
     let role = reporters.record(&report.agent, &report.instance, report.sequence.0, &leader.agents);
     if has_changes {
         state.reconciler(&leader).record_report(report, role);
+        adopt_shared_overrides(state);
     }
     let pending_tasks = Adoption::pending_tasks(&state.registry, &report.agent, &leader.agents);
     let diff = ReloadDiff { waiting: pending_tasks, ..apply_registry_changes(None, runs, recovery, state) };

@@ -51,6 +51,8 @@ pub(super) enum Event<'a> {
     DefinitionCorrected,
     /// All earlier reports are discarded, and every agent is assumed to have the leader's files.
     Reset,
+    /// The voters may have changed, and the files of each one are known.
+    VotersReported,
     /// A decision was carried out, so the agents may agree now.
     Decided,
 }
@@ -101,6 +103,7 @@ impl Adoption {
                 );
             }
             Event::Reset => pending_changes.assume_all_have(context.local_file_hashes()),
+            Event::VotersReported => pending_changes.promote_shared_override(task, agents),
             Event::Decided => pending_changes.update_agreed_files(agents),
         }
         Some(pending_changes)

@@ -86,6 +86,9 @@ pub(super) struct AgentOverrides {
     command: Vec<Digest>,
     #[serde(skip_serializing_if = "is_default")]
     env_names: Vec<Digest>,
+    /// The definition that last added an override, unless the task got a revision afterward.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) newest_definition: Option<Digest>,
 }
 
 /// Applies per-agent overrides to `spec`. Copies each setting from `local_spec`, the task in this agent's

@@ -12,6 +12,7 @@ use super::{
     RegistryError, ReporterRole, Secrets, Submission, Task, TaskOrigin, TaskRegistry,
 };
 use crate::definition::TaskSpec;
+use crate::extensible::is_default;
 use crate::task::TaskName;
 
 /// Reconciles the stored revisions with the agents' files. Used only by the leader.
@@ -67,6 +68,15 @@ impl<'a> Reconciler<'a> {
     pub fn handle_agents_changed(&mut self) {
         for (name, _) in self.registry.tasks.clone().iter().filter(|(_, task)| task.has_unadopted_files()) {
             self.registry.mark_changed(name);
+            self.decide_and_apply(name, &self.leader.agents.leader);
+        }
+    }
+
+    /// Creates a revision from each per-agent override that all voters share. Every voter must have reported its files.
+    pub fn adopt_shared_overrides(&mut self) {
+        let tasks = self.registry.tasks.clone();
+        for (name, _) in tasks.iter().filter(|(_, task)| !is_default(task.record.pending_changes.agent_overrides())) {
+            self.handle_event(name, Event::VotersReported);
             self.decide_and_apply(name, &self.leader.agents.leader);
         }
     }

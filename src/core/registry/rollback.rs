@@ -98,8 +98,7 @@ impl Task {
 
     /// Whether a deployment or rollback made the task differ from the files that last took effect.
     pub(super) fn overrides_files(&self) -> bool {
-        let is_operator_change =
-            self.last_change().is_some_and(|it| matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback));
+        let is_operator_change = self.is_set_by_operator();
         let pending_changes = &self.record.pending_changes;
         match (self.latest(), &self.record.origin) {
             (Some(latest), TaskOrigin::Files { enabled, .. }) if is_operator_change => {
@@ -117,6 +116,12 @@ impl Task {
             }
             _ => false,
         }
+    }
+
+    /// Whether the task's last change was a deployment, a rollback or its deletion.
+    pub(super) fn is_set_by_operator(&self) -> bool {
+        self.record.deleted
+            || self.last_change().is_some_and(|it| matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback))
     }
 
     /// Returns the latest revision, ignoring upgrades, which might have changed nothing but pinned versions.

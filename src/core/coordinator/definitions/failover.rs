@@ -10,8 +10,8 @@ use tracing::{error, warn};
 
 use super::obstacles::{hold_for_config_conflict, refresh_hold_command, update_obstacles};
 use super::{
-    Definitions, agents, allows_full_revisions, apply_registry_changes, leader_info, local_process, migration,
-    store_reporters, uses_local_config,
+    Definitions, adopt_shared_overrides, agents, allows_full_revisions, apply_registry_changes, leader_info,
+    local_process, migration, store_reporters, uses_local_config,
 };
 use crate::coordinator::recovery::Recovery;
 use crate::coordinator::revisions;
@@ -74,6 +74,7 @@ pub(in crate::coordinator) fn fail_over(mut stored: StoredTasks, module_scans: M
             failover.recover_stored_task(&name, role, state);
         }
     }
+    adopt_shared_overrides(state);
     for (_, key) in state.term.undecodable() {
         warn!(key, "failed to decode a task record; a newer version may have written it");
     }

@@ -55,6 +55,11 @@ impl AdoptedCode {
         self.packages.retain(|key, hashes| in_effect.parts.get(key) == Some(&hashes.full));
     }
 
+    /// Drops the hash of the task block.
+    pub(super) fn forget_block(&mut self) {
+        self.definition = None;
+    }
+
     /// Whether the hash of the task block in the files in effect is recorded.
     pub(super) fn has_block_hash(&self, in_effect: &Files) -> bool {
         self.definition.is_some_and(|hashes| Some(hashes.full) == in_effect.definition)

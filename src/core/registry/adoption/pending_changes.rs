@@ -254,6 +254,7 @@ impl PendingChanges {
     /// Closes all pending changes, as each new revision does.
     pub(in crate::registry) fn close_all(&mut self) {
         self.pending.clear();
+        self.overrides.newest_definition = None;
     }
 
     /// Prunes removed agents, and records the files that all live agents agree on.

@@ -60,6 +60,12 @@ impl Site {
         self.report(agent, ReporterRole::NewMachine);
     }
 
+    fn remove_voter(&mut self, agent: usize) {
+        self.cluster.leader.agents.all.remove(AGENTS[agent]);
+        self.cluster.reconciler().adopt_shared_overrides();
+        self.cluster.reconciler().handle_agents_changed();
+    }
+
     fn lead(&mut self, agent: usize) {
         self.cluster.registry = self.registry_of(agent);
         self.cluster.adoption = Adoption::default();
@@ -184,5 +190,35 @@ fn differences_from_before_an_upgrade_become_per_agent_overrides() {
         site.cluster.reconciler().record_report(&report, ReporterRole::NewMachine);
         site.report(1, ReporterRole::Follower);
         site.runs(["a", "b", "a"], 1);
+    }
+}
+
+#[test]
+fn an_override_becomes_a_revision_when_the_last_other_voter_is_removed() {
+    for mut site in sites(["a", "b", "b"]) {
+        site.lead(1);
+        site.remove_voter(0);
+        site.runs(["b"; 3], 2);
+    }
+}
+
+#[test]
+fn an_agent_that_loses_its_vote_keeps_its_override() {
+    for mut site in sites(["a", "a", "c"]) {
+        site.remove_voter(2);
+        site.runs(["a", "a", "c"], 1);
+    }
+}
+
+#[test]
+fn new_machines_replace_a_deployment_only_with_a_later_definition() {
+    for (image, expected, revision) in [("b", "sent", 2), ("later", "later", 3)] {
+        let [mut site, _] = sites(["a", "b", "b"]);
+        site.cluster.send(&task(site.setting, "sent")).unwrap();
+        site.replace_machine(1, image);
+        site.replace_machine(2, image);
+        site.lead(1);
+        site.remove_voter(0);
+        site.runs([expected; 3], revision);
     }
 }

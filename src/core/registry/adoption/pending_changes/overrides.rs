@@ -4,6 +4,7 @@
 //! 2. When a follower changes an override that no other agent has, the new value is also an override.
 //! 3. Any other change is an edit. A value from an earlier revision is outdated and never becomes an override.
 //! 4. Overrides are cleared when all agents have the same definition, or when the task's program changes.
+//! 5. Replacing machines undoes no deployment, rollback or deletion, unless their definition appeared after it.
 
 use std::collections::BTreeSet;
 
@@ -88,6 +89,9 @@ impl PendingChanges {
         self.backfill_setting_digests(history.iter().chain([&files]));
         for setting in Setting::ALL {
             if let Some(overridden_value) = self.overridden_value(task, setting, &settings, origin, &history, agents) {
+                if !self.overrides.has(setting, settings.get(setting)) {
+                    self.overrides.newest_definition = files.definition;
+                }
                 self.overrides.add(setting, overridden_value);
                 self.overrides.add(setting, settings.get(setting));
             }
@@ -96,7 +100,24 @@ impl PendingChanges {
         for setting in Setting::ALL {
             self.retire_overrides(setting, &settings, origin, agents);
         }
-        self.clear_overrides_if_all_agree(agent, agents);
+        if role != ReporterRole::NewMachine || !self.is_superseded(task, agent) {
+            self.clear_overrides_if_all_agree(agent, agents);
+        }
+    }
+
+    /// Turns an override that all voters share into a pending change. If they share the definition in effect instead,
+    /// the overrides stay, because their agents may get a vote again.
+    pub(in crate::registry::adoption) fn promote_shared_override(&mut self, task: &Task, agents: &Agents) {
+        let files = self.files_of(&agents.leader);
+        let is_new = files.definition != self.in_effect.definition && (self.is_in_effect(files) || self.is_due(agents));
+        if task.is_file_defined() && is_new && !self.is_superseded(task, &agents.leader) {
+            self.clear_overrides_if_all_agree(&agents.leader, agents);
+        }
+    }
+
+    /// Whether an operator deployed, rolled back or deleted the task after this agent's definition first appeared.
+    fn is_superseded(&self, task: &Task, agent: &str) -> bool {
+        task.is_set_by_operator() && self.overrides.newest_definition != self.files_of(agent).definition
     }
 
     /// If a setting's value in `settings` is a new override, returns the value that it overrides.
@@ -208,6 +229,10 @@ impl PendingChanges {
             || agents.all.iter().any(|it| self.files_of(it).definition != definition)
         {
             return;
+        }
+        if self.overrides.newest_definition == definition {
+            // A leader with this override recorded its own block as the one in effect, which would hide the edit.
+            self.code_in_effect.forget_block();
         }
         self.overrides = AgentOverrides::default();
         if definition != self.in_effect.definition {
