@@ -31,6 +31,7 @@ use quorate_core::rollout::OutputsByTask;
 pub(super) use self::names::depth;
 pub use self::upstream_outputs::secret_outputs;
 use super::backend::SelectedBackend;
+use super::binary::Kind;
 use super::directory::{Directory, DirectoryError};
 use super::hcl::{Body, quoted};
 use super::inputs::Inputs;
@@ -129,14 +130,16 @@ pub fn write(
     settings: &Settings,
     selected_backend: &SelectedBackend,
 ) -> Result<WriteOutcome, WorkspaceError> {
-    let files = files(task, work, inputs, binary, settings, selected_backend)?;
+    let mut files =
+        static_files(task, work, &inputs.outputs, binary, settings, selected_backend, accepts_const(binary))?;
+    files.push(inputs_file(task, inputs)?);
     last_backend::roll_back_migration(dir)?;
     write_files(dir, files)
 }
 
 /// Rewrites only the inputs file in an existing workspace.
 pub fn write_inputs(dir: &Path, task: &TaskSpec, inputs: &Inputs) -> Result<WriteOutcome, WorkspaceError> {
-    write_files(dir, vec![(TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text()))])
+    write_files(dir, vec![inputs_file(task, inputs)?])
 }
 
 /// Like [`write()`], but without data from Consul. Used for disabled tasks.
@@ -148,7 +151,8 @@ pub fn prepare(
     settings: &Settings,
     selected_backend: &SelectedBackend,
 ) -> Result<WriteOutcome, WorkspaceError> {
-    write_files(dir, static_files(task, work, &OutputsByTask::new(), binary, settings, selected_backend)?)
+    let outputs = OutputsByTask::new();
+    write_files(dir, static_files(task, work, &outputs, binary, settings, selected_backend, accepts_const(binary))?)
 }
 
 fn write_files(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<WriteOutcome, WorkspaceError> {
@@ -192,7 +196,8 @@ fn has_user_module(directory: &Directory) -> bool {
         && ["main.tf", "variables.tf"].into_iter().filter_map(text).any(is_handwritten)
 }
 
-/// Returns the name and contents of each of a task's files. `None` means that the file must not exist.
+/// Returns the name and contents of each of a task's files, for its fingerprint. `None` means that the file must not
+/// exist. `const` is omitted, because it does not change what a run applies.
 pub(super) fn files(
     task: &TaskSpec,
     work: &TerraformWork,
@@ -201,9 +206,18 @@ pub(super) fn files(
     settings: &Settings,
     selected_backend: &SelectedBackend,
 ) -> Result<Vec<(&'static str, Option<String>)>, WorkspaceError> {
-    let mut files = static_files(task, work, &inputs.outputs, binary, settings, selected_backend)?;
-    files.push((TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text())));
+    let mut files = static_files(task, work, &inputs.outputs, binary, settings, selected_backend, false)?;
+    files.push(inputs_file(task, inputs)?);
     Ok(files)
+}
+
+fn inputs_file(task: &TaskSpec, inputs: &Inputs) -> Result<(&'static str, Option<String>), WorkspaceError> {
+    Ok((TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text())))
+}
+
+/// Whether a `variable` block may have `const`. OpenTofu evaluates module sources without it.
+fn accepts_const(binary: &Binary) -> bool {
+    binary.kind == Kind::Terraform && binary.version.at_least(1, 15)
 }
 
 fn static_files(
@@ -213,6 +227,7 @@ fn static_files(
     binary: &Binary,
     settings: &Settings,
     selected_backend: &SelectedBackend,
+    declares_const: bool,
 ) -> Result<Vec<(&'static str, Option<String>)>, WorkspaceError> {
     if let Some(reason) = selected_backend.unsupported_reason(&binary.version) {
         return Err(WorkspaceError::Backend(reason));
@@ -228,7 +243,7 @@ fn static_files(
         (
             "variables.module.tf",
             (!checked_task.variables.is_empty())
-                .then(|| variables::task_variables(&checked_task, sensitive, binary))
+                .then(|| variables::task_variables(&checked_task, sensitive, binary, declares_const))
                 .and_then(render),
         ),
         (

@@ -71,10 +71,21 @@ fn declaration(description: &str, ty: Type) -> Body {
 }
 
 /// Declares the task's own variables.
-pub(super) fn task_variables(checked_task: &CheckedTask<'_>, sensitive: &BTreeSet<String>, binary: &Binary) -> Body {
+///
+/// A module's `const` variable accepts only a `const` argument, and a remote module is unknown before `init`. With
+/// `declares_const`, every variable is therefore `const`, except sensitive ones, for which Terraform forbids it.
+pub(super) fn task_variables(
+    checked_task: &CheckedTask<'_>,
+    sensitive: &BTreeSet<String>,
+    binary: &Binary,
+    declares_const: bool,
+) -> Body {
     let mut body = Body::default();
     for (index, (name, value)) in checked_task.variables.iter().enumerate() {
         let mut variable = Body::default();
+        if declares_const && !sensitive.contains(*name) {
+            variable.attribute("const", Expr::Bool(true));
+        }
         variable.attribute("default", Expr::Null);
         if sensitive.contains(*name) && binary.version.at_least(0, 14) {
             variable.attribute("sensitive", Expr::Bool(true));
