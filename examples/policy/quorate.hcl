@@ -4,7 +4,7 @@
 task {
   name   = "by-conftest"
   module = "./examples/modules/members-file"
-  variables = { file = "\"members-conftest.txt\"" }
+  variables = { file = "members-conftest.txt" }
 
   policy {
     # Exits with status 1 if a `deny` rule in the `main` package matches. The rule's message becomes the run error.
@@ -17,7 +17,7 @@ task {
 task {
   name   = "by-opa"
   module = "./examples/modules/members-file"
-  variables = { file = "\"members-opa.txt\"" }
+  variables = { file = "members-opa.txt" }
 
   policy {
     # --fail-defined: exit status 1 if the query returns a reason to reject the plan. An error in the file causes exit

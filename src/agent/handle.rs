@@ -26,7 +26,7 @@ pub use super::request::{
     AgentRequestError, CancellationReport, ChangeError, ChangeResponse, FromResponse, InputsView, LastKnownTasks,
     Message, Plan, ReloadReport, ReplyTo, Request, RunMode,
 };
-pub use super::settings::TaskObjects;
+pub use super::settings::{TaskObjects, TaskToCheck};
 pub use super::snapshot::ClusterSnapshot;
 use super::snapshot::index_of_now;
 

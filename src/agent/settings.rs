@@ -31,6 +31,21 @@ pub trait TaskObjects: std::fmt::Debug + Send + Sync {
     fn parse(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask>;
     /// Returns the task object of a definition, with the defaults filled in.
     fn to_json(&self, spec: &TaskSpec) -> serde_json::Value;
+    /// Returns what `config check` warns about on this agent, except what the CLI finds in a task file. Reads from disk.
+    fn check(&self, task: &TaskToCheck) -> Vec<String>;
+    /// Returns the warnings that are shown with a task's status.
+    fn status_warnings(&self, spec: &TaskSpec) -> Vec<String>;
+}
+
+/// A task that is about to be created or deployed.
+#[derive(Debug, Clone)]
+pub enum TaskToCheck {
+    /// The task with this name in the agent's configuration files.
+    Configured(String),
+    /// A definition from a request.
+    Sent(Box<TaskSpec>),
+    /// A definition from a request that also contains its local module.
+    SentWithModule(Box<TaskSpec>),
 }
 
 /// The rendered diagnostics of a configuration that cannot be reloaded.

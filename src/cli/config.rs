@@ -74,8 +74,7 @@ fn check(args: &CheckArgs) -> ExitCode {
         }
         let resources = StartResources { data_dir: true, listeners: true };
         let mut problems = preflight::start_problems(settings, &environment.env, resources);
-        problems.extend(preflight::module_file_warnings(settings));
-        problems.extend(preflight::secret_argument_warnings(settings));
+        problems.extend(preflight::storage_warnings(&settings.tasks, settings));
         problems.extend(id_warning.map(StartProblem::warning));
         let inventory_findings = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
         check = check.with_preflight_results(

@@ -22,6 +22,7 @@ mod resources;
 mod run;
 mod upgrade;
 mod wait;
+mod warnings;
 
 use std::collections::BTreeMap;
 
@@ -277,6 +278,7 @@ fn render_task(
         ("Warning", super::inventory::unmatched_warning(&task.unmatched_names)),
         ("Warning", task.key_conflicts.join("; ")),
         ("Warning", task.killed_listener_warning.clone().unwrap_or_default()),
+        ("Warning", task.definition_warnings.join("; ")),
         ("Plan", task.plan.as_ref().map_or_else(String::new, plan_line)),
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),

@@ -349,7 +349,7 @@ driver "terraform" {
 #   # version        = ""
 #   # providers      = ["fw.east"]
 #   # variable_files = ["edge.tfvars"]
-#   # variables      = { zone = "\"dmz\"" }
+#   # variables      = { zone = "dmz" }
 #
 #   # Variables to redact from the API, events, logs and Terraform output. Values from file(..), env(..) and Vault are
 #   # always redacted.

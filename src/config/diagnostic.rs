@@ -10,6 +10,7 @@ use miette::{
 };
 use quorate_base::plain_text;
 use quorate_cluster::collections::Sort as _;
+use quorate_core::task::TaskName;
 
 use super::span::{SourceFile, Span};
 
@@ -57,8 +58,10 @@ pub struct Diagnostic {
     pub help: Option<String>,
     /// The finding is about a deprecated form that still works.
     pub is_deprecated: bool,
-    /// Whether the finding is about an implicit type conversion, as in CTS.
-    pub is_coercion: bool,
+    /// Whether the finding about a task depends on the agent's configuration or disk, which the CLI does not know.
+    pub(super) depends_on_agent: bool,
+    /// The task whose block contains the finding. Set only for the warnings of a valid configuration.
+    pub(super) task: Option<TaskName>,
     labels: Vec<(Span, String)>,
 }
 
@@ -69,7 +72,8 @@ impl Diagnostic {
             message: message.into(),
             help: None,
             is_deprecated: false,
-            is_coercion: false,
+            depends_on_agent: false,
+            task: None,
             labels: Vec::new(),
         }
     }
@@ -87,9 +91,9 @@ impl Diagnostic {
         Self { is_deprecated: true, ..Self::warning(message) }
     }
 
-    /// Creates a warning about an implicit type conversion.
-    pub(super) fn coercion(message: impl Into<String>) -> Self {
-        Self { is_coercion: true, ..Self::warning(message) }
+    /// Creates a warning about a task that [depends on the agent](Self::depends_on_agent).
+    pub(super) fn agent_warning(message: impl Into<String>) -> Self {
+        Self { depends_on_agent: true, ..Self::warning(message) }
     }
 
     pub(super) fn note(message: impl Into<String>) -> Self {
@@ -115,6 +119,11 @@ impl Diagnostic {
             let (line, column) = span.line_column();
             (span.file.name.as_str(), line, column)
         })
+    }
+
+    /// Returns the first span.
+    pub(super) fn span(&self) -> Option<&Span> {
+        self.labels.first().map(|(span, _)| span)
     }
 
     /// Sanitizes the diagnostic for display: redacts secrets, escapes control characters and truncates long strings.

@@ -36,6 +36,7 @@ mod span;
 mod task_file;
 pub mod task_keys;
 pub mod task_object;
+pub mod task_warnings;
 mod templates;
 mod tree;
 
@@ -169,11 +170,13 @@ fn resolve(
 ) -> (Result<Settings, Report>, RawRoot) {
     let mut raw = RawRoot::default();
     let mut env_names = EnvNames::default();
+    let mut top_level_keys = Vec::new();
     // If a file could not be read, skip whole-configuration validation, which would report false errors.
     let mut all_parsed = !problems.has_errors();
     for file in files {
         match parse(file) {
             Ok(mut object) => {
+                top_level_keys.extend(object.entries.iter().map(|entry| entry.key_span.clone()));
                 templates::check(&object, &mut env_names, &mut problems);
                 repeated::deduplicate(&mut object, &mut problems);
                 raw.merge_from(RawRoot::from_object(&object, "", &mut problems));
@@ -189,7 +192,9 @@ fn resolve(
     let failed = problems.has_errors();
     let loaded = match settings {
         Some(settings) if !failed => {
-            let metadata = Metadata { warnings: problems.into_sorted(), env_names, ..settings.metadata };
+            let mut warnings = problems.into_sorted();
+            task_warnings::assign_tasks(&mut warnings, &raw, &top_level_keys);
+            let metadata = Metadata { env_names, warnings, ..settings.metadata };
             Ok(Settings { metadata, ..settings })
         }
         _ => Err(Report { diagnostics: problems.into_sorted() }),

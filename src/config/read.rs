@@ -102,7 +102,7 @@ fn warn_converted(value: &Value, path: &str, expected: &str, meaning: &str, help
     }
     let name = path.rsplit('.').next().unwrap_or(path);
     let message = format!("`{name}` must be {expected}, found {}: {meaning}", value.type_name());
-    problems.add(Diagnostic::coercion(message).at(&value.span, meaning).help(help));
+    problems.add(Diagnostic::warning(message).at(&value.span, meaning).help(help));
 }
 
 /// Unwraps a one-item list with a warning. Returns any other value unchanged.
@@ -171,7 +171,7 @@ pub(super) fn field<T: Read>(
             let is_empty = matches!(&entry.value.kind, Kind::List(items) if items.is_empty());
             if is_empty {
                 let message = format!("`{key}` is an empty list: it is treated as unset");
-                problems.add(Diagnostic::coercion(message).at(&entry.value.span, "nothing").help("remove it"));
+                problems.add(Diagnostic::warning(message).at(&entry.value.span, "nothing").help("remove it"));
             }
             !is_empty
         });

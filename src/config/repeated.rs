@@ -22,7 +22,7 @@ pub(super) fn deduplicate(object: &mut Object, problems: &mut Diagnostics) {
             return true;
         };
         let message = format!("`{}` is set twice: the last value is used", entry.key);
-        let warning = Diagnostic::coercion(message).at(&entries[*last_index].key_span, "this value is used");
+        let warning = Diagnostic::warning(message).at(&entries[*last_index].key_span, "this value is used");
         problems.add(warning.at(&entry.key_span, "this value is ignored").help("remove one of the two"));
         false
     };

@@ -44,11 +44,13 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 pub(super) use buffer::api as api_buffer;
+pub(super) use executors::warn_unused_run_on;
 pub(super) use paths::check_task_overlaps;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
-pub(super) use task::{default_grace_and_timeout, resolve_task as one_task};
+pub(super) use rollout::warn_ineffective_rollout;
+pub(super) use task::{TaskFormat, default_grace_and_timeout, resolve_task as one_task};
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::object_context::ObjectContext;

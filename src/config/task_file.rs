@@ -16,7 +16,7 @@ use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::RawTask;
 use super::read::{Read as _, Spanned};
-use super::resolve::{ConfigContext, one_task};
+use super::resolve::{ConfigContext, TaskFormat, one_task};
 use super::source;
 use super::span::SourceFile;
 use super::task_keys::FILE_ONLY;
@@ -184,9 +184,9 @@ fn resolve(
     let env = BTreeMap::new();
     let config_context = ConfigContext { env: &env, hostname: "", cwd };
     let mut problems = Diagnostics::default();
-    let spec = one_task(block, &RawRoot::default(), &context, &config_context, &mut problems);
+    let spec = one_task(block, TaskFormat::File, &RawRoot::default(), &context, &config_context, &mut problems);
     // The server checks the rest (the path of the module, the providers).
-    diagnostics.extend(warnings(problems)?.into_iter().filter(|finding| finding.is_coercion));
+    diagnostics.extend(warnings(problems)?.into_iter().filter(|finding| !finding.depends_on_agent));
     let mut object = to_unredacted_object(&spec, &context);
     if let Some(module) = &task.module {
         object["module"] = json!(module.value);
@@ -276,8 +276,8 @@ mod tests {
         write(".eslintrc.json", b"// not JSON\n{\"tasks\": []}");
         write("._edge.hcl", b"\0\x05\x16\x07\xff");
         std::os::unix::fs::symlink("me@laptop.42", dir.path().join(".#edge.hcl")).unwrap();
-        write(".a.hcl", br#"task { name = "a" command = ["true"] }"#);
-        write(".b.json", br#"{"task": [{"name": "b", "command": ["true"]}]}"#);
+        write(".a.hcl", br#"task { name = "a" command = ["true"] condition "members" {} }"#);
+        write(".b.json", br#"{"task": [{"name": "b", "command": ["true"], "condition": {"members": {}}}]}"#);
         let tasks = task_directory(Path::new("."), dir.path()).unwrap();
         let file_warnings: Vec<_> = tasks.iter().map(|task| (task.spec.name.as_str(), task.warnings.len())).collect();
         assert_eq!(file_warnings, [("a", 0), ("b", 0)]);

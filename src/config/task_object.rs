@@ -20,7 +20,7 @@ use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::{CONDITIONS, INPUTS, RawTask};
 use super::read::{Key, Spanned};
-use super::resolve::{ConfigContext, api_buffer, check_task_overlaps, one_task};
+use super::resolve::{ConfigContext, TaskFormat, api_buffer, check_task_overlaps, one_task};
 use super::span::{Format, SourceFile, Span};
 use super::task_keys::api_fields;
 
@@ -40,6 +40,17 @@ pub enum ObjectError {
 
 /// Converts an API task object to a task definition.
 pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, ObjectError> {
+    parse(object, context).map(|task| task.spec)
+}
+
+/// A valid task object.
+pub(super) struct ParsedTask {
+    pub(super) spec: TaskSpec,
+    pub(super) raw: RawTask,
+    pub(super) warnings: Diagnostics,
+}
+
+pub(super) fn parse(object: &Value, context: &ObjectContext) -> Result<ParsedTask, ObjectError> {
     let Value::Object(fields) = object else { return Err(ObjectError::NotAnObject) };
     reject_unknown_keys(fields, &api_fields(), "task").map_err(ObjectError::Field)?;
     let mut fields = fields.clone();
@@ -52,18 +63,18 @@ pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, 
             input_blocks(&input).map_err(ObjectError::Field)?.map(|blocks| ("module_input".to_owned(), blocks)),
         );
     }
-    let mut spec = parse_as_config(&Value::Object(fields), context).map_err(ObjectError::Field)?;
-    if !spec.run.review.policy.is_empty() {
+    let mut task = parse_as_config(&Value::Object(fields), context).map_err(ObjectError::Field)?;
+    if !task.spec.run.review.policy.is_empty() {
         return Err(ObjectError::PolicyCommand);
     }
-    if let (Some(task_buffer), false) = (buffer, matches!(spec.condition, Condition::Schedule { .. })) {
-        spec.buffer = task_buffer;
+    if let (Some(task_buffer), false) = (buffer, matches!(task.spec.condition, Condition::Schedule { .. })) {
+        task.spec.buffer = task_buffer;
     }
-    Ok(spec)
+    Ok(task)
 }
 
 /// Parses a task in the configuration file format.
-fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<TaskSpec, String> {
+fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<ParsedTask, String> {
     let file = SourceFile::new("task", task.to_string(), Format::Json);
     let object = json::parse(&file).map_err(|problem| problem.message)?;
     let mut problems = Diagnostics::default();
@@ -72,8 +83,11 @@ fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<TaskSpec, St
     let block = Spanned { value, span: span.clone(), key: span };
     let env = BTreeMap::new();
     let config_context = ConfigContext { env: &env, hostname: "", cwd: &context.cwd };
-    let spec = one_task(&block, &RawRoot::default(), context, &config_context, &mut problems);
+    let spec = one_task(&block, TaskFormat::Api, &RawRoot::default(), context, &config_context, &mut problems);
     check_task_overlaps(&block, &spec, &config_context, &mut problems);
+    if !problems.has_errors() {
+        return Ok(ParsedTask { spec, raw: block.value, warnings: problems });
+    }
     let errors: Vec<String> = problems
         .into_sorted()
         .into_iter()
@@ -82,7 +96,7 @@ fn parse_as_config(task: &Value, context: &ObjectContext) -> Result<TaskSpec, St
             problem.help.map_or_else(|| problem.message.clone(), |help| format!("{} ({help})", problem.message))
         })
         .collect();
-    if errors.is_empty() { Ok(spec) } else { Err(errors.join("; ")) }
+    Err(errors.join("; "))
 }
 
 /// Parses `buffer_period`. The outer `None` means unset, and the inner one means disabled.

@@ -14,6 +14,7 @@ mod releases;
 mod role;
 mod telemetry;
 mod typing;
+mod values;
 mod witness;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -258,7 +259,7 @@ fn variables_must_be_terraform_constants() {
     assert!(bad(&text)[0].ends_with("a.tfvars:1:8: error: variable `zone` is not a constant"));
     std::fs::write(dir.path().join("a.tfvars"), "zone = \n").expect("written");
     assert!(bad(&text)[0].contains("not a valid variable file"));
-    assert_eq!(bad(&task("module = \"x/y\"\n condition \"members\" {}\n variables = { z = \"dmz\" }")).len(), 2);
+    assert_eq!(bad(&task("module = \"x/y\"\n condition \"members\" {}\n variables = { z = \"[dmz]\" }")).len(), 2);
     std::fs::write(dir.path().join("a.tfvars"), "a = 1\na = 2\n").expect("written");
     assert!(bad(&text)[0].ends_with("a.tfvars:2:5: error: variable `a` is set twice in one file"));
 }

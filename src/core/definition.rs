@@ -11,6 +11,7 @@ mod inherited;
 mod pod;
 mod query;
 mod query_result;
+mod quoted;
 pub(crate) mod retry_later;
 pub mod review;
 mod rollout;

@@ -118,6 +118,12 @@ pub enum RegistryError {
     /// The leader is missing a secret or provider block that the revision references.
     #[error("this revision of task '{0}' needs {1}, which the leader does not have")]
     MissingValue(TaskName, String),
+    /// A deployment adds a provider alias that the leader does not define.
+    #[error(
+        "task '{0}' would apply to a provider's default target, because no `terraform_provider` {1:?} is configured on \
+         the leader: correct `providers`, or add the block and restart the agents"
+    )]
+    UndefinedAlias(TaskName, String),
     /// Another revision was submitted since the plan.
     #[error("task '{0}' has been changed or deleted since the plan: plan it again")]
     Superseded(TaskName),

@@ -138,7 +138,7 @@ pub fn run(
         drop(log_guards);
         return Ok(exit);
     }
-    let objects = TaskObjectCodec::new(settings.api.object_context.clone());
+    let objects = TaskObjectCodec::new(settings.clone());
     let manager = ServiceManager::find();
     let reloader = ConfigReloader::new(files.to_vec(), overrides, &settings, manager.clone(), objects.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()

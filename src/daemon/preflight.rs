@@ -94,39 +94,46 @@ pub fn start_problems(
     for text in errors {
         add(Err(StartProblem { text, impact: Impact::Fatal(Exit::Error) }));
     }
-    for task in &settings.tasks {
-        // This finds only what can be checked without a server.
-        let module_errors = module_syntax::errors(task).into_iter().chain(module_variables::mismatches(task));
-        for reason in missing_secrets(task, settings, env).into_iter().chain(module_errors) {
-            add(Err(cannot_run(task, &reason)));
-        }
-    }
     for inventory in &settings.sources.inventories {
         for reason in check::inventory_problems(inventory, &run_search_path(&inventory.as_task(), settings, env)) {
             add(Err(StartProblem::warning(format!("inventory {:?} cannot be polled: {reason}", inventory.name))));
         }
     }
-    // Skip tasks that may run on other members, which have their own programs and directories.
-    for task in settings.tasks.iter().filter(|task| task.run.run_on.is_default()) {
-        for reason in check::task_problems(task, &run_search_path(task, settings, env)) {
-            add(Err(cannot_run(task, &reason)));
-        }
-    }
-    for task in &settings.tasks {
-        let Work::Terraform(work) = &task.work else { continue };
-        add(workspace::check(task, work, &settings.terraform).map_err(|reason| cannot_run(task, &reason.to_string())));
-        let handler = handler::for_task(&settings.terraform, work, env);
-        add(handler.map(drop).map_err(|reason| cannot_run(task, &reason.to_string())));
-    }
+    problems.extend(settings.tasks.iter().flat_map(|task| task_problems(task, settings, env)));
     if resources.listeners {
         problems.extend(super::registration::unreachable_check_warning(settings).map(StartProblem::warning));
     }
     problems
 }
 
+/// Returns the problems that would fail a task's runs on this machine, as far as they can be found without a server.
+pub(super) fn task_problems(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> Vec<StartProblem> {
+    let mut reasons = missing_secrets(task, settings, env);
+    reasons.extend(module_errors(task));
+    // Skip a task that may run on other members, which have their own programs and directories.
+    if task.run.run_on.is_default() {
+        reasons.extend(check::task_problems(task, &run_search_path(task, settings, env)));
+    }
+    if let Work::Terraform(work) = &task.work {
+        reasons.extend(workspace::check(task, work, &settings.terraform).err().map(|error| error.to_string()));
+        reasons.extend(handler::for_task(&settings.terraform, work, env).err().map(|error| error.to_string()));
+    }
+    reasons.iter().map(|reason| cannot_run(task, reason)).collect()
+}
+
+/// Returns the syntax errors in a task's local module, and the variables that do not match the task's.
+pub fn module_errors(task: &TaskSpec) -> impl Iterator<Item = String> {
+    module_syntax::errors(task).into_iter().chain(module_variables::mismatches(task))
+}
+
+/// Returns warnings about what the cluster will store with these tasks.
+pub fn storage_warnings(tasks: &[TaskSpec], settings: &Settings) -> Vec<StartProblem> {
+    module_file_warnings(tasks, settings).into_iter().chain(secret_argument_warnings(tasks)).collect()
+}
+
 /// Returns warnings about the local module files that will be stored with task revisions. An agent reports the same
 /// warnings when it stores a revision.
-pub fn module_file_warnings(settings: &Settings) -> Vec<StartProblem> {
+fn module_file_warnings(tasks: &[TaskSpec], settings: &Settings) -> Vec<StartProblem> {
     if settings.cluster.as_ref().is_some_and(|ha| ha.cluster.mode == LeadershipMode::Alive) {
         return Vec::new();
     }
@@ -136,12 +143,12 @@ pub fn module_file_warnings(settings: &Settings) -> Vec<StartProblem> {
         let Work::Terraform(work) = &task.work else { return None };
         ModuleDefinition { module: work.module.clone(), ..ModuleDefinition::default() }.directory().map(str::to_owned)
     };
-    let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect_set();
+    let directories: BTreeSet<String> = tasks.iter().filter_map(directory).collect_set();
     directories.iter().flat_map(|path| sources.warnings(path)).map(StartProblem::warning).collect()
 }
 
 /// Returns warnings about stored command arguments that look like secrets, without quoting them.
-pub fn secret_argument_warnings(settings: &Settings) -> Vec<StartProblem> {
+fn secret_argument_warnings(tasks: &[TaskSpec]) -> Vec<StartProblem> {
     let warning = |task: &TaskSpec| {
         let (key, argv) = match &task.work {
             Work::Command { argv } => ("command", argv),
@@ -155,7 +162,7 @@ pub fn secret_argument_warnings(settings: &Settings) -> Vec<StartProblem> {
             )
         })
     };
-    settings.tasks.iter().filter_map(warning).map(StartProblem::warning).collect()
+    tasks.iter().filter_map(warning).map(StartProblem::warning).collect()
 }
 
 /// Creates a warning that a task's runs will fail. The agent still starts.

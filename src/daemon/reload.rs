@@ -77,7 +77,7 @@ impl ConfigReloader {
         }
         self.variables.add(&settings.metadata.variable_files);
         let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
-        self.objects.set_defaults(&settings.api.object_context);
+        self.objects.reload(&settings);
         Ok(ReloadedConfig {
             tasks,
             blocks: settings.blocks.clone(),
@@ -154,7 +154,7 @@ mod tests {
         std::fs::write(&path, before).unwrap();
         let (paths, overrides) = (vec![path.clone()], Overrides::default());
         let running = quorate_config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
-        let objects = TaskObjectCodec::new(running.api.object_context.clone());
+        let objects = TaskObjectCodec::new(running.clone());
         let files = ConfigReloader::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
         std::fs::write(&path, after).unwrap();
         let environment =

@@ -5,6 +5,7 @@
 //! compiled: evaluation cannot fail.
 
 mod comparison;
+mod consul_health;
 mod field;
 mod literal;
 mod syntax;
@@ -14,6 +15,7 @@ mod tests;
 use quorate_core::definition::Instance;
 
 use self::comparison::Comparison;
+pub use self::consul_health::consul_health_warning;
 use self::syntax::{Expression, SyntaxError};
 
 /// A compiled filter expression.

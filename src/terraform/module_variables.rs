@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use serde_json::Value;
 
@@ -16,17 +17,32 @@ use super::module_syntax::configuration_files;
 /// The maximum size of a module file, in bytes.
 const FILE_MAX: u64 = 1024 * 1024;
 
-/// The variables that a module declares, and whether each must be set.
-type DeclaredVariables = BTreeMap<String, bool>;
+/// The variables that a module declares, by name.
+type DeclaredVariables = BTreeMap<String, Declaration>;
+
+/// A `variable` block.
+struct Declaration {
+    is_required: bool,
+    /// The source text of the `type` argument.
+    type_text: Option<String>,
+}
+
+/// Returns the source text of each variable's `type`. Empty if the module is not in a readable local directory.
+pub fn declared_types(module: &str) -> BTreeMap<String, String> {
+    let declared = local_path(module).and_then(|path| declared_variables(Path::new(path))).unwrap_or_default();
+    declared.into_iter().filter_map(|(name, declaration)| Some((name, declaration.type_text?))).collect_map()
+}
+
+fn local_path(module: &str) -> Option<&str> {
+    Some(module.strip_prefix("file://").unwrap_or(module)).filter(|path| path.starts_with('/'))
+}
 
 /// Returns the mismatches that would fail every run of the task, as messages that start with the module. Empty if the
 /// module is not in a local directory.
 pub fn mismatches(task: &TaskSpec) -> Vec<String> {
     let Work::Terraform(work) = &task.work else { return Vec::new() };
-    let path = work.module.strip_prefix("file://").unwrap_or(&work.module);
-    let Some(declared) = path.starts_with('/').then(|| declared_variables(Path::new(path))).flatten() else {
-        return Vec::new();
-    };
+    let Some(path) = local_path(&work.module) else { return Vec::new() };
+    let Some(declared) = declared_variables(Path::new(path)) else { return Vec::new() };
     let builtins = builtin_variables(task);
     let mut messages = Vec::new();
     for name in builtins.iter().filter(|name| !declared.contains_key(**name)) {
@@ -40,7 +56,7 @@ pub fn mismatches(task: &TaskSpec) -> Vec<String> {
         messages.push(format!("module {path} does not declare the variable {name:?}, which the task sets"));
     }
     let is_set = |name: &str| builtins.contains(name) || work.variables.contains_key(name);
-    for (name, _) in declared.iter().filter(|(name, is_required)| **is_required && !is_set(name)) {
+    for (name, _) in declared.iter().filter(|(name, declaration)| declaration.is_required && !is_set(name)) {
         messages.push(format!("module {path} needs the variable {name:?}, which the task does not set"));
     }
     messages
@@ -57,9 +73,14 @@ fn declared_variables(dir: &Path) -> Option<DeclaredVariables> {
         }
         let text = std::fs::read_to_string(path).ok()?;
         let variables = if is_json { from_json(&text)? } else { from_hcl(&text)? };
-        for (name, is_required) in variables {
-            // An override file may add a default.
-            declared.entry(name).and_modify(|existing| *existing &= is_required).or_insert(is_required);
+        let is_override = path.file_name()?.to_string_lossy().contains("override.t");
+        for (name, Declaration { is_required, type_text }) in variables {
+            // An override file may add a default or replace the type.
+            let merged = declared.entry(name).or_insert(Declaration { is_required, type_text: None });
+            merged.is_required &= is_required;
+            if type_text.is_some() && (is_override || merged.type_text.is_none()) {
+                merged.type_text = type_text;
+            }
         }
     }
     (!files.is_empty()).then_some(declared)
@@ -70,7 +91,12 @@ fn from_hcl(text: &str) -> Option<DeclaredVariables> {
     variables
         .map(|item| {
             let Content::Block(labels, body) = item.content else { return None };
-            Some((labels.into_iter().next()?, body.iter().all(|item| item.name != "default")))
+            let type_text = body.iter().find_map(|item| match &item.content {
+                Content::Attribute(value) if item.name == "type" => Some(text[value.range.clone()].to_owned()),
+                Content::Attribute(_) | Content::Block(..) => None,
+            });
+            let is_required = body.iter().all(|item| item.name != "default");
+            Some((labels.into_iter().next()?, Declaration { is_required, type_text }))
         })
         .collect()
 }
@@ -81,15 +107,19 @@ fn from_json(text: &str) -> Option<DeclaredVariables> {
         match value {
             Value::Array(items) => items.iter().for_each(|item| add(item, declared)),
             Value::Object(variables) => {
-                declared.extend(variables.iter().map(|(name, body)| (name.clone(), !has_default(body))));
+                for (name, body) in variables {
+                    let type_text = argument(body, "type").and_then(Value::as_str).map(str::to_owned);
+                    let is_required = argument(body, "default").is_none();
+                    declared.insert(name.clone(), Declaration { is_required, type_text });
+                }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
-    fn has_default(value: &Value) -> bool {
-        match value {
-            Value::Array(items) => items.iter().any(has_default),
-            value => value.get("default").is_some(),
+    fn argument<'a>(body: &'a Value, name: &str) -> Option<&'a Value> {
+        match body {
+            Value::Array(items) => items.iter().find_map(|item| argument(item, name)),
+            body => body.get(name),
         }
     }
     let mut declared = DeclaredVariables::new();

@@ -6,6 +6,7 @@ mod inspections;
 mod outcomes;
 mod pipeline;
 mod repository;
+mod values;
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use chrono::{DateTime, Utc};
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
     ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, ForwardRequest, ForwardedRequest, Handle,
-    Health, Message, Snapshots, TaskObjects, TasksSnapshot,
+    Health, Message, Snapshots, TaskObjects, TaskToCheck, TasksSnapshot,
 };
 use quorate::agent::settings::InvalidTask;
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
@@ -170,6 +170,14 @@ impl TaskObjects for Objects {
 
     fn to_json(&self, spec: &TaskSpec) -> serde_json::Value {
         json!({"name": spec.name})
+    }
+
+    fn check(&self, _: &TaskToCheck) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn status_warnings(&self, _: &TaskSpec) -> Vec<String> {
+        Vec::new()
     }
 }
 

@@ -33,6 +33,7 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
         problems.extend(task.stale_sources.iter().map(|source| warning("stale-source", &source.text)));
         problems.extend(task.key_conflicts.iter().map(|text| warning("key-conflict", text)));
         problems.extend(task.killed_listener_warning.iter().map(|text| warning("killed-listener", text)));
+        problems.extend(task.definition_warnings.iter().map(|text| warning("definition", text)));
     }
     if task.files_rolled_back {
         let text = "the configuration files still contain the rolled-back change: fix them, or the next edit of \

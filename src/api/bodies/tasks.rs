@@ -31,6 +31,9 @@ pub struct TaskResponse {
     /// With `run=inspect`: the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<TrialPlan>,
+    /// With `run=inspect`: likely mistakes in the definition, and how to fix them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The result of an inspection.

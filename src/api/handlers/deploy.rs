@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_agent::handle::{AgentRequestError, ApiResponse, Request, RunMode};
+use quorate_agent::handle::{AgentRequestError, ApiResponse, Request, RunMode, TaskToCheck};
 use quorate_base::runtime;
 use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use quorate_core::definition::TaskSpec;
@@ -79,7 +79,15 @@ pub(crate) async fn deploy(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     });
     let options =
         DeployOptions { message, commit, sent_code: uploaded_digest, directory, batch, ..DeployOptions::default() };
-    deployment_response(context, call, send_request(context, call, mode, source, options).await?).await
+    let task = match &source {
+        Source::Uploaded { spec, module: Some(_) } => TaskToCheck::SentWithModule(spec.clone()),
+        Source::Uploaded { spec, module: None } => TaskToCheck::Sent(spec.clone()),
+        Source::Files | Source::Rollback(_) | Source::Upgrade => TaskToCheck::Configured(call.task()?.to_string()),
+    };
+    // A request that applies a plan has no definition. The plan's response had the warnings.
+    let warnings =
+        if matches!(mode, DeployMode::ApplyPlan(_)) { Vec::new() } else { tasks::check(context, task).await? };
+    deployment_response(context, call, send_request(context, call, mode, source, options).await?, warnings).await
 }
 
 pub(crate) async fn rollback(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
@@ -97,6 +105,7 @@ pub(crate) async fn rollback(context: &LeaderContext<'_>, call: &Call<'_>) -> Ap
         context,
         call,
         send_request(context, call, mode, Source::Rollback(revision_number.transpose()?), options).await?,
+        Vec::new(),
     )
     .await
 }
@@ -172,13 +181,21 @@ pub(super) async fn send_request(
         .map_err(|error| ApiError::from_run_error(RunMode::Inspect, error))
 }
 
-async fn deployment_response(context: &LeaderContext<'_>, call: &Call<'_>, deployment: Deployment) -> ApiResult {
+async fn deployment_response(
+    context: &LeaderContext<'_>,
+    call: &Call<'_>,
+    deployment: Deployment,
+    mut warnings: Vec<String>,
+) -> ApiResult {
     let Deployment { old_revision, new_revision, plan, .. } = &deployment;
     let (outcome, reason) = outcome(&deployment);
     let diffs = match old_revision {
         Some(from) if plan.is_some() => diff::diff_modules(context.handle, from, new_revision).await,
         _ => Vec::new(),
     };
+    let chain_warnings = rollout::warnings(&new_revision.spec, context.tasks);
+    warnings.retain(|text| !chain_warnings.contains(text));
+    warnings.extend(chain_warnings);
     let body = DeploymentBody {
         request_id: call.id(),
         task: new_revision.spec.name.to_string(),
@@ -197,7 +214,7 @@ async fn deployment_response(context: &LeaderContext<'_>, call: &Call<'_>, deplo
         reason,
         request: deployment.ticket.map(|ticket| ticket.to_string()),
         diffs,
-        warnings: rollout::warnings(&new_revision.spec, context.tasks),
+        warnings,
     };
     Ok(respond(call, &deployment, &body))
 }

@@ -27,6 +27,9 @@ pub(crate) fn cluster_tasks(context: &LeaderContext<'_>, call: &Call<'_>) -> Api
     let selected_tasks = tasks.tasks.iter().filter(|task| is_requested(&task.name));
     let task_bodies = selected_tasks.map(|task| {
         let mut body = task_body(task, tasks);
+        if let Some(spec) = tasks.specs.get(&task.name) {
+            body.definition_warnings = context.handle.task_objects.status_warnings(spec);
+        }
         if !requested_names.is_empty() {
             body.schedule = super::activity::schedule_body(&task.name, tasks);
             body.rollout = super::rollout::body(&task.name, tasks);

@@ -1,7 +1,7 @@
 //! `POST /v1/tasks`, and `GET` and `DELETE` of task definitions.
 
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{AgentRequestError, ApiResponse, Plan, Request};
+use quorate_agent::handle::{AgentRequestError, ApiResponse, Plan, Request, RunMode, TaskToCheck};
 use quorate_base::runtime;
 use quorate_core::access::{RequiredPermission, Role, Scope};
 use quorate_core::definition::TaskSpec;
@@ -25,7 +25,7 @@ pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
     let spec = context.tasks.specs.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
     let task = TaskObject(context.handle.task_objects.to_json(spec));
-    Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, run: None }))
+    Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, run: None, warnings: Vec::new() }))
 }
 
 /// `POST /v1/tasks[?run=now|inspect]`.
@@ -38,6 +38,11 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     access::authorize(&call.caller.identity, roles, &permission)?;
     super::rollout::authorize_references(context, call, &spec)?;
     let task_with_defaults = handle.task_objects.to_json(&spec);
+    let mut warnings = Vec::new();
+    if run == RunMode::Inspect {
+        warnings = check(context, TaskToCheck::Sent(spec.clone().into())).await?;
+        warnings.extend(super::rollout::warnings(&spec, context.tasks));
+    }
     let request = call.apply_force_flag(Request::Create { caller: call.to_caller(), spec: Box::new(spec), run });
     let plan: Option<Plan> =
         handle.request_without_timeout(request).await.map_err(|error| ApiError::from_run_error(run, error))?;
@@ -45,7 +50,13 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     let (status, task) =
         if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, task_with_defaults) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
-    Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run }))
+    Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run, warnings }))
+}
+
+/// Returns the leader's warnings about a task.
+pub(super) async fn check(context: &LeaderContext<'_>, task: TaskToCheck) -> ApiResult<Vec<String>> {
+    let task_objects = context.handle.task_objects.clone();
+    Ok(runtime::spawn_blocking(move || task_objects.check(&task)).await.map_err(|_| AgentRequestError::Stopping)?)
 }
 
 /// Validates a request body, and returns it with the task definition it contains.

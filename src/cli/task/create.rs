@@ -21,6 +21,7 @@ use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use super::older_leader::send_task;
+use super::warnings;
 
 /// Flags of `task create`.
 #[derive(Debug, Args)]
@@ -78,6 +79,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     print_stdout(&format!("==> Inspecting what creating task '{display_name}' would change...\n\n"))?;
     let response = send_task(&client, CREATE_TASK.with("run", "inspect"), &request);
     let inspection: InspectResponse = response
+        .inspect(|value| warnings::print_from_response(&name, value))
         .and_then(|value| client.deserialize(&value))
         .map_err(|error| to_failure("generate plan for", &error))?;
     print_stdout(&format!(
@@ -123,15 +125,8 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
 pub(super) fn read_task_file(file: &Path) -> Result<TaskFile, Failure> {
     let task = task_file(file, &Environment::read().cwd)
         .map_err(|reason| Failure::with_exit(Exit::Config, format!("unable to read task file\n{reason}")))?;
-    print_warnings(&task);
+    warnings::print_from_file(&task);
     Ok(task)
-}
-
-pub(super) fn print_warnings(task: &TaskFile) {
-    for finding in &task.warnings {
-        let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
-        print_stderr(&format!("==> {finding}{help}"));
-    }
 }
 
 /// Redacts sensitive variables for display. Templates are shown, because they only reference a secret.

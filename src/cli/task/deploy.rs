@@ -73,7 +73,7 @@ pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
 }
 
 /// Renders the revision change, one line per difference, and the file diffs.
-pub(super) fn render_diff(DeploymentBody { from, to, changes, diffs, warnings, .. }: &DeploymentBody) -> String {
+pub(super) fn render_diff(DeploymentBody { from, to, changes, diffs, .. }: &DeploymentBody) -> String {
     let heading = match from {
         None => "The task is new.".to_owned(),
         Some(from) if from == to => {
@@ -82,5 +82,5 @@ pub(super) fn render_diff(DeploymentBody { from, to, changes, diffs, warnings, .
         Some(from) => format!("Revision {from} -> {to}"),
     };
     let lines = [heading].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs));
-    lines.chain(warnings.iter().map(|text| format!("Warning: {text}"))).collect::<Vec<_>>().join("\n  ")
+    lines.collect::<Vec<_>>().join("\n  ")
 }

@@ -15,7 +15,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::older_leader::send_task;
-use super::{deploy, upgrade};
+use super::{deploy, upgrade, warnings};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
@@ -347,6 +347,7 @@ impl ChangeWorkflow<'_> {
             Err(ClientError::Api { change: Some(json), .. }) => Value::clone(json),
             _ => json!({"task": self.task}),
         };
+        warnings::print_from_response(self.task, &json);
         let outcome = ChangeOutcome::deserialize(&json["outcome"]).unwrap_or_else(|_| match &response {
             Ok(json) => self.legacy_outcome(json),
             Err(error) => outcome_from_error(error),

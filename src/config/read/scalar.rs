@@ -132,7 +132,7 @@ impl Read for Duration {
             if nanos > 0 {
                 let message = format!("`{name}` has no unit: {nanos} means {nanos} nanoseconds");
                 let help = format!("add a unit: \"{nanos}s\" for seconds, \"{nanos}ms\" for milliseconds");
-                problems.add(Diagnostic::coercion(message).at(&value.span, "nanoseconds").help(help));
+                problems.add(Diagnostic::warning(message).at(&value.span, "nanoseconds").help(help));
             }
             return Some(Self::from_nanos(nanos));
         }

@@ -10,7 +10,7 @@ use quorate_proto::MemberId;
 use super::parse_choice;
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::RawRoot;
-use crate::raw::task::RawRunOn;
+use crate::raw::task::{RawRunOn, RawTask};
 use crate::read::Spanned;
 
 /// The maximum number of concurrent runs that an agent's guardian accepts.
@@ -101,22 +101,30 @@ pub(super) fn run_on(raw: Option<&Spanned<RawRunOn>>, problems: &mut Diagnostics
     run_on
 }
 
+const DELEGATION_HELP: &str = "to delegate runs to the members, set executors = \"members\" in `high_availability { cluster { .. } }` of all agents";
+
+/// Warns about `run_on` in a task of a cluster that does not delegate runs.
+pub(crate) fn warn_unused_run_on(task: &RawTask, problems: &mut Diagnostics) {
+    if let Some(run_on) = &task.run_on {
+        let warning = Diagnostic::agent_warning("`run_on` has no effect: the leader executes all runs");
+        problems.add(warning.at(&run_on.key, "not used").help(DELEGATION_HELP));
+    }
+}
+
 /// Warns about keys that have no effect without delegation.
 pub(super) fn warn_unused_keys(raw: &RawRoot, executors: Executors, problems: &mut Diagnostics) {
     if executors == Executors::Members {
         return;
     }
-    let help = "to delegate runs to the members, set executors = \"members\" in `high_availability { cluster { .. } }` of all agents";
-    for run_on in raw.task.iter().flat_map(|tasks| &tasks.value.0).filter_map(|task| task.value.run_on.as_ref()) {
-        let warning = Diagnostic::warning("`run_on` has no effect: the leader executes all runs");
-        problems.add(warning.at(&run_on.key, "not used").help(help));
+    for task in raw.task.iter().flat_map(|tasks| &tasks.value.0) {
+        warn_unused_run_on(&task.value, problems);
     }
     let agent_keys =
         [("labels", raw.labels.as_ref().map(|it| &it.key)), ("capacity", raw.capacity.as_ref().map(|it| &it.key))];
     for (name, key) in agent_keys {
         if let Some(key) = key {
             let message = format!("`{name}` has no effect: the leader executes all runs");
-            problems.add(Diagnostic::note(message).at(key, "not used").help(help));
+            problems.add(Diagnostic::note(message).at(key, "not used").help(DELEGATION_HELP));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Validates `filter` expressions.
 
-use quorate_source::filter::{Filter, check_grammar};
+use quorate_source::filter::{Filter, check_grammar, consul_health_warning};
 
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::read::Spanned;
@@ -16,12 +16,25 @@ pub(super) fn check(filter: Option<&Spanned<String>>, problems: &mut Diagnostics
     }
 }
 
+/// Warns about a Consul filter for named services that fails to exclude critical instances.
+pub(super) fn check_with_names(filter: Option<&Spanned<String>>, problems: &mut Diagnostics) {
+    if let Some(filter) = filter
+        && let Some(warning) = consul_health_warning(&filter.value)
+    {
+        problems.add(
+            Diagnostic::warning(warning.problem)
+                .at(&filter.span, "true if any check satisfies it")
+                .help(warning.advice),
+        );
+    }
+}
+
 /// Warns about a Consul filter that selects different instances with `regexp` than with `names`.
 pub(super) fn check_with_regexp(filter: Option<&Spanned<String>>, problems: &mut Diagnostics) {
     if let Some(filter) = filter.filter(|filter| filter.value.contains("Checks.Status")) {
         let message = "with `regexp`, this `filter` sees only passing instances, as in CTS; with `names` it would see \
                        those with warning and critical checks too";
-        let warning = Diagnostic::coercion(message).at(&filter.span, "a condition on `Checks.Status`");
+        let warning = Diagnostic::warning(message).at(&filter.span, "a condition on `Checks.Status`");
         problems
             .add(warning.help("list the services in `names`, or remove the condition if passing instances are enough"));
     }

@@ -154,7 +154,8 @@ fn check_source_overlaps(
     }
     let Some(configured) = block.value.module.as_ref().or(block.value.source.as_ref()) else { return };
     if configured.value.split('/').next().is_some_and(needs_shell_expansion) {
-        let warning = Diagnostic::warning(format!("`module` is not expanded as in a shell: {:?}", configured.value));
+        let warning =
+            Diagnostic::agent_warning(format!("`module` is not expanded as in a shell: {:?}", configured.value));
         problems.add(warning.at(&configured.span, "passed to Terraform literally").help("use the full path"));
     }
     let local = Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module));
@@ -166,7 +167,8 @@ fn check_source_overlaps(
         problems.add(overwrite_error(owner, "module", &module, &configured.span));
     } else if let Some(owner) = module.ancestors().find_map(generating_task) {
         let message = format!("the module {} is inside the directory of task {:?}", module.display(), owner.spec.name);
-        let warning = Diagnostic::warning(message).at(&configured.span, "it is lost when that directory is deleted");
+        let warning =
+            Diagnostic::agent_warning(message).at(&configured.span, "it is lost when that directory is deleted");
         problems.add(warning.help(OVERLAP_HELP));
     }
 }

@@ -55,6 +55,8 @@ pub(super) fn services(entry: &Entry, usage: QueryUse, problems: &mut Diagnostic
         filter::check(raw.filter.as_ref(), problems);
         if raw.regexp.is_some() {
             filter::check_with_regexp(raw.filter.as_ref(), problems);
+        } else {
+            filter::check_with_names(raw.filter.as_ref(), problems);
         }
     }
     let filter = text(raw.filter.as_ref());

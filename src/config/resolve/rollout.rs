@@ -81,25 +81,7 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
         check_defined("target", task.targets.as_ref(), raw.target.as_ref(), problems);
         check_defined("window", task.only_in.as_ref(), raw.window.as_ref(), problems);
         check_defined("window", task.never_in.as_ref(), raw.window.as_ref(), problems);
-        let blocked_period = blocks
-            .task_windows(&spec.run.rollout)
-            .blocked_at(clock::wall().to_utc())
-            .filter(|blocked_period| !blocked_period.is_exact);
-        if let Some((blocked_period, key)) = blocked_period.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
-            let date_suffix =
-                blocked_period.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
-            let warning =
-                Diagnostic::warning(format!("the windows of task {} have no opening{date_suffix}", spec.name));
-            let help = "check the window schedules; `never_in` takes precedence over `only_in`";
-            problems.add(warning.at(&key.span, "it applies only with -force").help(help));
-        }
-        if let Some(limit) = &task.remove_within
-            && !has_instances(spec)
-        {
-            let warning = Diagnostic::warning(format!("`remove_within` has no effect in task {}", spec.name));
-            let help = "set it in the task whose device carries the traffic";
-            problems.add(warning.at(&limit.key, "this task has no instances").help(help));
-        }
+        warn_ineffective_rollout(task, spec, blocks, problems);
         for gap in chains.gaps(spec) {
             let span = task.after.as_ref().map_or(&block.key, |it| &it.span);
             let warning = Diagnostic::warning(gap.to_string()).at(span, "lists a task without instances");
@@ -129,6 +111,34 @@ pub(super) fn check_references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Rollo
             task.after.iter().flat_map(|it| &it.value).find(|it| *dependency == it.value).map(|it| &it.span);
         let span = after_span.or(task.module_input.as_ref().map(|it| &it.key)).unwrap_or(&block.key);
         problems.add(Diagnostic::error(error.to_string()).at(span, "referenced here").help(help));
+    }
+}
+
+/// Warns about windows that never open, and about `remove_within` in a task without instances.
+pub(crate) fn warn_ineffective_rollout(
+    task: &RawTask,
+    spec: &TaskSpec,
+    blocks: &RolloutBlocks,
+    problems: &mut Diagnostics,
+) {
+    let blocked_period = blocks
+        .task_windows(&spec.run.rollout)
+        .blocked_at(clock::wall().to_utc())
+        .filter(|blocked_period| !blocked_period.is_exact);
+    if let Some((blocked_period, key)) = blocked_period.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
+        let date_suffix =
+            blocked_period.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
+        let warning =
+            Diagnostic::agent_warning(format!("the windows of task {} have no opening{date_suffix}", spec.name));
+        let help = "check the window schedules; `never_in` takes precedence over `only_in`";
+        problems.add(warning.at(&key.span, "it applies only with -force").help(help));
+    }
+    if let Some(limit) = &task.remove_within
+        && !has_instances(spec)
+    {
+        let warning = Diagnostic::agent_warning(format!("`remove_within` has no effect in task {}", spec.name));
+        let help = "set it in the task whose device carries the traffic";
+        problems.add(warning.at(&limit.key, "this task has no instances").help(help));
     }
 }
 

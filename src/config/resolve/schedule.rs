@@ -34,7 +34,7 @@ pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Di
     let schedule =
         Cron::in_zone(&cron.value, zone).inspect_err(|error| problems.add(cron_diagnostic(cron, error))).ok()?;
     for lint in schedule_warnings(&schedule, &clock::wall()) {
-        let warning = Diagnostic::coercion(format!("the schedule {:?} {}", cron.value, lint.message));
+        let warning = Diagnostic::warning(format!("the schedule {:?} {}", cron.value, lint.message));
         problems.add(warning.at(&cron.span, "interpreted as in CTS").help(lint.help));
     }
     Some(schedule)

@@ -21,6 +21,7 @@ pub(super) fn check_blocks(raw: &RawRoot, problems: &mut Diagnostics) {
     let mut seen_ids: Vec<(&str, &Span)> = Vec::new();
     for service in raw.service.iter().flat_map(|services| &services.value.0) {
         filter::check(service.value.filter.as_ref(), problems);
+        filter::check_with_names(service.value.filter.as_ref(), problems);
         let Some(name) = &service.value.name else {
             if !service.value.invalid_keys.contains(&"name") {
                 let message = "logical name for the Consul service is required";

@@ -31,6 +31,15 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 /// and their own timeouts are mostly below an hour. An interrupted run leaves more to clean up than a slow one.
 const TERRAFORM_TIMEOUT: Duration = Duration::from_hours(1);
 
+/// Where a task is written, which decides how the strings in its `variables` are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TaskFormat {
+    /// A configuration file or a task file, where a string needs no inner quotes.
+    File,
+    /// An API request, where every value is an expression, as in CTS.
+    Api,
+}
+
 /// Resolves all `task` blocks in configuration order, and rejects duplicate names.
 pub(super) fn tasks(
     raw: &RawRoot,
@@ -52,7 +61,7 @@ pub(super) fn tasks(
             }
             names.entry(lowercased).or_insert(&name.span);
         }
-        specs.push(resolve_task(block, raw, context, config_context, problems));
+        specs.push(resolve_task(block, TaskFormat::File, raw, context, config_context, problems));
     }
     specs
 }
@@ -60,6 +69,7 @@ pub(super) fn tasks(
 /// Resolves one task. `raw` has the `service` blocks that the deprecated `services` list may reference.
 pub(crate) fn resolve_task(
     block: &Spanned<RawTask>,
+    format: TaskFormat,
     raw: &RawRoot,
     context: &ObjectContext,
     config_context: &ConfigContext<'_>,
@@ -73,7 +83,7 @@ pub(crate) fn resolve_task(
     if let (Condition::Members { .. }, Some(condition_span), false) = (&condition, &condition_span, context.in_cluster)
     {
         let message = "membership never changes for a single agent";
-        let warning = Diagnostic::warning(message).at(condition_span, "runs when the agent starts");
+        let warning = Diagnostic::agent_warning(message).at(condition_span, "runs when the agent starts");
         problems.add(warning.help("add `high_availability { cluster { gossip { .. } } }`"));
     }
     let mut inputs = condition::inputs(task, &condition, problems);
@@ -81,7 +91,7 @@ pub(crate) fn resolve_task(
         super::inventory::check_names(task, inventory_names, problems);
     }
     service::apply_services_list(task, raw, &mut condition, &mut inputs, problems);
-    let work = work::work(block, &context.terraform, config_context, problems);
+    let (work, quoted) = work::work(block, format, &context.terraform, config_context, problems);
     let (grace, timeout) = default_grace_and_timeout(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
     let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);
@@ -108,6 +118,7 @@ pub(crate) fn resolve_task(
             retry_later,
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
             inherited: inherited_defaults(task),
+            quoted,
             ..run_options::task(task, &work, problems)
         },
         work,

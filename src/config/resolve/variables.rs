@@ -2,16 +2,22 @@
 //!
 //! The values are constants in Terraform's language, HCL 2, unlike the rest of the configuration. No message quotes one.
 
+mod text;
+
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_core::definition::spec::{QuotedVariables, REDACTED};
 use quorate_terraform::hcl::quoted;
 use quorate_terraform::hcl::reader::{self, Content};
 use quorate_terraform::literal;
+use quorate_terraform::module_variables::declared_types;
 use quorate_terraform::template::{is_template_variable, template_lookups};
 
-use super::ConfigContext;
+use self::text::TextKind;
+use super::{ConfigContext, TaskFormat};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::json;
 use crate::raw::RawRoot;
@@ -21,41 +27,70 @@ use crate::source::read_text;
 use crate::span::{Format, SourceFile, Span};
 use crate::tree::{Kind, Value};
 
-/// Returns a task's variables. Later files override earlier ones, and `variables` overrides all files.
+/// Returns the variables of a task with this module. Later files override earlier ones, and `variables` overrides all
+/// files.
 pub(super) fn variables(
     task: &RawTask,
+    module: &str,
+    format: TaskFormat,
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
-) -> BTreeMap<String, String> {
+) -> (BTreeMap<String, String>, QuotedVariables) {
     let mut values = BTreeMap::new();
     for file in task.variable_files.iter().flat_map(|files| &files.value) {
         values.extend(from_file(file, config_context, problems));
     }
+    let types = LazyCell::new(|| declared_types(module));
+    let mut quoted_variables = QuotedVariables::default();
     for (name, raw) in task.variables.iter().flat_map(|map| &map.value) {
         let text = raw.value.0.trim();
-        let validation = if is_template_variable(text) {
-            check_template(text).map_err(|(reason, help)| {
-                Diagnostic::error(format!("variable `{name}`: {reason}")).at(&raw.span, "a template").help(help)
-            })
-        } else if text == quorate_core::definition::spec::REDACTED {
-            Err(Diagnostic::error(format!(
-                "variable `{name}` is set to the placeholder that the API returns in place of a secret"
-            ))
-            .at(&raw.span, "not a value")
-            .help("use the actual secret"))
-        } else {
-            literal::from_text(text).map(drop).map_err(|reason| {
-                Diagnostic::error(format!("variable `{name}` is not a valid literal: {reason}"))
-                    .at(&raw.span, "expected a constant in Terraform syntax")
-                    .help(format!("a string needs inner quotes: {name} = \"\\\"TEXT\\\"\""))
-            })
+        let has_type = |keyword: &str| types.get(name).is_some_and(|declared| declared == keyword);
+        let is_verbatim = format == TaskFormat::Api || text == REDACTED || is_template_variable(text);
+        let kind = if is_verbatim { TextKind::Expression } else { TextKind::of(text) };
+        let value = match kind {
+            TextKind::Expression => text.to_owned(),
+            TextKind::Plain => quoted(&raw.value.0),
+            TextKind::Arithmetic if !has_type("string") => {
+                if !has_type("number") {
+                    problems.add(arithmetic_warning(name, &raw.span));
+                }
+                text.to_owned()
+            }
+            TextKind::Arithmetic | TextKind::PaddedNumber => {
+                quoted_variables.0.insert(name.clone());
+                quoted(text)
+            }
         };
-        match validation {
-            Ok(()) => drop(values.insert(name.clone(), text.to_owned())),
+        match check_value(name, &value, &raw.span) {
+            Ok(()) => drop(values.insert(name.clone(), value)),
             Err(diagnostic) => problems.add(diagnostic),
         }
     }
-    values
+    (values, quoted_variables)
+}
+
+fn arithmetic_warning(name: &str, span: &Span) -> Diagnostic {
+    Diagnostic::warning(format!("variable `{name}` is evaluated as arithmetic, and the module gets the result"))
+        .at(span, "no local module declares it as a string or a number")
+        .help(format!("for a string, add inner quotes: {name} = \"\\\"TEXT\\\"\"; for a number, write the result"))
+}
+
+/// Checks that a value from `variables` is a template or a constant.
+fn check_value(name: &str, text: &str, span: &Span) -> Result<(), Diagnostic> {
+    if is_template_variable(text) {
+        check_template(text).map_err(|(reason, help)| {
+            Diagnostic::error(format!("variable `{name}`: {reason}")).at(span, "a template").help(help)
+        })
+    } else if text == REDACTED {
+        let message = format!("variable `{name}` is set to the placeholder that the API returns in place of a secret");
+        Err(Diagnostic::error(message).at(span, "not a value").help("use the actual secret"))
+    } else {
+        literal::from_text(text).map(drop).map_err(|reason| {
+            Diagnostic::error(format!("variable `{name}` is not a valid literal: {reason}"))
+                .at(span, "expected a constant in Terraform syntax")
+                .help(format!("a string needs inner quotes: {name} = \"\\\"TEXT\\\"\""))
+        })
+    }
 }
 
 /// The variable files of all tasks.

@@ -1,8 +1,8 @@
 //! The work of a task: a command, or a Terraform module with its inputs.
 
-use quorate_core::definition::spec::{TerraformWork, Work};
+use quorate_core::definition::spec::{QuotedVariables, TerraformWork, Work};
 
-use super::{ConfigContext, non_empty, variables};
+use super::{ConfigContext, TaskFormat, non_empty, variables};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::raw::task::RawTask;
 use crate::read::{Spanned, closest_match};
@@ -12,10 +12,11 @@ use crate::tree::{Kind, Value};
 /// Resolves what a task runs. The task must have exactly one of `module` and `command`.
 pub(super) fn work(
     block: &Spanned<RawTask>,
+    format: TaskFormat,
     terraform: &quorate_terraform::Settings,
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
-) -> Work {
+) -> (Work, QuotedVariables) {
     let task = &block.value;
     if let Some(source) = &task.source {
         let warning =
@@ -40,16 +41,15 @@ pub(super) fn work(
     }
     if let Some(command) = &task.command {
         warn_module_only_keys(task, problems);
-        return Work::Command { argv: argv(&command.value, config_context, problems) };
+        return (Work::Command { argv: argv(&command.value, config_context, problems) }, QuotedVariables::default());
     }
     let providers = task.providers.iter().flat_map(|list| &list.value);
     check_providers(providers.clone(), terraform, problems);
-    Work::Terraform(TerraformWork {
-        module: module.map(|module| self::module(module, config_context, problems)).unwrap_or_default(),
-        version: task.version.as_ref().map(|it| it.value.clone()).unwrap_or_default(),
-        providers: providers.map(|it| it.value.clone()).collect(),
-        variables: variables::variables(task, config_context, problems),
-    })
+    let providers = providers.map(|it| it.value.clone()).collect();
+    let module = module.map(|module| self::module(module, config_context, problems)).unwrap_or_default();
+    let version = task.version.as_ref().map(|it| it.value.clone()).unwrap_or_default();
+    let (variables, quoted) = variables::variables(task, &module, format, config_context, problems);
+    (Work::Terraform(TerraformWork { module, version, providers, variables }), quoted)
 }
 
 pub(super) fn argv(command: &Value, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Vec<String> {
@@ -122,7 +122,7 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
     let path = config_context.path(text);
     if !path.is_dir() {
         let message = format!("there is no module at {}", path.display());
-        let warning = Diagnostic::warning(message).at(&module.span, "not a directory on this agent");
+        let warning = Diagnostic::agent_warning(message).at(&module.span, "not a directory on this agent");
         problems.add(warning.help("paths are relative to the directory in which the agent is started"));
     }
     // Treating `//` as Terraform's subdirectory separator would change the generated files of existing configurations.
@@ -152,8 +152,9 @@ fn check_providers<'a>(
         }
         seen_providers.push((name, &provider.span));
         if !ids.contains(&provider.value.as_str()) {
-            let warning = Diagnostic::warning(format!("no `terraform_provider` {:?} is configured", provider.value))
-                .at(&provider.span, "an empty provider block is written");
+            let warning =
+                Diagnostic::agent_warning(format!("no `terraform_provider` {:?} is configured", provider.value))
+                    .at(&provider.span, "an empty provider block is written");
             problems.add(match closest_match(&provider.value, &ids) {
                 Some(closest) => warning.help(format!("did you mean {closest:?}?")),
                 None => warning,

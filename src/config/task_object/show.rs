@@ -67,6 +67,7 @@ pub(crate) fn to_unredacted_object(spec: &TaskSpec, context: &ObjectContext) -> 
         applies_unchanged,
         ignores_data_sources,
         inherited: _,
+        quoted: _,
         env: _,
         run_as: _,
         no_new_privs: _,

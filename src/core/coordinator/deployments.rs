@@ -63,6 +63,7 @@ pub(super) fn plan(
     if let Some(progress) = batch::skip_response(&submission, options, cx.state)? {
         return Ok(progress);
     }
+    submission.check_new_aliases()?;
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;

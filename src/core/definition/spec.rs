@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
 pub use super::inherited::{GlobalDefault, InheritedDefaults};
+pub use super::quoted::QuotedVariables;
 pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, ReviewSettings};
 pub use super::run_on::{Executor, Executors, RunOn};
@@ -77,6 +78,12 @@ impl TaskSpec {
     /// Returns the module source, or `None` for a command task.
     pub fn module(&self) -> Option<&str> {
         if let Work::Terraform(work) = &self.work { Some(&work.module) } else { None }
+    }
+
+    /// Returns the task's providers that have the form `name.alias`.
+    pub fn provider_aliases(&self) -> impl Iterator<Item = &String> {
+        let providers = if let Work::Terraform(work) = &self.work { work.providers.as_slice() } else { &[] };
+        providers.iter().filter(|id| id.contains('.'))
     }
 
     /// Whether the task runs only on its schedule and on request. This holds for scheduled commands, such as backups or

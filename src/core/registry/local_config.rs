@@ -47,7 +47,7 @@ impl LocalConfig {
             (spec.name.clone(), (index, config))
         };
         self.settings = specs.iter().map(SettingDigests::from_spec).collect();
-        self.block_digests = specs.iter().map(|spec| portable_spec(spec).block_digest()).collect();
+        self.block_digests = specs.iter().map(|spec| portable_spec(spec).into_written_form().block_digest()).collect();
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect_map());
         self.specs = specs.into();
         self.module_scans = Arc::default();

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_api::bodies::{
-    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody,
+    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody, TaskHistory,
 };
-use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_STATES};
-use quorate_cluster::collections::Sort as _;
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_STATES, GET_TASK_HISTORY};
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_config::task_directory;
+use quorate_core::definition::spec::Work;
+use quorate_core::revision::RevisionCause;
 use quorate_core::rollout::chain::{ChainError, Chains};
 use quorate_core::task::TaskName;
 use serde_json::json;
@@ -24,14 +26,20 @@ use crate::cli::color::clean;
 use crate::cli::env::Environment;
 use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
-use crate::cli::task::create::print_warnings;
 use crate::cli::task::dialogue::{Change, ChangeWorkflow, Flags, Report};
-use crate::cli::task::fetch_task;
+use crate::cli::task::{fetch_task, warnings};
 
 pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
     let client = Client::without_timeout(&flags.address)?;
     let identity = git::task_directory(&Environment::read().cwd.join(dir));
-    let mut directory = DirectoryDeployment { client, flags, identity, tasks: Vec::new(), cluster_tasks: Vec::new() };
+    let mut directory = DirectoryDeployment {
+        client,
+        flags,
+        identity,
+        tasks: Vec::new(),
+        cluster_tasks: Vec::new(),
+        rolled_back: BTreeSet::new(),
+    };
     directory.tasks = match read_tasks(dir, &directory.client) {
         Ok(tasks) if tasks.is_empty() => {
             let reason = format!("no .hcl or .json file in {} has a `task` block", dir.display());
@@ -41,6 +49,8 @@ pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
         Err(failure) if matches!(dir.try_exists(), Ok(false)) => return directory.fail_empty(failure),
         Err(failure) => return Err(flags.report_failure(failure)),
     };
+    let rolled_back = directory.tasks.iter().filter(|task| directory.is_rolled_back_as_written(task));
+    directory.rolled_back = rolled_back.map(|task| task.spec.name.clone()).collect_set();
     let mut reports = directory.plan_all()?;
     directory.fetch_cluster_tasks();
     // An operator needs the list before the prompt. In a pipeline log, it comes last.
@@ -67,7 +77,7 @@ fn directory_error(reason: impl std::fmt::Display) -> Failure {
 /// Reads and packs the tasks in a directory, in dependency order.
 fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<PackedTask>, Failure> {
     let files = task_directory(dir, &Environment::read().cwd).map_err(directory_error)?;
-    files.iter().for_each(print_warnings);
+    files.iter().for_each(warnings::print_from_file);
     let is_in_directory = |name: &TaskName| files.iter().any(|file| file.spec.name == *name);
     let chains = Chains::new(files.iter().map(|file| &file.spec));
     for spec in files.iter().map(|file| &file.spec) {
@@ -96,9 +106,25 @@ struct DirectoryDeployment<'a> {
     tasks: Vec<PackedTask>,
     /// The cluster's tasks before the second pass.
     cluster_tasks: Vec<ClusterTaskBody>,
+    /// The tasks for which [`Self::is_rolled_back_as_written`] holds.
+    rolled_back: BTreeSet<TaskName>,
 }
 
 impl DirectoryDeployment<'_> {
+    /// Whether an earlier release deployed these same files without quoting their variables, and that deployment was
+    /// rolled back. The leader would take the quotes for an edit. Also true if the leader's response is lost.
+    fn is_rolled_back_as_written(&self, task: &PackedTask) -> bool {
+        if task.spec.run.quoted.0.is_empty() {
+            return false;
+        }
+        let history = self.client.fetch::<TaskHistory>(GET_TASK_HISTORY.with_path_param(task.spec.name.as_str()));
+        if history.is_ok_and(|it| it.revisions.iter().all(|it| it.cause != RevisionCause::Rollback.as_str())) {
+            return false;
+        }
+        let report = self.workflow(task).plan(&as_written(self.request(task, false), task));
+        matches!(report.outcome, ChangeOutcome::Skipped | ChangeOutcome::Unknown)
+    }
+
     /// Plans each task. Returns the reports in the order of the tasks.
     fn plan_all(&self) -> Result<Vec<Report>, Failure> {
         let mut changed_tasks = BTreeSet::new();
@@ -265,6 +291,16 @@ impl DirectoryDeployment<'_> {
         let directory = Some(self.identity.clone());
         let batch =
             BatchBody { gives_outputs: provides_outputs, has_pending_dependency, directory, record_only: false };
-        DeployRequest { batch: Some(batch), ..task.request.clone() }
+        let request = DeployRequest { batch: Some(batch), ..task.request.clone() };
+        if self.rolled_back.contains(&task.spec.name) { as_written(request, task) } else { request }
     }
+}
+
+/// Removes the added quotes from a request's variables. The leader skips or rejects the result, and never applies it.
+fn as_written(mut request: DeployRequest, task: &PackedTask) -> DeployRequest {
+    if let (Some(object), Work::Terraform(work)) = (&mut request.task, task.spec.clone().into_written_form().work) {
+        object.0["variables"] = json!(work.variables);
+    }
+    request.batch.get_or_insert_default().record_only = true;
+    request
 }

@@ -10,6 +10,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_config::TaskFile;
 use quorate_core::definition::TaskSpec;
 use quorate_core::registry::module_directory;
+use quorate_daemon::preflight::module_errors;
 use quorate_terraform::revision::ModuleUpload;
 
 use super::git;
@@ -17,6 +18,7 @@ use crate::cli::color::clean;
 use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, print_stderr};
 use crate::cli::task::dialogue::Flags;
+use crate::cli::task::warnings;
 
 /// The maximum number of files listed per task.
 const LISTED_MAX: usize = 200;
@@ -51,6 +53,9 @@ impl PackedTask {
                 )
             })?;
             print_warnings(&module);
+            for error in module_errors(&task.spec) {
+                warnings::print_once(&format!("task {:?} cannot run: {error}", task.spec.name));
+            }
             paths.extend(module.files.iter().filter_map(|file| module.root.join(file).parent().map(Path::to_owned)));
             object["module"] = module.source.into();
             packed.request.module = Some(SentModule {

@@ -258,3 +258,31 @@ impl Cluster {
         }
     }
 }
+
+#[test]
+fn a_value_that_is_now_read_as_a_string_does_not_undo_a_rollback_deployment_or_deletion() {
+    let release = |text| module(&[("release", text)]);
+    let corrected = |text| {
+        let mut spec = release(text);
+        spec.run.quoted.0.insert("release".to_owned());
+        [spec]
+    };
+    let overrides: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.submit("m", Source::Rollback(Some(1))).unwrap(),
+        |cluster| cluster.send(&module(&[("release", "2")])).unwrap(),
+        |cluster| cluster.registry.delete(&"m".into(), String::new(), 0).unwrap(),
+    ];
+    for override_files in overrides {
+        let mut cluster = Cluster::new(&[release("1.9")]);
+        cluster.reload(&[release("1.10")]);
+        override_files(&mut cluster);
+        let overridden = cluster.registry.tasks();
+        cluster.reload(&corrected("\"1.10\""));
+        assert_eq!(cluster.registry.tasks(), overridden);
+        cluster.reload(&corrected("\"1.20\""));
+        assert_eq!(cluster.registry.tasks(), corrected("\"1.20\""));
+    }
+    let mut cluster = Cluster::new(&[release("1.10")]);
+    cluster.reload(&corrected("\"1.10\""));
+    assert_eq!(cluster.registry.tasks(), corrected("\"1.10\""));
+}

@@ -1,0 +1,166 @@
+//! The values and providers in a task file are applied as written, or the command warns. One agent.
+
+use std::fs;
+use std::process::Output;
+
+use serde_json::{Value, json};
+use test_support::programs::{fetch, stderr, stdout};
+use test_support::{Agent, Sandbox, eventually};
+
+const MODULE: &str = r#"
+variable "services" {}
+variable "value" { type = string }
+resource "terraform_data" "it" {
+  triggers_replace = var.value
+  provisioner "local-exec" { command = "printf %s '${self.triggers_replace}' > DEVICE" }
+}
+"#;
+
+/// An agent, and a module that writes its variable to a file.
+struct Bench {
+    agent: Agent,
+    sandbox: Sandbox,
+}
+
+fn task(value: &str, more: &str) -> String {
+    format!("task {{\n name = \"t\"\n module = \"./m\"\n variables = {{ value = {value:?} }}\n {more}\n}}\n")
+}
+
+impl Bench {
+    fn start(module: &str, config: &str) -> Self {
+        let sandbox = Sandbox::new();
+        let module = module.replace("DEVICE", "DIR/device").replace("DIR/", sandbox.path("").to_str().unwrap());
+        sandbox.file("m/main.tf", module);
+        let agent = sandbox.start(config);
+        agent.wait_leading();
+        Self { agent, sandbox }
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let mut command = self.sandbox.command(&line.split(' ').collect::<Vec<_>>());
+        command.env("QUORATE_HTTP_ADDR", format!("http://{}", self.agent.addr)).output().unwrap()
+    }
+
+    fn ok(&self, line: &str) -> Output {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        output
+    }
+
+    fn deploy(&self, value: &str, more: &str) -> Output {
+        self.sandbox.file("tasks/t.hcl", task(value, more));
+        self.ok("task deploy -auto-approve -task-dir tasks")
+    }
+
+    fn device(&self) -> String {
+        fs::read_to_string(self.sandbox.path("device")).unwrap_or_default()
+    }
+
+    fn has_definition_warning(&self) -> bool {
+        self.agent.json("/v1/attention")["problems"].as_array().unwrap().iter().any(|it| it["kind"] == "definition")
+    }
+}
+
+#[test]
+fn strings_reach_the_module_as_written() {
+    let bench = Bench::start(MODULE, &task("0644", ""));
+    eventually("the configured value is applied", || bench.device() == "0644");
+    for value in ["8000-8100", "1.10", "https://lb.test/a?b=%{c}"] {
+        bench.deploy(value, "");
+        assert_eq!(bench.device(), value);
+    }
+}
+
+#[test]
+fn a_corrected_value_in_a_task_directory_does_not_undo_a_rollback() {
+    let bench = Bench::start(MODULE, "");
+    bench.deploy("1.9", "");
+    // A variable file is sent without quotes, as earlier releases sent `variables`.
+    bench.sandbox.file("v.tfvars", "value = 1.10");
+    bench.sandbox.file("tasks/t.hcl", r#"task { name = "t" module = "./m" variable_files = ["v.tfvars"] }"#);
+    bench.ok("task deploy -auto-approve -task-dir tasks");
+    assert_eq!(bench.device(), "1.1");
+    bench.ok("task rollback -auto-approve t");
+    for (value, applied) in [("1.10", "1.9"), ("1.20", "1.20")] {
+        bench.deploy(value, "");
+        assert_eq!(bench.device(), applied);
+    }
+}
+
+#[test]
+fn only_the_deployment_of_a_new_undefined_alias_is_rejected() {
+    let bench = Bench::start(MODULE, "terraform_provider \"terraform\" { alias = \"east\" }");
+    let mistyped = "providers = [\"terraform.eats\"]";
+    bench.sandbox.file("t.hcl", task("created", mistyped));
+    let rejected = bench.run("task deploy -auto-approve -task-file t.hcl");
+    assert!(!rejected.status.success() && stderr(&rejected).contains("terraform.eats"), "{rejected:?}");
+    assert_eq!(bench.device(), "");
+
+    assert!(stderr(&bench.ok("task create -auto-approve -task-file t.hcl")).contains("terraform.eats"));
+    assert!(stderr(&bench.deploy("kept", mistyped)).contains("terraform.eats"));
+    assert_eq!((bench.device().as_str(), bench.has_definition_warning()), ("kept", true));
+    for (provider, warns) in [("terraform", true), ("terraform.east", false)] {
+        let output = bench.deploy(provider, &format!("providers = [{provider:?}]"));
+        assert_eq!(stderr(&output).contains("terraform_provider"), warns, "{output:?}");
+        assert_eq!((bench.device().as_str(), bench.has_definition_warning()), (provider, false));
+    }
+}
+
+#[test]
+fn each_warning_of_config_check_is_shown_once() {
+    let block = r#"task {
+      name = "t" command = ["no-such-program", "--password=hunter22"] enabled = "false" version = "1"
+      min_instances = 1 remove_within = "1m" condition "members" {}
+    }"#;
+    let bench = Bench::start(MODULE, block);
+    bench.sandbox.file("t.hcl", block);
+    let check: Value = serde_json::from_slice(&bench.ok("config check -json -config-file agent.hcl").stdout).unwrap();
+    let findings = ["diagnostics", "machine"].into_iter().flat_map(|key| check[key].as_array().unwrap());
+    let warnings: Vec<_> = findings.filter(|it| it["severity"] == "warning").collect();
+    assert!(warnings.len() >= 7, "{check}");
+    let assert_warns = |line: &str| {
+        let text = stderr(&bench.ok(line));
+        for warning in &warnings {
+            assert_eq!(text.matches(warning["message"].as_str().unwrap()).count(), 1, "{line}: {warning}: {text}");
+        }
+    };
+    assert_warns("task deploy -auto-approve t");
+    assert_warns("task deploy -auto-approve -task-file t.hcl");
+    bench.ok("task delete -auto-approve t");
+    eventually("the task is deleted", || bench.agent.json("/v1/tasks")["tasks"] == json!([]));
+    assert_warns("task create -auto-approve -task-file t.hcl");
+}
+
+#[test]
+fn a_diff_uses_the_names_of_the_configuration() {
+    let bench = Bench::start(MODULE, "");
+    bench.deploy("a", "");
+    for (key, name) in [
+        ("policy { revoke_secrets = true }", "policy.revoke_secrets"),
+        ("skip_unchanged = false", "skip_unchanged"),
+        ("ignore_data_sources = true", "ignore_data_sources"),
+    ] {
+        bench.sandbox.file("t.hcl", task("a", key));
+        let plan: Value = serde_json::from_str(&stdout(&bench.ok("task deploy -json -task-file t.hcl"))).unwrap();
+        let names: Vec<_> = plan["changes"].as_array().unwrap().iter().map(|it| &it["name"]).collect();
+        assert_eq!(names, [name]);
+    }
+}
+
+#[test]
+fn a_const_variable_selects_a_nested_module() {
+    let module = MODULE.replace("{ type = string }", "{ const = true }").replace("= var.value", "= module.part.name")
+        + "variable \"password\" {}\nmodule \"part\" { source = \"./${var.value}\" }\n";
+    let driver = format!("driver \"terraform\" {{ path = {} }}", json!(fetch("conda", &["terraform"]).join("bin")));
+    let bench = Bench::start(&module, &driver);
+    bench.sandbox.file("v.tfvars", "password = \"hunter22\"");
+    for name in ["east", "west"] {
+        bench.sandbox.file(&format!("m/{name}/main.tf"), format!("output \"name\" {{ value = \"{name}\" }}"));
+    }
+    for name in ["east", "west"] {
+        bench.deploy(name, "variable_files = [\"v.tfvars\"] sensitive_variables = [\"password\"]");
+        assert_eq!(bench.device(), name);
+    }
+    bench.ok("task rollback -auto-approve t");
+    assert_eq!(bench.device(), "east");
+}
