@@ -94,7 +94,7 @@ prepare() {
     ! is_wanted kubernetes-validate || scripts/fetch/kubernetes-validate >/dev/null 2>&1 || missing+=(kubernetes-validate)
     local package
     for package in actionlint biome docker-compose lychee mdbook nomad vault opentofu \
-        terraform-provider-archive terraform-provider-consul terraform-provider-null; do
+        terraform-provider-archive terraform-provider-consul terraform-provider-local terraform-provider-null; do
         ! is_wanted "$package" || scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
     done
     ! is_wanted newest-terraform || scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)

@@ -473,7 +473,8 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
         }
         TaskEventKind::Plan(plan) if plan.decision.is_none() => {
             let (id, subject) = (format!("plan-{}", plan.id), task_subject(Some(plan.id.to_string())));
-            let text = format!("task {task}: a plan ({}) needs approval: quorate task approve {task}", plan.summary);
+            let text =
+                format!("task {task}: a plan ({}) needs approval: quorate task approve {task}", plan.summary_text());
             Some((Kind::Approval, id, subject, text, String::new()))
         }
         TaskEventKind::Drift(state) => {

@@ -48,7 +48,8 @@ pub(super) enum StateCommand {
     /// Delete a state and all its versions, without destroying resources
     #[command(override_usage = "quorate state delete [-help] [options] <task name>")]
     Delete(rename::DeleteArgs),
-    /// Unblock a task that is on hold, and clear its state warnings. First fix the cause that `state list` shows
+    /// Unblock a task that is on hold, and clear its state warnings. First fix the cause that `state list` shows.
+    /// If the task is not on hold, this also gives up on its incomplete Terraform actions
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
 }

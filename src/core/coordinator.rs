@@ -643,6 +643,9 @@ impl Coordinator {
                     });
                     self.delegator.start(start, &mut self.runs, state);
                 }
+                TaskOutput::Preempt(run) => {
+                    self.runs.cancel(run, task::preemption::REASON, None, state);
+                }
                 TaskOutput::ReportsChanged => state.is_snapshot_stale = true,
                 TaskOutput::RequestCompleted { ticket, task, error } => {
                     callers::complete_run_request(ticket, &task, error, state);

@@ -24,7 +24,7 @@ pub enum Reason {
     StateTooLarge,
     /// A plan is too large to be stored for approval.
     PlanTooLarge,
-    /// An apply was killed or lost in a machine failure, so the resources it created are unknown.
+    /// An apply was killed, or its machine or provider failed, so the resources it created are unknown.
     LostApply,
     /// The state is close to the size limit.
     StateNearLimit,
@@ -114,6 +114,16 @@ impl Hold {
              resources that it created. Look for such resources, and import or delete them"
         );
         Self { blocks: false, ..Self::new(task, Reason::LostApply, text).with_run(run, &agent) }
+    }
+
+    /// Creates the warning for an apply whose provider did not report a resource that it was creating.
+    pub fn lost_resource(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
+        let text = format!(
+            "a provider crashed or lost track of a new resource in run {run} on {agent}, so the state may be missing \
+             resources, and the next apply may create duplicates. Find them with `quorate task logs -run {run} {task}`, \
+             and import or delete them"
+        );
+        Self { text, ..Self::lost_apply(task, run, agent) }
     }
 
     /// The warning for an apply whose unsaved state arrived too late for the next one.

@@ -2,6 +2,7 @@
 //!
 //! All plan parsing goes through [`TerraformPlan`], and all comparison through [`TerraformPlan::matches`].
 
+pub mod actions;
 pub mod filter;
 pub mod first_run;
 mod sensitive;
@@ -14,6 +15,7 @@ use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::actions::Invocation;
 use crate::revision::Digest;
 use crate::task::resource_changes::{Action, ChangeSummary, ResourceChange};
 
@@ -39,6 +41,9 @@ pub struct TerraformPlan {
     /// Changes needed to make the real infrastructure match the configuration.
     pub resource_changes: Vec<PlannedResource>,
     output_changes: BTreeMap<String, PlannedChange>,
+    /// The Terraform actions that the plan invokes. The actions of each resource are in invocation order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub action_invocations: Vec<Invocation>,
     /// The lines of the plan text that state each resource's action.
     #[serde(skip)]
     headings: Vec<String>,
@@ -118,7 +123,10 @@ pub enum Strictness<'a> {
 impl TerraformPlan {
     /// Parses the output of `terraform show -json` or [`Self::to_stored`].
     pub fn from_json(json: impl AsRef<[u8]>) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(json.as_ref())
+        let mut plan: Self = serde_json::from_slice(json.as_ref())?;
+        // Terraform's order differs between identical plans.
+        plan.action_invocations.stable_sort_by_key(Invocation::sort_key);
+        Ok(plan)
     }
 
     /// Parses the planned actions from human-readable output, skipping the leading section on changes made outside of
@@ -181,6 +189,7 @@ impl TerraformPlan {
     #[must_use]
     pub fn redacted(mut self) -> Self {
         self.resource_drift.clear();
+        self.action_invocations.iter_mut().for_each(Invocation::redact);
         self.resource_changes.retain(PlannedResource::is_changed);
         self.output_changes.retain(|_, output| !output.has_action("no-op"));
         let resources = self.resource_changes.iter_mut().map(|resource| &mut resource.change);
@@ -206,6 +215,7 @@ impl TerraformPlan {
             "left_out": format!("{} MiB of changes are left out: read the text of the plan", full_json.len() >> 20),
             "blake3": blake3::hash(full_json.as_bytes()).to_hex().as_str(),
             "resource_changes": self.resource_changes.iter().map(without_values).collect::<Vec<_>>(),
+            "action_invocations": self.action_invocations.iter().map(Invocation::without_values).collect::<Vec<_>>(),
         })
         .to_string()
     }

@@ -47,6 +47,7 @@ pub mod members;
 pub mod obstacle;
 mod outbox;
 pub mod output;
+pub(crate) mod preemption;
 pub mod report;
 pub mod resource_changes;
 mod run_kind;

@@ -7,6 +7,7 @@
 //!
 //! `coordinator::workspaces` persists the record, and `run::runner::state::migration` reads and copies states.
 
+pub mod actions;
 pub mod search;
 pub mod usage;
 
@@ -15,6 +16,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use self::actions::PendingActions;
 use self::usage::StateUsage;
 use crate::extensible::{UnknownFields, is_default};
 use crate::state::StateVersion;
@@ -99,6 +101,9 @@ pub struct Workspace {
     /// The state's possible lock holders and URL ownership.
     #[serde(default, skip_serializing_if = "is_default")]
     pub usage: StateUsage,
+    /// The Terraform actions that must still be invoked for the resources in the state.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub actions: PendingActions,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -163,6 +168,7 @@ impl Workspace {
     pub fn record_destroyed(&mut self) {
         self.is_destroyed = true;
         self.usage.claim = None;
+        self.actions.dismiss();
     }
 
     /// Whether the state is known to have no resources.

@@ -7,7 +7,7 @@
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace and coordinates the modules below |
 //! | [`state`] | ensures that Terraform gets the current state, and that it is saved |
-//! | [`manual`], [`steps`] | run the Terraform steps, including plan [`review`] and the [`first_run`] check |
+//! | [`manual`], [`steps`] | run the Terraform steps, including plan [`review`], pending [`actions`] and the [`first_run`] check |
 //! | [`working_dir`] | runs one Terraform process |
 //! | [`run_context`], [`processes`] | run one process of any kind, under the lease and through the guardian |
 //!
@@ -15,6 +15,7 @@
 //! machine. [`acceptance`] rejects an affected run if another member could execute it.
 
 mod acceptance;
+mod actions;
 mod attempt;
 mod attempt_error;
 mod authority;

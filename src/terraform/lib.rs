@@ -20,6 +20,7 @@
 //! SIGINT, then its grace period, then SIGKILL for all its processes. SIGINT is sent to the process group: provider
 //! plugins ignore it, and `local-exec` commands normally exit.
 
+pub mod apply_effects;
 pub mod backend;
 pub mod backend_http;
 pub mod binary;

@@ -15,6 +15,7 @@
 //! | `capture` | reads the task directory back |
 //! | `scratch` | copies the task directory for a speculative plan |
 //! | `code_in_place` | detects when a symlinked package is overwritten during a run |
+//! | `scan` | searches the installed modules, for example for action triggers |
 //! | `data_sources` | finds data sources that query a server |
 //! | `providers` | shares one copy of each provider among all tasks |
 
@@ -32,6 +33,7 @@ mod pack;
 mod path_uses;
 mod placement;
 mod providers;
+mod scan;
 pub mod scratch;
 mod selection;
 mod sources;
@@ -48,6 +50,7 @@ pub use self::install::{InstallError, Installation, TerraformCli};
 pub use self::lock::unlock_outdated;
 pub use self::placement::{ModuleLayout, MovedModule};
 pub use self::providers::{ProviderStore, Providers, remove_all};
+pub use self::scan::installed_modules_trigger_actions;
 pub use self::sources::{LocalModules, VariableFiles, WriteGuard};
 pub use self::unused::have_same_code;
 pub use self::upload::{ModuleUpload, packed_configuration};

@@ -133,6 +133,8 @@ pub struct Run {
     results: StepResults,
     lock_retries: LockRetries,
     purpose: RunPurpose,
+    /// The Terraform action that the run plans instead of resource changes.
+    invoked_action: Option<String>,
     redactor: Option<Arc<dyn Redact>>,
 }
 
@@ -180,6 +182,7 @@ impl Run {
             results: StepResults::default(),
             lock_retries: LockRetries::default(),
             purpose: RunPurpose::Apply,
+            invoked_action: None,
             redactor: None,
         }
     }
@@ -219,6 +222,21 @@ impl Run {
     #[must_use]
     pub fn with_review(self) -> Self {
         self.with_purpose(RunPurpose::Review)
+    }
+
+    /// Like [`Self::with_review`], but plans only the Terraform action at `address`. The plan has no changes if the
+    /// module does not define that action.
+    #[must_use]
+    pub fn invoke_only(self, address: String) -> Self {
+        Self { invoked_action: Some(address), ..self }.with_review()
+    }
+
+    /// Replaces the `apply` step that is due with a plan and its review.
+    pub fn review_first(&mut self) {
+        if self.stage == Stage::Step(StepKind::Apply) {
+            self.purpose = RunPurpose::Review;
+            self.stage = self.stage_after_setup();
+        }
     }
 
     /// Makes the run apply the plan in [`super::steps::PLAN_FILE`].
@@ -324,7 +342,13 @@ impl Run {
             return Action::Wait(LOCK_RETRY_DELAY * self.lock_retries.count.min(8));
         }
         match &self.stage {
-            Stage::Step(kind) => Action::Exec(steps::step(&self.binary, &self.task, *kind)),
+            Stage::Step(kind) => {
+                let mut step = steps::step(&self.binary, &self.task, *kind);
+                if let (StepKind::SavePlan, Some(address)) = (kind, &self.invoked_action) {
+                    step.argv.push(format!("-invoke={address}").into());
+                }
+                Action::Exec(step)
+            }
             Stage::RecreateWorkspace => Action::Exec(steps::step(&self.binary, &self.task, StepKind::WorkspaceNew)),
             Stage::StatePushed(rejection) => {
                 let rejection = rejection.clone();
@@ -408,7 +432,7 @@ impl Run {
                     Some(Plan { text: self.for_display(&stdout_text), has_changes: exit == Exit::Code(2) });
                 Stage::Finished(Ok(()))
             }
-            StepKind::SavePlan if ok => {
+            StepKind::SavePlan if ok || self.invoked_action.as_ref().is_some_and(|it| output.is_action_missing(it)) => {
                 let has_changes = exit == Exit::Code(2);
                 self.results.plan = Some(Plan { text: self.for_display(&stdout_text), has_changes });
                 if has_changes && self.purpose != RunPurpose::SavePlan {

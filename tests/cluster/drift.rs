@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::Value;
-use test_support::{Site, eventually};
+use test_support::{Site, eventually, until};
 
 const MODULE: &str = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { input = \"as configured\" }\n";
 
@@ -17,7 +17,13 @@ exec "$(command -v terraform || command -v tofu)" "$@"
 
 /// Three agents with one task that has been applied.
 fn applied(action: &str) -> Site {
+    applied_with(action, "", "")
+}
+
+/// `in_cluster` is added to the `cluster` block, and `options` to the task.
+fn applied_with(action: &str, in_cluster: &str, options: &str) -> Site {
     let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+    site.shape.in_cluster = String::from(in_cluster);
     let module = site.path().join("module");
     std::fs::create_dir_all(&module).unwrap();
     std::fs::write(module.join("main.tf"), MODULE).unwrap();
@@ -25,8 +31,8 @@ fn applied(action: &str) -> Site {
     std::fs::write(&program, WRAPPER).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     site.shape.more = format!(
-        "task {{\n  name = \"net\"\n  module = \"{}\"\n  drift {{ every = \"10s\" action = \"{action}\" }}\n}}\ndriver \
-         \"terraform\" {{\n  path = \"{}\"\n}}\n",
+        "task {{\n  name = \"net\"\n  module = \"{}\"\n  drift {{ every = \"10s\" action = \"{action}\" }}\n\
+         {options}}}\ndriver \"terraform\" {{\n  path = \"{}\"\n}}\n",
         module.display(),
         site.path().display()
     );
@@ -129,4 +135,26 @@ fn drift_is_corrected_if_configured() {
     assert!(String::from_utf8_lossy(&pulled.stdout).contains("as configured"));
     assert!(task(&site, 1).unwrap()["drift"]["found"].is_null());
     site.end();
+}
+
+#[test]
+fn a_run_interrupts_a_hanging_drift_check_which_is_repeated_later() {
+    for (in_cluster, options) in [("", ""), ("executors = \"members\"", "run_on { ids = [\"a3\"] }\n")] {
+        let site = applied_with("report", in_cluster, options);
+        let calls = || std::fs::read_to_string(site.path().join("calls")).unwrap();
+        let (gate, applies) = (site.path().join("gate"), calls().matches("apply").count());
+        std::fs::write(&gate, "").unwrap();
+        until("a check hangs", || calls().contains("waits"));
+        assert!(site.command(0, &["task", "run", "net"]).status.success());
+        until("the run finishes", || task(&site, 0).is_some_and(|task| task["events"][0]["trigger"] == "request"));
+        assert_eq!(calls().matches("apply").count(), applies + 1);
+        let after = task(&site, 0).unwrap();
+        assert!(after["events"].as_array().unwrap().iter().all(|event| event["outcome"] == "success"), "{after}");
+        assert!(after["holds"].is_null() && after["drift"]["error"].is_null(), "{after}");
+        std::fs::remove_file(&gate).unwrap();
+        until("the check is repeated", || {
+            task(&site, 0).is_some_and(|task| task["drift"]["checked"] != after["drift"]["checked"])
+        });
+        site.end();
+    }
 }

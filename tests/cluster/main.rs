@@ -14,6 +14,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
+mod actions;
 mod addresses;
 mod approval;
 mod auto_reload;
@@ -23,6 +24,7 @@ mod cli_failover;
 mod contacts;
 mod delegation;
 mod deploy;
+mod device;
 mod disk;
 mod drift;
 mod failover;
@@ -34,6 +36,7 @@ mod images;
 mod interrupted;
 mod late_success;
 mod leftovers;
+mod lost_resources;
 mod manual;
 mod module;
 mod notify;

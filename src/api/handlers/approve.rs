@@ -11,7 +11,7 @@ use super::call::{Call, LeaderContext};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::time::rfc3339;
-use crate::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
+use crate::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 
 /// Converts a plan to its response body.
 pub(crate) fn plan_body(plan: &PlanView) -> PlanBody {
@@ -21,7 +21,7 @@ pub(crate) fn plan_body(plan: &PlanView) -> PlanBody {
         agent: plan.agent.clone(),
         epoch: plan.epoch,
         trigger: plan.trigger.clone(),
-        summary: plan.summary.into(),
+        summary: PlanSummary { text: plan.summary_text(), ..plan.summary.into() },
         decision: plan.decision.as_ref().map(|decision| PlanDecision {
             approved: decision.approved,
             by: decision.by.clone(),

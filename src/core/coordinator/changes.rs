@@ -71,7 +71,7 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
             cx.state.check_decodable(&task)?;
             for change in &changes {
                 match change {
-                    HoldChange::Dismiss => super::workspaces::dismiss_holds(&task, cx.state),
+                    HoldChange::Dismiss => dismiss(&task, cx),
                     change => cx.state.change_holds(&task, change),
                 }
             }
@@ -89,6 +89,19 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
             unreachable!("other state machines handle these requests")
         }
+    }
+}
+
+/// Dismisses a task's holds, warnings and pending Terraform actions. A held task keeps its actions, because no run
+/// could repeat them during the hold.
+fn dismiss(task: &TaskName, cx: &mut Context<'_>) {
+    let state = &mut *cx.state;
+    let is_held = state.tasks.view().task_holds(task).iter().any(|hold| hold.blocks);
+    super::workspaces::dismiss_holds(task, state);
+    if !is_held && super::workspaces::take_actions(task, state).is_some() {
+        tracing::warn!(task = task.as_str(), "pending Terraform actions dismissed");
+        super::plans::delete_action_plan(task, state);
+        state.tasks.requests().repeat(task, state.time.moment());
     }
 }
 

@@ -47,6 +47,9 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
         if !is_preview(&queued.request) {
             cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
         }
+        if !speculation::is_requested(&queued.request, cx.state) {
+            cx.state.tasks.requests().interrupt_drift_check(&queued.task);
+        }
         if can_start(&queued, cx) {
             serve_or_queue(queued.caller, queued.request, cx);
         } else if queued.deadline <= cx.state.time.now.mono {

@@ -152,6 +152,14 @@ pub(super) fn delete_plan(task: &TaskName, state: &mut State) {
     }
 }
 
+/// Deletes a task's plan if it only repeats a Terraform action.
+pub(super) fn delete_action_plan(task: &TaskName, state: &mut State) {
+    if state.term.plan(task).is_some_and(|plan| plan.repeats_action()) {
+        delete_plan(task, state);
+        super::applied::forbid_skip(task, state);
+    }
+}
+
 /// Returns a task's plan if it is approved. `current_basis` has the requesting run's inputs and review settings, if
 /// known.
 pub(super) fn approved_plan(task: &TaskName, current_basis: Option<&PlanBasis>, state: &State) -> Option<ApprovedPlan> {

@@ -17,6 +17,7 @@ use crate::rules::Rule;
 use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
+use crate::workspace::actions::PendingActions;
 use crate::workspace::usage::Claim;
 
 /// Loads the stored locations and releases the holds for missing state. This leader may use a different backend, so its
@@ -63,7 +64,7 @@ fn workspace_record(task: &TaskName, state: &State) -> Workspace {
 pub(super) fn store_from_run(
     task: &TaskName,
     kind: RunKind,
-    reported: Workspace,
+    mut reported: Workspace,
     state: &mut State,
 ) -> Result<(), TaskName> {
     let mut stored = workspace_record(task, state);
@@ -73,6 +74,7 @@ pub(super) fn store_from_run(
     {
         return Err(owner.clone());
     }
+    reported.actions.keep_dismissals(&stored.actions);
     stored.usage.clone_from(&reported.usage);
     let is_read_only = matches!(kind, RunKind::Inspect | RunKind::DriftCheck | RunKind::Prepare);
     if is_read_only || stored == reported {
@@ -133,6 +135,15 @@ pub(super) fn dismiss_holds(task: &TaskName, state: &mut State) {
     state.change_holds(task, &HoldChange::Dismiss);
 }
 
+/// Removes and returns a task's pending Terraform actions, if it has any.
+pub(super) fn take_actions(task: &TaskName, state: &mut State) -> Option<PendingActions> {
+    let mut workspace = Workspace::clone(state.term.workspaces.get(task).filter(|it| !it.actions.is_empty())?);
+    let actions = workspace.actions.clone();
+    workspace.actions.dismiss();
+    store(task, workspace, state);
+    Some(actions)
+}
+
 /// Clears a task's state location, so that its next run proceeds with whatever the backend contains.
 fn clear_location(task: &TaskName, state: &mut State) {
     if !stores_state_locations(state) || state.term.is_undecodable(task) {
@@ -144,10 +155,15 @@ fn clear_location(task: &TaskName, state: &mut State) {
 }
 
 /// Clears the location of a deleted or moved state. The destination task `successor` inherits the expected state
-/// version.
+/// version and the pending actions.
 pub(super) fn record_state_deleted(previous: &TaskName, successor: Option<&TaskName>, state: &mut State) {
     let version = state.term.workspaces.get(previous).and_then(|workspace| workspace.version().cloned());
     clear_location(previous, state);
+    if let Some((actions, successor)) = take_actions(previous, state).zip(successor) {
+        let mut workspace = workspace_record(successor, state);
+        workspace.actions.inherit(&actions, previous, successor);
+        store(successor, workspace, state);
+    }
     if let Some((successor, workspace)) =
         successor.and_then(|successor| Some((successor, state.term.workspaces.get(successor)?)))
     {

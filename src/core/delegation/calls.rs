@@ -118,7 +118,7 @@ impl std::convert::From<WireOutcome> for Outcome {
             WireOutcome::Drifted(text) => Self::Drifted(text),
             WireOutcome::Failure(text) => Self::Failure(text),
             WireOutcome::Interrupted(text) => Self::Interrupted(text),
-            WireOutcome::Cancelled(text) => Self::Cancelled(text),
+            WireOutcome::Cancelled(text) => Self::from_cancellation(text),
             WireOutcome::TimedOut(text) => Self::TimedOut(text),
         }
     }

@@ -125,3 +125,17 @@ fn a_plan_is_counted_as_terraform_counts_and_its_secrets_are_not_shown() {
     assert_eq!(ChangeSummary { outputs: 1, ..ChangeSummary::default() }.to_string(), "+0 ~0 -0, 1 output");
     assert!(TerraformPlan::from_json("Error: no").is_err());
 }
+
+#[test]
+fn an_approval_covers_the_arguments_of_actions_and_hides_sensitive_ones() {
+    let plan = |device: &str| {
+        let values = json!({"device": device, "key": "hunter2"});
+        let action = json!({"address": "action.a.b", "config_values": values, "config_sensitive": {"key": true}});
+        read(&json!({"action_invocations": [action]})).redacted()
+    };
+    let stored = plan("fw1").to_stored(usize::MAX);
+    assert!(stored.contains("fw1") && !stored.contains("hunter2"), "{stored}");
+    let approved = TerraformPlan::from_json(stored).unwrap().digest(Strictness::Values);
+    assert_eq!(["fw1", "fw2"].map(|it| plan(it).matches(approved, Strictness::Values)), [true, false]);
+    assert!(plan("fw1").to_stored(0).contains("action.a.b"));
+}

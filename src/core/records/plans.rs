@@ -19,6 +19,7 @@ use crate::definition::Fingerprint;
 use crate::definition::review::ReviewSettings;
 use crate::parts::{Manifest, PartSet};
 use crate::plan::TerraformPlan;
+use crate::plan::actions::{Invocation, summary_text};
 pub use crate::task::resource_changes::ChangeSummary;
 use crate::task::resource_changes::ResourceChange;
 use crate::task::{Obstacle, ObstacleKind, RunId, TaskName};
@@ -65,6 +66,11 @@ impl PlanRecord {
         TerraformPlan::from_json(&self.changes).unwrap_or_default().changes()
     }
 
+    /// Returns the planned Terraform actions, with secrets redacted.
+    pub fn invocations(&self) -> Vec<Invocation> {
+        TerraformPlan::from_json(&self.changes).unwrap_or_default().action_invocations
+    }
+
     /// Returns the parts of a large plan file.
     pub fn parts(&self) -> Option<PartSet> {
         Manifest::decode(&self.file).map(|manifest| manifest.parts)
@@ -80,6 +86,7 @@ impl PlanRecord {
             epoch: self.epoch,
             trigger: self.trigger.clone(),
             summary: self.summary(),
+            action_count: self.invocations().len(),
             decision: decision.filter(|decision| decision.plan == id),
         }
     }
@@ -132,17 +139,29 @@ pub struct PlanView {
     pub trigger: String,
     /// A summary of the planned changes.
     pub summary: ChangeSummary,
+    /// The number of Terraform actions that the plan invokes.
+    pub action_count: usize,
     /// The approval or rejection, or `None` while the plan is pending.
     pub decision: Option<ApprovalDecision>,
 }
 
 impl PlanView {
+    /// Summarizes the changes and actions, as in `+1 ~0 -0, 1 action`.
+    pub fn summary_text(&self) -> String {
+        summary_text(self.summary, self.action_count)
+    }
+
+    /// Whether the plan only invokes an action that an earlier apply left incomplete.
+    pub fn repeats_action(&self) -> bool {
+        self.action_count > 0 && (self.summary.add, self.summary.change, self.summary.destroy) == (0, 0, 0)
+    }
+
     /// Returns the obstacle that the plan imposes on its task, or `None` if it is approved.
     pub fn obstacle(&self, task: &str, basis: Option<&PlanBasis>) -> Option<Obstacle> {
-        let summary = self.summary;
+        let summary = self.summary_text();
         // If the task's settings require no approval, the plan was stopped for changes that its inputs do not explain.
         let is_first_run_plan =
-            basis.is_some_and(|it| it.plan == self.id && !it.review.approval.is_required(summary.destroy));
+            basis.is_some_and(|it| it.plan == self.id && !it.review.approval.is_required(self.summary.destroy));
         match &self.decision {
             None if is_first_run_plan => Some(ObstacleKind::Approval.cleared_by(
                 format!("quorate task approve {task}"),

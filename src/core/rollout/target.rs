@@ -4,7 +4,7 @@
 //! the journal which runs hold a target and when it was last used.
 //!
 //! A task acquires all its targets at once, and never overtakes a task that has waited longer for the same target. This
-//! prevents both deadlock and starvation.
+//! prevents both deadlock and starvation. Only drift checks can be overtaken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,6 +40,8 @@ pub enum TargetWait {
 /// A task's sort key in a queue. The lowest goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitingSince {
+    /// Whether the run is a drift check, which goes after all other runs.
+    pub is_drift_check: bool,
     /// When the run became due, on the `Now::mono` clock. After a failover, this is the same for all tasks.
     pub due_at: Duration,
     /// The stored time of the task's oldest unapplied change, in Unix microseconds, or `i64::MAX` if there is none.
@@ -164,6 +166,21 @@ impl Targets {
             .iter()
             .filter_map(|name| Some((self.usage.get(name)?.wait_reason(task, *limits.get(name)?, now)?, name)))
             .max()
+    }
+
+    /// Returns the next task for each of a run's targets that would be available without that run.
+    pub fn blocked_by(
+        &self,
+        run: RunId,
+        limits: &BTreeMap<String, Target>,
+        now: Duration,
+    ) -> impl Iterator<Item = &TaskName> {
+        self.held.get(&run).into_iter().flatten().filter_map(move |name| {
+            let (target, limits) = (self.usage.get(name)?, *limits.get(name)?);
+            let (_, task) = target.queue.first()?;
+            let is_full = target.holders.len() >= usize::from(limits.max_parallel);
+            (is_full && target.cooldown_until(limits, now).is_none()).then_some(task)
+        })
     }
 
     /// Has all targets reevaluated, because their limits changed.

@@ -333,6 +333,12 @@ impl Assigner {
         self.choose(task, run_on, |_| 0, now)
     }
 
+    /// Whether a member may receive a task's next run, but has no free capacity.
+    pub(super) fn is_full_candidate(&self, task: &str, run_on: &RunOn, member: &MemberId, now: Duration) -> bool {
+        self.members.get(member).is_some_and(|it| it.executor.capacity <= self.used_capacity(member, now))
+            && self.candidates(task, run_on, now).is_ok_and(|ids| ids.contains(&member))
+    }
+
     /// Returns the members that may receive a task's next run, regardless of load. The list is never empty.
     fn candidates(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<Vec<&MemberId>, NoExecutor> {
         let matching = self.members.iter().filter(|(id, it)| run_on.allows(id, &it.executor.labels));

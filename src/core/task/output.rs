@@ -27,6 +27,8 @@ use crate::workspace::Workspace;
 pub enum TaskOutput {
     /// Start this attempt now, under the lease of its epoch, and report its result once to `handle_run_finished`.
     Start(StartAttempt),
+    /// Stop this drift check, because it delays another run.
+    Preempt(RunId),
     /// The result of `reports` has changed.
     ReportsChanged,
     /// The stored history of this task has changed.
@@ -337,6 +339,12 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Returns the outcome of an attempt that was stopped on request. A drift check that the leader stopped for another
+    /// run is only interrupted, so it leaves the task in sync.
+    pub fn from_cancellation(reason: String) -> Self {
+        if reason == super::preemption::REASON { Self::Interrupted(reason) } else { Self::Cancelled(reason) }
+    }
+
     /// Returns the result and error of a run whose last attempt had this outcome.
     pub fn result(&self) -> (RunResult, Option<String>) {
         match self.clone() {

@@ -144,7 +144,8 @@ impl Scheduler {
         {
             let out_of_sync_since =
                 task_state.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
-            self.targets.join_queue(task_state.name(), targets, WaitingSince { due_at, out_of_sync_since })
+            let since = WaitingSince { is_drift_check: kind == RunKind::DriftCheck, due_at, out_of_sync_since };
+            self.targets.join_queue(task_state.name(), targets, since)
         } else {
             self.targets.leave_queue(task_state.name())
         }

@@ -435,6 +435,11 @@ impl TaskState {
         }
     }
 
+    /// Whether the run that is due is a drift check.
+    pub(super) fn is_drift_check_due(&self) -> bool {
+        matches!(self.due_run(), Some((RunKind::DriftCheck, _)))
+    }
+
     /// Returns the obstacles that block this kind of run and are not bypassed by a pending request.
     pub(super) fn blocking_obstacles(&self, run: RunKind) -> impl Iterator<Item = &Obstacle> {
         // A plan-only run ignores windows, so that operators can approve during the day what is applied at night.

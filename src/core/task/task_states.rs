@@ -15,7 +15,7 @@ use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::task_state::{Moment, Run, TaskState};
-use crate::task::{NoExecutor, RunId, SavedHistory, TaskError, TaskList, TaskName};
+use crate::task::{NoExecutor, RunId, RunKind, SavedHistory, TaskError, TaskList, TaskName};
 
 /// Identifies a task's in-memory state. IDs sort in configuration order, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,9 +32,10 @@ impl TaskStateId {
 }
 
 /// A task's position in the ready queue. Tasks whose latest run was interrupted go first, because that run may be
-/// partially applied. After that, tasks are ordered by due time, then by configuration order.
+/// partially applied. After that, tasks are ordered by due time, then by configuration order. Drift checks go last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadyQueueKey {
+    is_drift_check: bool,
     is_uninterrupted: bool,
     since: Duration,
     pub(super) id: TaskStateId,
@@ -297,6 +298,11 @@ impl TaskStates {
         self.indexes.one_off_tasks.iter().copied()
     }
 
+    /// Returns the tasks whose drift check is in progress.
+    pub(super) fn drift_check_ids(&self) -> impl Iterator<Item = TaskStateId> {
+        self.indexes.drift_checks.iter().copied()
+    }
+
     /// Returns the tasks that exist only for a one-off run.
     pub(super) fn hidden(&self) -> impl Iterator<Item = &TaskState> {
         self.indexes.hidden_tasks.iter().map(|id| &self[*id])
@@ -451,6 +457,7 @@ impl IndexMut<TaskStateId> for TaskStates {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct IndexKeys {
     run: Option<RunId>,
+    run_kind: Option<RunKind>,
     uses_capacity: bool,
     has_one_off: bool,
     is_hidden: bool,
@@ -465,6 +472,7 @@ impl IndexKeys {
         let is_uninterrupted = !task_state.history.latest().is_some_and(RunEvent::is_interrupted);
         Self {
             run: task_state.run.as_ref().map(|run| run.id),
+            run_kind: task_state.run.as_ref().map(|run| run.kind),
             uses_capacity: task_state.is_started() && !task_state.is_speculative(),
             has_one_off: task_state.one_off_run().is_some(),
             is_hidden: task_state.definition.is_hidden(),
@@ -476,7 +484,12 @@ impl IndexKeys {
                 .chain(task_state.next_obstacle_change)
                 .chain(task_state.next_pass_at)
                 .min(),
-            ready_key: task_state.ready_since().map(|since| ReadyQueueKey { is_uninterrupted, since, id }),
+            ready_key: task_state.ready_since().map(|since| ReadyQueueKey {
+                is_drift_check: task_state.is_drift_check_due(),
+                is_uninterrupted,
+                since,
+                id,
+            }),
             waits_for_capacity: task_state.one_off.is_none()
                 && matches!(task_state.no_executor_reason, Some(NoExecutor::AtCapacity(_))),
         }
@@ -488,6 +501,7 @@ impl IndexKeys {
 struct Indexes {
     runs: BTreeMap<RunId, TaskStateId>,
     running_count: usize,
+    drift_checks: BTreeSet<TaskStateId>,
     one_off_tasks: BTreeSet<TaskStateId>,
     hidden_tasks: BTreeSet<TaskStateId>,
     timers: BTreeSet<(Timer, TaskStateId)>,
@@ -501,6 +515,7 @@ impl Indexes {
     fn add(&mut self, id: TaskStateId, keys: IndexKeys) {
         self.runs.extend(keys.run.map(|run| (run, id)));
         self.running_count += usize::from(keys.uses_capacity);
+        self.drift_checks.extend((keys.run_kind == Some(RunKind::DriftCheck)).then_some(id));
         self.one_off_tasks.extend(keys.has_one_off.then_some(id));
         self.hidden_tasks.extend(keys.is_hidden.then_some(id));
         self.timers.extend(keys.timer.map(|timer| (timer, id)));
@@ -513,6 +528,7 @@ impl Indexes {
 
     fn remove(&mut self, id: TaskStateId, keys: IndexKeys) {
         self.running_count -= usize::from(keys.uses_capacity);
+        self.drift_checks.remove(&id);
         self.one_off_tasks.remove(&id);
         self.hidden_tasks.remove(&id);
         if let Some(run) = keys.run {

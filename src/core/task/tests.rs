@@ -84,6 +84,7 @@ struct World {
     tasks: Tasks,
     now: Moment,
     starts: Vec<StartAttempt>,
+    preempted: Vec<RunId>,
     logs: Vec<Log>,
     served: Vec<(u64, Option<String>)>,
     changes: usize,
@@ -105,6 +106,7 @@ impl World {
                 wall: DateTime::from_timestamp(1_793_491_200, 0).unwrap().with_timezone(&Local),
             },
             starts: Vec::new(),
+            preempted: Vec::new(),
             logs: Vec::new(),
             served: Vec::new(),
             changes: 0,
@@ -205,6 +207,7 @@ impl World {
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 TaskOutput::Start(start) => self.starts.push(start),
+                TaskOutput::Preempt(run) => self.preempted.push(run),
                 TaskOutput::ReportsChanged
                 | TaskOutput::HistoryChanged(_)
                 | TaskOutput::OneOffFinished { .. }

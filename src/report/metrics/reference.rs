@@ -119,6 +119,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         epoch: 1,
         trigger: String::new(),
         summary: ChangeSummary::default(),
+        action_count: 0,
         decision: None,
     };
     let tasks = TasksSnapshot {

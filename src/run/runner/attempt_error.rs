@@ -25,7 +25,7 @@ impl From<AttemptError> for Outcome {
         match attempt_error {
             AttemptError::Interrupted(reason) | AttemptError::GuardianLost(reason) => Self::Interrupted(reason),
             AttemptError::Failed(error) => Self::Failure(error),
-            AttemptError::Cancelled(cancelled_by) => Self::Cancelled(cancelled_by),
+            AttemptError::Cancelled(cancelled_by) => Self::from_cancellation(cancelled_by),
             AttemptError::TimedOut(text) => Self::TimedOut(text),
         }
     }

@@ -139,7 +139,9 @@ impl Mask {
     fn redact_json(&self, value: &Value, is_data: bool) -> Value {
         let redact_field = |(key, value): (&String, &Value)| match key.as_str() {
             _ if is_data => (self.redact_text(key), self.redact_json(value, true)),
-            "before" | "after" | "after_unknown" | "index" => (key.clone(), self.redact_json(value, true)),
+            "before" | "after" | "after_unknown" | "index" | "config_values" | "config_unknown" => {
+                (key.clone(), self.redact_json(value, true))
+            }
             "actions" if value.is_array() => (key.clone(), value.clone()),
             _ => (key.clone(), self.redact_json(value, false)),
         };

@@ -9,6 +9,7 @@ use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::revision::TerraformCli;
 use quorate_terraform::{SelectedBackend, initialized, workspace};
 
+use super::actions::ActionTracker;
 use super::attempt_error::{AttemptError, blocking};
 use super::fingerprint::{InputHasher, module_inputs};
 use super::first_run::{self, FirstRunCheck};
@@ -80,6 +81,7 @@ impl<'a> ModuleRun<'a> {
             handlers,
             is_initialized,
             has_lost_apply: false.into(),
+            effects: std::sync::Mutex::default(),
             record: StateRecord::new(run.start),
         })
     }
@@ -166,18 +168,22 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(ManualRunner { steps, migration }.run(manual_run)).await?;
             return Ok((outcome, Some(OneOffResult::Manual(result))));
         }
+        let actions = ActionTracker(steps.workspace);
+        if start.kind.applies() {
+            actions.load().await?;
+        }
         let is_reviewed = quorate_core::attempt::is_reviewed(start, deployment_role) || steps.first_run.is_some();
         let outcome = if is_reviewed {
             Box::pin(steps.run_reviewed(migration, saved_plan)).await
         } else {
             steps.run(migration, start.kind, None).await
         };
-        if is_reviewed || deployment_role.is_some() || start.kind == RunKind::DriftCheck {
+        if start.kind.applies() || deployment_role.is_some() || start.kind == RunKind::DriftCheck {
             steps.review.remove_plan().await;
         }
         if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {
             first_run::record_applied(steps.workspace).await;
         }
-        outcome
+        outcome.map_err(|error| actions.explain(error))
     }
 }

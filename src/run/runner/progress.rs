@@ -11,6 +11,7 @@ use quorate_core::task::TaskName;
 use quorate_core::task::report::RunProgress;
 use quorate_guardian::Stream;
 use quorate_terraform::StepKind;
+use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::events::{self, ApplyProgress, LineSplitter};
 use tracing::info;
 
@@ -74,6 +75,7 @@ pub(super) struct OutputListener<'a> {
     logs_output: bool,
     lines: [LineSplitter; 2],
     changes: ApplyProgress,
+    effects: ApplyEffects,
     /// When the step finished planning, by `Now::mono`.
     planned_at: Option<Duration>,
     progress: &'a ProgressTable,
@@ -104,6 +106,7 @@ impl<'a> OutputListener<'a> {
             logs_output,
             lines,
             changes,
+            effects: ApplyEffects::default(),
             planned_at,
             progress,
             mask,
@@ -135,6 +138,7 @@ impl<'a> OutputListener<'a> {
         let stream_index = usize::from(stream == Stream::Stderr);
         if lost_bytes > 0 {
             self.lines[stream_index].skip();
+            self.effects.handle_gap();
         }
         let lines = self.lines[stream_index].split(bytes);
         self.handle_lines(stream, lines);
@@ -145,12 +149,13 @@ impl<'a> OutputListener<'a> {
         self.planned_at
     }
 
-    /// Flushes any incomplete last line after the step has finished.
-    pub(super) fn finish(mut self) {
+    /// Flushes any incomplete last line after the step has finished. Returns the effects of an apply.
+    pub(super) fn finish(mut self) -> ApplyEffects {
         for (stream, stream_index) in [(Stream::Stdout, 0), (Stream::Stderr, 1)] {
             let last_lines = self.lines[stream_index].split(b"\n");
             self.handle_lines(stream, last_lines);
         }
+        std::mem::take(&mut self.effects)
     }
 
     fn handle_lines(&mut self, stream: Stream, lines: Vec<Vec<u8>>) {
@@ -160,6 +165,11 @@ impl<'a> OutputListener<'a> {
             has_progressed |= is_events && self.changes.handle_line(&line);
             if let Some(resources) = self.resources.filter(|_| is_events) {
                 resources.with_collector(|it| it.handle_event(&line));
+            }
+            if is_events {
+                self.effects.handle_event(&line);
+            } else if !self.has_json_events {
+                self.effects.handle_text(&String::from_utf8_lossy(&line));
             }
             if self.logs_output {
                 let line = String::from_utf8_lossy(&line);

@@ -8,6 +8,7 @@ use quorate_base::runtime;
 use quorate_core::attempt::{self, PlanSource, SAVED_BYTES_MAX, SavedPlan, StalePlanReason, Verdict};
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::plan::TerraformPlan;
+use quorate_core::plan::actions::summary_text;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{CONTENT_MAX, StateResponse, UNSPLIT_MAX};
@@ -191,13 +192,18 @@ impl PlanReview<'_> {
         let (task, mut text) = (&self.run.start.task, plan.map(|plan| plan.text.clone()).unwrap_or_default());
         let parsed_plan = read_plan(&json)?;
         self.run_policy(json).await?;
-        let summary = parsed_plan.summary();
-        self.run.resources.with_collector(|it| it.handle_plan(parsed_plan.changes()));
+        let counts = parsed_plan.summary();
+        let summary = summary_text(counts, parsed_plan.action_invocations.len());
+        // A repeated action follows the run's own plan, which has the resource changes that a deployment showed.
+        let repeats_action = parsed_plan.action_invocations.iter().any(|it| it.resource().is_none());
+        if !repeats_action {
+            self.run.resources.with_collector(|it| it.handle_plan(parsed_plan.changes()));
+        }
         match Verdict::evaluate(
             self.run.start,
-            self.run.deployment_role(),
+            self.run.deployment_role().filter(|_| !repeats_action),
             &text,
-            summary.destroy,
+            counts.destroy,
             approval_reason.is_some(),
         ) {
             Verdict::Apply => {
@@ -231,7 +237,7 @@ impl PlanReview<'_> {
             epoch: self.run.start.epoch.0,
             created_at_micros: clock::utc().timestamp_micros(),
             trigger: self.run.start.trigger.as_str().to_owned(),
-            counts: [summary.add, summary.change, summary.destroy, summary.outputs],
+            counts: [counts.add, counts.change, counts.destroy, counts.outputs],
             fingerprint: self.run.wait_for(self.hasher.fingerprint()).await?,
             text,
             changes,

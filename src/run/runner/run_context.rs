@@ -108,7 +108,7 @@ impl RunContext<'_> {
     /// Creates a spawn request with the run's user, limits and grace period.
     pub(super) fn spawn_request(&self, argv: impl IntoIterator<Item = impl Into<OsString>>, dir: &Path) -> Spawn {
         let mut spawn = Spawn::new(RunKey::new(self.start.run_name.as_str(), self.start.run.uuid()), argv, dir);
-        spawn.second_interrupt = self.start.kind == RunKind::Inspect;
+        spawn.second_interrupt = matches!(self.start.kind, RunKind::Inspect | RunKind::DriftCheck);
         spawn.launch = self.secrets.launch();
         spawn.grace = self.start.spec.grace;
         spawn.has_successor = self.authority.delegated_leases.has_other_agents();

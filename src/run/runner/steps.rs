@@ -1,18 +1,22 @@
 //! Executes the steps that [`quorate_terraform::Run`] selects, from `init` to the handlers.
 
+use std::sync::PoisonError;
+
 use quorate_core::attempt::{self, PlanSource, SavedPlan};
 use quorate_core::coordinator::{OneOffResult, Plan};
+use quorate_core::plan::actions::Invocation;
 use quorate_core::revision::DeploymentRunKind;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::drift::PlanInputs;
 use quorate_terraform::{Action, StepKind, initialized};
 use tracing::{debug, warn};
 
+use super::actions::ActionTracker;
 use super::attempt_error::AttemptError;
 use super::fingerprint::InputHasher;
 use super::first_run::{FirstRunCheck, Verdict};
 use super::last_planner;
-use super::review::{PlanReview, ReviewDecision};
+use super::review::{PlanReview, ReviewDecision, read_plan};
 use super::state::location::StateLocation;
 use super::state::migration::{Migration, StateMigration};
 use super::working_dir::{WorkingDir, exit_of};
@@ -79,33 +83,8 @@ impl Steps<'_> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
         last_planner::record(run).await?;
         let mut steps = self.build_steps(migration, kind, plan_source).await?;
-        let (mut json, mut pending_approval) = (Vec::new(), None);
+        let mut pending_approval = Box::pin(self.advance(&mut steps, migration, plan_source)).await?;
         let location = StateLocation(self.migrator);
-        loop {
-            match steps.next() {
-                Action::Done(Ok(())) => break,
-                Action::Done(Err(error)) => return Err(AttemptError::failed(error)),
-                Action::MarkInitialized => {
-                    if let Err(error) = initialized::mark_initialized(run.dir(), &workspace.binary) {
-                        debug!(task = task.as_str(), %error, "the next run will initialize again");
-                    }
-                }
-                Action::StatePushed(rejection) => self.migrator.finish_push(migration, rejection).await?,
-                Action::Wait(delay) => {
-                    debug!(task = task.as_str(), "waiting for another task to create its workspace");
-                    run.sleep(delay).await?;
-                }
-                Action::Review => {
-                    pending_approval = self.review_plan(&mut steps, std::mem::take(&mut json), plan_source).await?;
-                }
-                Action::Exec(step) => {
-                    if !step.kind.is_setup() {
-                        Box::pin(location.record(migration)).await?;
-                    }
-                    self.exec(&mut steps, step, &mut json).await?;
-                }
-            }
-        }
         workspace.verify_or_store_revision().await?;
         Box::pin(location.record(migration)).await?;
         if steps.plan().is_some_and(|plan| !plan.has_changes) {
@@ -118,6 +97,10 @@ impl Steps<'_> {
             if !migration.uses_copy {
                 Box::pin(self.review.save_plan(plan)).await?;
             }
+        }
+        let actions = ActionTracker(workspace);
+        if kind.applies() && pending_approval.is_none() && actions.first().is_some() {
+            pending_approval = Box::pin(self.repeat_actions(migration, plan_source)).await?;
         }
         if kind.applies() && pending_approval.is_none() {
             workspace.call_handlers().await?;
@@ -137,8 +120,99 @@ impl Steps<'_> {
             }
             (None, None) => Outcome::Success,
         };
-        let plan = steps.plan().map(|plan| Plan { changes_present: plan.has_changes, text: plan.text.clone() });
+        let plan = steps.plan().map(|plan| match actions.warning() {
+            Some(warning) => Plan { changes_present: true, text: format!("{}\n\n{warning}", plan.text) },
+            None => Plan { changes_present: plan.has_changes, text: plan.text.clone() },
+        });
         Ok((outcome, plan.map(OneOffResult::Plan)))
+    }
+
+    /// Executes `steps` until they finish. Returns a description if their plan needs approval.
+    async fn advance(
+        &self,
+        steps: &mut quorate_terraform::Run,
+        migration: Migration,
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<Option<String>, AttemptError> {
+        let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
+        let (mut json, mut planned_actions, mut pending_approval) = (Vec::new(), None, None);
+        loop {
+            match steps.next() {
+                Action::Done(Ok(())) => return Ok(pending_approval),
+                Action::Done(Err(error)) => return Err(AttemptError::failed(error)),
+                Action::MarkInitialized => {
+                    if let Err(error) = initialized::mark_initialized(run.dir(), &workspace.binary) {
+                        debug!(task = task.as_str(), %error, "the next run will initialize again");
+                    }
+                }
+                Action::StatePushed(rejection) => self.migrator.finish_push(migration, rejection).await?,
+                Action::Wait(delay) => {
+                    debug!(task = task.as_str(), "waiting for another task to create its workspace");
+                    run.sleep(delay).await?;
+                }
+                Action::Review => {
+                    planned_actions = Some(read_plan(&json)?.action_invocations);
+                    pending_approval = self.review_plan(steps, std::mem::take(&mut json), plan_source).await?;
+                }
+                // The planned actions must be stored before anything changes.
+                Action::Exec(step) if step.kind == StepKind::Apply && ActionTracker(workspace).is_needed().await => {
+                    steps.review_first();
+                }
+                Action::Exec(step) => {
+                    if !step.kind.is_setup() {
+                        Box::pin(StateLocation(self.migrator).record(migration)).await?;
+                    }
+                    if step.kind == StepKind::ApplyPlan && planned_actions.is_none() {
+                        planned_actions = Some(Box::pin(self.approved_actions(plan_source)).await?);
+                    }
+                    self.exec(steps, step, planned_actions.as_deref().unwrap_or_default(), &mut json).await?;
+                }
+            }
+        }
+    }
+
+    /// Invokes the Terraform actions that earlier applies left incomplete. Terraform accepts only one per plan. Returns a
+    /// description if such a plan needs approval.
+    async fn repeat_actions(
+        &self,
+        migration: Migration,
+        plan_source: Option<PlanSource<'_>>,
+    ) -> Result<Option<String>, AttemptError> {
+        let (run, actions) = (self.workspace.run, ActionTracker(self.workspace));
+        if plan_source.is_some() {
+            self.review.delete_stored_plan().await;
+        }
+        actions.store().await?;
+        let has_triggers = actions.is_needed().await;
+        while let Some(address) = actions.first() {
+            let name = run.mask().redact_text(&address);
+            let mut steps = self.workspace.steps(false, migration.uses_copy).invoke_only(address.clone());
+            if has_triggers {
+                run.log_message(&format!("repeating {name}, which did not complete in an earlier attempt"));
+                if let Some(text) = self.advance(&mut steps, migration, None).await? {
+                    return Ok(Some(text));
+                }
+            }
+            if !steps.plan().is_some_and(|plan| plan.has_changes) {
+                run.log_message(&format!("skipping {name}, which was removed from the module"));
+                *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner) = Some(0);
+            }
+            actions.remove(&address).await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the actions of the approved plan. Prefers the plan file, because the stored addresses may be redacted.
+    async fn approved_actions(&self, plan_source: Option<PlanSource<'_>>) -> Result<Vec<Invocation>, AttemptError> {
+        let (workspace, mut json) = (self.workspace, Vec::new());
+        let Some(PlanSource::Approved(plan) | PlanSource::ApprovedWithoutState(plan)) = plan_source else {
+            return Ok(Vec::new());
+        };
+        if ActionTracker(workspace).is_needed().await {
+            let step = quorate_terraform::steps::step(&workspace.binary, &workspace.run.start.task, StepKind::ShowPlan);
+            workspace.step(step, &workspace.env, &mut json).await?;
+        }
+        Ok(read_plan(&json).map_or_else(|_| plan.invocations(), |plan| plan.action_invocations))
     }
 
     /// Checks a deployment's plan against the policy, so that a rejected revision does not replace a working one.
@@ -205,6 +279,12 @@ impl Steps<'_> {
         Ok(match kind {
             RunKind::Apply | RunKind::FirstApply => match plan_source {
                 None => steps,
+                Some(PlanSource::Replan(plan))
+                    if plan.view(None).repeats_action()
+                        && let Some(address) = ActionTracker(workspace).first() =>
+                {
+                    steps.invoke_only(address)
+                }
                 Some(PlanSource::New | PlanSource::Replan(_)) => steps.with_review(),
                 Some(PlanSource::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),
                 Some(PlanSource::Approved(_) | PlanSource::ApprovedWithoutState(_)) => steps.with_approved_plan(),
@@ -220,16 +300,21 @@ impl Steps<'_> {
         })
     }
 
-    /// Runs one step and passes its result to `steps`.
+    /// Runs one step and passes its result to `steps`. `planned_actions` are the actions of the saved plan.
     async fn exec(
         &self,
         steps: &mut quorate_terraform::Run,
         step: quorate_terraform::Step,
+        planned_actions: &[Invocation],
         json: &mut Vec<u8>,
     ) -> Result<(), AttemptError> {
         let prints_json = step.kind == StepKind::ShowPlan;
         let prints_plan = matches!(step.kind, StepKind::Plan | StepKind::SavePlan) && !step.emits_events;
-        let mut result = self.workspace.step(step, &self.workspace.env, json).await?;
+        let mut result = if step.kind == StepKind::ApplyPlan && !planned_actions.is_empty() {
+            Box::pin(ActionTracker(self.workspace).apply(step, planned_actions)).await?
+        } else {
+            self.workspace.step(step, &self.workspace.env, json).await?
+        };
         if prints_plan && result.is_truncated {
             result.stdout.extend_from_slice(TRUNCATION_WARNING.as_bytes());
         }

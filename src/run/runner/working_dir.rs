@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::runtime;
 use quorate_core::plan::filter::PlanFilter;
@@ -12,6 +12,7 @@ use quorate_core::state::CONTENT_MAX;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::task::RunKind;
 use quorate_guardian::{Exit, Spawn, Stream};
+use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::{LinkedCodeSnapshot, Providers, TerraformCli};
 use quorate_terraform::{SelectedBackend, StepKind, initialized, last_backend};
@@ -46,6 +47,8 @@ pub(super) struct WorkingDir<'a> {
     pub(super) is_initialized: bool,
     /// Whether an apply was killed, so the state may be missing resources that it created.
     pub(super) has_lost_apply: AtomicBool,
+    /// What the latest apply process reported.
+    pub(super) effects: Mutex<ApplyEffects>,
     pub(super) record: StateRecord,
 }
 
@@ -53,6 +56,11 @@ impl WorkingDir<'_> {
     /// Whether the cluster stores the state.
     pub(super) fn has_cluster_state(&self) -> bool {
         self.cluster_state.is_some()
+    }
+
+    /// Returns what the latest apply process reported.
+    pub(super) fn effects(&self) -> MutexGuard<'_, ApplyEffects> {
+        self.effects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the state machine that selects the steps. With `uses_copy`, they use a local copy of the state.
@@ -331,18 +339,21 @@ impl WorkingDir<'_> {
             run.exec(spawn, output_kind, &mut |stream, bytes, lost_bytes| listener.handle(stream, bytes, lost_bytes))
                 .await
         };
-        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
-            self.has_lost_apply.store(run.was_killed.load(Ordering::Relaxed), Ordering::Relaxed);
-        }
         if let Some(planned_at) = listener.planned_at() {
             span.add_child("plan", planned_at);
         }
         // Exit code 2 of `plan` means that there are changes.
         end_span(span, &result, if kind.as_str() == "plan" { &[0, 2] } else { &[0] });
-        let result = result?;
-        listener.finish();
+        let mut effects = listener.finish();
+        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
+            self.has_lost_apply.store(run.was_killed.load(Ordering::Relaxed), Ordering::Relaxed);
+            if matches!(result, Err(AttemptError::GuardianLost(_))) {
+                effects.handle_gap();
+            }
+            *self.effects() = effects;
+        }
         drop(init_lock);
-        result.error_if_stopped()
+        result?.error_if_stopped()
     }
 
     /// Runs a process whose output is not logged, such as `show -json` (`is_plan`) or `state pull`. `output` receives

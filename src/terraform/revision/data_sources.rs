@@ -8,13 +8,12 @@ use std::path::Path;
 use quorate_core::revision::RevisionContent;
 use serde_json::Value;
 
-use super::installed::InstalledModules;
 use super::manifest::Manifest;
 use super::pack::ModuleArchive;
 use super::tree::Kind;
-use crate::directory::Directory;
+use super::{TerraformCli, scan};
 use crate::hcl::reader;
-use crate::initialized::{configuration_files, is_configuration};
+use crate::initialized::is_configuration;
 
 /// The common data sources that only compute a result from their arguments or from local files.
 const LOCAL_DATA_SOURCES: [&str; 11] = [
@@ -54,16 +53,7 @@ pub fn stored_modules_query_server(content: &RevisionContent) -> Option<bool> {
 
 /// Whether a module installed in a task directory may query a server. Blocks on disk I/O.
 pub fn installed_modules_query_server(dir: &Path) -> bool {
-    let modules = Directory::open_existing(&dir.join(".terraform/modules")).ok();
-    let Some(manifest) = modules.and_then(|modules| InstalledModules::new(modules).manifest().ok()) else {
-        return true;
-    };
-    manifest.modules.iter().any(|module| {
-        let files = Directory::open_following_symlink(&dir.join(&module.dir))
-            .ok()
-            .and_then(|module| configuration_files(&module).ok());
-        files.is_none_or(|files| files.iter().any(|(name, content)| queries_server(name, content)))
-    })
+    scan::may_match(dir, &TerraformCli::default(), queries_server)
 }
 
 /// Whether one configuration file has a data source that is not known to be local.

@@ -48,6 +48,15 @@ impl StepOutput<'_> {
         markers.iter().any(|marker| message.contains(marker))
     }
 
+    /// Whether `plan -invoke` reports that the module does not define this action, or this instance of it.
+    pub(super) fn is_action_missing(&self, address: &str) -> bool {
+        let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        let is_block_missing =
+            |line: &str| line.starts_with("Error: action ") && line.ends_with(" does not exist in the configuration");
+        self.stderr.lines().any(is_block_missing)
+            || message.contains(&format!("action does not exist after expansion: {address}"))
+    }
+
     /// Whether `init` is required. Every message about missing or outdated initialization mentions the command.
     pub(super) fn needs_init(&self) -> bool {
         let message = self.stderr.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -7,6 +7,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::{Epoch, MemberId};
 
 use super::Moment;
+use crate::hold::Reason;
 use crate::task::applied::AttemptBasis;
 use crate::task::input_changes::InputChanges;
 use crate::task::output::Trigger;
@@ -37,12 +38,13 @@ pub(in crate::task) struct Run {
     pub(in crate::task) killed_listeners: Vec<String>,
     /// The caller that canceled the run.
     pub(in crate::task) cancelled_by: Option<String>,
+    /// Whether the run is a drift check that is being interrupted for another run.
+    pub(in crate::task) is_preempted: bool,
     pub(in crate::task) approval: ApprovalUse,
     /// Set if a reload made the run obsolete, so that the current attempt is not retried.
     pub(in crate::task) replaced: Option<ReplacedByReload>,
-    /// Whether the run left a warning on its task. Another attempt would be unaware of the resources that this one
-    /// created.
-    pub(in crate::task) has_warning: bool,
+    /// The latest warning that the run left on its task.
+    pub(in crate::task) warning: Option<Reason>,
     pub(in crate::task) phase: RunPhase,
 }
 
@@ -109,10 +111,17 @@ impl Run {
             resources: None,
             killed_listeners: Vec::new(),
             cancelled_by: None,
+            is_preempted: false,
             replaced: None,
-            has_warning: false,
+            warning: None,
             phase: RunPhase::Started,
         }
+    }
+
+    /// Whether a warning rules out another attempt, which would be unaware of the resources that this one created. If
+    /// only a provider failed, Terraform has exited normally and saved all other resources.
+    pub(in crate::task) fn is_stopped_by_warning(&self) -> bool {
+        self.warning.is_some_and(|reason| reason != Reason::LostApply || self.attempt.exit_code != Some(1))
     }
 
     /// Builds the event that records the run's result.

@@ -13,7 +13,7 @@ use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
 use crate::task::task_state::{ApprovalUse, Moment, ReplacedByReload, Run, RunPhase, TaskState};
-use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger};
+use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, preemption};
 
 /// The minimum interval between the start of an interrupted attempt and its repeat, so that a persistent problem cannot
 /// cause a busy loop.
@@ -43,6 +43,7 @@ impl AttemptCompletion<'_> {
             Outcome::Unchanged if run.kind.applies() && !self.task_state.history.latest_run_only_planned() => {
                 Effect::Confirmed
             }
+            Outcome::Planned(_) if run.approval == ApprovalUse::Used => Effect::Partial,
             Outcome::Planned(_) | Outcome::Unchanged => Effect::Untouched,
             _ if run.attempt.exited_at.is_some() => Effect::Partial,
             Outcome::Interrupted(_) => Effect::None,
@@ -121,6 +122,10 @@ impl AttemptCompletion<'_> {
             self.log(Level::Info, text);
             return fail_run(self.task_state, self.outbox, self.at);
         }
+        // The attempt applied one plan, and then planned a pending Terraform action.
+        if let Some(run) = self.task_state.run.as_ref().filter(|run| run.approval == ApprovalUse::Used) {
+            self.task_state.history.attempts_mut().add_partial(run.started_at, run.attempt.basis.results.clone());
+        }
         self.finish_succeeded(RunResult::Planned, text);
     }
 
@@ -195,7 +200,7 @@ impl AttemptCompletion<'_> {
             run.approval = ApprovalUse::Failed { exit_code: run.attempt.exit_code };
         }
         let may_continue = self.scheduler.lease == Some(run.epoch) && may_run && run.replaced.is_none();
-        if may_continue && !self.is_held && !run.has_warning && run.attempt.number < retry.retries {
+        if may_continue && !self.is_held && !run.is_stopped_by_warning() && run.attempt.number < retry.retries {
             let wait = self.scheduler.backoff(retry, run.attempt.number);
             run.phase = RunPhase::BackingOff(at.plus(wait));
             run.attempt.number += 1;
@@ -233,7 +238,9 @@ impl AttemptCompletion<'_> {
                 (Level::Warn, message)
             }
             Outcome::Interrupted(reason) | Outcome::Cancelled(reason) => {
-                // The check changed nothing, and the next one runs as usual.
+                if is_leader {
+                    task_state.schedule.next_drift_check = preemption::repeat_at(task_state, at);
+                }
                 task_state.run = None;
                 (Level::Info, format!("the drift check was interrupted: {reason}"))
             }

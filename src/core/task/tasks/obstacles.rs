@@ -22,7 +22,7 @@ impl ObstacleHandler<'_> {
         let Some(id) = self.task_states.id_by_name(task) else { return };
         let task_state = &mut self.task_states[id];
         if let Some(run) = &mut task_state.run {
-            run.has_warning = holds.iter().any(|hold| hold.run == Some(run.id));
+            run.warning = holds.iter().rfind(|hold| hold.run == Some(run.id)).map(|hold| hold.reason);
         }
         if is_released {
             task_state.repeat_failed_run(at);

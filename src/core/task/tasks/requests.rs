@@ -13,7 +13,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, PendingOneOff, ReplacedByReload, RunPhase};
 use crate::task::task_states::{TaskStateId, TaskStates};
-use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
+use crate::task::{AcceptedLoss, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards, preemption};
 
 /// A run that is being canceled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,6 +183,24 @@ impl RequestHandler<'_> {
             return;
         };
         completion::end_retries(&mut self.task_states[id], self.outbox, at);
+        self.task_states.request_scheduling();
+    }
+
+    /// Interrupts a task's drift check, so that a one-off run can start.
+    pub(crate) fn interrupt_drift_check(&mut self, task: &str) {
+        if let Some(id) = self.task_states.id_by_name(task) {
+            self.task_states.update(id, |task_state| preemption::interrupt(task_state, self.outbox));
+        }
+    }
+
+    /// Runs a task again, unless an operator canceled its latest run. This bypasses no obstacle.
+    pub(crate) fn repeat(&mut self, task: &str, at: Moment) {
+        let Some(task_state) = self.task_states.get_mut(task) else { return };
+        let is_cancelled = task_state.history.latest().is_some_and(|event| event.result == RunResult::Cancelled);
+        if task_state.definition.may_run() && !is_cancelled {
+            task_state.skip_backoff(at);
+            task_state.add_trigger(Trigger::Request, None, at);
+        }
         self.task_states.request_scheduling();
     }
 

@@ -16,7 +16,7 @@ use crate::task::sources::Sources;
 use crate::task::task_state::{Moment, behind};
 use crate::task::task_states::{TaskStateId, TaskStates};
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, skip};
+use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, conflicts, preemption, skip};
 
 /// One pass over the dirty tasks.
 pub(super) struct SchedulingPass<'a> {
@@ -45,6 +45,7 @@ impl SchedulingPass<'_> {
         if self.scheduler.is_leader() {
             changed |= self.start_ready(at);
             self.fail_stuck_one_offs();
+            preemption::interrupt_blocking_checks(self.task_states, self.scheduler, self.outbox, at);
         }
         // These stay dirty, because their obstacles may have changed.
         for id in self.task_states.dirty_ids() {

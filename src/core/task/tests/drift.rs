@@ -137,3 +137,48 @@ fn a_tick_during_a_check_runs_after_it() {
     world.finish(&look, Outcome::Success);
     assert_eq!(world.take_starts(), ["edge schedule 0"]);
 }
+
+fn preempted() -> Outcome {
+    Outcome::from_cancellation(preemption::REASON.to_owned())
+}
+
+#[test]
+fn a_change_interrupts_a_check_only_when_its_run_can_start() {
+    let mut world = applied(TaskSpec { run: looking(false).run, ..on_members("edge", Some((5, 20))) });
+    world.pass(HOUR);
+    let check = world.started();
+    world.members(&["a", "b"]);
+    assert_eq!(world.preempted, [], "the change is in its buffer period");
+    world.tasks.obstacles().set_pause(Some(pause()));
+    world.pass(5.0);
+    assert_eq!(world.preempted, []);
+    world.tasks.obstacles().set_pause(None);
+    world.pass(1.0);
+    assert_eq!(world.preempted, [check.run]);
+    assert!(world.starts.is_empty(), "the check must exit first");
+    world.finish(&check, preempted());
+    assert_eq!(world.events("edge").len(), 1);
+    let run = world.started();
+    world.finish(&run, Outcome::Unchanged);
+    world.pass(0.0);
+    assert_eq!(world.started().trigger, Trigger::DriftCheck, "a skipped run verifies nothing");
+}
+
+#[test]
+fn a_run_takes_the_capacity_of_one_check_and_overtakes_queued_checks() {
+    let checked = |name: &str| TaskSpec { run: looking(false).run, ..command(name) };
+    let settings = SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() };
+    let mut world = World::with(vec![checked("a"), checked("b"), checked("c"), command("other")], settings);
+    world.lead(1);
+    while let Some(start) = world.starts.pop() {
+        world.finish(&start, Outcome::Success);
+    }
+    world.pass(HOUR + 1.0);
+    let checks = std::mem::take(&mut world.starts);
+    assert_eq!(world.preempted, [], "a check does not interrupt another");
+    world.request("other").unwrap();
+    world.request("other").unwrap();
+    assert_eq!(world.preempted, [checks[0].run]);
+    world.finish(&checks[0], preempted());
+    assert_eq!(world.take_starts(), ["other request 0"]);
+}

@@ -45,6 +45,23 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
 }
 
 #[test]
+fn a_drift_check_gives_up_its_target_and_is_repeated() {
+    let mut checked = at("checked", &["x"]);
+    checked.run.drift = Some(Drift { every: Duration::from_hours(1), corrects: false });
+    let mut world = site(vec![checked, at("same", &["x"]), at("other", &["y"])], 0);
+    world.pass(3600.0);
+    world.request("other").unwrap();
+    world.end("other", Outcome::Success);
+    assert_eq!(world.preempted, []);
+    world.request("same").unwrap();
+    assert_eq!(world.preempted.len(), 1);
+    world.end("checked", Outcome::from_cancellation(preemption::REASON.to_owned()));
+    world.end("same", Outcome::Success);
+    world.pass(60.0);
+    assert_eq!(world.active(), ["checked"]);
+}
+
+#[test]
 fn a_blocked_task_does_not_reserve_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
     world.tasks.obstacles().set_obstacle(&"a".into(), ObstacleKind::RenameCheck.self_clearing("not yet"));

@@ -50,6 +50,14 @@ impl StateRecord {
         })
     }
 
+    /// Like [`Self::store`], for a run that may be canceled or timed out.
+    pub(in crate::runner) async fn store_after_failure(&self, run: &RunContext<'_>) -> Result<(), AttemptError> {
+        tokio::time::timeout(USAGE_TIMEOUT, self.send(run, self.current()))
+            .await
+            .map_err(AttemptError::failed)?
+            .map(drop)
+    }
+
     /// Updates and stores only the lock and URL ownership information. A new state location must not be stored until
     /// the state has been copied there.
     pub(in crate::runner) async fn update_usage(

@@ -75,6 +75,7 @@ impl StateGuard<'_> {
         let has_errored_file =
             errored_state_mtime(self.run.dir()).await.is_some_and(|mtime| Some(mtime) != previous_mtime);
         let results = if self.workspace.has_cluster_state() { self.upload_unsaved().await } else { Vec::new() };
+        self.report_lost_resources().await;
         if results.contains(&UploadResult::NoResponse) {
             // Leave the decision to the next leader. A failure would be retried.
             return if let AttemptError::Failed(reason) = error { AttemptError::Interrupted(reason) } else { error };
@@ -98,6 +99,17 @@ impl StateGuard<'_> {
                 }
                 (_, error) => error,
             },
+        }
+    }
+
+    /// Reports a lost apply if a provider may have created resources that Terraform did not save.
+    async fn report_lost_resources(&self) {
+        let run = self.run;
+        let resources = self.workspace.effects().lost_resources().join(", ");
+        if !resources.is_empty() {
+            let text = format!("these resources may exist although the state is missing them: {resources}");
+            run.log_message(&run.mask().redact_text(&text));
+            self.hold(Hold::lost_resource(&run.start.task, run.start.run, run.me)).await;
         }
     }
 

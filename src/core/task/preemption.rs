@@ -1,0 +1,87 @@
+//! Decides which drift checks are interrupted because a run needs their task, target or capacity.
+//!
+//! A check is read-only and has no caller, so interrupting it loses nothing.
+
+use std::time::Duration;
+
+use quorate_cluster::collections::Sort as _;
+
+use super::outbox::Outbox;
+use super::scheduler::Scheduler;
+use super::task_state::{BufferState, Moment, TaskState};
+use super::task_states::TaskStates;
+use super::{NoExecutor, RunKind, TaskOutput, Trigger};
+
+/// The reason with which a check is canceled. Its executor reports it back, possibly to the next leader.
+pub(crate) const REASON: &str = "another run is due";
+
+/// The maximum delay before an interrupted check is repeated.
+const REPEAT_DELAY: Duration = Duration::from_mins(1);
+
+/// The number of queued runs that a scheduling pass considers.
+const QUEUE_HEAD_LEN: usize = 64;
+
+/// Interrupts the checks that delay a run. Call it after starting all runs that can start.
+pub(super) fn interrupt_blocking_checks(
+    task_states: &mut TaskStates,
+    scheduler: &Scheduler,
+    outbox: &mut Outbox,
+    at: Moment,
+) {
+    let mut checks: Vec<_> = task_states.drift_check_ids().collect();
+    if checks.is_empty() {
+        return;
+    }
+    let ready =
+        std::iter::successors(task_states.next_ready(None, false), |key| task_states.next_ready(Some(*key), false));
+    let mut queued: Vec<_> =
+        ready.map(|key| &task_states[key.id]).take(QUEUE_HEAD_LEN).filter(|it| !it.is_drift_check_due()).collect();
+    // A queued run needs the capacity of only one check, preferably one that is already stopping.
+    checks.stable_sort_by_key(|id| !task_states[*id].run.as_ref().is_some_and(|run| run.is_preempted));
+    checks.retain(|id| {
+        let check = &task_states[*id];
+        let successor = queued.iter().position(|waiting| needs_capacity_of(waiting, check, scheduler, at));
+        successor.map(|index| queued.remove(index)).is_some()
+            || has_due_apply(check)
+            || blocks_target(check, task_states, scheduler, at)
+    });
+    for id in checks {
+        task_states.update(id, |task_state| interrupt(task_state, outbox));
+    }
+}
+
+/// Interrupts a task's drift check, if one is in progress.
+pub(super) fn interrupt(task_state: &mut TaskState, outbox: &mut Outbox) {
+    if let Some(run) = task_state.run.as_mut().filter(|run| run.kind == RunKind::DriftCheck && !run.is_preempted) {
+        run.is_preempted = true;
+        outbox.push(TaskOutput::Preempt(run.id));
+    }
+}
+
+/// Returns when to repeat a task's current check, if it was interrupted for another run.
+pub(super) fn repeat_at(task_state: &TaskState, at: Moment) -> Option<Duration> {
+    let interval = task_state.definition.spec.run.drift?.every;
+    task_state.run.as_ref()?.is_preempted.then(|| at.mono + interval.min(REPEAT_DELAY))
+}
+
+/// Whether a task would start an apply if its check finished now.
+fn has_due_apply(task_state: &TaskState) -> bool {
+    let trigger = task_state.pending.as_ref().filter(|pending| pending.trigger != Trigger::DriftCheck);
+    trigger.is_some_and(|pending| matches!(pending.buffer_state, BufferState::Due(_)))
+        && task_state.blocking_obstacles(RunKind::Apply).next().is_none()
+}
+
+/// Whether a check holds a target that another kind of run is waiting for.
+fn blocks_target(check: &TaskState, task_states: &TaskStates, scheduler: &Scheduler, at: Moment) -> bool {
+    let Some(run) = &check.run else { return false };
+    let mut waiting = scheduler.targets.blocked_by(run.id, &scheduler.blocks.targets, at.mono);
+    waiting.any(|task| task_states.get(task).is_some_and(|it| !it.is_drift_check_due()))
+}
+
+/// Whether a ready task could start on the agent that executes a check, if that agent had free capacity.
+fn needs_capacity_of(waiting: &TaskState, check: &TaskState, scheduler: &Scheduler, at: Moment) -> bool {
+    let Some(assigner) = scheduler.assigner() else { return true };
+    let Some(executor) = &check.last_run.executor else { return false };
+    matches!(waiting.no_executor_reason, Some(NoExecutor::AtCapacity(_)))
+        && assigner.is_full_candidate(waiting.name(), &waiting.next_spec().run.run_on, executor, at.mono)
+}

@@ -1,0 +1,103 @@
+//! A real provider fails while it creates an object on a simulated device.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use test_support::request::Request;
+
+use crate::device::DeviceSite;
+
+const RULE: &str = "resource \"consul_prepared_query\" \"rule\" {\n name = \"rule\"\n service = \"web\"\n}\n";
+
+/// What goes wrong with the first object.
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The device creates the object, but does not find it when the provider reads it back.
+    NotListed,
+    /// The device creates the object, and the provider dies before the response.
+    Crash,
+    /// The device creates nothing, and responds with an error.
+    Rejected,
+}
+
+/// Serves Consul's API for prepared queries, and keeps their number in the file `objects`.
+fn serve(listener: &TcpListener, fault: Fault, dir: &Path) {
+    let (mut fault, mut count) = (Some(fault), 0);
+    for mut stream in listener.incoming().flatten() {
+        let Some(request) = Request::read(&stream) else { continue };
+        let is_creation = request.method == "POST";
+        count += u32::from(is_creation && !matches!(fault, Some(Fault::Rejected)));
+        fs::write(dir.join("objects"), count.to_string()).unwrap();
+        let rule = json!({"ID": count.to_string(), "Name": "rule", "Service": {"Service": "web"}});
+        let (status, body) = match fault.take_if(|fault| is_creation != matches!(fault, Fault::NotListed)) {
+            Some(Fault::NotListed) => (404, json!("Query not found")),
+            Some(Fault::Rejected) => (500, json!("the device is busy")),
+            Some(Fault::Crash) => {
+                kill_providers(dir);
+                continue;
+            }
+            None => (200, if is_creation { rule } else { json!([rule]) }),
+        };
+        let headers = "Connection: close\r\nX-Consul-Index: 1\r\nX-Consul-LastContact: 0";
+        write!(stream, "HTTP/1.1 {status} Status\r\n{headers}\r\n\r\n{body}").unwrap_or_default();
+    }
+}
+
+/// Kills the providers that run in this test's directory.
+fn kill_providers(dir: &Path) {
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let link = |name| fs::read_link(process.path().join(name)).unwrap_or_default();
+        if link("cwd").starts_with(dir) && link("exe").to_string_lossy().contains("terraform-provider-consul") {
+            let pid = Pid::from_raw(process.file_name().to_string_lossy().parse().unwrap()).unwrap();
+            kill_process(pid, Signal::KILL).unwrap_or_default();
+        }
+    }
+}
+
+fn started(fault: Fault, lost_apply: &str) -> DeviceSite {
+    let options = format!("providers = [\"consul\"]\n policy {{ lost_apply = \"{lost_apply}\" }}");
+    let mut net = DeviceSite::new(1, "consul", RULE, &options);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, dir) = (listener.local_addr().unwrap(), net.site.path().canonicalize().unwrap());
+    let provider = format!(
+        "terraform_provider \"consul\" {{ address = \"{address}\" datacenter = \"dc1\" }}\n\
+         driver \"terraform\" {{\n required_providers {{\n \
+         consul = {{ source = \"registry.terraform.io/hashicorp/consul\" }}\n }}\n}}\n"
+    );
+    net.site.shape.more += &provider;
+    std::thread::spawn(move || serve(&listener, fault, &dir));
+    net.site.bootstrap();
+    net
+}
+
+#[test]
+fn a_resource_that_its_provider_lost_holds_the_task_before_a_retry() {
+    for fault in [Fault::NotListed, Fault::Crash] {
+        let net = started(fault, "hold");
+        assert_eq!(net.wait(0, "blocked", "failure")["holds"][0]["reason"], "lost-apply");
+        assert_eq!(net.read("objects"), "1");
+        net.run(0, "state dismiss net");
+        net.wait(0, "in-sync", "success");
+        net.site.end();
+    }
+}
+
+#[test]
+fn by_default_the_run_is_retried_and_leaves_a_warning() {
+    let net = started(Fault::Crash, "mark");
+    assert_eq!(net.wait(0, "in-sync", "success")["holds"][0]["reason"], "lost-apply");
+    assert_eq!(net.read("objects"), "2");
+    net.site.end();
+}
+
+#[test]
+fn an_error_from_the_device_is_not_a_lost_apply() {
+    let net = started(Fault::Rejected, "hold");
+    assert_eq!(net.wait(0, "in-sync", "success")["holds"], Value::Null);
+    assert_eq!(net.read("objects"), "1");
+    net.site.end();
+}
