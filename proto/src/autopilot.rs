@@ -2,6 +2,7 @@
 //! exchange with the leader. No safety rule depends on them.
 
 use crate::bincode_derive::{Decode, Encode};
+use crate::message::Voters;
 use crate::{Epoch, MemberId};
 
 /// The content of [`crate::message::Body::Autopilot`].
@@ -27,6 +28,10 @@ pub enum AutopilotMessage {
     Member(MemberReport),
     /// The leader's reply to a member's report.
     Leader(LeaderReport),
+    /// An agent that has not copied the cluster's data asks who has it (version 9).
+    FindData,
+    /// The reply of a member that has the data, with its voter set (version 9).
+    HasData(Voters),
 }
 
 /// A transport protocol on the gossip port.

@@ -233,6 +233,8 @@ fn bodies() -> Vec<(String, Body)> {
             lower_id_reason: None,
             faults: vec![Fault { member: voter("b").id, peer: voter("a").id, cause: Cause::Network(Protocol::Tcp) }],
         })),
+        Body::Autopilot(AutopilotMessage::FindData),
+        Body::Autopilot(AutopilotMessage::HasData(Voters(vec![voter("a"), voter("b")]))),
     ]
     .into_iter()
     .map(|body| (name(&body), body))
@@ -269,6 +271,8 @@ fn name(body: &Body) -> String {
         Body::Autopilot(AutopilotMessage::Echo { .. }) => "Autopilot/Echo",
         Body::Autopilot(AutopilotMessage::Member(_)) => "Autopilot/Member",
         Body::Autopilot(AutopilotMessage::Leader(_)) => "Autopilot/Leader",
+        Body::Autopilot(AutopilotMessage::FindData) => "Autopilot/FindData",
+        Body::Autopilot(AutopilotMessage::HasData(_)) => "Autopilot/HasData",
     };
     format!("message/{name}")
 }

@@ -6,23 +6,26 @@
 //!
 //! Autopilot has no timer of its own. Gossip and renewals wake the core often enough.
 
+mod data_search;
 pub mod faults;
 mod member_reports;
 mod probes;
 mod vacancy;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, MemberReport, Protocol};
-use quorate_proto::message::{Header, Voter};
+use quorate_proto::message::{Header, Voter, Voters};
 use quorate_proto::{Epoch, MemberId, codec};
 
+use self::data_search::DataSearch;
 use self::member_reports::MemberReports;
 use self::probes::Probes;
 use crate::collections::{Collect as _, Sort as _};
-use crate::leadership::{Assessment, Leadership, Peer};
+use crate::leadership::{Assessment, Leadership, Peer, registers};
 use crate::member::MemberState;
 use crate::settings::{LeadershipMode, Settings};
 use crate::{Feature, Now, View};
@@ -106,6 +109,7 @@ pub(crate) struct Autopilot {
     new_until: Duration,
     gate: ReadinessGate,
     probes: Probes,
+    data_search: DataSearch,
     /// The time until which this agent considers itself next in line for promotion, because it is being probed.
     promotion_candidate_until: Duration,
     /// The leadership term in which the member reports were collected and `last_report` was sent.
@@ -137,6 +141,7 @@ impl Autopilot {
                 ReadinessGate::Joining
             },
             probes: Probes::new(interval),
+            data_search: DataSearch::default(),
             promotion_candidate_until: Duration::ZERO,
             term: None,
             member_reports: MemberReports::default(),
@@ -156,6 +161,16 @@ impl Autopilot {
     /// Why no live member with a lower ID is the leader.
     pub(crate) fn lower_id_explanation(&self) -> Option<&String> {
         self.lower_id_explanation.as_ref()
+    }
+
+    /// Returns the voters to display. An agent without data knows them only from the other members.
+    pub(crate) fn known_voters<'a>(&'a self, leadership: &'a Leadership) -> Cow<'a, [Voter]> {
+        if leadership.needs_first_copy() { self.data_search.voters().into() } else { leadership.voters() }
+    }
+
+    /// Says where the cluster's data is, if this agent has not copied it yet.
+    pub(crate) fn no_data_advice(&self, context: Context<'_>) -> Option<String> {
+        context.leadership.needs_first_copy().then(|| self.data_search.advice(context))
     }
 
     pub(crate) fn take_messages(&mut self) -> Vec<(SocketAddr, AutopilotMessage)> {
@@ -214,7 +229,12 @@ impl Autopilot {
                     Some((reply, now + self.report_period(context, context.is_voter()) * REPORT_PERIODS));
                 self.next_step = now;
             }
-            AutopilotMessage::Member(_) | AutopilotMessage::Leader(_) => {}
+            AutopilotMessage::FindData if registers::has_cluster_data(&context.leadership.durable().registers) => {
+                let voters = Voters(context.leadership.voters().into_owned());
+                self.outbox.push((peer.addr, AutopilotMessage::HasData(voters)));
+            }
+            AutopilotMessage::HasData(voters) => self.data_search.handle_response(header, voters),
+            AutopilotMessage::Member(_) | AutopilotMessage::Leader(_) | AutopilotMessage::FindData => {}
         }
     }
 
@@ -241,6 +261,7 @@ impl Autopilot {
         });
         self.member_reports.advance(lagging, now.mono);
         self.send_report(context);
+        self.outbox.extend(self.data_search.advance(context, self.report_period(context, false) / 2));
         self.faults = self.find_faults(context);
         let leader_explanation = self.current_reply().and_then(|reply| reply.lower_id_reason.clone());
         self.lower_id_explanation =

@@ -57,7 +57,7 @@ impl Cluster {
         if is_single || self.membership.members().nth(1).is_some() {
             self.contact.record_contact();
         }
-        let reason = self.leadership.reason(now);
+        let reason = self.reason(now);
         if !reason.is_empty()
             && let Some(advice) = self.contact.unreported_advice(now.mono)
         {
@@ -65,6 +65,23 @@ impl Cluster {
         }
         self.refresh_view(reason, now);
         self.outputs.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
+    }
+
+    /// Explains why there is no leader, or what bootstrap is waiting for. Empty if there is no problem.
+    fn reason(&self, now: Now) -> String {
+        let Some(advice) = self.no_data_advice(now).filter(|_| self.leadership.leader().is_none()) else {
+            return self.leadership.reason(now);
+        };
+        let voters = self.autopilot.known_voters(&self.leadership);
+        match self.leadership.explain_no_quorum(&voters).filter(|_| !voters.is_empty()) {
+            Some(no_quorum) => format!("{no_quorum}; {advice}"),
+            None => advice,
+        }
+    }
+
+    fn no_data_advice(&self, now: Now) -> Option<String> {
+        let Self { settings, leadership, peers, autopilot, .. } = self;
+        autopilot.no_data_advice(Context { settings, leadership, peers, now })
     }
 
     fn advance_autopilot(&mut self, now: Now) {
@@ -207,7 +224,7 @@ impl Cluster {
 
     /// Returns the member list, reusing the cached one if nothing changed.
     fn member_views(&mut self, now: Now) -> Arc<[MemberView]> {
-        let (voters, leader) = (self.leadership.voters(), self.leadership.leader());
+        let (voters, leader) = (self.autopilot.known_voters(&self.leadership), self.leadership.leader());
         let (revision, missing_voters) =
             (self.membership.revision(), self.missing_voters.list(&voters, &self.membership, now.mono));
         let MemberViewInputs { revision: cached_revision, voters: cached_voters, missing_voters: cached_missing } =
@@ -255,7 +272,7 @@ impl Cluster {
 
     /// Returns the voter set, reusing the cached one if nothing changed. Emits an event on a change.
     fn voter_set_view(&mut self) -> Arc<[Voter]> {
-        let (voters, cached) = (self.leadership.voters(), &self.view.voter_set);
+        let (voters, cached) = (self.autopilot.known_voters(&self.leadership), &self.view.voter_set);
         if *voters == **cached || self.settings.mode == settings::LeadershipMode::Alive {
             return cached.clone();
         }
@@ -270,9 +287,16 @@ impl Cluster {
         Arc::from(&*voters)
     }
 
+    /// Returns the retired members, reusing the cached list if nothing changed.
+    fn retired_view(&self) -> Arc<[Voter]> {
+        let (retired, cached) = (|| self.leadership.retired_members(), &self.view.retired);
+        if retired().eq(cached.iter()) { cached.clone() } else { retired().cloned().collect() }
+    }
+
     /// Returns recovery advice for learners in a cluster without quorum, and logs it once.
     fn advice_for_learners(&mut self, members: &[MemberView], quorum_size: usize, now: Now) -> Option<String> {
-        let has_voters = self.settings.mode == settings::LeadershipMode::Quorum && self.leadership.is_formed();
+        let has_voters = self.settings.mode == settings::LeadershipMode::Quorum
+            && !self.autopilot.known_voters(&self.leadership).is_empty();
         let is_leaderless =
             has_voters && self.leadership.leader().is_none() && self.missing_voters.is_discovery_complete(now.mono);
         let advice = is_leaderless.then(|| tolerance::stranded_learner_advice(members, quorum_size)).flatten()?;
@@ -285,7 +309,7 @@ impl Cluster {
     fn refresh_view(&mut self, reason: String, now: Now) {
         let voter_set = self.voter_set_view();
         let members = self.member_views(now);
-        let (voters, leader) = (self.leadership.voters(), self.leadership.leader().cloned());
+        let (voters, leader) = (self.autopilot.known_voters(&self.leadership), self.leadership.leader().cloned());
         let is_live_voter = |m: &&MemberView| m.voter && matches!(m.state, MemberState::Alive | MemberState::Suspect);
         let voter_count = if voters.is_empty() { usize::from(self.settings.expect) } else { voters.len() };
         let members_unchanged = Arc::ptr_eq(&members, &self.view.members);
@@ -336,7 +360,8 @@ impl Cluster {
             } else {
                 self.leadership.removed_voters().into()
             },
-            retired: self.view.retired.clone(),
+            retired: self.retired_view(),
+            no_data_advice: self.no_data_advice(now),
             readiness_obstacle: None,
             replication_faults: self.autopilot.faults().to_vec(),
             lower_id_explanation: self.autopilot.lower_id_explanation().cloned(),

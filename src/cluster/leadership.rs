@@ -27,6 +27,7 @@
 //! - An expired epoch is never reused (R10).
 
 mod admission;
+mod departures;
 mod election;
 #[cfg(feature = "testing")]
 mod fingerprint;
@@ -371,8 +372,10 @@ impl Leadership {
         Ok(())
     }
 
-    /// Like [`Self::remove_voter`], but fails while the replacement learner is still fetching data.
+    /// Like [`Self::remove_voter`], but fails while the replacement learner is still fetching data. Also
+    /// records that a learner is leaving.
     pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), RemoveVoterError> {
+        self.retire_learner(id, now);
         if let Some((leader_state, succession)) = self.election.leader_state_mut()
             && !leader_state.prepare_replacement(&self.node, succession, id, now)
         {
@@ -381,9 +384,12 @@ impl Leadership {
         self.remove_voter(id, now)
     }
 
-    /// Removes the voter with this ID if it is unresponsive. Only the leader does this, so the caller must check and
-    /// retry.
+    /// Retires the member with this ID and removes its vote, if it is unresponsive. Only the leader does this, so the
+    /// caller must check and retry.
     pub fn remove_lost_voter(&mut self, id: &MemberId, now: Now) {
+        if !self.node.is_member_live(id) {
+            self.retire_learner(id, now);
+        }
         let node = &self.node;
         let is_lost = |voter: &&Voter| voter.id == *id && *id != node.me.id && !node.peers.is_voter_live(voter);
         let voter = node.acceptor.voters().and_then(|(_, voters)| voters.0.iter().find(is_lost));
@@ -391,6 +397,12 @@ impl Leadership {
             leader_state.remove_lost_voter(node, succession, voter.clone(), now);
             self.advance(now);
         }
+    }
+
+    fn retire_learner(&mut self, id: &MemberId, now: Now) {
+        let Self { node, election, .. } = self;
+        election.with_leader_state(node, now, |leader_state, node, _| leader_state.retire_learner(node, id, now));
+        self.advance(now);
     }
 
     /// Transfers leadership to the next candidate if this agent is the leader. With `leaving`, this agent never claims

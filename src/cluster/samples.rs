@@ -45,6 +45,7 @@ pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         bootstrapped_paused: false,
         restore_epoch: Epoch(0),
         has_stranded_learners: false,
+        no_data_advice: None,
         removed_voters: [].into(),
         retired: [].into(),
         readiness_obstacle: None,

@@ -105,8 +105,8 @@ pub(super) fn stranded_learner_advice(members: &[MemberView], quorum_size: usize
 
 /// The advice for learners that have no quorum to promote them. It follows their IDs in the message.
 pub const STRANDED_LEARNER_ADVICE: &str = "will never get a vote unless a majority of the voters returns with its data. If that \
-    data is permanently lost, recover with `quorate snapshot save -stale` and `snapshot restore`: see \
-    docs/recovery.md";
+    data is permanently lost, recover with `quorate snapshot save -stale` on a surviving agent and \
+    `snapshot restore`: see docs/recovery.md";
 
 fn is_healthy(view: &View, member: &MemberView) -> bool {
     is_live(member) && view.can_replicate(&member.id)

@@ -94,6 +94,8 @@ pub enum Feature {
     RepeatedConditions,
     /// A task filters the instances of an inventory.
     InventoryFilter,
+    /// An agent without data asks the members which of them have it. This depends on the version of each member.
+    DataSearch,
     /// Members report what they cannot do, and the leader publishes the inputs of the cluster's health.
     PublishedHealth,
     /// A member tells the leader which listening processes a run left behind.
@@ -131,7 +133,7 @@ impl Feature {
             | Self::OrphanLists
             | Self::RepeatedConditions
             | Self::InventoryFilter => 8,
-            Self::PublishedHealth | Self::KilledListeners => 9,
+            Self::DataSearch | Self::PublishedHealth | Self::KilledListeners => 9,
         }
     }
 
@@ -164,6 +166,7 @@ impl Feature {
             Self::SpeculativePlans => "a speculative plan",
             Self::DelegatedInspection => "an inspection on another member",
             Self::Autopilot => "autopilot",
+            Self::DataSearch => "finding the members that have the data",
             Self::ExitReports => "exit reports",
             Self::OrphanLists => "listing orphaned resources",
             Self::RepeatedConditions => "a task with more than one `condition`",

@@ -166,6 +166,9 @@ pub struct View {
     pub restore_epoch: Epoch,
     /// Whether there are learners but no quorum to promote them. `reason` explains how to recover.
     pub has_stranded_learners: bool,
+    /// Says where the cluster's data is, if this agent has joined without copying it yet. The voters in this view are
+    /// then those that other members report, or none.
+    pub no_data_advice: Option<String>,
     /// The cluster ID, once bootstrap is complete.
     pub cluster: Option<ClusterId>,
     /// Whether this agent or the leader that it follows has a live lease.
@@ -212,6 +215,7 @@ impl View {
             bootstrapped_paused: false,
             restore_epoch: Epoch(0),
             has_stranded_learners: false,
+            no_data_advice: None,
             quorum_size: 0,
             formed: false,
             cluster: None,

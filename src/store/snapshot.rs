@@ -91,6 +91,13 @@ impl Header {
                 self.agent, self.epoch
             ));
         }
+        // Earlier releases saved such a snapshot, which contains only the initial voters.
+        if self.source != Source::Leader && self.registers == 1 {
+            warnings.push(format!(
+                "this snapshot is empty, because {} had no data: save one on a surviving agent",
+                self.agent
+            ));
+        }
         warnings.extend(self.missing_values_warning());
         warnings
     }

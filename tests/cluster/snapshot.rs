@@ -196,6 +196,26 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
+fn a_replacement_without_data_saves_no_snapshot_and_points_to_the_survivor() {
+    let mut site = Site::new(2, "calm", "5400ms", Vec::new());
+    site.bootstrap();
+    let (state, saved) = (push(&site, "net", 10), file(&site, "saved"));
+    site[0].kill();
+    site.wait_view(1, "nobody leads", |view| view.leader.is_none());
+    let new = site.add();
+    site.start(new);
+    site.wait_view(new, "it finds the survivor", |view| view.reason.contains("the data is on a2"));
+    succeeds(&site.command(1, &["snapshot", "save", "-stale", &saved]));
+    fails(&site.command(new, &["snapshot", "save", "-stale", &saved]), "has no data");
+    assert_eq!(site[new].send("GET", "/v1/snapshot?stale=true", None).unwrap().status, 409);
+    assert_eq!(site[new].send("GET", "/v1/status/tasks", None).unwrap().status, 503);
+    site[new].kill_with_guardian();
+    fails(&offline(&["save", "-data-dir", &site[new].data().display().to_string(), &saved]), "has no data");
+    assert_eq!(succeeds(&offline(&["inspect", "-state", "net", &saved])), state);
+    site.end();
+}
+
+#[test]
 fn an_encrypted_snapshot_can_be_saved_from_a_running_or_stopped_surviving_agent() {
     let mut site = Site::new(2, "calm", "5400ms", Vec::new());
     let (key, stale, stopped) = (file(&site, "key"), file(&site, "stale"), file(&site, "stopped"));

@@ -53,6 +53,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         bootstrapped_paused: false,
         restore_epoch: Epoch(0),
         has_stranded_learners: false,
+        no_data_advice: None,
         removed_voters: [].into(),
         retired: [].into(),
         readiness_obstacle: None,

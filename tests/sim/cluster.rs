@@ -25,6 +25,7 @@ mod mutations;
 mod overlaps;
 mod quiet;
 mod registers;
+mod replacements;
 mod rollouts;
 mod runner;
 mod runs;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
+use quorate_cluster::leadership::registers::has_cluster_data;
 use quorate_peer::gossip::command::RegisterSnapshot;
 use quorate_store::snapshot::{Origin, Source, Writer};
 
@@ -56,7 +57,16 @@ impl Saves {
         let (cluster_name, agent) = (view.name.clone(), view.observer.clone());
         let origin = Origin { cluster_name, cluster, epoch: view.epoch, agent, source };
         let registers = registers.into_iter().map(|(key, version, value, _)| (key, (version, Some(value))));
-        let writer = blocking(move || Writer::new(origin, registers.collect_map(), &files)).await?;
+        let writer = blocking(move || {
+            let registers = registers.collect_map();
+            (is_current || has_cluster_data(&registers)).then(|| Writer::new(origin, registers, &files))
+        });
+        let writer = writer.await?.ok_or_else(|| {
+            let advice = view.no_data_advice.as_deref().unwrap_or("this agent has no data yet");
+            BackupError::Conflict(format!(
+                "{advice}. Save the snapshot on a surviving agent, with -data-dir DIR if it is stopped"
+            ))
+        })?;
         let writer = writer.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         let (id, size) = (new_id(), writer.size());
         self.lock_active().insert(id, Save { writer: Some(writer), last_used_at: clock::now().mono });

@@ -47,7 +47,9 @@ impl Transfer {
                     (404, _) => (StatusCode::CONFLICT, ApiError::conflict("the leader is too old to save a snapshot")),
                     _ => return rejection,
                 };
-                let advice = format!("{cause}; -stale saves this agent's local copy");
+                let has_data = self.handle.cluster().view.no_data_advice.is_none();
+                let owner = if has_data { "this agent's" } else { "a surviving agent's" };
+                let advice = format!("{cause}; -stale saves {owner} local copy");
                 ApiError::with_code(status, cause.code(), advice)
                     .to_response(ErrorFormat::WithRequestId, &self.request.request_id)
             })?;

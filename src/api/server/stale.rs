@@ -16,13 +16,17 @@ pub(crate) const STALE_HEADER: &str = "x-quorate-stale";
 /// Header with the time until which the response was known to be current, RFC 3339.
 pub(crate) const STALE_SINCE_HEADER: &str = "x-quorate-stale-since";
 
-/// Responds from the local replica. Falls back to the no-leader response if the replica cannot be read in time.
+/// Responds from the local replica. Falls back to the no-leader response if this agent has no data, or cannot read
+/// it in time.
 pub(crate) async fn from_local_replica(
     handle: &Handle,
     operation: &Operation,
     request: &ApiRequest,
     fallback: ServerResponse,
 ) -> ServerResponse {
+    if handle.cluster().view.no_data_advice.is_some() {
+        return fallback;
+    }
     let last_known = tokio::time::timeout(limits::READ_TIMEOUT, handle.send(Message::LastKnown)).await;
     let LastKnownTasks { tasks, stale_since } = match last_known {
         Ok(Ok(last_known)) => last_known,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_api::endpoints::SAVE_SNAPSHOT;
+use quorate_cluster::leadership::registers::has_cluster_data;
 use quorate_proto::ClusterId;
 use quorate_store::snapshot::{Origin, Reader, Source, Writer};
 use quorate_store::{OpenError, Store};
@@ -109,6 +110,12 @@ fn save_from_data_dir(directory: &Path, file: &mut TempSnapshot) -> Result<(), S
         .ok_or_else(|| format!("{dir_name} has no {}: specify the `data_dir` of an agent", quorate_store::FILE))?;
     if durable.registers.is_empty() {
         return Err(format!("the agent of {dir_name} never joined a cluster, so it has no data"));
+    }
+    if !has_cluster_data(&durable.registers) {
+        return Err(format!(
+            "the agent of {dir_name} has no data, because it never copied it from a leader: use the directory of a \
+             surviving agent"
+        ));
     }
     let origin = Origin {
         cluster_name: durable.bootstrap.formed.map(|proposal| proposal.name).unwrap_or_default(),

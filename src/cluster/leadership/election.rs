@@ -368,7 +368,8 @@ impl Election {
         let Some((epoch, transfer)) = self.leader_state().and_then(|it| Some((it.epoch(), it.transfer()?))) else {
             return;
         };
-        let successor = transfer.successor.clone().filter(|id| node.peers.is_member_live(id));
+        // The successor may have stopped or lost its data directory while the transfer waited for runs.
+        let successor = transfer.successor.clone().filter(|id| self.succession.candidates(node).contains(&id));
         self.lose_leadership(node, "this agent released its lease", now);
         self.releases.lost_epoch = None;
         let retired = self.succession.retired;

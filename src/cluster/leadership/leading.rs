@@ -27,7 +27,7 @@ use super::replication::tombstones::TombstoneCollector;
 use super::replication::writes::Writes;
 use super::voters;
 use super::voters::selection::{Selection, Step};
-use super::voters::{RemoveVoterError, VoterChanges};
+use super::voters::{RemoveVoterError, VoterChanges, turnover};
 use super::{Rule, recovery_marker, registers, restore, version, witness};
 use crate::Now;
 use crate::clock::earliest;
@@ -65,6 +65,8 @@ pub(crate) struct LeadershipTerm {
     renewals: Renewals,
     writes: Writes,
     voter_changes: VoterChanges,
+    /// When the current tick of the departures record began.
+    tick_started_at: Duration,
     tombstone_gc: TombstoneCollector,
     transfer: Option<LeadershipTransfer>,
     /// Why a lower ID has to wait for the leadership ([`Self::postpone_transfer`]).
@@ -94,6 +96,7 @@ impl LeadershipTerm {
             renewals: Renewals::new(lease, rounds, now),
             writes: Writes::new(claim.epoch, now),
             voter_changes: VoterChanges::default(),
+            tick_started_at: now.mono,
             tombstone_gc: TombstoneCollector::default(),
             transfer: None,
             postponement: None,
@@ -204,6 +207,7 @@ impl LeadershipTerm {
             self.transfer_to_lower_id(node, succession, now)?;
         }
         self.change_voters(node, succession, now)?;
+        self.age_departures(node, succession, now)?;
         witness::update_alarm(node, true);
         while self.is_active()
             && self.transfer.is_none()
@@ -530,12 +534,36 @@ impl LeadershipTerm {
         self.voter_changes.prune_outdated(node);
         let batch = if node.uses_consul_witness() {
             // With a Consul witness, only a leader that decides alone may change the voters (K7).
-            let new_voters = self.voter_selection(node, succession).desired_pair(now).filter(|_| node.is_solo);
-            new_voters.and_then(|new_voters| voters::batch(node, new_voters, None))
+            let selection = self.voter_selection(node, succession);
+            let new_voters = selection.desired_pair(now).filter(|_| node.is_solo);
+            new_voters.and_then(|new_voters| voters::batch(&selection, new_voters, None, now))
         } else {
             self.next_voters(node, succession, now)
         };
-        batch.map_or(Ok(()), |batch| self.write(node, batch, None, now))
+        let Some(batch) = batch else { return Ok(()) };
+        self.tick_started_at = now.mono;
+        self.write(node, batch, None, now)
+    }
+
+    /// Records that an operator removes this member, unless it is a voter.
+    pub(crate) fn retire_learner(&mut self, node: &mut Node, id: &MemberId, now: Now) -> Result<(), LeadershipLost> {
+        self.check_lease(now)?;
+        let put = turnover::retire_learner(node, id).filter(|_| self.is_active() && !node.disk.is_full());
+        put.map_or(Ok(()), |put| self.write(node, vec![put], None, now))
+    }
+
+    /// Counts a tick of the departures record when one is due, and otherwise drops its outdated entries.
+    fn age_departures(&mut self, node: &mut Node, succession: &Succession, now: Now) -> Result<(), LeadershipLost> {
+        if !self.has_stable_voters(node) || node.disk.is_full() {
+            return Ok(());
+        }
+        let put = if now.mono >= self.tick_started_at + turnover::tick(node) {
+            self.tick_started_at = now.mono;
+            turnover::count_tick(&self.voter_selection(node, succession), now)
+        } else {
+            turnover::prune(&self.voter_selection(node, succession), now)
+        };
+        put.map_or(Ok(()), |put| self.write(node, vec![put], None, now))
     }
 
     /// Returns the batch that stores the next voter set. Until it is committed, majorities of both the old and the new
@@ -549,7 +577,8 @@ impl LeadershipTerm {
         if !self.prepare_quorum_change(node, Some(&joint), now) {
             return None;
         }
-        let batch = voters::batch(node, new_voters, if let Step::BeginSwap(swap) = step { Some(swap) } else { None })?;
+        let swap = if let Step::BeginSwap(swap) = step { Some(swap) } else { None };
+        let batch = voters::batch(&self.voter_selection(node, succession), new_voters, swap, now)?;
         self.set_quorum(joint);
         Some(batch)
     }
@@ -594,14 +623,18 @@ impl LeadershipTerm {
         self.initiate_transfer(node, LeadershipTransfer { successor: Some(id), waits_for_runs: true }, &reason)
     }
 
-    /// Transfers leadership to the next candidate. Runs that do not finish in time are interrupted.
+    /// Transfers leadership to the next candidate, preferring one that can replicate. Runs that do not finish in time
+    /// are interrupted.
     pub(crate) fn start_transfer(
         &mut self,
         node: &mut Node,
         succession: &Succession,
         reason: &str,
     ) -> Result<(), LeadershipLost> {
-        let successor = succession.candidates(node).into_iter().find(|id| **id != node.me.id).cloned();
+        let is_failing =
+            |id: &&MemberId| node.peers.get(id).is_some_and(|peer| node.assessment.failing.contains(&peer.instance));
+        let others = succession.candidates(node).into_iter().filter(|id| **id != node.me.id);
+        let successor = others.min_by_key(is_failing).cloned();
         self.initiate_transfer(node, LeadershipTransfer { successor, waits_for_runs: false }, reason)
     }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::message::{BUCKETS, Put, Register, TombstoneWatermark, VOTERS_KEY, Value, Voters, decode_voters};
-use quorate_proto::{BlobHash, WriteVersion, codec};
+use quorate_proto::{BlobHash, Epoch, WriteVersion, codec};
 
 use super::rules::{Rule, Rules};
 use crate::collections::Collect as _;
@@ -35,6 +35,9 @@ pub const VERSION_KEY: &str = "access/cluster-version";
 pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
 pub const PREVIOUS_VOTERS_KEY: &str = "access/former-voters";
+/// The register that records why members left or lost their votes. Earlier releases ignore it, so it is written at every
+/// cluster version.
+pub const DEPARTURES_KEY: &str = "access/departures";
 
 /// The maximum number of keys, including tombstones. That many use about 10 MB of memory. A new leader compares all
 /// keys within one lease, so test a failover before raising the limit.
@@ -54,6 +57,12 @@ pub(crate) fn consul_witness_generation(registers: &Registers) -> Option<WriteVe
 pub(crate) fn version(registers: &Registers) -> Option<u8> {
     let value = registers.get(VERSION_KEY)?.1.as_ref()?;
     Some(value.inline().and_then(|bytes| bytes.first().copied()).unwrap_or(u8::MAX))
+}
+
+/// Whether these registers were copied from a leader. An agent that has only joined stores the initial voter set, which
+/// every leader rewrites (R8). `alive` mode stores no voter set.
+pub fn has_cluster_data(registers: &Registers) -> bool {
+    registers.get(VOTERS_KEY).map_or(!registers.is_empty(), |(write_version, _)| write_version.epoch > Epoch(0))
 }
 
 /// Hashes every (key, version) pair. Equal hashes imply equal contents.

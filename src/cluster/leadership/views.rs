@@ -84,6 +84,22 @@ impl Leadership {
         former::ids(&self.node)
     }
 
+    /// Returns the members whose absence is no problem.
+    pub(crate) fn retired_members(&self) -> impl Iterator<Item = &Voter> {
+        self.node.acceptor.departures().retired()
+    }
+
+    /// Whether this agent has joined a cluster without copying its data yet. It then stores only the initial voters,
+    /// which may have been replaced long ago.
+    pub(crate) fn needs_first_copy(&self) -> bool {
+        self.node.acceptor.voters().is_some_and(|(version, _)| version.epoch == Epoch(0)) && !self.node.is_voter()
+    }
+
+    /// Explains that too few of these voters are alive, if so.
+    pub(crate) fn explain_no_quorum(&self, voters: &[Voter]) -> Option<String> {
+        known_leader::explain_no_quorum(&self.node, voters)
+    }
+
     /// Returns the learners that are next in line for promotion.
     pub(crate) fn promotion_candidates(&self) -> impl Iterator<Item = &MemberId> {
         relay::ranked_learners(&self.node).into_iter().take(self.node.rules.near_learners()).map(|(id, _)| id)

@@ -2,7 +2,7 @@
 //! time and only after the data is replicated (docs/protocol.md, R17 to R21).
 //!
 //! [`selection`] chooses the next change, [`swap`] stores a two-step change, and [`readiness`] decides when a rollout
-//! may stop the next machine.
+//! may stop the next machine. [`turnover`] records why a member lost its vote.
 
 pub(super) mod bootstrap;
 pub(super) mod former;
@@ -10,14 +10,17 @@ pub(super) mod id_conflicts;
 pub(super) mod readiness;
 pub(super) mod selection;
 pub(super) mod swap;
+pub(super) mod turnover;
 
 use std::collections::BTreeMap;
 
 use quorate_proto::message::{Process, Put, TombstoneWatermark, VOTERS_KEY, Value, Voter, Voters, encode_voters};
 use quorate_proto::{BootNonce, MemberId};
 
+use self::selection::Selection;
 use super::node::Node;
 use super::{version, witness};
+use crate::Now;
 
 /// Why a voter cannot be removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -109,7 +112,16 @@ pub(crate) fn put(voters: &Voters, watermark: TombstoneWatermark) -> Option<Put>
 }
 
 /// Returns the batch that changes the voters. `swap` is the swap that this change starts.
-pub(crate) fn batch(node: &Node, new_voters: Voters, swap: Option<swap::Swap>) -> Option<Vec<Put>> {
-    let voters = put(&new_voters, node.acceptor.tombstone_watermark())?;
-    Some([voters].into_iter().chain(former::put(node, &new_voters)).chain(swap::put(node, swap, new_voters)).collect())
+pub(crate) fn batch(
+    selection: &Selection<'_>,
+    new_voters: Voters,
+    swap: Option<swap::Swap>,
+    now: Now,
+) -> Option<Vec<Put>> {
+    let node = selection.node;
+    let mut batch = vec![put(&new_voters, node.acceptor.tombstone_watermark())?];
+    batch.extend(former::put(node, &new_voters));
+    batch.extend(turnover::record_change(selection, &new_voters, swap.is_some(), now));
+    batch.extend(swap::put(node, swap, new_voters));
+    Some(batch)
 }

@@ -90,7 +90,7 @@ struct LeaveRequest {
     caller: CallId,
     /// When this agent started waiting for its removal from the voters.
     waiting_since: Duration,
-    /// When this agent observed its removal. It then waits for its replacement to become a voter.
+    /// When this agent observed its removal. It then waits briefly until it is retired and its replacement is a voter.
     removed_at: Option<Duration>,
     next_request_at: Duration,
 }
@@ -325,7 +325,7 @@ impl LeadershipState {
         let other_voters =
             || view.members.iter().filter(|it| it.id != *local_id && it.voter && it.state == MemberState::Alive);
         let candidate = other_voters()
-            .filter(|it| it.role == AgentRole::Agent)
+            .filter(|it| it.role == AgentRole::Agent && view.version.outdated_agents().all(|id| *id != it.id))
             .min_by_key(|it| (!view.can_replicate(&it.id), state.eligibility.is_flagged_ineligible(&it.id)));
         let rejection = match (&mut self.term, candidate) {
             (None, _) => match &view.leader {
@@ -474,8 +474,18 @@ impl LeadershipState {
             view.mode == LeadershipMode::Quorum && view.members.iter().any(|it| it.id == *local_id && it.voter);
         let replacement = Tolerance::replacement(&view, local_id).map(|member| &member.id);
         let timeout = if replacement.is_some() { REPLACEMENT_TIMEOUT } else { LEAVE_TIMEOUT };
+        let leader = view.members.iter().find(|it| it.leader && it.id != *local_id);
         let response = if view.formed && !is_voter {
-            if replacement.is_some() && now < *leaving.removed_at.get_or_insert(now) + SUCCESSOR_WAIT {
+            // The leader also records that a learner leaves, so that its absence is no problem. The request contains
+            // only the ID, so an agent that may share its ID with a voter must not send it.
+            let is_unrecorded = view.no_data_advice.is_none()
+                && view.voter_set.iter().all(|voter| voter.id != *local_id)
+                && view.member(local_id).is_some_and(|me| view.retired.iter().all(|it| it.instance != me.instance));
+            if (replacement.is_some() || is_unrecorded) && now < *leaving.removed_at.get_or_insert(now) + SUCCESSOR_WAIT
+            {
+                if let Some(leader) = leader.filter(|_| is_unrecorded) {
+                    state.emit(Output::RequestRemoval(leader.gossip_addr));
+                }
                 return;
             }
             self.stopping.get_or_insert_default();
@@ -492,7 +502,7 @@ impl LeadershipState {
             warn!("{message}");
             Err(ChangeError::Failed(message))
         } else {
-            if let Some(leader) = view.members.iter().find(|it| it.leader && it.id != *local_id) {
+            if let Some(leader) = leader {
                 state.emit(Output::RequestRemoval(leader.gossip_addr));
             }
             return;

@@ -13,16 +13,16 @@ fn cluster_with(ids: &str, rules: Rules) -> Fleet {
     fleet
 }
 
-fn cluster(ids: &str) -> Fleet {
+pub(super) fn cluster(ids: &str) -> Fleet {
     cluster_with(ids, Rules::default())
 }
 
-fn join(fleet: &mut Fleet, id: &str) -> CheckResult {
+pub(super) fn join(fleet: &mut Fleet, id: &str) -> CheckResult {
     fleet.create(id);
     fleet.wait_until("the new agent is ready", 4 * SETTLE, |fleet| fleet.is_ready(id))
 }
 
-fn wait_for_voters(fleet: &mut Fleet, ids: &str) -> CheckResult {
+pub(super) fn wait_for_voters(fleet: &mut Fleet, ids: &str) -> CheckResult {
     fleet.wait_until(&format!("the voters become {ids}"), 4 * SETTLE, |fleet| fleet.voters() == ids)
 }
 
@@ -33,7 +33,7 @@ fn wait_for_explanation(fleet: &mut Fleet, reason: &str) -> CheckResult {
 }
 
 /// Returns a cluster in which the lowest ID has joined while the leader `b` is busy.
-fn half_done_swap() -> Fleet {
+pub(super) fn half_done_swap() -> Fleet {
     let mut fleet = cluster("b c d");
     fleet.world.with_cluster(0, |cluster, now| cluster.postpone_transfer(Some(Postponement::ActiveRuns), now));
     join(&mut fleet, "a").unwrap();

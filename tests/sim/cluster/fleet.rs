@@ -122,8 +122,10 @@ impl Fleet {
         Err(Violation { invariant: "maintenance", text, at: self.world.real() })
     }
 
+    /// Returns the machine with this ID, preferring one that was not destroyed.
     pub(super) fn host(&self, id: &str) -> usize {
-        self.world.hosts.iter().position(|host| host.id.as_str() == id).unwrap()
+        let hosts = self.world.hosts.iter().enumerate().filter(|(_, host)| host.id.as_str() == id);
+        hosts.min_by_key(|(_, host)| !host.is_provisioned).unwrap().0
     }
 
     pub(super) fn views(&self) -> impl Iterator<Item = &View> {

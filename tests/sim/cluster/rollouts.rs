@@ -61,8 +61,9 @@ fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rn
         fleet.run_for(3 * SETTLE)?;
         fleet.destroy(&old[old.len() - 1], rng.percent(50));
     }
+    let stopped_at = fleet.world.real();
     // After a long rollout, the last learner may have become a spare.
-    let may_wait = order == Order::Overlap || fleet.world.real() + 3 * SETTLE > started_at + TEN_MINUTES;
+    let may_wait = order == Order::Overlap || stopped_at + 3 * SETTLE > started_at + TEN_MINUTES;
     let limit = 6 * SETTLE + if may_wait { TEN_MINUTES } else { 0 };
     let mut sorted = new.to_vec();
     sorted.sort();
@@ -73,6 +74,12 @@ fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rn
     fleet.wait_until("the lowest ID leads", 30 * SECOND, |fleet| {
         fleet.leader() == lowest && fleet.tolerates(new.len() / 2)
     })?;
+    // In a longer rollout, a learner may become a spare before it takes a vote.
+    if stopped_at + 3 * SETTLE < started_at + TEN_MINUTES {
+        fleet.wait_until(&format!("all old machines are retired ({order:?})"), SETTLE, |fleet| {
+            new.iter().all(|at| old.iter().all(|id| fleet.view(at).retired.iter().any(|it| it.id.as_str() == id)))
+        })?;
+    }
     fleet.world.check_histories();
     fleet.run_for(0)
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_core::cluster::leadership::Leadership;
-use quorate_core::cluster::leadership::registers::{PREVIOUS_VOTERS_KEY, SWAP_KEY};
+use quorate_core::cluster::leadership::registers::{DEPARTURES_KEY, PREVIOUS_VOTERS_KEY, SWAP_KEY};
 
 use quorate_proto::WriteVersion;
 use quorate_proto::identity::AgentRole;
@@ -164,7 +164,7 @@ fn has_same_registers(follower: &Leadership, leader: &Leadership) -> bool {
     let (follower_registers, leader_registers) = (&follower.durable().registers, &leader.durable().registers);
     // The clients write all of their keys again, so only those of a voter change can be left over.
     let is_leftover = |key: &str, version: WriteVersion| {
-        [SWAP_KEY, PREVIOUS_VOTERS_KEY].contains(&key)
+        [SWAP_KEY, PREVIOUS_VOTERS_KEY, DEPARTURES_KEY].contains(&key)
             && !leader_registers.contains_key(key)
             && version.epoch < leader.epoch()
     };

@@ -30,22 +30,25 @@ impl KnownLeader {
     }
 }
 
+/// Explains that too few of these voters are alive, if so.
+pub(crate) fn explain_no_quorum(node: &Node, voters: &[Voter]) -> Option<String> {
+    // A new data directory with a voter's ID has no vote.
+    let is_live = |v: &Voter| v.instance == node.me.instance && v.id == node.me.id || node.peers.is_voter_live(v);
+    let missing: Vec<&str> = voters.iter().filter(|v| !is_live(v)).map(|v| v.id.as_str()).collect();
+    let (total, alive) = (voters.len(), voters.len() - missing.len());
+    let quorum_size = node.quorum().votes_needed(total);
+    (alive < quorum_size && !node.is_solo).then(|| {
+        format!(
+            "no quorum: {alive} of {total} voters are alive, {quorum_size} are needed; missing: {}",
+            missing.join(", ")
+        )
+    })
+}
+
 /// Explains why there is no known leader.
 pub(crate) fn explain_no_leader(node: &Node, election: &Election, now: Now) -> String {
-    let voters = node.voters();
-    // A new data directory with a voter's ID has no vote.
-    let is_live = |v: &&Voter| v.instance == node.me.instance && v.id == node.me.id || node.peers.is_voter_live(v);
-    let live_voters: Vec<&Voter> = voters.iter().filter(is_live).collect();
-    let quorum_size = node.quorum().votes_needed(voters.len());
-    if live_voters.len() < quorum_size && !node.is_solo {
-        let missing: Vec<&str> = voters.iter().filter(|v| !is_live(v)).map(|v| v.id.as_str()).collect();
-        return format!(
-            "no quorum: {} of {} voters are alive, {quorum_size} are needed; missing: {}{}",
-            live_voters.len(),
-            voters.len(),
-            missing.join(", "),
-            super::consul_witness::status::explain(node, &election.consul_witness)
-        );
+    if let Some(reason) = explain_no_quorum(node, &node.voters()) {
+        return reason + &super::consul_witness::status::explain(node, &election.consul_witness);
     }
     if let Some(reason) = &node.disk.full_reason {
         return reason.clone();

@@ -310,7 +310,7 @@ fn candidates_except(node: &Node, is_excluded: impl Fn(&MemberId) -> bool) -> Ve
             Some(MemberState::Down | MemberState::Left) | None => false,
         }
     };
-    let mut ids = node.voter_ids();
+    let mut ids = node.voting_members();
     ids.retain(|id| is_candidate(id));
     ids.stable_sort_by_key(|id| (node.assessment.isolated.contains(*id), is_ineligible(node, id), *id));
     ids

@@ -10,6 +10,7 @@ use quorate_proto::message::{Process, Put, Register, RejectReason, TombstoneWate
 use quorate_proto::{BlobHash, Epoch, Seq, WriteVersion};
 
 use crate::durable::{Change, Durable, Promise};
+use crate::leadership::departures::Departures;
 use crate::leadership::registers::{self, Registers};
 use crate::leadership::restore::{self, RESTORED_EPOCHS, Restore};
 use crate::leadership::rules::{Rule, Rules};
@@ -76,6 +77,8 @@ struct GrantedLease {
 struct RegisterCache {
     /// The decoded voter set register.
     voters: Option<(WriteVersion, Voters)>,
+    /// The decoded departures register.
+    departures: Departures,
     /// The tombstone watermark in the voter set register (R22).
     watermark: TombstoneWatermark,
     /// The decoded Consul witness register.
@@ -163,6 +166,11 @@ impl Acceptor {
         self.cache.voters.as_ref()
     }
 
+    /// Returns the locally stored record of the members that left or lost their votes.
+    pub(crate) fn departures(&self) -> &Departures {
+        &self.cache.departures
+    }
+
     /// Applies changes to the in-memory durable state, and refreshes the cached values derived from the registers.
     pub(crate) fn apply(&mut self, changes: &[Change]) {
         for change in changes {
@@ -183,6 +191,7 @@ impl Acceptor {
             Change::Register { key, .. } | Change::Remove { key } => [
                 VOTERS_KEY,
                 registers::CONSUL_WITNESS_KEY,
+                registers::DEPARTURES_KEY,
                 registers::VERSION_KEY,
                 restore::PENDING_KEY,
                 restore::DONE_KEY,
@@ -199,6 +208,8 @@ impl Acceptor {
         let decoded = registers::voters(&self.durable.registers, self.rules);
         self.cache.watermark = decoded.as_ref().map_or(TombstoneWatermark::default(), |(_, _, watermark)| *watermark);
         self.cache.voters = decoded.map(|(write_version, voters, _)| (write_version, voters));
+        let voters = self.cache.voters.as_ref().map_or(&[][..], |(_, voters)| &voters.0);
+        self.cache.departures = Departures::read(&self.durable.registers, voters);
         self.cache.witness_generation = registers::consul_witness_generation(&self.durable.registers);
         self.cache.version = registers::version(&self.durable.registers);
         self.cache.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);

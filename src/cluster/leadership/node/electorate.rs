@@ -58,12 +58,16 @@ impl Node {
         }
     }
 
-    pub(crate) fn voter_ids(&self) -> Vec<&MemberId> {
+    /// Returns the known members that have a vote. A new data directory under a voter's ID has none.
+    pub(crate) fn voting_members(&self) -> Vec<&MemberId> {
         match self.voting.mode {
-            LeadershipMode::Quorum => self
-                .acceptor
-                .voters()
-                .map_or(Vec::new(), |(_, voters)| voters.0.iter().map(|voter| &voter.id).collect()),
+            LeadershipMode::Quorum => {
+                let instance_of = |id: &MemberId| {
+                    if *id == self.me.id { Some(self.me.instance) } else { Some(self.peers.get(id)?.instance) }
+                };
+                let voters = self.acceptor.voters().into_iter().flat_map(|(_, voters)| &voters.0);
+                voters.filter(|voter| instance_of(&voter.id) == Some(voter.instance)).map(|voter| &voter.id).collect()
+            }
             LeadershipMode::Alive => {
                 let others = self.peers.iter().filter(|(id, peer)| **id != self.me.id && is_live(peer.state));
                 others.map(|(id, _)| id).chain([&self.me.id]).collect()
@@ -84,6 +88,11 @@ impl Node {
 
     pub(crate) fn is_voter(&self) -> bool {
         self.voters().iter().any(|v| v.id == self.me.id && v.instance == self.me.instance)
+    }
+
+    /// Whether this learner joined recently, or recently lost its vote to a lower ID.
+    pub(crate) fn counts_as_new(&self, learner: Instance) -> bool {
+        self.assessment.new.contains(&learner) || self.acceptor.departures().counts_as_new(learner)
     }
 
     /// Whether the cluster uses a Consul witness, which limits it to two voters (K7).

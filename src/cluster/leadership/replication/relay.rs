@@ -49,7 +49,7 @@ pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
             peer.state != MemberState::Alive,
             version::is_too_old(node, id),
             !lowest_ids.contains(id),
-            !node.assessment.new.contains(&peer.instance),
+            !node.counts_as_new(peer.instance),
             peer.role == AgentRole::Witness,
             peer.alive_since,
         )

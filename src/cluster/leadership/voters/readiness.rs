@@ -40,7 +40,7 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
     let is_responsive =
         |learner: &Voter| learner == agent || leader_state.followers().is_responsive(learner, node.timing.grant, now);
     let learners: Vec<Voter> = selection.settled_learners(voters, now).filter(is_responsive).collect();
-    let is_replacement_candidate = |learner: &&Voter| is_learner || node.assessment.new.contains(&learner.instance);
+    let is_replacement_candidate = |learner: &&Voter| is_learner || node.counts_as_new(learner.instance);
     check_voters(
         &selection,
         voters,

@@ -100,19 +100,29 @@ impl Selection<'_> {
     pub(crate) fn desired_pair(&self, now: Now) -> Option<Voters> {
         let (_, current) = self.node.acceptor.voters()?;
         let me = current.0.iter().find(|v| v.id == self.node.me.id && v.instance == self.node.me.instance)?;
-        let mut ready = self.ready_learners(current, now);
-        ready.retain(|learner| witness::is_leader_capable(self.node, &learner.id));
+        let candidate = self.pair_candidate(current, now);
         let Some(other) = current.0.iter().find(|v| v.id != self.node.me.id) else {
-            let mut pair = vec![me.clone(), ready.first()?.clone()];
+            let mut pair = vec![me.clone(), candidate?];
             pair.stable_sort();
             return Some(Voters(pair));
         };
-        let is_replaced = self.is_replaced(other, now);
-        let is_leaving =
-            self.changes.leaving_voters.contains_key(&other.id) || self.changes.lost_voters.contains(other);
         let should_remove =
-            is_replaced || is_leaving || ready.iter().any(|learner| self.may_replace(learner, other, now));
+            self.has_departed(other, now) || candidate.is_some_and(|learner| self.may_replace(&learner, other, now));
         should_remove.then(|| Voters(vec![me.clone()]))
+    }
+
+    /// Returns the learner that is next in line for a vote in a cluster with a Consul witness. A new one comes first.
+    pub(super) fn pair_candidate(&self, current: &Voters, now: Now) -> Option<Voter> {
+        let ready = self.ready_learners(current, now).into_iter();
+        let agents = ready.filter(|learner| witness::is_leader_capable(self.node, &learner.id));
+        agents.min_by_key(|learner| !(self.node.counts_as_new(learner.instance) && self.is_stable(&learner.id, now)))
+    }
+
+    /// Whether this voter has lost its data directory, or an operator is removing it.
+    pub(super) fn has_departed(&self, voter: &Voter, now: Now) -> bool {
+        self.is_replaced(voter, now)
+            || self.changes.leaving_voters.contains_key(&voter.id)
+            || self.changes.lost_voters.contains(voter)
     }
 
     /// Whether the voter set clearly needs no change. This fast path avoids examining every learner.
@@ -231,7 +241,7 @@ impl Selection<'_> {
     /// older learner is a spare, which waits long enough for a reboot.
     fn may_replace(&self, learner: &Voter, voter: &Voter, now: Now) -> bool {
         self.is_dead(voter, now)
-            || self.node.assessment.new.contains(&learner.instance)
+            || self.node.counts_as_new(learner.instance)
                 && self.is_absent_for(voter, self.node.timing.settle, now)
                 && self.health(voter, now) == Health::Down
                 && self.is_stable(&learner.id, now)

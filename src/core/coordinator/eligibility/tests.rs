@@ -257,6 +257,7 @@ impl Leader {
             bootstrapped_paused: false,
             restore_epoch: Epoch(0),
             has_stranded_learners: false,
+            no_data_advice: None,
             removed_voters: [].into(),
             retired: [].into(),
             readiness_obstacle: None,
