@@ -211,7 +211,10 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     client.call(DISMISS_STATE.with_path_param(&args.task)).map_err(|error| {
         Failure::new(format!("unable to dismiss the holds and unsaved states of '{task}'\n{error}"))
     })?;
-    print_stdout(&format!("==> Cleared any holds and warnings for '{task}'; unsaved state files were left in place\n"))
+    print_stdout(&format!(
+        "==> Cleared any holds and warnings for '{task}'; unsaved state files were left in place\n    \
+         Unless the task was held, any incomplete Terraform actions will not be repeated\n"
+    ))
 }
 
 fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color) -> String {
