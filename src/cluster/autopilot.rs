@@ -387,7 +387,7 @@ impl Autopilot {
         let live_voters: Vec<_> = ids.filter(|id| **id == local_id || context.live_peer(id).is_some()).collect();
         let isolated = faults::isolated_voters(&self.faults, &live_voters, voters.len() / 2 + 1);
         if !context.is_leader() {
-            return Assessment { isolated, ..Assessment::default() };
+            return Assessment { isolated, is_partial: true, ..Assessment::default() };
         }
         let learners = replication_peers.iter().filter(|(id, peer)| peer.has_autopilot() && !live_voters.contains(id));
         let failing =
@@ -401,6 +401,7 @@ impl Autopilot {
                 .collect_set(),
             failing: failing.map(|peer| peer.instance).collect_set(),
             isolated,
+            is_partial: false,
         }
     }
 }

@@ -104,6 +104,11 @@ fn a_rollout_tolerates_a_voter_whose_shutdown_exceeds_the_settle_time() -> Check
 }
 
 #[test]
+fn a_new_leader_learns_which_learners_are_new_before_it_promotes_one() -> CheckResult {
+    [30, 267, 294].into_iter().try_for_each(|seed| run(seed, Fleet::is_ready).result)
+}
+
+#[test]
 fn a_rollout_that_only_waits_for_the_data_loses_quorum() {
     let has_data: Gate = |fleet, id| fleet.view(id).caught_up;
     assert!((1..=10).any(|seed| run(seed, has_data).result.is_err_and(|it| it.text.contains("follows None"))));

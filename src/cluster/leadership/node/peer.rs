@@ -56,8 +56,11 @@ pub struct Assessment {
     pub unverified: BTreeSet<Instance>,
     /// Members that are alive, but cannot replicate with the leader or with a healthy voter.
     pub failing: BTreeSet<Instance>,
-    /// Voters that cannot replicate with a majority, and so cannot be the leader. Followers populate only this field.
+    /// Voters that cannot replicate with a majority, and so cannot be the leader.
     pub isolated: BTreeSet<MemberId>,
+    /// Whether only `isolated` is known, because this agent was not the leader. A new leader promotes no learner until
+    /// it has a complete assessment.
+    pub is_partial: bool,
 }
 
 /// The current peers, with their failure and absence history.

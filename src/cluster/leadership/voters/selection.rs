@@ -306,7 +306,8 @@ impl Selection<'_> {
     }
 
     fn ready_learners(&self, current: &Voters, now: Now) -> Vec<Voter> {
-        self.settled_learners(current, now).filter(|learner| self.is_ready(learner, now)).collect()
+        let is_assessed = !self.node.assessment.is_partial;
+        self.settled_learners(current, now).filter(|learner| is_assessed && self.is_ready(learner, now)).collect()
     }
 
     pub(crate) fn is_ready(&self, voter: &Voter, now: Now) -> bool {
