@@ -289,6 +289,8 @@ def has_command(program: Path, *words: str) -> bool:
 
 def cluster_version(program: Path) -> int:
     """The newest cluster version of a program, known by a command that came with it."""
+    if b"-exclude" in subprocess.run([program, "ready", "-h"], capture_output=True, check=False).stdout:
+        return 9
     if b"-encrypt-file" in subprocess.run([program, "start", "-h"], capture_output=True, check=False).stdout:
         return 8
     commands = {"inventory": 7, "snapshot": 6, "ready": 5}
