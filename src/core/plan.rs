@@ -124,8 +124,7 @@ impl TerraformPlan {
     /// Parses the output of `terraform show -json` or [`Self::to_stored`].
     pub fn from_json(json: impl AsRef<[u8]>) -> Result<Self, serde_json::Error> {
         let mut plan: Self = serde_json::from_slice(json.as_ref())?;
-        // Terraform's order differs between identical plans.
-        plan.action_invocations.stable_sort_by_key(Invocation::sort_key);
+        actions::sort(&mut plan.action_invocations);
         Ok(plan)
     }
 

@@ -1,10 +1,16 @@
 //! The Terraform actions in a plan: provider operations without state, such as committing a device's configuration.
 
+use std::collections::BTreeMap;
+
+use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::sensitive;
 use crate::task::resource_changes::ChangeSummary;
+
+/// Bounds the search for a common order, which does not exist if resources list actions in opposite orders.
+const SORT_ROUNDS: usize = 16;
 
 /// One planned invocation of an action, named as in `terraform show -json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -28,7 +34,7 @@ pub struct Invocation {
 /// The event that invokes an action. The fields are in sort order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct LifecycleTrigger {
+struct LifecycleTrigger {
     action_trigger_block_index: u64,
     actions_list_index: u64,
     triggering_resource_address: String,
@@ -51,10 +57,6 @@ impl Invocation {
         self.resource().is_some() && !self.precedes_change()
     }
 
-    pub(super) fn sort_key(&self) -> (bool, Option<LifecycleTrigger>) {
-        (self.follows_change(), self.lifecycle_action_trigger.clone())
-    }
-
     pub(super) fn redact(&mut self) {
         sensitive::redact(&mut self.config_values, self.config_sensitive.as_ref());
     }
@@ -64,11 +66,52 @@ impl Invocation {
     }
 }
 
+/// Puts invocations into a fixed order, because Terraform's differs between identical plans. Each resource's actions keep
+/// their order, even if only the last invocation of a shared action is repeated.
+pub(super) fn sort(invocations: &mut Vec<Invocation>) {
+    invocations.stable_sort_by_key(|it| (it.follows_change(), it.lifecycle_action_trigger.clone()));
+    // An invocation's step is after its resource's previous one, and not before any other invocation of its action.
+    let (mut steps, mut action_steps) = (vec![0; invocations.len()], BTreeMap::new());
+    for _ in 0..SORT_ROUNDS {
+        let mut resource_steps = BTreeMap::new();
+        for (invocation, step) in invocations.iter().zip(&mut steps).filter(|(it, _)| it.follows_change()) {
+            let previous = resource_steps.entry(invocation.resource()).or_insert(0_usize);
+            let shared = action_steps.entry(&invocation.address).or_insert(0);
+            *step = (*previous + 1).max(*shared);
+            (*previous, *shared) = (*step, *step);
+        }
+    }
+    let mut ordered: Vec<_> = steps.into_iter().zip(std::mem::take(invocations)).collect();
+    ordered.stable_sort_by_key(|(step, _)| *step);
+    invocations.extend(ordered.into_iter().map(|(_, invocation)| invocation));
+}
+
 /// Summarizes a plan's resource changes and actions, as in `+1 ~0 -0, 1 action`.
 pub fn summary_text(changes: ChangeSummary, action_count: usize) -> String {
     match action_count {
         0 => changes.to_string(),
         1 => format!("{changes}, 1 action"),
         count => format!("{changes}, {count} actions"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_action_comes_before_everything_that_follows_it_in_any_resource() {
+        let invocation = |(resource, actions_list_index, address): (&str, u64, &str)| {
+            let trigger = LifecycleTrigger {
+                actions_list_index,
+                triggering_resource_address: resource.into(),
+                ..LifecycleTrigger::default()
+            };
+            Invocation { address: address.into(), lifecycle_action_trigger: Some(trigger), ..Invocation::default() }
+        };
+        let mut all =
+            [("a", 1, "save"), ("a", 0, "commit"), ("b", 0, "check"), ("b", 1, "commit")].map(invocation).to_vec();
+        sort(&mut all);
+        assert_eq!(all.iter().map(|it| &it.address).collect::<Vec<_>>(), ["check", "commit", "commit", "save"]);
     }
 }

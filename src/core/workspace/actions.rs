@@ -17,7 +17,7 @@ const PENDING_MAX: usize = 10_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PendingActions {
-    /// The actions in invocation order. Each address appears once.
+    /// The actions in invocation order. An address appears once in each batch.
     pending: Vec<PendingAction>,
     /// The number of the most recently added batch.
     last_batch: u64,
@@ -50,22 +50,21 @@ impl PendingActions {
     }
 
     /// Appends a batch of actions. A repeated action keeps its last position, so that a commit follows all other steps.
+    /// An action of an earlier batch stays in its place if another one has to follow it.
     pub fn add<'a>(&mut self, addresses: impl IntoIterator<Item = &'a str>) {
-        let batch = self.last_batch + 1;
-        for address in addresses {
-            self.last_batch = batch;
-            self.pending.push(PendingAction { address: address.to_owned(), batch });
-        }
-        let mut seen = BTreeSet::new();
-        self.pending.reverse();
-        self.pending.retain(|action| seen.insert(action.address.clone()));
-        self.pending.reverse();
+        let (addresses, mut seen) = (Vec::from_iter(addresses), BTreeSet::new());
+        let last_first: Vec<&str> = addresses.into_iter().rev().filter(|address| seen.insert(*address)).collect();
+        while self.pending.pop_if(|action| seen.contains(action.address.as_str())).is_some() {}
+        self.last_batch += u64::from(!last_first.is_empty());
+        let batch = self.last_batch;
+        self.pending.extend(last_first.into_iter().rev().map(|it| PendingAction { address: it.to_owned(), batch }));
     }
 
-    /// Removes actions that completed or no longer exist.
+    /// Removes actions that completed or no longer exist, unless they still have to follow another pending action.
     pub fn remove<'a>(&mut self, addresses: impl IntoIterator<Item = &'a str>) {
         let addresses: BTreeSet<&str> = addresses.into_iter().collect_set();
-        self.pending.retain(|action| !addresses.contains(action.address.as_str()));
+        let count = self.addresses().take_while(|address| addresses.contains(address)).count();
+        self.pending.drain(..count);
     }
 
     /// Replaces the actions that were added for an apply with its result. `before` is the record before that apply.
@@ -91,8 +90,9 @@ impl PendingActions {
     /// Adds the actions of a task whose state moves to this task. Each task's module is named after the task.
     pub fn inherit(&mut self, actions: &Self, previous_task: &str, task: &str) {
         let (old_prefix, prefix) = (format!("module.{previous_task}."), format!("module.{task}."));
-        let addresses: Vec<String> = actions.addresses().map(|it| it.replacen(&old_prefix, &prefix, 1)).collect();
-        self.add(addresses.iter().map(String::as_str));
+        for address in actions.addresses() {
+            self.add([address.replacen(&old_prefix, &prefix, 1).as_str()]);
+        }
     }
 }
 
@@ -109,6 +109,23 @@ mod tests {
     #[test]
     fn a_repeated_action_keeps_its_last_position() {
         assert!(pending(&["commit", "stage", "commit"]).addresses().eq(["stage", "commit"]));
+    }
+
+    #[test]
+    fn a_later_apply_keeps_the_order_of_the_pending_actions() {
+        for (before, completed, incomplete, expected) in [
+            ("stage2 commit", "stage3 commit", "", "stage2 commit"),
+            ("stage2 commit", "stage2 commit", "", ""),
+            ("stage2 commit", "", "stage3 commit", "stage2 stage3 commit"),
+            ("commit save", "", "commit save", "commit save"),
+            ("commit save", "", "check commit", "commit save check commit"),
+        ] {
+            let [before, completed, incomplete, expected] =
+                [before, completed, incomplete, expected].map(|words| words.split_whitespace().collect::<Vec<_>>());
+            let mut actions = pending(&before);
+            actions.record_apply(actions.clone(), &completed, &incomplete);
+            assert_eq!(actions.addresses().collect::<Vec<_>>(), expected);
+        }
     }
 
     #[test]

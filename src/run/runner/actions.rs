@@ -48,7 +48,9 @@ impl ActionTracker<'_> {
             result => result,
         };
         let content = blocking(read).await?;
-        self.0.record.update(|record| record.actions.add(String::from_utf8_lossy(&content).lines()));
+        self.0
+            .record
+            .update(|record| String::from_utf8_lossy(&content).lines().for_each(|line| record.actions.add([line])));
         Ok(())
     }
 
