@@ -263,7 +263,7 @@ fn remove_null(field: &mut Map<String, Value>) {
 }
 
 #[test]
-fn the_openapi_document_is_up_to_date() {
+fn the_openapi_reference_is_up_to_date() {
     generated::check("src/api/openapi.json", &format!("{:#}\n", document()));
 }
 
