@@ -100,7 +100,7 @@ pub struct MemberHealth {
 /// What the leader learns from a member in each round.
 #[derive(Debug)]
 pub(crate) struct PolledMember {
-    /// `None` if the member can neither lead nor execute runs.
+    /// `None` for a witness.
     pub(crate) eligibility: Option<EligibilityReport>,
     pub(crate) report: MemberReport,
     pub(crate) is_ready: bool,
@@ -118,8 +118,8 @@ impl PolledMember {
             MemberReport { shortfalls, ..MemberReport::default() }
         });
         let failures = classify(failed_checks.iter().map(|(check, error)| (check.as_str(), error.as_str())));
-        let may_work = (member.voter || member.leader || delegates_runs) && member.role == AgentRole::Agent;
-        let eligibility = may_work.then_some(EligibilityReport { eligibility, blocked, failures });
+        let eligibility =
+            (member.role == AgentRole::Agent).then_some(EligibilityReport { eligibility, blocked, failures });
         Self { eligibility, report, is_ready: !fails_readiness }
     }
 }
@@ -238,11 +238,15 @@ impl MemberHealthService {
         }
     }
 
+    pub(crate) fn delegates_runs(&self) -> bool {
+        self.health.borrow().dependency_checks.delegates_runs
+    }
+
     /// Collects the reports of this agent, the voters and the executors. Other members take turns, by `round`.
     pub(crate) async fn poll(&self, round: usize) -> BTreeMap<MemberId, PolledMember> {
         let view = self.views.borrow().clone();
         let local_id = &view.observer;
-        let delegates_runs = self.health.borrow().dependency_checks.delegates_runs;
+        let delegates_runs = self.delegates_runs();
         let peers = view.members.iter().filter(|it| it.id != *local_id && it.state == MemberState::Alive);
         let (mut polled, learners): (Vec<_>, Vec<_>) = peers.partition(|it| it.voter || delegates_runs);
         let turn = round % learners.len().div_ceil(LEARNERS_PER_ROUND).max(1);

@@ -88,7 +88,9 @@ impl ClusterHealth {
         let by_work = inputs.spare_workers(None);
         let (tolerance_with_leader, tolerance_when_healthy) = match Tolerance::from_view(view) {
             Some(votes) => (by_votes(votes).min(by_work), votes.when_healthy(view).tolerated_failures()),
-            None if view.mode == LeadershipMode::Alive => (by_work, by_work),
+            None if view.mode == LeadershipMode::Alive => {
+                (by_work, view.members.iter().filter(|member| !view.is_retired(member)).count().saturating_sub(1))
+            }
             None => (0, 0),
         };
         let tolerance_after_leave = Tolerance::after_leave(view, &view.observer)
@@ -155,16 +157,26 @@ impl<'a> HealthInputs<'a> {
         };
         let may_lead = |it: &&MemberView| it.voter || Some(&it.id) == replacement || view.mode == LeadershipMode::Alive;
         let candidates = self.live_agents().filter(may_lead).filter(is_usable);
-        let leaders = candidates.filter(|member| !self.unshared_shortfalls(member).any(Duty::is_for_leader)).count();
+        let can_lead = candidates.map(|member| !self.unshared_shortfalls(member).any(Duty::is_for_leader));
+        let leaders = match view.mode {
+            LeadershipMode::Quorum => can_lead.filter(|it| *it).count(),
+            // The next ID takes over even if it cannot do the work.
+            LeadershipMode::Alive => can_lead.take_while(|it| *it).count(),
+        };
 
-        let executors: Vec<_> = self.live_agents().filter(|it| it.voter || self.shortfalls(it).is_some()).collect();
+        let is_drained = |id: &MemberId| self.record.is_some_and(|record| record.drained.contains(id.as_str()));
+        let executors: Vec<_> = self
+            .live_agents()
+            .filter(|it| (may_lead(it) || self.shortfalls(it).is_some()) && !is_drained(&it.id))
+            .collect();
         let blocked = executors.iter().filter_map(|it| self.shortfalls(it)).flat_map(|shortfalls| &shortfalls.work);
         let delegated: BTreeSet<&Duty> = blocked.filter(|work| matches!(work, Duty::DelegatedTask(_))).collect_set();
         let executor_counts = delegated.into_iter().filter_map(|work| {
             let mut able = executors.iter().copied().filter(|member| self.can_do(member, work)).peekable();
             able.peek().is_some().then(|| able.filter(is_usable).count())
         });
-        executor_counts.fold(leaders, usize::min).saturating_sub(1)
+        let usable_executors = executors.iter().copied().filter(is_usable).count();
+        executor_counts.fold(leaders.min(usable_executors), usize::min).saturating_sub(1)
     }
 
     /// Returns each live voter's access to the Consul witness. This agent's own stands in for a missing report.

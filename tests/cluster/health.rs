@@ -226,3 +226,25 @@ fn a_poller_misses_no_change_of_health_across_a_restart() {
         body["health"]["problems"][0]["kind"] == "cannot-work"
     });
 }
+
+#[test]
+fn a_lower_id_without_the_program_never_leads_and_is_ready_once_its_image_names_another() {
+    let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+    let task = |program: &str| format!("task {{ name = \"t\" command = [\"{program}\"] }}\n");
+    site.shape.more = task("true");
+    site.bootstrap();
+    site.wait_all_succeeded(0);
+    let new = site.add_as("a0", "a0");
+    site[new].env.push(("PATH".to_owned(), "/nonexistent".to_owned()));
+    site.start(new);
+    until("the new voter is ranked last", || {
+        (0..3).any(|agent| site[agent].log().contains("member marked ineligible"))
+    });
+    assert!(!site[new].log().contains("this agent leads"));
+    assert!(site[new].get("/readyz").unwrap().body.contains("is missing a program"));
+
+    site[new].stop();
+    site.shape.more = task("/bin/echo");
+    site.start(new);
+    output_of(&site, new, &["ready", "-wait", "2m"]);
+}

@@ -81,7 +81,7 @@ impl Publisher {
         progress: &ProgressTable,
     ) {
         let (mut view, snapshot) = (self.view_to_publish(view, coordinator.leadership()), coordinator.snapshot());
-        let version_error = view.version.require(Feature::Delegation).err();
+        let version_error = view.version.require(Feature::Delegation).err().filter(|_| view.no_data_advice.is_none());
         if let Some(reason) = version_error.filter(|reason| self.delegation_enabled && !reason.agents.is_empty()) {
             Arc::make_mut(&mut view).alarms.push(format!("the leader executes all runs for now: {reason}"));
         }

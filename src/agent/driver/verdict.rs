@@ -21,6 +21,7 @@ pub(super) struct Verdict {
     gate: EligibilityGate,
     record: Arc<HealthRecord>,
     shortfalls: Option<Shortfalls>,
+    unintended_shortfalls: Option<Shortfalls>,
     expected_work: ExpectedWork,
     expiring_certificate: Option<i64>,
     /// The view index and storage failure of the current verdict. `None` after another input has changed.
@@ -36,6 +37,7 @@ impl Verdict {
             gate: EligibilityGate::new(view, role),
             record: Arc::default(),
             shortfalls: None,
+            unintended_shortfalls: None,
             expected_work: ExpectedWork::default(),
             expiring_certificate: None,
             derived_from: None,
@@ -48,6 +50,7 @@ impl Verdict {
 
     pub(super) fn set_findings(&mut self, findings: &DependencyChecks) {
         self.expected_work = findings.scope.as_ref().map(|scope| scope.expected_work()).unwrap_or_default();
+        self.unintended_shortfalls = findings.unintended_shortfalls();
         (self.shortfalls, self.derived_from) = (findings.shortfalls(), None);
     }
 
@@ -74,7 +77,8 @@ impl Verdict {
             expiring_certificate: self.expiring_certificate,
             witness: Some(WitnessAccess::from_view(view)),
         };
-        self.ineligible_reason = self.gate.check(view, &self.record, report.shortfalls.as_ref(), self.expected_work);
+        let unintended = if storage_failure.is_some() { &report.shortfalls } else { &self.unintended_shortfalls };
+        self.ineligible_reason = self.gate.check(view, &self.record, unintended.as_ref(), self.expected_work);
         let health = ClusterHealth::assess(view, &self.record, &report);
         self.local_report = Arc::new(report);
         let certificates = health.problems.iter().filter(|problem| problem.kind == ProblemKind::Certificate);

@@ -145,7 +145,8 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         losses_survived_after_leave: snapshot.health.tolerance_after_leave,
         replication_faults: replication_faults(&snapshot.view),
         witness: snapshot.view.consul_witness.as_ref().map(witness_body),
-        cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
+        cluster_version: (snapshot.view.formed && snapshot.view.no_data_advice.is_none())
+            .then(|| cluster_version(&snapshot.view.version)),
     }
 }
 
@@ -170,7 +171,8 @@ fn cluster_version(version: &ClusterVersion) -> ClusterVersionBody {
 
 /// The alarm that `at_rest` is configured, but has no effect yet because of older agents.
 fn plain_text_alarm(snapshot: &ClusterSnapshot) -> Option<String> {
-    let version = &snapshot.view.version;
+    // An agent without data does not know the version.
+    let version = snapshot.view.no_data_advice.is_none().then_some(&snapshot.view.version)?;
     let is_encryption_pending = snapshot.encrypted_at_rest == Some(true) && version.stored < Feature::AtRest.since();
     let version_error = version
         .require(Feature::AtRest)

@@ -188,10 +188,12 @@ impl EligibilityTracker {
     /// Whether a returning member with a lower ID must wait before it gets leadership back. Older agents never report.
     pub(super) fn may_be_ineligible(&self, member: &MemberId, view: &View) -> bool {
         let voter = self.voter(member);
+        // A learner that was just promoted is ranked with the next reports.
+        let is_unranked = !self.voters.is_empty() && !self.voters.contains_key(member);
         match voter.rank {
             Rank::Outranked => true,
             Rank::Best => voter.eligibility == Eligibility::Ineligible,
-            Rank::Unknown => self.requires_reports(view) && view.version.allows(Feature::Eligibility),
+            Rank::Unknown => (is_unranked || self.requires_reports(view)) && view.version.allows(Feature::Eligibility),
         }
     }
 

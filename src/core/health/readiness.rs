@@ -13,7 +13,7 @@ pub enum ExpectedWork {
     /// Leading, and executing every task.
     #[default]
     All,
-    /// Only leading. An executor with labels may be equipped for only some tasks.
+    /// Only leading. Where tasks use `run_on`, an executor with labels may be equipped for a task that is yet to come.
     Leading,
     /// Nothing. A `run_on` selects this executor, which may be in a network that reaches only its own devices.
     Nothing,
@@ -79,7 +79,7 @@ impl EligibilityGate {
         let better = new.find_map(|work| peers.iter().copied().find(|id| can_do(*id, work)))?;
         Some(format!(
             "this agent {}, so it cannot take over from {better}. `quorate status` has the details. Repair this agent \
-             before you stop another one",
+             before you stop another one, or exclude this check if that is intended",
             local.cause
         ))
     }

@@ -18,6 +18,8 @@ const ENTRIES_MAX: usize = 64;
 #[serde(default)]
 pub struct HealthRecord {
     members: BTreeMap<String, MemberEntry>,
+    /// The executors that get no new runs.
+    pub drained: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,8 +74,9 @@ impl HealthRecord {
         Some(&self.entry(member)?.report)
     }
 
+    /// Whether the member had a vote until it stopped. An agent that was withdrawn before it became ready is not missed.
     pub(super) fn was_voter_when_last_live(&self, member: &MemberId) -> bool {
-        self.entry(member).is_some_and(|entry| entry.was_voter_when_last_live)
+        self.entry(member).is_some_and(|entry| entry.was_voter_when_last_live && entry.tolerated.is_some())
     }
 
     /// Whether this member or a voter was ready although it could not do this work.

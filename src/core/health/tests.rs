@@ -83,6 +83,17 @@ fn without_voters_every_agent_counts() {
     assert_eq!((sample.kinds(), sample.health().failure_tolerance()), (vec![], 2));
     sample.set(4, Left, false);
     assert_eq!(sample.kinds(), [ProblemKind::Stopped]);
+    sample.record.add_report(&id(2), report("t"), true);
+    assert_eq!((sample.health().failure_tolerance(), sample.health().tolerance_when_healthy), (0, 3));
+}
+
+#[test]
+fn a_drained_executor_takes_over_no_runs() {
+    let mut sample = Sample::new(&["", "", ""]);
+    for (member, tolerance) in [("a2", 1), ("a3", 0)] {
+        sample.record.drained.insert(member.to_owned());
+        assert_eq!((sample.kinds(), sample.health().failure_tolerance()), (vec![], tolerance));
+    }
 }
 
 #[test]

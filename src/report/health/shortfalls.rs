@@ -16,7 +16,9 @@ pub struct TaskScope {
     pub unstored: BTreeSet<TaskName>,
     /// The tasks whose `run_on` selects this agent.
     pub placed: BTreeSet<TaskName>,
-    /// Whether this agent is an executor with labels.
+    /// The tasks that this agent's configuration removes, or gives another program, provider or source.
+    pub redefined: BTreeSet<TaskName>,
+    /// Whether this agent is an executor with labels, and some task has a `run_on`.
     pub has_labels: bool,
 }
 
@@ -49,11 +51,21 @@ impl TaskScope {
 impl DependencyChecks {
     /// Returns what this agent cannot do, or `None` while its first checks are in progress.
     pub fn shortfalls(&self) -> Option<Shortfalls> {
+        self.shortfalls_in(self.scope.as_deref())
+    }
+
+    /// Returns the shortfalls that count against readiness. An image that redefines a task need not run the old one.
+    pub fn unintended_shortfalls(&self) -> Option<Shortfalls> {
+        let scope = self.scope.as_deref().map(|it| TaskScope { unstored: &it.unstored | &it.redefined, ..it.clone() });
+        self.shortfalls_in(scope.as_ref())
+    }
+
+    fn shortfalls_in(&self, scope: Option<&TaskScope>) -> Option<Shortfalls> {
         let mut blocked = self.blocked_tasks();
         if blocked.cannot_decrypt {
             return Some(Shortfalls::of_storage(Dependency::StorageKey.failure()));
         }
-        let scope = self.scope.as_ref().filter(|_| self.awaited.is_empty())?;
+        let scope = scope.filter(|_| self.awaited.is_empty())?;
         blocked.as_executor.extend(self.newer_states.iter().map(|task| task.as_str().into()));
         let work = scope.blocked_work(&blocked, self.delegates_runs);
         let cause = if work.is_empty() { String::new() } else { self.cause() };

@@ -251,7 +251,7 @@ impl<'a> Cell<'a> {
         let text = fs::read_to_string(victim.config()).unwrap();
         fs::write(victim.config(), text.split_once("task {").unwrap().0).unwrap();
         victim.start();
-        wait("it has its vote", || victim.get("/readyz").is_some_and(|answer| answer.status == 200));
+        wait("it has its vote", || victim.get("/readyz?exclude=eligible").is_some_and(|answer| answer.status == 200));
     }
 
     pub(super) fn kill_leader(&self) {

@@ -10,7 +10,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{Feature, Lease, View};
 use quorate_core::coordinator::EligibilityReport;
 use quorate_core::health::HealthRecord;
-use quorate_core::records::HEALTH;
+use quorate_core::records::{DRAINED, HEALTH};
 use quorate_peer::replica::Replica;
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{mpsc, watch};
@@ -86,6 +86,8 @@ impl ReportExchange {
         for (id, polled) in reports {
             record.add_report(&id, polled.report, polled.is_ready);
         }
+        let drains = self.replica.values(&[DRAINED.register]).await.ok().filter(|_| members.delegates_runs());
+        record.drained = drains.iter().flat_map(|it| DRAINED.scan(it)).map(|(id, _)| id.to_owned()).collect_set();
         record.follow_view(&self.views.borrow());
         let entry = HEALTH.put("", &record);
         self.set_record(record);

@@ -7,7 +7,7 @@ use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::consul_query::KvQuery;
-use quorate_core::definition::spec::Executor;
+use quorate_core::definition::spec::{Executor, Work};
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
@@ -126,14 +126,13 @@ impl RequirementsTracker {
     }
 
     fn scope(&self, tasks: &[TaskSpec], registry: &TaskRegistry) -> TaskScope {
-        let is_placed = |task: &&TaskSpec| {
-            let run_on = &task.run.run_on;
-            self.executor.is_some() && self.runs_here(task) && !(run_on.ids.is_empty() && run_on.labels.is_empty())
-        };
+        let has_run_on = |task: &TaskSpec| !(task.run.run_on.ids.is_empty() && task.run.run_on.labels.is_empty());
+        let is_placed = |task: &&TaskSpec| self.executor.is_some() && has_run_on(task) && self.runs_here(task);
         TaskScope {
             unstored: tasks.iter().map(|task| &task.name).filter(|name| !registry.has(name)).cloned().collect_set(),
             placed: tasks.iter().filter(is_placed).map(|task| task.name.clone()).collect_set(),
-            has_labels: self.executor.as_ref().is_some_and(|executor| !executor.labels.is_empty()),
+            redefined: tasks.iter().filter(|it| is_redefined(it, registry)).map(|it| it.name.clone()).collect_set(),
+            has_labels: self.executor.as_ref().is_some_and(|it| !it.labels.is_empty()) && tasks.iter().any(has_run_on),
         }
     }
 
@@ -197,4 +196,19 @@ impl RequirementsTracker {
         );
         requirements
     }
+}
+
+/// Whether this agent's configuration would remove a stored task, or change what it needs, once it takes effect.
+fn is_redefined(task: &TaskSpec, registry: &TaskRegistry) -> bool {
+    let files = registry.local_config();
+    let has_same_needs = |local: &TaskSpec| {
+        let is_same_work = match (&local.work, &task.work) {
+            (Work::Terraform(local), Work::Terraform(stored)) => local.providers == stored.providers,
+            (local, stored) => local == stored,
+        };
+        is_same_work && local.queries() == task.queries() && local.run.run_as == task.run.run_as
+    };
+    registry.stored_tasks().get(&task.name).is_some_and(|stored| stored.is_file_defined())
+        && !files.specs().is_empty()
+        && !files.spec(&task.name).is_some_and(has_same_needs)
 }
