@@ -21,10 +21,8 @@ fn deploy_reports_each_outcome_and_rollback_respects_a_freeze() {
         checkout.write_command("edge", script, more);
         let said = checkout.shell(code, DEPLOY);
         assert_eq!(serde_json::from_str::<Value>(&said.out).unwrap()["outcome"], outcome);
-        assert!(
-            said.err.lines().find(|line| !line.contains(": warning: ")).unwrap_or_default().contains(words),
-            "{said:?}"
-        );
+        let result = said.err.lines().find(|line| !line.to_lowercase().contains(" warning: "));
+        assert!(result.unwrap_or_default().contains(words), "{said:?}");
     }
     assert!(
         checkout.shell(11, "quorate task rollback -auto-approve edge 1").err.contains("would bypass the closed window")
