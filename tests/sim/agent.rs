@@ -109,6 +109,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
 #[test]
 fn agent_regression_seeds_pass() {
     let seeds = [
+        // A leader that had only hashed its module combined its task block with the stored module.
+        ("agent-revisions-replaced", 50_028),
         // A failover repeated a run that was canceled before its journal entry.
         ("agent-operated-delegated", 1_000_103),
         // A recreated task repeated a scheduled run of the deleted task.

@@ -122,10 +122,12 @@ impl LocalConfig {
         Some(request)
     }
 
-    /// Returns the cached result of reading the module directory that this definition references.
+    /// Returns the cached result of reading the module directory that this definition references. Until one is
+    /// cached, returns the latest hashes, because a module without a scan counts as missing from this agent.
     pub(super) fn module_scan(&self, spec: &TaskSpec) -> Option<&ModuleScan> {
         self.module_scans
             .get(&spec.name)
+            .or_else(|| self.latest_scans.get(&spec.name).filter(|module_scan| !module_scan.needs_reload))
             .filter(|module_scan| module_scan.paths.get(spec.name.as_str()) == module_directory(spec).as_ref())
     }
 

@@ -8,8 +8,8 @@ use crate::definition::spec::GlobalDefault;
 use Answer::{Adopt, Ignore, KeepOverride, Remove, Wait};
 use IgnoreReason::{NeedsReload, Outdated, StaleReading, Unchanged};
 use Step::{
-    Bootstrap, Delete, Deploy, DeployFiles, Down, Elect, OwnFilesOnly, Read, ReadHashes, Reload, Replace, Restart,
-    RollBack, Write,
+    Bootstrap, Delete, Deploy, DeployFiles, Down, Elect, OwnFilesOnly, Poll, Read, ReadHashes, Reload, Replace,
+    Restart, RollBack, Write,
 };
 
 /// Each row has the rule, the steps in a cluster whose leader is a1, the last decision, and the resulting revision (0
@@ -51,6 +51,7 @@ const RULES: &[(&str, &[Step], Answer, u64)] = &[
     ("a complete change waits for the leader's reload", &[Reload(2, "zone=2"), Reload(3, "zone=2"), Elect(2), Write(2, "code=2 zone=3"), Read(2), Reload(1, "zone=2")], Ignore(NeedsReload), 1),
     ("a revision needs the module's contents", &[Write(1, "code=2"), ReadHashes(1)], Ignore(StaleReading), 1),
     ("the next read supplies them", &[Write(1, "code=2"), ReadHashes(1), Read(1)], Adopt, 2),
+    ("a task block waits for the module that belongs to it", &[Reload(2, "code=2 zone=2"), Reload(3, "code=2 zone=2"), Write(2, "code=3 zone=3"), Elect(2), Write(2, "code=2 zone=2"), Poll(2), Reload(1, "code=2 zone=2")], Ignore(StaleReading), 1),
     ("a change before the first election", &[Write(1, "zone=2"), Bootstrap("")], Ignore(NeedsReload), 0),
     // What each agent supplies.
     ("a directory makes no revision", &[Reload(1, "dir=2")], Ignore(Unchanged), 1),
@@ -103,6 +104,8 @@ enum Step {
     Read(usize),
     /// The leader reads only its module's hashes, as it does if they matched the revision when the read started.
     ReadHashes(usize),
+    /// The leader hashes its module between runs.
+    Poll(usize),
     Reload(usize, &'static str),
     Restart(usize, &'static str),
     /// The agent gets a new data directory.
@@ -172,14 +175,19 @@ struct Host {
 
 impl Host {
     fn read_module(&self, registry: &mut TaskRegistry) {
+        if let Some(module_scan) = self.scan(registry) {
+            registry.cache_module_scan(&"m".into(), module_scan);
+        }
+    }
+
+    fn scan(&self, registry: &TaskRegistry) -> Option<ModuleScan> {
         let files = self.written.unwrap_or(self.loaded);
         let on_disk = config(files);
-        for desired in registry.scan_requests() {
-            let mut module_scan = Cluster::module_copy(value(files, "code"), value(files, "readme").parse().unwrap());
-            module_scan.packed.take_if(|_| self.reads_only_hashes);
-            desired.check_config(&mut module_scan, || Some(&on_disk));
-            registry.cache_module_scan(&desired.spec.name, module_scan);
-        }
+        let desired = registry.scan_requests().pop()?;
+        let mut module_scan = Cluster::module_copy(value(files, "code"), value(files, "readme").parse().unwrap());
+        module_scan.packed.take_if(|_| self.reads_only_hashes);
+        desired.check_config(&mut module_scan, || Some(&on_disk));
+        Some(module_scan)
     }
 }
 
@@ -202,6 +210,10 @@ impl Site {
             Read(agent) | ReadHashes(agent) => {
                 self.hosts[agent - 1].reads_only_hashes = matches!(step, ReadHashes(_));
                 return Some(self.report(agent));
+            }
+            Poll(agent) => {
+                let module_scan = self.hosts[agent - 1].scan(&self.cluster.registry).unwrap();
+                self.cluster.registry.record_scan(&"m".into(), &module_scan);
             }
             Reload(agent, files) | Restart(agent, files) | Replace(agent, files) => {
                 let host = &mut self.hosts[agent - 1];
