@@ -270,6 +270,25 @@ fn a_revision_stays_rejected_after_an_inspection_or_a_paused_reload() {
 }
 
 #[test]
+fn a_disabled_task_with_an_invalid_candidate_can_be_enabled() {
+    let site = site_with_limit("");
+    let succeeds = |words: &[&str]| site.command(0, words).status.success();
+    assert!(succeeds(&["task", "disable", "net"]));
+    check_out(&site, 5, "Mbit", "output \"typo\" { value = var.unknown }");
+    assert!(succeeds(&["reload"]));
+    assert!(!succeeds(&["task", "inspect", "net"]));
+    let enable = ["task", "enable", "-auto-approve", "net"];
+    assert!(!succeeds(&enable), "the first attempt shows the module's error");
+    assert_eq!(task(&site, 0)["enabled"], false);
+    assert!(succeeds(&enable));
+    eventually("the task reports the rejection", || task(&site, 0)["sync"]["reason"]["name"] == "revision-rejected");
+    assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
+    eventually("the task is in sync", || task(&site, 0)["sync"]["state"] == "in-sync");
+    assert_eq!(made(&site), ["5000kbit"]);
+    site.end();
+}
+
+#[test]
 fn an_edit_after_a_rollback_is_planned_and_applied_with_the_config_file_variables() {
     let site = site_with_limit("");
     let succeeds = |words: &[&str]| site.command(0, words).status.success();

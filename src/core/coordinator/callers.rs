@@ -98,6 +98,11 @@ impl OneOffRun {
         matches!(self.purpose, OneOffPurpose::InspectNewest)
     }
 
+    /// Whether this run shows what enabling its task would change.
+    pub(super) fn plans_enabling(&self) -> bool {
+        matches!(self.purpose, OneOffPurpose::ShowPlan) && self.submission.is_none()
+    }
+
     /// Retries an interrupted inspection, so that another agent executes it.
     fn retry_inspection(&mut self, state: &mut State) -> Option<RunId> {
         if self.is_outdated {

@@ -49,6 +49,9 @@ struct RevisionInUse {
     attempt: u32,
     kind: RunKind,
     deployment_role: Option<DeploymentRunKind>,
+    /// Whether a failed validation rejects the revision. The only plan that does so is the one before a task is
+    /// enabled, because a disabled task has no other run.
+    may_reject: bool,
 }
 
 /// The revision of each attempt in progress.
@@ -91,9 +94,10 @@ pub(super) fn begin_attempt(start: &StartAttempt, mut one_off: Option<&mut OneOf
     callers::respond_superseded(&start.tickets, revision.number, state);
     let deployment_role = deployments::deployment_role(start, &revision, one_off.as_deref(), state);
     record_revision_number(start.run, Some(revision.number), state);
+    let may_reject = start.kind != RunKind::Inspect || one_off.is_some_and(|it| it.plans_enabling());
     state.term.revisions.by_run.insert(
         start.run,
-        RevisionInUse { revision, owner, attempt: start.attempt, kind: start.kind, deployment_role },
+        RevisionInUse { revision, owner, attempt: start.attempt, kind: start.kind, deployment_role, may_reject },
     );
 }
 
@@ -117,6 +121,7 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
                 attempt: 0,
                 kind: RunKind::Apply,
                 deployment_role: None,
+                may_reject: true,
             },
         );
     }
@@ -424,10 +429,10 @@ pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
 }
 
 /// Stops tracking a finished attempt's revision. If the revision is not validated yet and its last validation attempt
-/// failed, rejects it so that runs fall back to the current revision. A plan-only run never rejects it.
+/// failed, rejects it so that runs fall back to the current revision.
 pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
-    if let Some(RevisionInUse { revision, owner, attempt, kind, .. }) = state.term.revisions.by_run.remove(&run)
-        && kind != RunKind::Inspect
+    if let Some(RevisionInUse { revision, owner, attempt, may_reject, .. }) = state.term.revisions.by_run.remove(&run)
+        && may_reject
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.registry.id(task) == Some(id))
         && (!state.tasks.view().is_in_progress(run) || attempt >= VALIDATION_RETRIES)
