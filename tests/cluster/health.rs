@@ -179,26 +179,31 @@ fn a_certificate_expires() -> Fleet {
 fn a_failover_follows_thousands_of_notifications() -> Fleet {
     let mut site = Site::new(3, "calm", "5400ms", Vec::new());
     let (log, flag) = (site.path().join("failures"), site.path().join("broken"));
-    let task = |name: &str, cron: &str| {
+    let task = |name: &str| {
         let command = format!(r#"command = ["test", "!", "-e", "{}"]"#, flag.display());
-        format!(
-            "task {{ name = \"{name}\" {command} policy {{ retries = 0 }} condition \"schedule\" {{ cron = \"{cron}\" }} }}\n"
-        )
+        let on_request =
+            r#"policy { retries = 0 retry_later = false } condition "schedule" { cron = "0 0 1 1 * 2090" }"#;
+        format!("task {{ name = \"{name}\" {command} {on_request} }}\n")
     };
     let notify = format!(
         "notify \"runs\" {{ on = [\"failure\", \"leader\"] command = [\"tee\", \"-a\", \"{}\"] }}\n",
         log.display()
     );
-    let noise: String = (0..50).map(|number| task(&format!("noise{number}"), "* * * * * * *")).collect();
-    site.shape.more = notify + &task("old", "0 0 1 1 * 2090") + &noise;
+    let noise: String = (0..10).map(|number| task(&format!("noise{number}"))).collect();
+    site.shape.more = notify + &task("old") + &noise;
     let mut fleet = Fleet::start(site);
     let count = |text: &str| fs::read_to_string(&log).unwrap_or_default().matches(text).count();
     fs::write(&flag, "").unwrap();
     output_of(&fleet.site, 0, &["task", "run", "old"]);
     until("the old failure is sent", || count("task old failed") == 1);
-    for _ in 0..21 {
+    // The delivery history is pruned at 2,000 notifications.
+    for _ in 0..205 {
         let before = count("\"failure\"");
-        until("a hundred more failures are sent", || count("\"failure\"") >= before + 100);
+        for number in 0..10 {
+            let path = format!("/v1/tasks/noise{number}/run");
+            until("a run is accepted", || fleet.site[0].post(&path, "{}").0 < 300);
+        }
+        until("ten more failures are sent", || count("\"failure\"") >= before + 10);
     }
     fs::remove_file(&flag).unwrap();
     let terms = count("a2 became the leader");
