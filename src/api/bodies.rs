@@ -211,7 +211,7 @@ pub struct Details {
     /// agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_encrypted: Option<bool>,
-    /// The same number as `health.failure_tolerance`. Absent if the cluster has no voters, or an older
+    /// Equal to `health.failure_tolerance`. Absent if the cluster has no voters, or an older
     /// agent responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,
