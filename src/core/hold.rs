@@ -120,7 +120,7 @@ impl Hold {
     pub fn lost_resource(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
         let text = format!(
             "a provider crashed or lost track of a new resource in run {run} on {agent}, so the state may be missing \
-             resources, and the next apply may create duplicates. Find them with `quorate task logs -run {run} {task}`, \
+             resources, and the next apply may create duplicates. Look for the resources that the run was creating, \
              and import or delete them"
         );
         Self { text, ..Self::lost_apply(task, run, agent) }

@@ -12,6 +12,7 @@ use test_support::request::Request;
 use crate::device::DeviceSite;
 
 const RULE: &str = "resource \"consul_prepared_query\" \"rule\" {\n name = \"rule\"\n service = \"web\"\n}\n";
+const NEVER: &str = "condition \"schedule\" { cron = \"0 0 1 1 * 2090\" }";
 
 /// What goes wrong with the first object.
 #[derive(Clone, Copy)]
@@ -58,9 +59,12 @@ fn kill_providers(dir: &Path) {
     }
 }
 
-fn started(fault: Fault, lost_apply: &str) -> DeviceSite {
-    let options = format!("providers = [\"consul\"]\n policy {{ lost_apply = \"{lost_apply}\" }}");
-    let mut net = DeviceSite::new(1, "consul", RULE, &options);
+fn options(lost_apply: &str) -> String {
+    format!("providers = [\"consul\"]\n policy {{ lost_apply = \"{lost_apply}\" }}")
+}
+
+fn started(fault: Fault, options: &str) -> DeviceSite {
+    let mut net = DeviceSite::new(1, "consul", RULE, options);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, dir) = (listener.local_addr().unwrap(), net.site.path().canonicalize().unwrap());
     let provider = format!(
@@ -77,7 +81,7 @@ fn started(fault: Fault, lost_apply: &str) -> DeviceSite {
 #[test]
 fn a_resource_that_its_provider_lost_holds_the_task_before_a_retry() {
     for fault in [Fault::NotListed, Fault::Crash] {
-        let net = started(fault, "hold");
+        let net = started(fault, &options("hold"));
         assert_eq!(net.wait(0, "blocked", "failure")["holds"][0]["reason"], "lost-apply");
         assert_eq!(net.read("objects"), "1");
         net.run(0, "state dismiss net");
@@ -87,8 +91,24 @@ fn a_resource_that_its_provider_lost_holds_the_task_before_a_retry() {
 }
 
 #[test]
+fn a_lost_resource_also_stops_a_repeated_task_creation() {
+    let net = started(Fault::NotListed, "enabled = false");
+    let task = format!("name = \"new\"\n module = \"DIR/module\"\n {NEVER}\n {}", options("hold"));
+    net.write("new.hcl", &format!("task {{\n {task}\n}}\n"));
+    let create = format!("task create -auto-approve -task-file {}", net.site.path().join("new.hcl").display());
+    for _ in 0..2 {
+        let output = net.site.command(0, &create.split(' ').collect::<Vec<_>>());
+        assert!(!output.status.success() && format!("{output:?}").contains("state dismiss new"), "{output:?}");
+        assert_eq!(net.read("objects"), "1");
+    }
+    net.run(0, "state dismiss new");
+    net.run(0, &create);
+    net.site.end();
+}
+
+#[test]
 fn by_default_the_run_is_retried_and_leaves_a_warning() {
-    let net = started(Fault::Crash, "mark");
+    let net = started(Fault::Crash, &options("mark"));
     assert_eq!(net.wait(0, "in-sync", "success")["holds"][0]["reason"], "lost-apply");
     assert_eq!(net.read("objects"), "2");
     net.site.end();
@@ -96,7 +116,7 @@ fn by_default_the_run_is_retried_and_leaves_a_warning() {
 
 #[test]
 fn an_error_from_the_device_is_not_a_lost_apply() {
-    let net = started(Fault::Rejected, "hold");
+    let net = started(Fault::Rejected, &options("hold"));
     assert_eq!(net.wait(0, "in-sync", "success")["holds"], Value::Null);
     assert_eq!(net.read("objects"), "1");
     net.site.end();

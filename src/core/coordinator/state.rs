@@ -293,7 +293,9 @@ impl State {
             *hold = warning;
         }
         if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
-            hold.blocks |= self.registry.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
+            // A task is not in the registry during the run that creates it.
+            let spec = self.registry.task(task).or_else(|| self.tasks.view().spec(task).cloned());
+            hold.blocks |= spec.is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.view().task_holds(task).to_vec();
         if matches!(change, HoldChange::Dismiss | HoldChange::Release(Reason::OutdatedFiles))

@@ -95,7 +95,7 @@ impl StateGuard<'_> {
             AttemptError::GuardianLost(_) => error,
             _ => match (self.report_no_live_process().await, error) {
                 (StateResponse::Conflict(hold_reason), AttemptError::Failed(reason)) => {
-                    AttemptError::Failed(format!("{reason}\n\n{hold_reason}"))
+                    AttemptError::Failed(format!("{reason}\n\nWarning: {hold_reason}"))
                 }
                 (_, error) => error,
             },
