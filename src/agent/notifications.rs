@@ -490,7 +490,11 @@ fn describe_task_event(TaskEvent { task, kind }: &TaskEvent) -> Option<Notificat
             let id = format!("hold-{task}-{}-{}", hold.reason.as_str(), hold.since_ms);
             let subject = task_subject(hold.run.map(|run| run.to_string()));
             let status_text = if hold.blocks { "is held" } else { "has a warning" };
-            let text = format!("task {task} {status_text} ({}): {}", hold.reason.as_str(), hold.command);
+            let reason = hold.reason.as_str();
+            let text = format!(
+                "task {task} {status_text} ({reason}): first resolve the cause in `quorate task show {task}`, then run: {}",
+                hold.command
+            );
             Some((Kind::Hold, id, subject, text, hold.summary()))
         }
         TaskEventKind::Behind(behind) => {

@@ -36,6 +36,9 @@ pub fn consul_health_warning(text: &str) -> Option<FilterWarning> {
             "the `filter` also selects critical instances, because in Consul the node's passing check satisfies the \
              condition on `{STATUS}`"
         ),
-        advice: format!("write `not {STATUS} == critical`, or remove the condition to get only passing instances"),
+        advice: format!(
+            "write `not {STATUS} == critical` to get passing and warning instances, or remove the condition to get \
+             only passing ones"
+        ),
     })
 }
