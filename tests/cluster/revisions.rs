@@ -278,10 +278,13 @@ fn a_disabled_task_with_an_invalid_candidate_can_be_enabled() {
     assert!(succeeds(&["reload"]));
     assert!(!succeeds(&["task", "inspect", "net"]));
     let enable = ["task", "enable", "-auto-approve", "net"];
-    assert!(!succeeds(&enable), "the first attempt shows the module's error");
-    assert_eq!(task(&site, 0)["enabled"], false);
-    assert!(succeeds(&enable));
+    for is_enabled in [false, true] {
+        let output = site.command(0, &enable);
+        assert_eq!(output.status.success(), is_enabled, "{output:?}");
+        assert!(format!("{output:?}").contains("revision 2 was rejected"), "{output:?}");
+    }
     eventually("the task reports the rejection", || task(&site, 0)["sync"]["reason"]["name"] == "revision-rejected");
+    assert!(task(&site, 0)["sync"]["reason"].to_string().contains("task inspect net"));
     assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
     eventually("the task is in sync", || task(&site, 0)["sync"]["state"] == "in-sync");
     assert_eq!(made(&site), ["5000kbit"]);

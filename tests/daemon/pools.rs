@@ -90,6 +90,21 @@ fn a_guard_ignores_stale_instances_and_an_override_says_what_it_removes() {
 }
 
 #[test]
+fn enabling_a_task_says_that_it_overrides_the_guard() {
+    let (sandbox, site) = start();
+    let enable = ["task", "enable", "-auto-approve", "lb"];
+    succeed(&site, &["task", "disable", "lb"]);
+    assert!(!succeed(&site, &enable).contains("guard"));
+    list(&sandbox, "fra", &[]);
+    until("the guard blocks the task", || report(&site)["sync"]["reason"]["name"] == "guard");
+    succeed(&site, &["task", "disable", "lb"]);
+    let output = succeed(&site, &enable);
+    assert!(output.contains("overrides its guard and removes 1 missing instance"), "{output}");
+    assert_eq!(device(&sandbox), ["a1"]);
+    site.end();
+}
+
+#[test]
 fn a_pool_can_be_deployed_and_rolled_back_while_a_site_is_down() {
     let (sandbox, site) = start();
     lose_ams(&sandbox, &site);

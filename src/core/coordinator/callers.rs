@@ -11,7 +11,7 @@ use super::deployment_queue::QueuedRequest;
 use super::deployments::DeploymentStep;
 use super::manual::ManualRequest;
 use super::state::State;
-use super::{CallId, ChangeError, ChangeResponse, DeployOutcome, Deployment, OneOffResult, Output, deployments};
+use super::{CallId, ChangeError, ChangeResponse, DeployOutcome, Deployment, OneOffResult, Output, Plan, deployments};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED_LOSS, RUN_REQUEST, RunRequest};
@@ -261,7 +261,7 @@ pub(super) fn handle_one_off_finished(
     {
         return respond_or_wait(caller, Ok(RequestProgress::AwaitingOneOff(run, one_off.into())), cx.state);
     }
-    let has_effects = one_off.has_effects();
+    let (has_effects, plans_enabling) = (one_off.has_effects(), one_off.plans_enabling());
     let OneOffRun { task, purpose, submission, is_outdated, .. } = one_off;
     let run_status = ChangeError::check_outcome(outcome.clone());
     let submission = submission.ok_or_else(|| ChangeError::Unknown(task.clone()));
@@ -279,6 +279,9 @@ pub(super) fn handle_one_off_finished(
             // Start the task's own run first. Otherwise the next queued deployment would replace this one before it is
             // applied.
             return cx.state.tasks.process_changes(cx.state.time.moment());
+        }
+        OneOffPurpose::ShowPlan if plans_enabling => {
+            with_enabling_warnings(run_status.map(|()| run_result.into()), &task, cx.state).map(ChangeResponse::Plan)
         }
         OneOffPurpose::ShowPlan | OneOffPurpose::InspectNewest => {
             run_status.map(|()| ChangeResponse::Plan(run_result.into()))
@@ -299,6 +302,27 @@ pub(super) fn handle_one_off_finished(
     } else {
         cx.state.respond_unchanged(caller, result);
     }
+}
+
+/// Adds the effects of enabling a task that its plan does not show.
+fn with_enabling_warnings(
+    mut result: Result<Plan, ChangeError>,
+    task: &TaskName,
+    state: &State,
+) -> Result<Plan, ChangeError> {
+    let (text, has_changes) = match &mut result {
+        Ok(plan) => (&mut plan.text, plan.changes_present),
+        Err(ChangeError::Failed(text)) => (text, false),
+        Err(_) => return result,
+    };
+    let rejection = rejected_revision(task, state)
+        .map(|number| format!("revision {number} was rejected, so enabling the task now uses an earlier one"));
+    let guard = state.tasks.view().guard_override_effect(task).filter(|_| has_changes);
+    let guard = guard.map(|effect| format!("enabling and running the task overrides its guard and {effect}"));
+    for warning in rejection.into_iter().chain(guard) {
+        text.extend(["\n\nWarning: ", &warning]);
+    }
+    result
 }
 
 /// Removes a task that existed only for its one-off run, and stops the watches that only this run needed.

@@ -431,13 +431,18 @@ pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
 /// Stops tracking a finished attempt's revision. If the revision is not validated yet and its last validation attempt
 /// failed, rejects it so that runs fall back to the current revision.
 pub(super) fn end_attempt(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
-    if let Some(RevisionInUse { revision, owner, attempt, may_reject, .. }) = state.term.revisions.by_run.remove(&run)
+    if let Some(RevisionInUse { revision, owner, attempt, kind, may_reject, .. }) =
+        state.term.revisions.by_run.remove(&run)
         && may_reject
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.registry.id(task) == Some(id))
         && (!state.tasks.view().is_in_progress(run) || attempt >= VALIDATION_RETRIES)
     {
-        let mut reason = format!("`quorate task logs -run {run} {task}` shows the error");
+        let mut reason = match kind {
+            // These runs store no log.
+            RunKind::Inspect | RunKind::Prepare => format!("`quorate task inspect {task}` shows the error"),
+            _ => format!("`quorate task logs -run {run} {task}` shows the error"),
+        };
         if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
             reason = format!("{reason}. {advice}");
             state.tasks.histories().set_advice(task, run, advice);

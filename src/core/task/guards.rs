@@ -79,13 +79,18 @@ pub(super) fn removed_count(task_state: &TaskState, sources: &Sources) -> usize 
     baseline.map_or(0, |it| it.difference(&sources.instances(&task_state.definition.spec)).count())
 }
 
-/// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
-fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
-    let effect = match removed_count(task_state, sources) {
+/// Describes what a run that overrides a guard does to the device.
+pub(super) fn override_effect(removed_count: usize) -> String {
+    match removed_count {
         0 => "applies too few instances".to_owned(),
         1 => "removes 1 missing instance".to_owned(),
         count => format!("removes {count} missing instances"),
-    };
+    }
+}
+
+/// Explains what the suggested `task run` does, because it can cause the outage that the guard prevents.
+fn override_warning(task_state: &TaskState, sources: &Sources) -> String {
+    let effect = override_effect(removed_count(task_state, sources));
     let precaution = if task_state.definition.spec.module().is_some() {
         format!("review the plan first with `quorate task inspect {}`", task_state.name())
     } else {

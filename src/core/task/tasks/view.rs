@@ -232,6 +232,11 @@ impl<'a> TasksView<'a> {
         Some(guards::removed_count(self.task_states.get(task)?, self.sources))
     }
 
+    /// What a run does by overriding the task's guards. `None` if they accept its current inputs.
+    pub(crate) fn guard_override_effect(self, task: &str) -> Option<String> {
+        self.guarded_removals(task).map(guards::override_effect)
+    }
+
     /// The loss of instances that an operator accepted for the next attempt. `None` if the task has no guards.
     pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a AcceptedLoss> {
         self.task_states
