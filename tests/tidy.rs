@@ -11,8 +11,8 @@ const CORE: &[(&str, &[&str])] = &[
     ("rules", &[]),
     ("ids", &[]),
     ("hold", &["ids"]),
-    ("health", &["cluster", "ids"]),
     ("revision", &["ids"]),
+    ("health", &["cluster", "ids", "revision"]),
     ("definition", &["ids", "revision"]),
     ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
     ("delegation", &["cluster", "definition", "revision", "task"]), // Its clock, its lease and its timing.

@@ -253,3 +253,32 @@ fn a_lower_id_without_the_program_never_leads_and_is_ready_once_its_image_names_
     site.start(new);
     output_of(&site, new, &["ready", "-wait", "2m"]);
 }
+
+#[test]
+fn an_image_that_changes_a_task_must_be_able_to_run_the_new_definition() {
+    let image = |source: &str, command: &str| {
+        let condition = r#"condition "services" { inventory = "site" names = ["web"] }"#;
+        format!(
+            "inventory \"site\" {{ command = [\"{source}\", \"[]\"] }}\nlabels = {{ site = \"fra\" }}\n\
+             task {{ name = \"t\" command = {command} run_on {{ labels = {{ site = \"fra\" }} }} {condition} }}\n"
+        )
+    };
+    for executors in ["leader", "members"] {
+        let mut site = Site::new(3, "calm", "5400ms", Vec::new());
+        site.shape.in_cluster = format!("executors = \"{executors}\"");
+        site.shape.more = image("echo", r#"["true", "v1"]"#);
+        site.bootstrap();
+        site.wait_all_succeeded(0);
+        for (source, command, cause) in [
+            ("echo", r#"["true", "v1"]"#, "\"ready\":true"),
+            ("false", r#"["true", "v2"]"#, "cannot read an inventory"),
+            ("echo", r#"["/nonexistent/sync"]"#, "is missing a program"),
+            ("echo", r#"["echo"]"#, "\"ready\":true"),
+        ] {
+            site[2].stop();
+            site.shape.more = image(source, command);
+            site.start(2);
+            until(cause, || site[2].get("/readyz").is_some_and(|response| response.body.contains(cause)));
+        }
+    }
+}

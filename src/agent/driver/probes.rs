@@ -6,6 +6,7 @@
 mod dependencies;
 mod exchange;
 mod machine;
+mod redefinition;
 mod repoll;
 mod requirements;
 

@@ -74,6 +74,7 @@ impl Verdict {
         }
         let report = MemberReport {
             shortfalls: storage_failure.map(Shortfalls::of_storage).or_else(|| self.shortfalls.clone()),
+            placement: self.expected_work.placement(),
             expiring_certificate: self.expiring_certificate,
             witness: Some(WitnessAccess::from_view(view)),
         };

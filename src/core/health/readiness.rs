@@ -6,6 +6,7 @@ use super::record::HealthRecord;
 use super::report::{Duty, Shortfalls};
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
+use crate::revision::Digest;
 
 /// The work that a starting agent must be able to do if a voter can.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -15,11 +16,17 @@ pub enum ExpectedWork {
     All,
     /// Only leading. Where tasks use `run_on`, an executor with labels may be equipped for a task that is yet to come.
     Leading,
-    /// Nothing. A `run_on` selects this executor, which may be in a network that reaches only its own devices.
-    Nothing,
+    /// `run_on` selects this executor for the tasks with this hash. It may be in a network that reaches only their
+    /// devices, so nothing is expected unless all voters are selected for the same tasks.
+    Placed(Digest),
 }
 
 impl ExpectedWork {
+    /// Returns the hash of the tasks whose `run_on` selects the agent.
+    pub fn placement(self) -> Option<Digest> {
+        if let Self::Placed(placement) = self { Some(placement) } else { None }
+    }
+
     fn includes(self, work: &Duty) -> bool {
         self == Self::All || self == Self::Leading && work.is_for_leader()
     }
@@ -71,15 +78,18 @@ impl EligibilityGate {
         let Some(local) = local else {
             return Some("this agent is still checking what the tasks need".to_owned());
         };
+        // A voter that has not reported yet does so within seconds.
+        let report = |id| record.report(id).filter(|it| it.shortfalls.is_some());
+        let can_do = |id, work| report(id).and_then(|it| it.shortfalls.as_ref()).is_none_or(|it| !it.includes(work));
+        let is_like_voters = expected.placement().is_some()
+            && peers.iter().filter_map(|id| report(id)).all(|it| it.placement == expected.placement());
+        let expected = if is_like_voters { ExpectedWork::All } else { expected };
         let mut new =
             local.work.iter().filter(|work| expected.includes(work) && !record.tolerates(&view.observer, work));
-        // A voter that has not reported yet does so within seconds.
-        let can_do =
-            |id, work| record.report(id).and_then(|it| it.shortfalls.as_ref()).is_none_or(|it| !it.includes(work));
         let better = new.find_map(|work| peers.iter().copied().find(|id| can_do(*id, work)))?;
         Some(format!(
-            "this agent {}, so it cannot take over from {better}. `quorate status` has the details. Repair this agent \
-             before you stop another one, or exclude this check if that is intended",
+            "this agent {}, so it cannot take over from {better}. `quorate status` or `quorate config check` has the \
+             details. Repair this agent before you stop another one, or exclude this check if that is intended",
             local.cause
         ))
     }

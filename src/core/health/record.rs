@@ -44,8 +44,9 @@ impl HealthRecord {
             }
         }
         // Restarting repairs nothing until the checks have passed.
+        let placement = if report.shortfalls.is_some() { report.placement } else { entry.report.placement };
         let shortfalls = report.shortfalls.or(entry.report.shortfalls.take());
-        entry.report = MemberReport { shortfalls, ..report };
+        entry.report = MemberReport { shortfalls, placement, ..report };
     }
 
     /// Follows the changes of members and voters. Call it after each round of reports.

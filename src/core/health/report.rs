@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::View;
 use crate::ids::TaskName;
+use crate::revision::Digest;
 
 /// The longest time before its expiry at which a certificate degrades health, in seconds.
 const CERTIFICATE_WARNING_MAX: i64 = 14 * 86_400;
@@ -16,6 +17,8 @@ const CERTIFICATE_WARNING_MAX: i64 = 14 * 86_400;
 pub struct MemberReport {
     /// What the agent cannot do. `None` until it has checked the cluster's tasks, and on a witness.
     pub shortfalls: Option<Shortfalls>,
+    /// The hash of the tasks whose `run_on` selects the agent, if there are any.
+    pub placement: Option<Digest>,
     /// The expiry of the API certificate in Unix seconds, if that is near.
     pub expiring_certificate: Option<i64>,
     /// The agent's access to the Consul witness. `None` for an earlier release.

@@ -147,12 +147,22 @@ fn the_gate_waits_for_the_first_checks_unless_the_agent_is_exempt() {
     assert!(!waits(&View { formed: false, ..view.clone() }, AgentRole::Agent, &view), "it bootstraps the cluster");
     assert!(!waits(&older, AgentRole::Agent, &view), "it completes an upgrade");
     assert!(!waits(&view, AgentRole::Agent, &older));
-    for (expected, passes) in
-        [(ExpectedWork::All, [false; 2]), (ExpectedWork::Leading, [true, false]), (ExpectedWork::Nothing, [true; 2])]
-    {
+    for (expected, passes) in [(ExpectedWork::All, [false; 2]), (ExpectedWork::Leading, [true, false])] {
         let check =
             |words| EligibilityGate::Starting.check(&view, &record, report(words).shortfalls.as_ref(), expected);
         assert_eq!(["delegated", "t"].map(|words| check(words).is_none()), passes);
+    }
+}
+
+#[test]
+fn a_placed_executor_is_exempt_unless_all_voters_have_its_tasks() {
+    let Sample { view, mut record } = Sample::new(&["", "", ""]);
+    let [own, other] = ["fra", "ams"].map(|tasks| crate::revision::Digest::of(&tasks));
+    for (voter, placement, passes) in [(2, own, true), (3, other, true), (3, own, false)] {
+        record.add_report(&id(voter), MemberReport { placement: Some(placement), ..report("") }, true);
+        let local = report("t").shortfalls;
+        let reason = EligibilityGate::Starting.check(&view, &record, local.as_ref(), ExpectedWork::Placed(own));
+        assert_eq!(reason.is_none(), passes);
     }
 }
 

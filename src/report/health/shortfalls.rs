@@ -1,10 +1,11 @@
 //! Condenses the results of the dependency checks for the cluster's health.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::health::{Duty, ExpectedWork, Shortfalls};
+use quorate_core::revision::Digest;
 use quorate_core::task::TaskName;
 
 use super::{Dependency, DependencyChecks};
@@ -16,8 +17,8 @@ pub struct TaskScope {
     pub unstored: BTreeSet<TaskName>,
     /// The tasks whose `run_on` selects this agent.
     pub placed: BTreeSet<TaskName>,
-    /// The tasks that this agent's configuration removes, or gives another program, provider or source.
-    pub redefined: BTreeSet<TaskName>,
+    /// The tasks that this agent's configuration removes or changes, each with the checks that it will still need.
+    pub redefined: BTreeMap<TaskName, BTreeSet<Dependency>>,
     /// Whether this agent is an executor with labels, and some task has a `run_on`.
     pub has_labels: bool,
 }
@@ -40,34 +41,58 @@ impl TaskScope {
 
     /// Returns the work that this agent is meant to do.
     pub fn expected_work(&self) -> ExpectedWork {
-        match (self.placed.is_empty(), self.has_labels) {
-            (false, _) => ExpectedWork::Nothing,
-            (true, true) => ExpectedWork::Leading,
-            (true, false) => ExpectedWork::All,
+        match self.placement() {
+            Some(placement) => ExpectedWork::Placed(placement),
+            None if self.has_labels => ExpectedWork::Leading,
+            None => ExpectedWork::All,
         }
+    }
+
+    /// Hashes the stored tasks that select this agent, or the configured ones until the cluster stores any of them.
+    fn placement(&self) -> Option<Digest> {
+        [&(&self.placed - &self.unstored), &self.placed].into_iter().find(|tasks| !tasks.is_empty()).map(Digest::of)
+    }
+
+    /// Returns the scope without the tasks that will no longer need this check.
+    fn after_redefinition(&self, check: Dependency) -> Self {
+        let obsolete = self.redefined.iter().filter(|(_, checks)| !checks.contains(&check)).map(|(task, _)| task);
+        let unstored = obsolete.chain(&self.unstored).cloned().collect_set();
+        Self { unstored, placed: self.placed.clone(), ..Self::default() }
     }
 }
 
 impl DependencyChecks {
     /// Returns what this agent cannot do, or `None` while its first checks are in progress.
     pub fn shortfalls(&self) -> Option<Shortfalls> {
-        self.shortfalls_in(self.scope.as_deref())
+        self.shortfalls_with(|scope, blocked| scope.blocked_work(blocked, self.delegates_runs))
     }
 
-    /// Returns the shortfalls that count against readiness. An image that redefines a task need not run the old one.
+    /// Returns the shortfalls that count against readiness. An image that redefines a task must be able to run the new
+    /// definition instead of the stored one.
     pub fn unintended_shortfalls(&self) -> Option<Shortfalls> {
-        let scope = self.scope.as_deref().map(|it| TaskScope { unstored: &it.unstored | &it.redefined, ..it.clone() });
-        self.shortfalls_in(scope.as_ref())
+        self.shortfalls_with(|scope, all_blocked| {
+            let unchanged = TaskScope {
+                unstored: scope.redefined.keys().chain(&scope.unstored).cloned().collect_set(),
+                ..scope.clone()
+            };
+            let mut work = unchanged.blocked_work(all_blocked, self.delegates_runs);
+            for (check, blocked) in &self.blocked_by {
+                let next = BlockedTasks { as_executor: blocked.as_configured.clone(), ..BlockedTasks::default() };
+                work.extend(scope.blocked_work(&next, self.delegates_runs));
+                work.extend(scope.after_redefinition(*check).blocked_work(blocked, self.delegates_runs));
+            }
+            work
+        })
     }
 
-    fn shortfalls_in(&self, scope: Option<&TaskScope>) -> Option<Shortfalls> {
+    fn shortfalls_with(&self, find_work: impl Fn(&TaskScope, &BlockedTasks) -> BTreeSet<Duty>) -> Option<Shortfalls> {
         let mut blocked = self.blocked_tasks();
         if blocked.cannot_decrypt {
             return Some(Shortfalls::of_storage(Dependency::StorageKey.failure()));
         }
-        let scope = scope.filter(|_| self.awaited.is_empty())?;
+        let scope = self.scope.as_deref().filter(|_| self.awaited.is_empty())?;
         blocked.as_executor.extend(self.newer_states.iter().map(|task| task.as_str().into()));
-        let work = scope.blocked_work(&blocked, self.delegates_runs);
+        let work = find_work(scope, &blocked);
         let cause = if work.is_empty() { String::new() } else { self.cause() };
         Some(Shortfalls { work, cause })
     }

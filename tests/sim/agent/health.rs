@@ -139,6 +139,7 @@ impl World {
         let work = self.outages.disconnected.get(&life.host).map(|_| Duty::Task(MODULE.into())).into_iter().collect();
         MemberReport {
             shortfalls: Some(Shortfalls { work, cause: "cannot read from Consul".to_owned() }),
+            placement: None,
             expiring_certificate: None,
             witness: Some(WitnessAccess::from_view(self.cluster_of(life).view())),
         }

@@ -12,6 +12,7 @@ use quorate_run::runner::machine::{self, MachineCheck};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use super::redefinition::Redefinition;
 use super::requirements::Requirements;
 use super::{PROBE_INTERVAL, Probe, ProbeResult};
 
@@ -110,6 +111,15 @@ fn check_tasks(
         };
         unmet.extend(result.err().map(|reason| (task.spec.name.clone(), reason)));
     }
-    probe_result.blocked.as_executor.extend(unmet.keys().cloned());
+    let blocked = &mut probe_result.blocked;
+    blocked.as_executor.extend(unmet.keys().cloned());
+    for task in requirements.tasks.iter().filter(|task| task.runs_here) {
+        if let Some(Redefinition::Changed { spec, is_earlier }) = &task.redefinition
+            && (!is_earlier || blocked.as_executor.contains(&spec.name))
+            && machine::check_directory(&spec.working_dir).and_then(|()| machine.check_task(spec)).is_err()
+        {
+            blocked.as_configured.insert(spec.name.clone());
+        }
+    }
     (probe_result, unmet)
 }

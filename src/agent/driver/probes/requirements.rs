@@ -7,7 +7,7 @@ use quorate_cluster::View;
 use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::consul_query::KvQuery;
-use quorate_core::definition::spec::{Executor, Work};
+use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::registry::TaskRegistry;
 use quorate_core::task::TaskName;
@@ -17,6 +17,7 @@ use quorate_source::vault::Access;
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
 use tokio::sync::watch;
 
+use super::redefinition::Redefinition;
 use crate::driver::task_reader::TaskReader;
 
 /// What all enabled tasks need.
@@ -59,6 +60,7 @@ impl Requirements {
 #[derive(Debug)]
 pub(super) struct TaskRequirements {
     pub(super) spec: TaskSpec,
+    pub(super) redefinition: Option<Redefinition>,
     /// A value or block that the revision references but the local configuration does not define.
     pub(super) missing_config: Option<String>,
     /// Whether the task's `run_on` matches this agent.
@@ -131,9 +133,39 @@ impl RequirementsTracker {
         TaskScope {
             unstored: tasks.iter().map(|task| &task.name).filter(|name| !registry.has(name)).cloned().collect_set(),
             placed: tasks.iter().filter(is_placed).map(|task| task.name.clone()).collect_set(),
-            redefined: tasks.iter().filter(|it| is_redefined(it, registry)).map(|it| it.name.clone()).collect_set(),
+            redefined: tasks
+                .iter()
+                .filter_map(|it| Some((it.name.clone(), self.lasting_checks(it, registry)?)))
+                .collect_map(),
             has_labels: self.executor.as_ref().is_some_and(|it| !it.labels.is_empty()) && tasks.iter().any(has_run_on),
         }
+    }
+
+    /// Returns the checks whose results also hold for a task's next definition, or `None` if it is not redefined.
+    fn lasting_checks(&self, task: &TaskSpec, registry: &TaskRegistry) -> Option<BTreeSet<Dependency>> {
+        let Redefinition::Changed { spec, .. } = self.redefinition(task, registry)? else {
+            return Some(BTreeSet::new());
+        };
+        let [stored, next] = [task.clone(), *spec].map(|spec| self.task_requirements(spec, registry));
+        let keeps_sites = stored.queries.iter().all(|query| next.queries.iter().any(|it| it.site() == query.site()));
+        let is_lasting = |dependency: &Dependency| match dependency {
+            Dependency::Consul | Dependency::Inventory => keeps_sites && stored.kv_queries.is_subset(&next.kv_queries),
+            Dependency::Vault => stored.secrets.is_subset(&next.secrets),
+            Dependency::Terraform | Dependency::Providers | Dependency::StorageKey => true,
+            // This probe checks the next definition separately.
+            Dependency::WorkingDir => false,
+        };
+        Some(next.dependencies.iter().copied().filter(is_lasting).collect_set())
+    }
+
+    /// A task that moves to other executors counts as removed from this agent.
+    fn redefinition(&self, task: &TaskSpec, registry: &TaskRegistry) -> Option<Redefinition> {
+        Some(match Redefinition::of(task, registry)? {
+            Redefinition::Changed { spec, .. } if self.runs_here(task) && !self.runs_here(&spec) => {
+                Redefinition::Removed
+            }
+            other => other,
+        })
     }
 
     /// Whether these tasks need exactly what the previous ones needed.
@@ -141,6 +173,7 @@ impl RequirementsTracker {
         previous.tasks.len() == tasks.len()
             && previous.tasks.iter().zip(tasks).all(|(previous, spec)| {
                 previous.spec == *spec
+                    && previous.redefinition == self.redefinition(spec, registry)
                     && previous.missing_config == registry.missing_value(&spec.name)
                     && previous.dependencies.contains(&Dependency::Providers) == self.needs_providers(spec, registry)
             })
@@ -165,6 +198,7 @@ impl RequirementsTracker {
     fn task_requirements(&self, spec: TaskSpec, registry: &TaskRegistry) -> TaskRequirements {
         let providers = self.needs_providers(&spec, registry).then_some(Dependency::Providers);
         let mut requirements = TaskRequirements {
+            redefinition: self.redefinition(&spec, registry),
             runs_here: self.runs_here(&spec),
             queries: spec.queries().into_iter().collect_set(),
             kv_queries: BTreeSet::new(),
@@ -196,19 +230,4 @@ impl RequirementsTracker {
         );
         requirements
     }
-}
-
-/// Whether this agent's configuration would remove a stored task, or change what it needs, once it takes effect.
-fn is_redefined(task: &TaskSpec, registry: &TaskRegistry) -> bool {
-    let files = registry.local_config();
-    let has_same_needs = |local: &TaskSpec| {
-        let is_same_work = match (&local.work, &task.work) {
-            (Work::Terraform(local), Work::Terraform(stored)) => local.providers == stored.providers,
-            (local, stored) => local == stored,
-        };
-        is_same_work && local.queries() == task.queries() && local.run.run_as == task.run.run_as
-    };
-    registry.stored_tasks().get(&task.name).is_some_and(|stored| stored.is_file_defined())
-        && !files.specs().is_empty()
-        && !files.spec(&task.name).is_some_and(has_same_needs)
 }

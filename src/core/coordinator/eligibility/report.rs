@@ -36,6 +36,9 @@ pub struct BlockedTasks {
     pub as_leader: BTreeSet<TaskName>,
     /// Tasks whose runs the agent could not execute.
     pub as_executor: BTreeSet<TaskName>,
+    /// Tasks that the agent could not execute once its configuration redefines them. Only its readiness uses this.
+    #[serde(skip)]
+    pub as_configured: BTreeSet<TaskName>,
     /// Tasks whose modules the agent failed to prepare in advance.
     pub unprepared: BTreeSet<TaskName>,
     /// Whether the agent has tried to prepare every module, so that all but the `unprepared` ones are ready.
