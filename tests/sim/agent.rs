@@ -111,6 +111,8 @@ fn agent_regression_seeds_pass() {
     let seeds = [
         // A leader that had only hashed its module combined its task block with the stored module.
         ("agent-revisions-replaced", 50_028),
+        // A plan combined the task block from before a reload with the module from after it.
+        ("agent-revisions-speculative", 1_798_728_571_000_068),
         // A failover repeated a run that was canceled before its journal entry.
         ("agent-operated-delegated", 1_000_103),
         // A recreated task repeated a scheduled run of the deleted task.

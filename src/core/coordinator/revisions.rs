@@ -287,12 +287,15 @@ pub(super) fn check_files_are_loaded(
     revision_match: RunRevisionMatch,
     state: &State,
 ) -> Result<(), Reply> {
-    let needs_reload = match one_off.and_then(|it| it.submission.as_ref()) {
+    let submission = one_off.and_then(|it| it.submission.as_ref());
+    let needs_reload = match submission {
         Some(submission) => submission.needs_reload(),
         None => state.registry.pending_reload_behavior(task) == Some(PendingReloadBehavior::Wait),
     };
     let message = if needs_reload {
         format!("{}: run `quorate reload` on that agent", definitions::unloaded_files_message(state))
+    } else if submission.is_some_and(|it| it.is_reloaded(&state.registry)) {
+        format!("a reload changed task '{task}' while its plan was starting: plan it again")
     } else if revision_match == RunRevisionMatch::Outdated {
         format!(
             "because its module was edited, the task also uses the task block from the leader's \

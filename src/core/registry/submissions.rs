@@ -118,6 +118,11 @@ impl Submission {
         self.files.is_some() && self.module_scan.as_ref().is_some_and(|module_scan| module_scan.needs_reload)
     }
 
+    /// Whether the submission came from a task block that a reload has since replaced.
+    pub fn is_reloaded(&self, registry: &TaskRegistry) -> bool {
+        self.files.is_some() && self.local_definition_digest != registry.local_config.digest(&self.spec.name)
+    }
+
     /// Stores what the leader read from the module directory, and adds the module to the revision if that comes from
     /// the leader's files. An upgrade ignores a superseded module.
     pub fn apply_module_scan(&mut self, module_scan: &ModuleScan) {
@@ -349,14 +354,11 @@ impl TaskRegistry {
 
     /// Checks that the task's revision and secrets are unchanged since the plan, and that the leader still has the
     /// files that the submission came from.
-    pub fn check_base(
-        &self,
-        Submission { spec, base, files, local_definition_digest: planned_digest, .. }: &Submission,
-    ) -> Result<(), RegistryError> {
+    pub fn check_base(&self, submission @ Submission { spec, base, .. }: &Submission) -> Result<(), RegistryError> {
         let latest = |task: &Task| Some((task.record.id, task.latest()?.number, task.record.secrets.clone()));
         let is_superseded =
             latest(&self.entry(&spec.name)) != latest(base) && self.rules.is_enabled(Rule::OneDeploymentWins);
-        let is_reloaded = files.is_some() && *planned_digest != self.local_config.digest(&spec.name);
+        let is_reloaded = submission.is_reloaded(self);
         if is_superseded || is_reloaded { Err(RegistryError::Superseded(spec.name.clone())) } else { Ok(()) }
     }
 
