@@ -1,4 +1,4 @@
-//! CTS's acceptance scenarios with the real binary, Consul and Terraform. `docs/cts-scenarios.md` maps tests to
+//! CTS's acceptance scenarios with the real binary, Consul and Terraform. `tests/cts/README.md` maps tests to
 //! scenarios.
 //!
 //! Needs `terraform` or `tofu` on the PATH and Consul (`scripts/fetch-consul`; `CONSUL` overrides the binary). Without

@@ -1,5 +1,5 @@
 //! The `task` commands against an agent with real Terraform: CTS's scenarios for commands, and its other scenarios that
-//! need no Consul (`docs/cts-scenarios.md`). Needs Terraform on the PATH.
+//! need no Consul (`tests/cts/README.md`). Needs Terraform on the PATH.
 
 use std::io::Write as _;
 use std::path::PathBuf;
