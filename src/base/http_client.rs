@@ -5,10 +5,12 @@
 //! - Redirects from HTTPS to HTTP are rejected.
 //! - A TLS server name never changes where a connection goes ([`Route`]).
 //! - Host names are resolved for each new connection.
+//! - Renewed certificates take effect without a restart ([`RenewingClient`]).
 //! - Error messages include the proxy, if one was used.
 
 mod proxy;
 mod reachability;
+mod renewing;
 mod route;
 mod tunnel;
 
@@ -22,6 +24,7 @@ use tower::util::MapErrLayer;
 
 use self::proxy::{Proxies, Proxy};
 use self::reachability::Reachability;
+pub use self::renewing::{RenewingClient, SetupError};
 pub use self::route::{Route, RouteError};
 use self::tunnel::Tunnels;
 use crate::runtime;

@@ -5,7 +5,7 @@
 //! validity and key usage are still checked (`pinned`). Go and OpenSSL also accept CA-issued leaf certificates with
 //! `CA:TRUE`, and X.509 version 1 client certificates (`issued`).
 //!
-//! Revocation is not checked. `api/server/tls.rs` reloads renewed server certificates.
+//! Revocation is not checked. `api/server/tls.rs` reloads renewed server certificates, and `renewal` those of clients.
 
 mod error_text;
 mod files;
@@ -15,10 +15,11 @@ mod p521;
 mod pinned;
 mod probe;
 mod refusal;
+mod renewal;
 pub mod server;
 mod verify;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
@@ -31,6 +32,7 @@ pub use self::error_text::{TlsProblem, client_rejection_reason, explain, format_
 pub use self::files::{FILE_MAX, FileError, Pem, certificates, private_key};
 pub use self::names::{names, validity};
 pub use self::probe::Probe;
+pub(crate) use self::renewal::ClientFiles;
 
 /// Where to load trusted CA certificates from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +70,7 @@ pub struct Inline {
 }
 
 /// An IP address that a server's certificate must contain instead of the server's host.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ExpectedAddress {
     pub(crate) host: ServerName<'static>,
     pub(crate) address: ServerName<'static>,
@@ -77,25 +79,39 @@ pub struct ExpectedAddress {
 impl Client {
     /// Reads the files and builds the rustls configuration.
     pub fn config(&self) -> Result<ClientConfig, FileError> {
-        self.config_with(&Inline::default(), None)
+        let trusted = self.used_ca_source().map(CaSource::read).transpose()?.map(Arc::new);
+        let key_pair = self.identity.as_ref().map(|(cert, key)| read_key_pair(cert, key)).transpose()?.map(Arc::new);
+        self.build(&ClientFiles { trusted, key_pair }, None)
     }
 
-    /// Builds the rustls configuration, using `inline` where no file is configured.
+    /// Builds the rustls configuration from the last good contents of the files, using `inline` where no file is
+    /// configured.
     pub fn config_with(&self, inline: &Inline, expected: Option<ExpectedAddress>) -> Result<ClientConfig, FileError> {
+        let mut files = self.last_good_files()?;
+        if let (None, Some(pem), true) = (&files.trusted, &inline.ca_pem, self.verify) {
+            files.trusted = Some(Arc::new(build_trust_store("ca_cert", &pem.origin, std::slice::from_ref(pem))?));
+        }
+        if let (None, Some((cert, key))) = (&files.key_pair, &inline.identity) {
+            files.key_pair = Some(Arc::new(parse_key_pair(cert, key)?));
+        }
+        self.build(&files, expected)
+    }
+
+    fn used_ca_source(&self) -> Option<&CaSource> {
+        self.ca_source.as_ref().filter(|_| self.verify)
+    }
+
+    pub(crate) fn build(
+        &self,
+        files: &ClientFiles,
+        expected: Option<ExpectedAddress>,
+    ) -> Result<ClientConfig, FileError> {
         let provider = provider();
-        let cert_error = |path: &PathBuf, error: rustls::Error| FileError::new("cert", path, error.to_string());
-        let verifier = match (&self.ca_source, self.verify) {
-            (_, false) => verify::ServerVerifier::insecure(&provider),
-            (None, true) => match &inline.ca_pem {
-                Some(pem) => verify::ServerVerifier::with_roots(
-                    build_trust_store("ca_cert", &pem.origin, std::slice::from_ref(pem))?,
-                    &provider,
-                )
-                .map_err(|error| FileError::new("ca_cert", &pem.origin, error.to_string()))?,
-                None => verify::ServerVerifier::with_system_roots(&provider),
-            },
-            (Some(ca_source), true) => verify::ServerVerifier::with_roots(ca_source.read()?, &provider)
-                .map_err(|error| FileError::new(ca_source.key(), ca_source.path(), error.to_string()))?,
+        let verifier = match files.trusted.as_deref() {
+            Some(trusted) => verify::ServerVerifier::with_roots(trusted.clone(), &provider)
+                .map_err(|error| FileError::new("ca_cert", &PathBuf::new(), error.to_string()))?,
+            None if self.verify => verify::ServerVerifier::with_system_roots(&provider),
+            None => verify::ServerVerifier::insecure(&provider),
         };
         // SNI cannot carry an address, and sending the host could select another certificate.
         let enable_sni = expected.is_none();
@@ -104,32 +120,9 @@ impl Client {
             .map_err(|error| FileError::new("cert", &PathBuf::new(), error.to_string()))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier.with_expected_address(expected)));
-        let identity = match &self.identity {
-            Some((cert, key)) => Some((Pem::read("cert", cert)?, Pem::read("key", key)?)),
-            None => inline.identity.clone(),
-        };
-        let mut config = match &identity {
+        let mut config = match files.key_pair.clone() {
             None => builder.with_no_client_auth(),
-            Some((cert, key)) => {
-                let chain = cert.certificates("cert")?;
-                let cert = &cert.origin;
-                if chain.is_empty() {
-                    return Err(FileError::new("cert", cert, "no certificate in PEM format found".to_owned()));
-                }
-                let key = key.private_key()?;
-                match issued::legacy_public_key(&chain[0]) {
-                    None => builder.with_client_auth_cert(chain, key).map_err(|error| cert_error(cert, error))?,
-                    Some(public_key) => {
-                        let key =
-                            provider.key_provider.load_private_key(key).map_err(|error| cert_error(cert, error))?;
-                        if key.public_key().is_some_and(|derived_key| derived_key != public_key) {
-                            return Err(cert_error(cert, InconsistentKeys::KeyMismatch.into()));
-                        }
-                        builder
-                            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
-                    }
-                }
-            }
+            Some(key_pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key_pair))),
         };
         config.enable_sni = enable_sni;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -167,12 +160,36 @@ impl CaSource {
     }
 }
 
+fn read_key_pair(cert: &Path, key: &Path) -> Result<CertifiedKey, FileError> {
+    parse_key_pair(&Pem::read("cert", cert)?, &Pem::read("key", key)?)
+}
+
+/// Parses a client's certificate and key, and checks that they belong together.
+fn parse_key_pair(cert: &Pem, key: &Pem) -> Result<CertifiedKey, FileError> {
+    let cert_error = |error: rustls::Error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            let reason = format!("the key in {} does not belong to it ({error})", key.origin.display());
+            FileError::new("cert", &cert.origin, reason)
+        }
+        error => FileError::new("cert", &cert.origin, error.to_string()),
+    };
+    let chain = cert.certificates("cert")?;
+    if chain.is_empty() {
+        return Err(FileError::new("cert", &cert.origin, "no certificate in PEM format found".to_owned()));
+    }
+    let (key, provider) = (key.private_key()?, provider());
+    let Some(public_key) = issued::legacy_public_key(&chain[0]) else {
+        return CertifiedKey::from_der(chain, key, &provider).map_err(cert_error);
+    };
+    let key = provider.key_provider.load_private_key(key).map_err(cert_error)?;
+    if key.public_key().is_some_and(|derived_key| derived_key != public_key) {
+        return Err(cert_error(InconsistentKeys::KeyMismatch.into()));
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
 /// Builds a trust store from PEM data. `key` and `path` identify the setting in errors.
-fn build_trust_store(
-    key: &'static str,
-    path: &std::path::Path,
-    pems: &[Pem],
-) -> Result<verify::TrustedCertificates, FileError> {
+fn build_trust_store(key: &'static str, path: &Path, pems: &[Pem]) -> Result<verify::TrustedCertificates, FileError> {
     let mut trusted =
         verify::TrustedCertificates { roots: RootCertStore::empty(), pinned_hashes: std::collections::BTreeSet::new() };
     for pem in pems {

@@ -27,7 +27,7 @@ async fn poll_all(mut settings: Settings) -> Result<Vec<Finding>, Box<dyn std::e
         agent_env: env::all(),
         agent_secrets: settings.metadata.env_names.agent_secrets.clone(),
         run_env: settings.runs.env.clone(),
-        resolver: Arc::new(RunTemplateRenderer::new(&settings, env::utf8_vars(), clients)),
+        resolver: Arc::new(RunTemplateRenderer::new(env::utf8_vars(), clients)),
     };
     let mut all_findings = Vec::new();
     for inventory in &settings.sources.inventories {

@@ -149,7 +149,6 @@ impl TemplateClients {
 pub(super) struct RunTemplateRenderer {
     env: BTreeMap<String, String>,
     clients: TemplateClients,
-    consul: consul::settings::LeasedCredentials,
 }
 
 impl std::fmt::Debug for RunTemplateRenderer {
@@ -161,10 +160,8 @@ impl std::fmt::Debug for RunTemplateRenderer {
 
 impl RunTemplateRenderer {
     /// Creates the renderer with the environment and clients from agent startup.
-    pub(super) fn new(settings: &Settings, env: BTreeMap<String, String>, clients: TemplateClients) -> Self {
-        let consul =
-            settings.sources.consul.as_ref().map(|consul| consul.leased_credentials.clone()).unwrap_or_default();
-        Self { env, clients, consul }
+    pub(super) fn new(env: BTreeMap<String, String>, clients: TemplateClients) -> Self {
+        Self { env, clients }
     }
 
     async fn values(&self, templates: &RunTemplates) -> Result<RunValues, RenderError> {
@@ -220,8 +217,8 @@ impl Secrets for RunTemplateRenderer {
         Box::pin(self.values(templates))
     }
 
-    fn consul_credentials(&self) -> Option<Credentials> {
-        self.consul.get()
+    fn consul(&self) -> Option<&consul::Client> {
+        self.clients.consul.as_ref()?.as_ref().ok()
     }
 
     fn vault(&self) -> Result<vault::Client, NoVaultClient> {
@@ -257,7 +254,7 @@ pub(super) async fn render_at_startup(
     mut clients: TemplateClients,
 ) -> Result<(Settings, TemplateClients), RenderError> {
     if let Some(consul) = &mut settings.sources.consul {
-        let templates = CredentialTemplates(Credentials { token: consul.token.clone(), auth: consul.auth.clone() });
+        let templates = CredentialTemplates(consul.configured_credentials());
         if !lookups(&templates, clients.vault.is_some())?.is_empty() {
             clients.wait_for_token(&templates, STARTUP_TOKEN_TIMEOUT).await;
             let (rendered, FetchedSecrets { leases, .. }) = clients.render_templates(&templates, env).await?;
@@ -271,7 +268,7 @@ pub(super) async fn render_at_startup(
                     leases,
                 ));
             }
-            (consul.token, consul.auth) = (rendered.texts.0.token, rendered.texts.0.auth);
+            consul.set_rendered(rendered.texts.0);
         }
     }
     if let Some(consul) = settings.sources.consul_for_tasks() {
@@ -332,10 +329,11 @@ pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
         server_name: tls.server_name.clone(),
     });
     let (address, url_credentials) = split_credentials(&consul.address);
+    let Credentials { token, auth } = consul.configured_credentials();
     Some(ConsulAccess {
         address,
-        token: if consul.token.is_empty() { url_credentials.token } else { consul.token.clone() },
-        auth: consul.auth.clone().or(url_credentials.auth),
+        token: if token.is_empty() { url_credentials.token } else { token },
+        auth: auth.or(url_credentials.auth),
         kv_path: consul.kv_path.clone(),
         tls,
     })

@@ -92,7 +92,7 @@ impl ConfigReloader {
 fn without_tasks(mut settings: Settings) -> Settings {
     settings.tasks = Vec::new();
     settings.sources.inventories = Vec::new();
-    // Not from the configuration files. A rotated token file must not require a restart if Consul is unused.
+    // Not from the configuration files.
     settings.sources.default_consul = None;
     settings.api.object_context.inventories = None;
     settings.blocks = quorate_core::rollout::RolloutBlocks::default();

@@ -86,7 +86,7 @@ pub(super) fn for_agent(
     let ring = settings.cluster.as_ref().map(|ha| build_keyring(&ha.keys)).transpose()?.flatten();
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
     let consul_backend = providers::consul_access(&settings);
-    let secrets = RunTemplateRenderer::new(&settings, env::utf8_vars(), clients);
+    let secrets = RunTemplateRenderer::new(env::utf8_vars(), clients);
     let consul = settings.sources.consul_for_tasks().cloned();
     let witness_path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
     let consul_witness = consul

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_base::secret::SecretString;
+use quorate_base::credential::Credential;
+use quorate_base::http_client::{RenewingClient, SetupError};
 
 pub use self::body::{Notification, Subject};
 pub use self::webhook::SIGNATURE_HEADER;
-pub use self::webhook::WebhookSetupError;
 
 /// The kinds of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,9 +88,9 @@ pub enum Transport {
     /// An HTTP `POST` request.
     Webhook {
         /// The URL, which is often a secret itself.
-        url: SecretString,
+        url: Credential,
         /// The key that signs the body, if there is one.
-        secret: Option<SecretString>,
+        secret: Option<Credential>,
         /// The format of the body.
         format: Format,
         /// CA certificates to trust in addition to the system's.
@@ -130,7 +130,7 @@ impl From<String> for DeliveryError {
 #[derive(Debug, Clone)]
 pub struct Sender {
     settings: Settings,
-    client: Option<reqwest::Client>,
+    client: Option<RenewingClient>,
     environment: Vec<(std::ffi::OsString, std::ffi::OsString)>,
 }
 
@@ -139,7 +139,7 @@ impl Sender {
     pub fn new(
         settings: Settings,
         environment: Vec<(std::ffi::OsString, std::ffi::OsString)>,
-    ) -> Result<Self, WebhookSetupError> {
+    ) -> Result<Self, SetupError> {
         let client = match &settings.transport {
             Transport::Webhook { ca_cert, .. } => Some(webhook::client(ca_cert.clone(), settings.timeout)?),
             Transport::Command(_) => None,
@@ -157,7 +157,8 @@ impl Sender {
         let delivery = async {
             match (&self.settings.transport, &self.client) {
                 (Transport::Webhook { url, secret, format, .. }, Some(client)) => {
-                    webhook::post(client, url, secret.as_ref(), *format, notification, now).await
+                    let secret = secret.as_ref().map(Credential::current).filter(|secret| !secret.is_empty());
+                    webhook::post(&client.current(), &url.current(), secret.as_ref(), *format, notification, now).await
                 }
                 (Transport::Command(argv), _) => Ok(command::run(argv, &self.environment, notification).await?),
                 (Transport::Webhook { .. }, None) => Err("there is no client".to_owned().into()),

@@ -18,6 +18,7 @@ mod span;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_base::credential::Credential;
 use quorate_base::secret::SecretString;
 
 pub use self::exporter::{Exporter, ExporterSetupError, SendError};
@@ -32,7 +33,7 @@ pub struct Settings {
     /// The full URL, including the path. It may contain a password.
     pub endpoint: SecretString,
     /// Sent with every request.
-    pub headers: Vec<(String, SecretString)>,
+    pub headers: Vec<(String, Credential)>,
     /// `service.name` of the resource.
     pub service_name: String,
     /// More attributes of the resource.

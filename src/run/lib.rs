@@ -9,7 +9,7 @@ pub mod state;
 pub mod traces;
 
 use futures_util::future::BoxFuture;
-use quorate_source::consul::settings::Credentials;
+use quorate_source::consul;
 use quorate_source::vault::{self, Lease};
 use quorate_terraform::template::{RenderError, RenderedTemplates, RunTemplates};
 
@@ -18,8 +18,8 @@ pub trait Secrets: std::fmt::Debug + Send + Sync {
     /// Renders the templates in a run's strings.
     fn render<'a>(&'a self, templates: &'a RunTemplates) -> BoxFuture<'a, Result<RunValues, RenderError>>;
 
-    /// Returns the agent's current Consul credentials, if Vault rotates them.
-    fn consul_credentials(&self) -> Option<Credentials>;
+    /// Returns the Consul client, if the agent has one.
+    fn consul(&self) -> Option<&consul::Client>;
 
     /// Returns the Vault client.
     fn vault(&self) -> Result<vault::Client, NoVaultClient>;

@@ -1,14 +1,21 @@
 //! The HTTP client for Consul and Vault: connections, sockets, certificates, and readable errors.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_base::http_client::Route;
+use quorate_base::http_client::{RenewingClient, Route, SetupError};
 use quorate_base::runtime;
 pub(super) use quorate_base::tls::format_causes;
 use quorate_base::tls::{self, CaSource, FileError, Probe, TlsProblem};
 use reqwest::Url;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::consul::settings::{Tls, Transport};
+
+/// How long the result of a probe also explains other failures, so that many failed watches cause one probe.
+const DIAGNOSIS_TTL: Duration = Duration::from_millis(250);
 
 /// The reason that a client could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -38,14 +45,23 @@ pub(super) fn unix_socket_path(address: &str) -> Option<&Path> {
 /// A client, and a probe that finds out why a server closed the connection.
 #[derive(Debug, Clone)]
 pub(super) struct Http {
-    pub(super) client: reqwest::Client,
+    pub(super) client: RenewingClient,
     /// The client sends a certificate.
     has_client_certificate: bool,
     /// The connection uses TLS.
-    uses_tls: bool,
+    pub(super) uses_tls: bool,
     /// `None` for a Unix socket.
-    probe: Option<Probe>,
+    probe_target: Option<Arc<ProbeTarget>>,
     route: Route,
+}
+
+/// The server to probe, and the time and result of the last probe.
+#[derive(Debug)]
+struct ProbeTarget {
+    host: String,
+    port: u16,
+    server_name: String,
+    last_diagnosis: Mutex<Option<(Instant, Option<TlsProblem>)>>,
 }
 
 impl Http {
@@ -65,14 +81,30 @@ impl Http {
         let problem = tls::tls_problem(error, self.has_client_certificate);
         let is_connection_closed = !error.is_connect() && !error.is_timeout() && !error.is_redirect();
         let is_inconclusive = problem.map_or(is_connection_closed, |problem| problem == TlsProblem::HandshakeFailure);
-        let Some(probe) = self.probe.clone().filter(|_| is_inconclusive && may_probe && self.proxy_suffix().is_empty())
-        else {
+        match &self.probe_target {
+            Some(target) if is_inconclusive && may_probe && self.proxy_suffix().is_empty() => {
+                self.probe(target).await.or(problem)
+            }
+            _ => problem,
+        }
+    }
+
+    async fn probe(&self, target: &ProbeTarget) -> Option<TlsProblem> {
+        let ProbeTarget { host, port, server_name, last_diagnosis } = target;
+        let mut last_diagnosis = last_diagnosis.lock().await;
+        if let Some((_, problem)) = last_diagnosis.filter(|(at, _)| at.elapsed() < DIAGNOSIS_TTL) {
             return problem;
+        }
+        let diagnosis = if self.uses_tls {
+            let probe = Probe::new(host, *port, server_name, self.has_client_certificate, &self.client.tls_config());
+            runtime::spawn_blocking(move || probe.diagnose())
+        } else {
+            let probe = Probe::without_verification(host, *port)?;
+            runtime::spawn_blocking(move || probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls))
         };
-        let uses_tls = self.uses_tls;
-        let run_probe =
-            move || if uses_tls { probe.diagnose() } else { probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls) };
-        runtime::spawn_blocking(run_probe).await.ok().flatten().or(problem)
+        let problem = diagnosis.await.ok().flatten();
+        *last_diagnosis = Some((Instant::now(), problem));
+        problem
     }
 
     /// Whether the client sends no certificate.
@@ -95,31 +127,37 @@ pub(super) async fn client(
     };
     let tls_client = client_tls(tls);
     let route = route(tls, server)?;
-    let expected_address = route.expected_address();
-    let config =
-        runtime::spawn_blocking(move || tls_client.config_with(&tls::Inline::default(), expected_address)).await;
-    let config = config.map_err(|error| HttpError::Settings(error.to_string()))??;
-    let base = std::mem::replace(&mut server.base, route.base().clone());
-    let (host, port) =
-        (base.host_str().unwrap_or_default().to_owned(), base.port_or_known_default().unwrap_or(default_port));
-    let name = tls.server_name.as_deref().filter(|name| !name.is_empty());
-    let (uses_tls, has_client_certificate) = (base.scheme() == "https", tls.cert.is_some());
-    let probe = match server.socket {
-        Some(_) => None,
-        None if uses_tls => Some(Probe::new(&host, port, name.unwrap_or(&host), has_client_certificate, &config)),
-        None => Probe::without_verification(&host, port),
+    let (expected_address, client_route) = (route.expected_address(), route.clone());
+    let (transport, socket) = (transport.clone(), server.socket.clone());
+    let builder = move |config| {
+        let builder = client_route
+            .builder(config)
+            .connect_timeout(transport.dial_timeout)
+            .tcp_keepalive(transport.dial_keep_alive)
+            .pool_idle_timeout(transport.idle_conn_timeout)
+            .pool_max_idle_per_host(max_idle);
+        match &socket {
+            Some(socket) => builder.unix_socket(socket.as_path()),
+            None => builder,
+        }
     };
-    let mut builder = route
-        .builder(config)
-        .connect_timeout(transport.dial_timeout)
-        .tcp_keepalive(transport.dial_keep_alive)
-        .pool_idle_timeout(transport.idle_conn_timeout)
-        .pool_max_idle_per_host(max_idle);
-    if let Some(socket) = &server.socket {
-        builder = builder.unix_socket(socket.as_path());
-    }
-    let client = builder.build().map_err(|error| HttpError::Settings(format_causes(&error)))?;
-    Ok(Http { client, has_client_certificate, uses_tls, probe, route })
+    let client = runtime::spawn_blocking(move || RenewingClient::new(tls_client, expected_address, builder)).await;
+    let client = client.map_err(|error| HttpError::Settings(error.to_string()))?.map_err(|error| match error {
+        SetupError::File(error) => HttpError::File(error),
+        SetupError::Client(_) => HttpError::Settings(error.to_string()),
+    })?;
+    let base = std::mem::replace(&mut server.base, route.base().clone());
+    let host = base.host_str().unwrap_or_default().to_owned();
+    let probe_target = server.socket.is_none().then(|| {
+        Arc::new(ProbeTarget {
+            server_name: tls.server_name.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| host.clone()),
+            host,
+            port: base.port_or_known_default().unwrap_or(default_port),
+            last_diagnosis: Mutex::default(),
+        })
+    });
+    let (uses_tls, has_client_certificate) = (base.scheme() == "https", tls.cert.is_some());
+    Ok(Http { client, has_client_certificate, uses_tls, probe_target, route })
 }
 
 /// Whether [`client`] would accept these settings and their files.

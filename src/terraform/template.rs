@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use evaluate::{EvalError, evaluate};
+use quorate_base::credential::{Credential, Syntax};
 use quorate_base::runtime;
 use serde_json::Value;
 pub use texts::{RunTemplates, Templated, TextLocation, Visit};
@@ -189,6 +190,36 @@ where
 pub fn render_local<T: Templated>(
     texts: &T,
     env: &BTreeMap<String, String>,
+) -> Result<RenderedTemplates<T>, RenderError> {
+    render_from_files(texts, env, read_file)
+}
+
+/// Returns a credential with the value `rendered`. If its template reads files and no server, each use renders it again.
+pub fn credential(
+    rendered: &str,
+    template: (TextLocation, String),
+    env: &BTreeMap<String, String>,
+    syntax: Syntax,
+) -> Credential {
+    let required = template_lookups(&template.1).unwrap_or_default();
+    if required.is_empty() || !required.iter().all(|lookup| matches!(lookup, Lookup::File(_))) {
+        return rendered.into();
+    }
+    // The text around an empty file, such as `Bearer `, would pass for a value.
+    let read_non_empty = |path: &str| match read_file(path)? {
+        Value::String(text) if text.trim().is_empty() => Err("is empty".to_owned()),
+        value => Ok(value),
+    };
+    let env = env.clone();
+    Credential::from(rendered).reread_with(template.0.to_string(), template.1.clone(), syntax, move || {
+        render_from_files(&template, &env, read_non_empty).map(|it| it.texts.1).map_err(|error| error.to_string())
+    })
+}
+
+fn render_from_files<T: Templated>(
+    texts: &T,
+    env: &BTreeMap<String, String>,
+    read_file: fn(&str) -> Result<Value, String>,
 ) -> Result<RenderedTemplates<T>, RenderError> {
     let mut fetched = BTreeMap::new();
     let mut round = 0;

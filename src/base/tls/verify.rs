@@ -2,7 +2,7 @@
 //! except for the kinds that it always rejects, which have their own check.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -20,7 +20,7 @@ use super::pinned::{self, Purpose};
 use super::{ExpectedAddress, refusal};
 
 /// Trusted certificates, both as CAs and for exact matches.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct TrustedCertificates {
     pub(super) roots: RootCertStore,
     /// The BLAKE3 hashes of the certificates.
@@ -53,8 +53,8 @@ pub(super) struct ServerVerifier {
 enum ServerTrust {
     /// Verification is disabled.
     Any,
-    /// The system CAs, loaded on first use because most agents never need them.
-    System(OnceLock<Option<TrustStore>>),
+    /// The system CAs, loaded on first use because most agents never need them, and again after a rejection.
+    System(Mutex<Option<TrustStore>>),
     /// The configured CAs.
     Configured(TrustStore),
 }
@@ -96,7 +96,7 @@ impl ServerVerifier {
     }
 
     pub(super) fn with_system_roots(provider: &Arc<CryptoProvider>) -> Self {
-        Self { provider: Arc::clone(provider), trust: ServerTrust::System(OnceLock::new()), expected: None }
+        Self { provider: Arc::clone(provider), trust: ServerTrust::System(Mutex::default()), expected: None }
     }
 
     pub(super) fn with_roots(trusted: TrustedCertificates, provider: &Arc<CryptoProvider>) -> Result<Self, Error> {
@@ -121,31 +121,35 @@ impl ServerCertVerifier for ServerVerifier {
         // A proxy or the target of a redirect is verified by its own name.
         let expected = self.expected.as_ref().filter(|expected| expected.host == *server_name);
         let server_name = expected.map_or(server_name, |expected| &expected.address);
-        let trust_store = match &self.trust {
-            ServerTrust::Any => return Ok(ServerCertVerified::assertion()),
-            ServerTrust::System(trust_store) => {
-                trust_store.get_or_init(|| TrustStore::load_system(&self.provider)).as_ref()
+        let verify = |TrustStore { pinned_hashes, roots, webpki }: &TrustStore| {
+            if is_pinned(pinned_hashes, end_entity) {
+                pinned::check(end_entity, Purpose::Server, now)?;
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                return Ok(ServerCertVerified::assertion());
             }
-            ServerTrust::Configured(trust_store) => Some(trust_store),
+            let refine_error = |error| refusal::root_cause(error, end_entity, intermediates, roots);
+            if issued::is_unsupported_by_webpki(end_entity) {
+                let algorithms = &self.provider.signature_verification_algorithms;
+                let issuers = Issuers { roots, intermediates, algorithms };
+                issuers.check(end_entity, Purpose::Server, now).map_err(refine_error)?;
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                return Ok(ServerCertVerified::assertion());
+            }
+            let outcome = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+            outcome.map_err(refine_error)
         };
-        let Some(TrustStore { pinned_hashes, roots, webpki }) = trust_store else {
-            return Err(CertificateError::UnknownIssuer.into());
-        };
-        if is_pinned(pinned_hashes, end_entity) {
-            pinned::check(end_entity, Purpose::Server, now)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-            return Ok(ServerCertVerified::assertion());
+        match &self.trust {
+            ServerTrust::Any => Ok(ServerCertVerified::assertion()),
+            ServerTrust::Configured(trust_store) => verify(trust_store),
+            ServerTrust::System(trust_store) => {
+                let mut trust_store = trust_store.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(Ok(verified)) = trust_store.as_ref().map(verify) {
+                    return Ok(verified);
+                }
+                *trust_store = TrustStore::load_system(&self.provider).or(trust_store.take());
+                verify(trust_store.as_ref().ok_or(CertificateError::UnknownIssuer)?)
+            }
         }
-        let refine_error = |error| refusal::root_cause(error, end_entity, intermediates, roots);
-        if issued::is_unsupported_by_webpki(end_entity) {
-            let algorithms = &self.provider.signature_verification_algorithms;
-            let issuers = Issuers { roots, intermediates, algorithms };
-            issuers.check(end_entity, Purpose::Server, now).map_err(refine_error)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-            return Ok(ServerCertVerified::assertion());
-        }
-        let outcome = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        outcome.map_err(refine_error)
     }
 
     fn verify_tls12_signature(

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use quorate_base::credential::{Credential, is_single_line, is_token};
 use quorate_source::consul::settings::{Registration, Settings, Tls, Transport};
 use quorate_source::vault;
 
@@ -54,9 +55,9 @@ pub(super) fn consul(
         .map_or_else(|| raw_tls.is_some_and(has_tls_settings) || is_tls_implied, |enabled| enabled.value);
     Settings {
         address,
-        token: token(raw, config_context, problems).into(),
+        token: token(raw, config_context, problems),
         kv_path: raw.kv_path.as_ref().map_or(default.kv_path, |path| path.value.clone()),
-        auth: auth(raw, config_context, problems).map(|(user, password)| (user, password.into())),
+        auth: auth(raw, config_context, problems),
         leased_credentials: default.leased_credentials,
         namespace: env("CONSUL_NAMESPACE", config_context).unwrap_or_default().to_owned(),
         partition: env("CONSUL_PARTITION", config_context).unwrap_or_default().to_owned(),
@@ -68,31 +69,39 @@ pub(super) fn consul(
     }
 }
 
-fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> String {
+fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Credential {
     let token = match &raw.token {
-        Some(token) => secret::render(token, ("consul", "token"), true, config_context, problems),
-        None => or_env(None, &["CONSUL_TOKEN", "CONSUL_HTTP_TOKEN"], config_context),
+        Some(token) => secret::credential(token, ("consul", "token"), true, is_token, config_context, problems),
+        None => or_env(None, &["CONSUL_TOKEN", "CONSUL_HTTP_TOKEN"], config_context).into(),
     };
-    let Some(file) = env("CONSUL_HTTP_TOKEN_FILE", config_context).filter(|_| token.is_empty()) else { return token };
-    match quorate_base::text_file::read_secret(&config_context.path(file)) {
-        Ok(token) => token.expose().to_owned(),
+    let Some(file) = env("CONSUL_HTTP_TOKEN_FILE", config_context).filter(|_| token.expose().is_empty()) else {
+        return token;
+    };
+    let path = config_context.path(file);
+    match quorate_base::text_file::read_secret(&path) {
+        Ok(token) => Credential::from(token).reread_from(path, is_token),
         Err(error) => {
             let message = format!("the token file {file} from CONSUL_HTTP_TOKEN_FILE {error}");
             problems.add(Diagnostic::error(message).help("fix the file, or unset the variable"));
-            String::new()
+            Credential::default()
         }
     }
 }
 
-fn auth(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Option<(String, String)> {
+fn auth(
+    raw: &RawConsul,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Option<(Credential, Credential)> {
     let Some(auth) = raw.auth.as_ref().map(|auth| &auth.value) else {
         let (user, password) = env("CONSUL_HTTP_AUTH", config_context)?.split_once(':')?;
-        return Some((user.to_owned(), password.to_owned()));
+        return Some((user.into(), password.into()));
     };
     let has_credentials = non_empty(auth.username.as_ref()).or(non_empty(auth.password.as_ref())).is_some();
     let is_enabled = auth.enabled.as_ref().map_or(has_credentials, |enabled| enabled.value);
     let mut secret = |raw: Option<&Spanned<String>>, key: &str| {
-        raw.map(|raw| secret::render(raw, ("consul", key), true, config_context, problems)).unwrap_or_default()
+        raw.map(|raw| secret::credential(raw, ("consul", key), true, is_single_line, config_context, problems))
+            .unwrap_or_default()
     };
     is_enabled
         .then(|| (secret(auth.username.as_ref(), "auth.username"), secret(auth.password.as_ref(), "auth.password")))
@@ -180,16 +189,17 @@ pub(super) fn vault(
     let file = raw.vault_agent_token_file.as_ref().filter(|file| !file.value.is_empty());
     let token_path = file.map(|file| config_context.path(&file.value));
     let home = env("HOME", config_context).map(PathBuf::from);
-    let configured_token =
-        raw.token.as_ref().map(|token| secret::render(token, ("vault", "token"), false, config_context, problems));
+    let configured_token = raw.token.as_ref().map(|token| {
+        secret::credential(token, ("vault", "token"), false, vault::token::is_well_formed, config_context, problems)
+    });
     let configured_token = configured_token.unwrap_or_default();
     let token = vault::token::token(
         token_path.as_deref(),
-        &configured_token,
+        configured_token,
         env("VAULT_TOKEN", config_context),
         home.as_deref(),
     );
-    let token = token.unwrap_or_else(|error| {
+    if let Some(Err(error)) = token_path.as_deref().map(quorate_base::text_file::read_secret) {
         let name = token_path.as_deref().map(quorate_base::text_file::name).unwrap_or_default();
         let diagnostic = if error.is_not_found() {
             Diagnostic::warning(format!("`vault_agent_token_file` does not exist yet: {name}"))
@@ -201,8 +211,7 @@ pub(super) fn vault(
             Some(file) => diagnostic.at(&file.span, "this file"),
             None => diagnostic,
         });
-        String::new()
-    });
+    }
     let raw_tls = raw.tls.as_ref().map(|tls| &tls.value);
     let mut tls = tls(raw_tls, "VAULT", config_context);
     tls.verify = raw_tls
@@ -211,17 +220,13 @@ pub(super) fn vault(
     // As in CTS. Vault Agent renews the token in its file itself.
     let renew_token =
         raw.renew_token.as_ref().map(|renew| renew.value).or_else(|| env_bool("VAULT_RENEW_TOKEN", config_context));
-    let renew_token = renew_token.unwrap_or(token_path.is_none() && !token.is_empty());
+    let renew_token = renew_token.unwrap_or(token_path.is_none() && !token.expose().is_empty());
     Some(vault::Settings {
         renew_token,
         address,
         namespace: or_env(raw.namespace.as_ref(), &["VAULT_NAMESPACE"], config_context),
-        token: token.into(),
-        token_file: token_path.or_else(|| {
-            // Only if the template is the whole string, so that the file contains just the token.
-            let text = raw.token.as_ref()?.value.trim().strip_prefix("{{ file \"")?.strip_suffix("\" }}")?;
-            (!text.contains(['"', '\\'])).then(|| config_context.path(text))
-        }),
+        token,
+        token_file: token_path,
         unwrap_token: raw
             .unwrap_token
             .as_ref()

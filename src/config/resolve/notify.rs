@@ -107,18 +107,21 @@ fn webhook_transport(
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
 ) -> Option<Transport> {
-    let url = secret::render(webhook, ("notify", "webhook"), false, config_context, problems);
-    let parsed =
-        reqwest::Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
-    if parsed.is_none() && !url.is_empty() {
+    let is_url = |text: &str| {
+        reqwest::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host())
+    };
+    let url = secret::credential(webhook, ("notify", "webhook"), false, is_url, config_context, problems);
+    if !is_url(url.expose()) && !url.expose().is_empty() {
         // Do not show the address, because it may contain a secret.
         let diagnostic =
             Diagnostic::error("`webhook` in `notify` is not a valid address").at(&webhook.span, "invalid URL");
         problems.add(diagnostic.help("for example \"https://hooks.example.com/quorate\""));
         return None;
     }
-    let secret =
-        raw.secret.as_ref().map(|text| secret::render(text, ("notify", "secret"), false, config_context, problems));
+    let secret = raw
+        .secret
+        .as_ref()
+        .map(|text| secret::credential(text, ("notify", "secret"), false, |_| true, config_context, problems));
     let format = match raw.format.as_ref().map(|it| it.value.as_str()) {
         None | Some("json") => Format::Json,
         Some("slack") => Format::Slack,
@@ -131,6 +134,5 @@ fn webhook_transport(
         }
     };
     let ca_cert = raw.ca_cert.as_ref().map(|path| config_context.path(&path.value));
-    let secret = secret.filter(|secret| !secret.is_empty()).map(Into::into);
-    Some(Transport::Webhook { url: url.into(), secret, format, ca_cert })
+    Some(Transport::Webhook { url, secret, format, ca_cert })
 }

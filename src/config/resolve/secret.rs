@@ -1,6 +1,8 @@
-//! Secrets that the agent itself needs: literal strings, or templates that are rendered at startup.
+//! Secrets that the agent itself needs: literal strings, or templates that are rendered at startup. Those for outside
+//! services follow their files afterward.
 
-use quorate_terraform::template::{Lookup, TextLocation, is_template, lookups, render_local};
+use quorate_base::credential::{Credential, Syntax};
+use quorate_terraform::template::{self, Lookup, TextLocation, is_template, lookups, render_local};
 
 use super::ConfigContext;
 use crate::diagnostic::{Diagnostic, Diagnostics};
@@ -18,7 +20,7 @@ pub(super) fn render(
     if !is_template(&raw.value) {
         return raw.value.clone();
     }
-    let template = (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone());
+    let template = located(raw, (block, key));
     if with_vault && lookups(&template, true).is_ok_and(|found_lookups| found_lookups.keys().any(Lookup::is_vault)) {
         return raw.value.clone();
     }
@@ -30,4 +32,21 @@ pub(super) fn render(
             String::new()
         }
     }
+}
+
+/// Renders a credential for an outside service, like [`render`]. `syntax` applies to the values that are reread later.
+pub(super) fn credential(
+    raw: &Spanned<String>,
+    setting: (&str, &str),
+    with_vault: bool,
+    syntax: Syntax,
+    config_context: &ConfigContext<'_>,
+    problems: &mut Diagnostics,
+) -> Credential {
+    let rendered = render(raw, setting, with_vault, config_context, problems);
+    template::credential(&rendered, located(raw, setting), config_context.env, syntax)
+}
+
+fn located(raw: &Spanned<String>, (block, key): (&str, &str)) -> (TextLocation, String) {
+    (TextLocation { block: block.to_owned(), key: key.to_owned(), is_strict: true }, raw.value.clone())
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_base::secret::SecretString;
+use quorate_base::credential::{Credential, is_single_line};
 use quorate_report::telemetry::{Settings, TIMEOUT};
 
 use super::ConfigContext;
@@ -118,14 +118,10 @@ fn warn_unsupported_protocol(config_context: &ConfigContext<'_>, problems: &mut 
 }
 
 /// Merges the headers from the environment and the block, which takes precedence. Names are case-insensitive.
-fn headers(
-    raw: &RawOtlp,
-    config_context: &ConfigContext<'_>,
-    problems: &mut Diagnostics,
-) -> Vec<(String, SecretString)> {
-    let mut merged: BTreeMap<String, String> = BTreeMap::new();
+fn headers(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Vec<(String, Credential)> {
+    let mut merged: BTreeMap<String, Credential> = BTreeMap::new();
     for (key, value) in parse_pairs(otlp_env("HEADERS", config_context).unwrap_or_default()) {
-        merged.insert(key.to_ascii_lowercase(), value);
+        merged.insert(key.to_ascii_lowercase(), value.into());
     }
     for (key, value) in raw.headers.iter().flat_map(|headers| &headers.value) {
         let is_valid =
@@ -135,9 +131,10 @@ fn headers(
             problems.add(diagnostic.at(&value.key, "expected letters, digits and `-`"));
             continue;
         }
-        merged.insert(key.to_ascii_lowercase(), secret::render(value, ("otlp", key), false, config_context, problems));
+        let value = secret::credential(value, ("otlp", key), false, is_single_line, config_context, problems);
+        merged.insert(key.to_ascii_lowercase(), value);
     }
-    merged.into_iter().map(|(name, value)| (name, value.into())).collect()
+    merged.into_iter().collect()
 }
 
 fn timeout(raw: &RawOtlp, config_context: &ConfigContext<'_>, problems: &mut Diagnostics) -> Duration {

@@ -77,7 +77,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
     ];
     let consul = with("consul {}", &env).sources.consul.expect("a block");
     assert_eq!((consul.address.as_str(), consul.token.expose()), ("https://env:8501", "t1"));
-    assert_eq!(consul.auth, Some(("me".to_owned(), "pa:ss".into())));
+    assert_eq!(consul.auth, Some(("me".into(), "pa:ss".into())));
     assert_eq!(consul.namespace, "ns");
     assert_eq!(consul.tls.expect("by the scheme").ca_cert.as_deref(), Some(Path::new("/srv/ca.pem")));
 
@@ -86,7 +86,7 @@ fn the_environment_fills_in_what_the_block_leaves_out() {
         service_registration { service_name = \"cts\" default_check { enabled = false } } }";
     let consul = with(text, &env).sources.consul.expect("a block");
     assert_eq!((consul.address.as_str(), consul.token.expose(), consul.kv_path.as_str()), ("own:1", "own", "q/"));
-    assert_eq!(consul.auth, Some(("u".to_owned(), "".into())));
+    assert_eq!(consul.auth, Some(("u".into(), "".into())));
     assert!(!consul.tls.expect("a field is set").verify);
     assert_eq!((consul.transport.max_idle_conns, consul.transport.dial_timeout), (3, Duration::from_secs(1)));
     assert_eq!(consul.transport.max_idle_conns_per_host, 100);

@@ -47,7 +47,7 @@ fn the_environment_fills_in_missing_trace_settings() {
     ];
     let from_env = traced("", &env).unwrap().reporting.telemetry.unwrap();
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-    let header = |key: &str, value: &str| (key.to_owned(), quorate_base::secret::SecretString::from(value));
+    let header = |key: &str, value: &str| (key.to_owned(), quorate_base::credential::Credential::from(value));
     assert_eq!(from_env.headers, [header("team", "net"), header("x-key", "a b")]);
     assert_eq!((from_env.service_name.as_str(), from_env.timeout), ("other", Duration::from_millis(2500)));
     assert_eq!(from_env.resource, [pair("deployment.environment.name", "lab")]);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
-use quorate_base::http_client;
+use quorate_base::http_client::{self, RenewingClient, SetupError};
 use quorate_base::secret::SecretString;
 use quorate_base::tls::{self, CaSource};
 use quorate_cluster::collections::Sort as _;
@@ -26,24 +26,13 @@ const READ_MAX: usize = 16 << 10;
 /// Minimum length of a URL segment that is treated as secret.
 const SECRET_SEGMENT_MIN: usize = 6;
 
-/// Why the settings of a webhook are invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum WebhookSetupError {
-    /// The CA certificate cannot be used.
-    #[error("{0}")]
-    Tls(tls::FileError),
-    /// The HTTP client cannot be created.
-    #[error("{}", tls::format_causes(.0))]
-    Client(reqwest::Error),
-}
-
 /// Builds a client that trusts `ca_cert`. Redirects are disabled, so that the secret URL does not leak to another
 /// server.
-pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqwest::Client, WebhookSetupError> {
+pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<RenewingClient, SetupError> {
     let tls = tls::Client { verify: true, ca_source: ca_cert.map(CaSource::File), identity: None };
-    let config = tls.config().map_err(WebhookSetupError::Tls)?;
-    let builder = http_client::builder(config).timeout(timeout).redirect(reqwest::redirect::Policy::none());
-    builder.build().map_err(WebhookSetupError::Client)
+    RenewingClient::new(tls, None, move |config| {
+        http_client::builder(config).timeout(timeout).redirect(reqwest::redirect::Policy::none())
+    })
 }
 
 pub(super) async fn post(

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate_base::http_client;
+use quorate_base::credential::Credential;
+use quorate_base::http_client::{self, RenewingClient, SetupError};
 use quorate_base::secret::SecretString;
 use quorate_base::tls::{self, CaSource};
 use reqwest::StatusCode;
@@ -33,7 +34,8 @@ pub enum SendError {
 /// Sends spans to one collector.
 #[derive(Debug, Clone)]
 pub struct Exporter {
-    client: reqwest::Client,
+    client: RenewingClient,
+    headers: Vec<(String, Credential)>,
     endpoint: SecretString,
     resource: Vec<(String, String)>,
 }
@@ -47,37 +49,24 @@ pub enum ExporterSetupError {
     /// The value of this header is invalid.
     #[error("the value of header {0:?} is not valid")]
     HeaderValue(String),
-    /// The CA certificate cannot be used.
-    #[error("{0}")]
-    Tls(tls::FileError),
     /// The HTTP client cannot be created.
-    #[error("{}", tls::format_causes(.0))]
-    Client(reqwest::Error),
+    #[error(transparent)]
+    Client(#[from] SetupError),
 }
 
 impl Exporter {
     /// Creates an exporter. `resource` holds default attributes, which the settings override. Fails if the settings are
     /// invalid; the error contains no secrets.
     pub fn new(settings: &Settings, resource: Vec<(String, String)>) -> Result<Self, ExporterSetupError> {
-        let mut headers = HeaderMap::new();
-        for (name, value) in &settings.headers {
-            let key = HeaderName::try_from(name.as_str()).map_err(|_| ExporterSetupError::HeaderName(name.clone()))?;
-            let mut value =
-                HeaderValue::try_from(value.expose()).map_err(|_| ExporterSetupError::HeaderValue(name.clone()))?;
-            value.set_sensitive(true);
-            headers.insert(key, value);
-        }
-        headers.insert(reqwest::header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+        current_headers(&settings.headers)?;
         let tls = tls::Client { verify: true, ca_source: settings.ca_cert.clone().map(CaSource::File), identity: None };
-        let config = tls.config().map_err(ExporterSetupError::Tls)?;
         let timeout = if settings.timeout.is_zero() { TIMEOUT } else { settings.timeout };
-        let client = http_client::builder(config)
-            .timeout(timeout)
-            .redirect(reqwest::redirect::Policy::none())
-            .pool_max_idle_per_host(1)
-            .default_headers(headers)
-            .build()
-            .map_err(ExporterSetupError::Client)?;
+        let client = RenewingClient::new(tls, None, move |config| {
+            http_client::builder(config)
+                .timeout(timeout)
+                .redirect(reqwest::redirect::Policy::none())
+                .pool_max_idle_per_host(1)
+        })?;
         let mut attributes = settings.resource.clone();
         attributes.push(("service.name".to_owned(), settings.service_name.clone()));
         for (key, value) in resource {
@@ -85,13 +74,24 @@ impl Exporter {
                 attributes.push((key, value));
             }
         }
-        Ok(Self { client, endpoint: settings.endpoint.clone(), resource: attributes })
+        Ok(Self {
+            client,
+            headers: settings.headers.clone(),
+            endpoint: settings.endpoint.clone(),
+            resource: attributes,
+        })
     }
 
     /// Sends a batch once, and returns the number of spans that the collector rejected.
     pub async fn send(&self, spans: Vec<SpanRecord>) -> Result<u64, SendError> {
         let body = message::body(&self.resource, spans);
-        let response = http_client::send(self.client.post(self.endpoint.expose()).body(body)).await;
+        let mut headers = current_headers(&self.headers).map_err(|error| SendError::Permanent(error.to_string()))?;
+        // A user in the URL takes precedence.
+        if reqwest::Url::parse(self.endpoint.expose()).is_ok_and(|url| url.authority().contains('@')) {
+            headers.remove(reqwest::header::AUTHORIZATION);
+        }
+        let request = self.client.current().post(self.endpoint.expose()).headers(headers).body(body);
+        let response = http_client::send(request).await;
         let mut response = response.map_err(|error| SendError::Retryable(http_client::describe_error(&error), None))?;
         let status = response.status();
         let retry_after =
@@ -123,4 +123,18 @@ impl Exporter {
             SendError::Permanent(text)
         })
     }
+}
+
+/// Returns the headers for the next request.
+fn current_headers(configured: &[(String, Credential)]) -> Result<HeaderMap, ExporterSetupError> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in configured {
+        let key = HeaderName::try_from(name.as_str()).map_err(|_| ExporterSetupError::HeaderName(name.clone()))?;
+        let mut value = HeaderValue::try_from(value.current().expose())
+            .map_err(|_| ExporterSetupError::HeaderValue(name.clone()))?;
+        value.set_sensitive(true);
+        headers.insert(key, value);
+    }
+    headers.insert(reqwest::header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+    Ok(headers)
 }

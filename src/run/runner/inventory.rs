@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_base::clock;
+use quorate_base::credential::{Credential, is_single_line};
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{TaskSpec, duration};
 use quorate_guardian::{Exit, ExitCause, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use quorate_source::inventory::settings::TOKEN_VARIABLE;
 use quorate_source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, ProgramOutput, Settings};
+use quorate_terraform::template::{self, TextLocation};
 use tokio::sync::{Mutex, mpsc};
 
 use super::output_tail::OutputTail;
@@ -25,7 +27,17 @@ use super::secrets::{Environment, RunSecrets};
 /// Creates the lister that fetches an inventory's instances. `exe` is the agent binary.
 pub fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Arc<dyn Lister> {
     let launcher = Arc::new(Launcher { timeout: settings.timeout, exe, guardian: Mutex::default() });
-    inventory::lister(settings, Arc::new(InventoryHost { task: settings.as_task(), environment, launcher }))
+    let task = settings.as_task();
+    let file_token = file_token(&task, &environment).unwrap_or_default();
+    inventory::lister(settings, Arc::new(InventoryHost { task, environment, launcher, file_token }))
+}
+
+fn file_token(task: &TaskSpec, environment: &Environment) -> Option<Credential> {
+    let text = task.run.env.as_ref()?.set.get(TOKEN_VARIABLE)?.clone();
+    let location =
+        TextLocation { block: format!("inventory {:?}", task.name), key: "token".to_owned(), is_strict: true };
+    let env = environment.agent_env.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
+    Some(template::credential("", (location, text), &env.collect_map(), |text| is_single_line(text.trim())))
 }
 
 /// Reads the secrets of one inventory.
@@ -33,6 +45,8 @@ struct InventoryHost {
     task: TaskSpec,
     environment: Environment,
     launcher: Arc<Launcher>,
+    /// The token of a built-in inventory. Empty unless it has been read from a file.
+    file_token: Credential,
 }
 
 /// Starts the programs of one inventory.
@@ -75,8 +89,11 @@ impl Host for InventoryHost {
                 let reason = reason.replace(&format!("run_env.set.{TOKEN_VARIABLE}"), "its token");
                 Failure::new(format_args!("the poll cannot start: {reason}"))
             };
-            let result =
-                tokio::time::timeout(self.launcher.timeout, self.environment.read_for_inventory(&self.task)).await;
+            let (mut task, token) = (self.task.clone(), self.file_token.current());
+            if let Some(env) = task.run.env.as_mut().filter(|_| !token.is_empty()) {
+                env.set.remove(TOKEN_VARIABLE);
+            }
+            let result = tokio::time::timeout(self.launcher.timeout, self.environment.read_for_inventory(&task)).await;
             let result = result.map_err(|_| start_failure("its secrets were not read within its `timeout`"))?;
             let (secrets, leases) = result.map_err(|error| start_failure(error.message()))?;
             if secrets.env_vars.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
@@ -84,6 +101,7 @@ impl Host for InventoryHost {
             }
             let mut variables = self.environment.for_run(&self.task, &secrets).into_iter().collect_map();
             variables.insert("QUORATE_INVENTORY".into(), self.task.name.to_string().into());
+            variables.extend((!token.is_empty()).then(|| (TOKEN_VARIABLE.into(), token.expose().into())));
             let poll = Poll { variables, secrets, launcher: Arc::clone(&self.launcher), _leases: leases };
             Ok(Arc::new(poll) as Arc<dyn PollEnvironment>)
         })

@@ -17,7 +17,7 @@ use super::Settings;
 use super::error::ConsulError;
 use super::request::{Blocking, Endpoint};
 use super::response::{Content, parse};
-use super::settings::{Credentials, LeasedCredentials};
+use super::settings::Credentials;
 use crate::http::{self, Http, HttpError, ServerAddress, format_causes, unix_socket_path};
 
 /// Maximum response size. A KV prefix may be large, and 5,000 instances of 500 services take about 10 MiB.
@@ -34,6 +34,8 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to cache that ACLs are disabled, because Consul then logs each ACL request as an error. Enabling ACLs
 /// requires a restart, and a lost connection clears the cache immediately.
 const ACLS_DISABLED_TTL: Duration = Duration::from_mins(10);
+/// A request that fails within this time may have been rejected in the TLS handshake.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 
 /// A response and its index.
 #[derive(Debug, Clone, Default)]
@@ -55,10 +57,9 @@ pub struct Client {
     http: Http,
     base: Url,
     address: String,
-    credentials: Credentials,
-    leased_credentials: LeasedCredentials,
-    namespace: String,
-    partition: String,
+    settings: Arc<Settings>,
+    /// See [`Self::pin_credentials`].
+    pinned_credentials: Option<Credentials>,
     /// See [`Settings::require_acl_check`].
     pub(super) requires_acl_check: bool,
     /// Whether Consul has ever responded.
@@ -85,10 +86,8 @@ impl Client {
             http,
             base: server.base,
             address: without_credentials(&settings.address),
-            credentials: Credentials { token: settings.token.clone(), auth: settings.auth.clone() },
-            leased_credentials: settings.leased_credentials.clone(),
-            namespace: settings.namespace.clone(),
-            partition: settings.partition.clone(),
+            settings: Arc::new(settings.clone()),
+            pinned_credentials: None,
             requires_acl_check: settings.require_acl_check,
             has_responded: Arc::default(),
             acls_disabled_at: Arc::default(),
@@ -99,6 +98,23 @@ impl Client {
     pub fn check(settings: &Settings) -> Result<(), ConsulError> {
         let tls = settings.tls.clone().unwrap_or_default();
         http::check(&tls, &server_address(settings)?).map_err(settings_error)
+    }
+
+    /// Returns the credentials for the next request.
+    pub fn credentials(&self) -> Credentials {
+        self.pinned_credentials.clone().unwrap_or_else(|| self.settings.current_credentials())
+    }
+
+    /// Whether Vault issues the credentials, so that they differ after each restart.
+    pub fn has_leased_credentials(&self) -> bool {
+        self.settings.leased_credentials.get().is_some()
+    }
+
+    /// Rereads the credentials, and uses them until the next call. Returns whether they changed. A permission check
+    /// says nothing about a response that was read with another token.
+    pub(super) fn pin_credentials(&mut self) -> bool {
+        let current = self.settings.current_credentials();
+        self.pinned_credentials.replace(current.clone()).is_some_and(|previous| previous != current)
     }
 
     /// Sends a non-blocking query.
@@ -114,12 +130,7 @@ impl Client {
         blocking: Option<Blocking>,
         last_index: Option<u64>,
     ) -> Result<Reply, ConsulError> {
-        let credentials = self.leased_credentials.get();
-        let mut response = self.send(self.get(endpoint, blocking)).await?;
-        // The token expired during the blocking query, and Vault has issued a new one.
-        if response.status() == StatusCode::FORBIDDEN && self.leased_credentials.get() != credentials {
-            response = self.send(self.get(endpoint, blocking)).await?;
-        }
+        let response = self.send(self.get(endpoint, blocking)).await?;
         self.has_responded.store(true, Ordering::Relaxed);
         let status = response.status();
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
@@ -153,7 +164,7 @@ impl Client {
     /// The request that reads an endpoint.
     pub(super) fn get(&self, endpoint: &Endpoint, blocking: Option<Blocking>) -> reqwest::RequestBuilder {
         let mut url = self.url(&endpoint.path());
-        let parameters = endpoint.parameters(blocking, &self.namespace, &self.partition);
+        let parameters = endpoint.parameters(blocking, &self.settings.namespace, &self.settings.partition);
         if !parameters.is_empty() {
             url.query_pairs_mut().extend_pairs(parameters);
         }
@@ -188,7 +199,7 @@ impl Client {
 
     /// Returns the error for missing token permissions.
     pub(super) fn missing_permissions_error(&self, missing: String) -> ConsulError {
-        ConsulError::HiddenByAcl { missing, has_token: !self.credentials.token.is_empty() }
+        ConsulError::HiddenByAcl { missing, has_token: !self.credentials().token.is_empty() }
     }
 
     /// Returns the error for an unsuccessful response.
@@ -217,7 +228,7 @@ impl Client {
 
     /// Returns the namespace and partition parameters for KV requests.
     pub(super) fn key_scope(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let parameters = [("ns", self.namespace.as_str()), ("partition", self.partition.as_str())];
+        let parameters = [("ns", self.settings.namespace.as_str()), ("partition", self.settings.partition.as_str())];
         parameters.into_iter().filter(|(_, name)| !name.is_empty())
     }
 
@@ -232,9 +243,8 @@ impl Client {
     }
 
     pub(super) fn request(&self, method: Method, url: Url) -> reqwest::RequestBuilder {
-        let mut request = self.http.client.request(method, url);
-        let leased_credentials = self.leased_credentials.get();
-        let Credentials { token, auth } = leased_credentials.as_ref().unwrap_or(&self.credentials);
+        let mut request = self.http.client.current().request(method, url);
+        let Credentials { token, auth } = self.credentials();
         if !token.is_empty() {
             request = request.header("X-Consul-Token", token.expose());
         }
@@ -261,11 +271,14 @@ impl Client {
     }
 
     pub(super) async fn send(&self, request: reqwest::RequestBuilder) -> Result<reqwest::Response, ConsulError> {
+        let sent_at = Instant::now();
         match self.http.send(request).await {
             Ok(response) => Ok(response),
             Err(error) => {
-                // A server that has responded before uses the right protocol, so it need not be probed.
-                let reason = self.http.diagnose_tls(&error, !self.has_responded.load(Ordering::Relaxed)).await;
+                // A server that has responded before uses the right protocol, but may now reject the certificate.
+                let may_probe = !self.has_responded.load(Ordering::Relaxed)
+                    || self.http.uses_tls && sent_at.elapsed() < HANDSHAKE_TIME;
+                let reason = self.http.diagnose_tls(&error, may_probe).await;
                 Err(self.unreachable_error_with(&error, reason))
             }
         }
@@ -285,7 +298,11 @@ impl Client {
         }
         self.clear_acl_cache();
         message.push_str(&self.http.proxy_suffix());
-        ConsulError::Unreachable { address: self.address.clone(), why: message, is_closed: is_closed(error) }
+        ConsulError::Unreachable {
+            address: self.address.clone(),
+            why: message,
+            is_closed: reason.is_none() && is_closed(error),
+        }
     }
 }
 

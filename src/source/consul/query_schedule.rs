@@ -73,6 +73,8 @@ pub(super) struct LastResponse {
     pub(super) changed_at: Option<Duration>,
     /// Whether Consul reported that it filtered out entries.
     pub(super) is_filtered: bool,
+    /// Whether the token has changed since the response.
+    pub(super) has_old_token: bool,
     /// When the response shrank as if permissions were revoked.
     pub(super) acl_suspected_at: Option<Duration>,
 }
@@ -110,6 +112,7 @@ impl EndpointState {
                 requested_at: None,
                 changed_at: None,
                 is_filtered: false,
+                has_old_token: false,
                 acl_suspected_at: None,
             },
             request: RequestState {

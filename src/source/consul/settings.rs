@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::credential::Credential;
 use quorate_base::secret::{SecretString, without_credentials};
 
 /// `consul { .. }`.
@@ -13,11 +14,11 @@ pub struct Settings {
     /// `host:port`, or with a scheme, as configured: `localhost:8500`.
     pub address: String,
     /// The ACL token, or empty for none.
-    pub token: SecretString,
+    pub token: Credential,
     /// Where the default Terraform backend stores state: `consul-terraform-sync/`.
     pub kv_path: String,
     /// Basic authentication: user and password.
-    pub auth: Option<(String, SecretString)>,
+    pub auth: Option<(Credential, Credential)>,
     /// Replaces `token` and `auth`, if they come from Vault with a lease.
     pub leased_credentials: LeasedCredentials,
     /// Namespace of the agent's own service; also the default of `CONSUL_NAMESPACE`. Empty: none.
@@ -36,6 +37,36 @@ pub struct Settings {
     pub require_acl_check: bool,
     /// The agent's service registration, or `None` if disabled.
     pub registration: Option<Registration>,
+}
+
+impl Settings {
+    /// Returns the credentials from when the configuration was loaded.
+    pub fn configured_credentials(&self) -> Credentials {
+        let auth = self.auth.as_ref().map(|(user, password)| (user.expose().to_owned(), password.expose().into()));
+        Credentials { token: self.token.expose().into(), auth }
+    }
+
+    /// Returns the credentials to send now. Reads their files.
+    pub(super) fn current_credentials(&self) -> Credentials {
+        let Credentials { token, auth } =
+            self.leased_credentials.get().unwrap_or_else(|| self.configured_credentials());
+        let reread = |setting: &Credential, value| if setting.is_from_file() { setting.current() } else { value };
+        let auth = self.auth.as_ref().zip(auth).map(|(settings, (user, password))| {
+            (reread(&settings.0, user.into()).expose().to_owned(), reread(&settings.1, password))
+        });
+        Credentials { token: reread(&self.token, token), auth }
+    }
+
+    /// Replaces the Vault templates among the credentials with their values.
+    pub fn set_rendered(&mut self, rendered: Credentials) {
+        let mut values = vec![(&mut self.token, rendered.token)];
+        if let Some((settings, (user, password))) = self.auth.as_mut().zip(rendered.auth) {
+            values.extend([(&mut settings.0, user.into()), (&mut settings.1, password)]);
+        }
+        for (setting, value) in values.into_iter().filter(|(setting, _)| !setting.is_from_file()) {
+            *setting = value.into();
+        }
+    }
 }
 
 /// The credentials sent with Consul requests.
@@ -147,7 +178,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             address: "localhost:8500".to_owned(),
-            token: SecretString::default(),
+            token: Credential::default(),
             kv_path: "consul-terraform-sync/".to_owned(),
             auth: None,
             leased_credentials: LeasedCredentials::default(),

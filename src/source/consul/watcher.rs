@@ -223,6 +223,8 @@ impl Driver {
                     let Ok((ticket, outcome)) = join_result else { continue };
                     self.tickets.remove(&ticket);
                     self.received_at = Instant::now();
+                    // This cancels the request if it had the old token, which may have been revoked meanwhile.
+                    self.reread_credentials();
                     let now = self.now();
                     match outcome {
                         Outcome::Reply(reply) => self.watches.handle_reply(ticket, reply, now),
@@ -238,12 +240,19 @@ impl Driver {
                     self.watches.handle_timeout(now);
                 }
             }
+            self.reread_credentials();
             self.process_outputs();
         }
     }
 
     fn now(&self) -> Duration {
         self.started_at.elapsed()
+    }
+
+    fn reread_credentials(&mut self) {
+        if self.client.pin_credentials() {
+            self.watches.handle_new_credentials(self.now());
+        }
     }
 
     fn process_outputs(&mut self) {

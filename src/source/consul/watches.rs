@@ -29,6 +29,7 @@ mod permission_check;
 mod rate_limit;
 mod read_gate;
 mod refresh;
+mod rotation;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -100,8 +101,8 @@ struct QueryState {
     /// When the published result was last known to be current.
     current_at: Duration,
     confirmation: Option<Confirmation>,
-    /// When one of a regexp query's requests failed, or its index went backward. Older responses may be from a
-    /// different Consul.
+    /// When one of a regexp query's requests failed, or its index went backward, or when the token changed. Older
+    /// responses may be from a different Consul, or filtered differently.
     inconsistent_since: Option<Duration>,
 }
 
@@ -495,7 +496,10 @@ impl Watches {
         // Only a permission change alters a response without changing its index.
         let acl_filter_changed = has_changed && index > 0 && index == reply.index;
         let [old_count, new_count] = [&old, &new].map(|content| content.as_ref().map_or(0, Content::entry_count));
-        if new_count < old_count && (acl_filter_changed || reply.is_filtered && !endpoint_state.response.is_filtered) {
+        // A new token may hide more than the old one did.
+        let has_new_token = std::mem::take(&mut endpoint_state.response.has_old_token);
+        let is_newly_filtered = reply.is_filtered && (has_new_token || !endpoint_state.response.is_filtered);
+        if new_count < old_count && (acl_filter_changed || is_newly_filtered) {
             endpoint_state.response.acl_suspected_at = Some(now);
         } else if new_count > old_count && acl_filter_changed {
             endpoint_state.response.acl_suspected_at = None;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_base::secret::{SecretString, without_credentials};
-use quorate_base::text_file::{self, ReadError};
+use quorate_base::text_file;
 use quorate_base::tls::TlsProblem;
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
@@ -285,19 +285,17 @@ impl Client {
     }
 
     async fn configured_token(&self) -> Result<SecretString, VaultError> {
-        let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
-        let file = path.clone();
-        let join_result = runtime::spawn_blocking(move || text_file::read_secret(&file)).await;
-        let text =
-            join_result.unwrap_or_else(|error| Err(ReadError::Io(error.into()))).map_err(
-                |read_error| match read_error {
-                    read_error if read_error.is_not_found() => VaultError::NoTokenFile(path),
-                    read_error => VaultError::File { path, reason: format!("the token file {read_error}") },
-                },
-            )?;
-        // Vault Agent writes a wrapping token as JSON.
-        let wrapped = serde_json::from_str::<Value>(text.expose()).unwrap_or_default();
-        Ok(wrapped["token"].as_str().unwrap_or(text.expose()).into())
+        let shared = Arc::clone(&self.0);
+        let read = move || match (shared.settings.token.current(), shared.settings.token_file.clone()) {
+            // Without a last good value, the problem with the file is the error.
+            (token, Some(path)) if token.is_empty() => text_file::read_secret(&path).map_err(|error| match error {
+                error if error.is_not_found() => VaultError::NoTokenFile(path),
+                error => VaultError::File { path, reason: format!("the token file {error}") },
+            }),
+            (token, _) => Ok(token),
+        };
+        let text = runtime::spawn_blocking(read).await.map_err(|error| self.unreachable(error.to_string()))??;
+        Ok(super::token::parse(text.expose()))
     }
 
     pub(super) fn settings(&self) -> &Settings {
@@ -364,7 +362,8 @@ impl Client {
         url: Url,
         body: Option<&Value>,
     ) -> reqwest::RequestBuilder {
-        let mut request = self.0.http.client.request(method, url).timeout(TIMEOUT).header("X-Vault-Request", "true");
+        let mut request =
+            self.0.http.client.current().request(method, url).timeout(TIMEOUT).header("X-Vault-Request", "true");
         if !token.is_empty() {
             request = request.header("X-Vault-Token", token.expose());
         }

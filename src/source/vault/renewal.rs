@@ -36,7 +36,7 @@ pub(super) async fn keep_token_renewed(client: Client) {
             Ok(_) => match look_up_lifetime(&client).await {
                 Ok(lifetime) if !lifetime.remaining.is_zero() => {
                     let is_renewed_externally =
-                        !settings.renew_token && (lifetime.is_renewable || settings.token_file.is_some());
+                        !settings.renew_token && (lifetime.is_renewable || settings.token.is_from_file());
                     let reason = if is_renewed_externally {
                         // Vault Agent renews or replaces a token before the last 10% of its TTL.
                         (lifetime.remaining * 10 <= lifetime.creation_ttl)
@@ -49,7 +49,7 @@ pub(super) async fn keep_token_renewed(client: Client) {
                 }
                 Err(error) if error.is_transient() => LOOKUP_RETRY_DELAY,
                 // The token in a file may be replaced.
-                _ if settings.token_file.is_some() => renewal_delay(Duration::MAX),
+                _ if settings.token.is_from_file() => renewal_delay(Duration::MAX),
                 _ => return debug!("the Vault token has no known expiry"),
             },
             Err(error) => {

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use quorate_base::secret::{SecretString, without_credentials};
+use quorate_base::credential::Credential;
+use quorate_base::secret::without_credentials;
 
 use crate::consul::settings::{Tls, Transport};
 
@@ -14,8 +15,8 @@ pub struct Settings {
     /// The Vault namespace, or empty for none.
     pub namespace: String,
     /// The token, or empty if none was found.
-    pub token: SecretString,
-    /// The file that the token is read from, if any. Another program may replace the token there.
+    pub token: Credential,
+    /// `vault_agent_token_file`, which may not exist until Vault Agent has logged in.
     pub token_file: Option<PathBuf>,
     /// Whether the token is a wrapping token.
     pub unwrap_token: bool,

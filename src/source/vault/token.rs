@@ -3,27 +3,38 @@
 
 use std::path::Path;
 
-use quorate_base::text_file::{self, ReadError};
+use quorate_base::credential::{Credential, is_token};
+use quorate_base::secret::SecretString;
+use quorate_base::text_file;
 
-/// The token from the first source that has one; may be empty. Only a configured agent token file must be readable.
+/// The token from the first source that has one; may be empty.
 ///
 /// `configured` is `token`, `env` is `VAULT_TOKEN`, `home` the user's directory with `.vault-token`.
-pub fn token(
-    agent_file: Option<&Path>,
-    configured: &str,
-    env: Option<&str>,
-    home: Option<&Path>,
-) -> Result<String, ReadError> {
-    if let Some(file) = agent_file {
-        return text_file::read_secret(file).map(|token| token.expose().to_owned());
+pub fn token(agent_file: Option<&Path>, configured: Credential, env: Option<&str>, home: Option<&Path>) -> Credential {
+    let from_file = |file: &Path| {
+        Credential::from(text_file::read_secret(file).unwrap_or_default()).reread_from(file.to_owned(), is_well_formed)
+    };
+    let is_set = |token: &Credential| !token.expose().trim().is_empty();
+    match agent_file {
+        Some(file) => from_file(file),
+        None if is_set(&configured) || configured.is_from_file() => configured,
+        None => {
+            let home_token = home.map(|home| from_file(&home.join(".vault-token")));
+            env.map(Credential::from).into_iter().chain(home_token).find(is_set).unwrap_or_default()
+        }
     }
-    let explicit_token =
-        [configured, env.unwrap_or_default()].into_iter().map(str::trim).find(|token| !token.is_empty());
-    if let Some(token) = explicit_token {
-        return Ok(token.to_owned());
-    }
-    let home_token = home.and_then(|home| text_file::read_secret(&home.join(".vault-token")).ok());
-    Ok(home_token.map(|token| token.expose().to_owned()).unwrap_or_default())
+}
+
+/// Extracts the token from the contents of a token file. Vault Agent writes a wrapping token as JSON.
+pub(super) fn parse(text: &str) -> SecretString {
+    let wrapped = serde_json::from_str::<serde_json::Value>(text).unwrap_or_default();
+    wrapped["token"].as_str().unwrap_or(text.trim()).into()
+}
+
+/// Whether the contents of a token file are a token, or complete JSON with one.
+pub fn is_well_formed(text: &str) -> bool {
+    let token = parse(text);
+    !token.is_empty() && !token.expose().starts_with('{') && is_token(token.expose())
 }
 
 #[cfg(test)]
@@ -37,11 +48,18 @@ mod tests {
         let file = home.path().join("agent");
         std::fs::write(&file, "agent\n").unwrap();
         let at = Some(home.path());
-        assert_eq!(token(Some(&file), "own", Some("env"), at).unwrap(), "agent");
-        assert_eq!(token(None, "own", Some("env"), at).unwrap(), "own");
-        assert_eq!(token(None, "", Some("env"), at).unwrap(), "env");
-        assert_eq!(token(None, "", None, at).unwrap(), "home");
-        assert_eq!(token(None, "", None, None).unwrap(), "");
-        assert!(token(Some(Path::new("/no/such")), "own", None, None).is_err());
+        let found = |file, configured: &str, env, home| token(file, configured.into(), env, home).current();
+        assert_eq!(found(Some(&*file), "own", Some("env"), at).expose(), "agent");
+        assert_eq!(found(None, "own", Some("env"), at).expose(), "own");
+        assert_eq!(found(None, "", Some("env"), at).expose(), "env");
+        assert_eq!(found(None, "", None, at).expose(), "home");
+        assert_eq!(found(None, "", None, None).expose(), "");
+        assert_eq!(found(Some(Path::new("/no/such")), "own", None, None).expose(), "");
+    }
+
+    #[test]
+    fn a_partly_written_wrapping_token_is_malformed() {
+        let texts = ["hvs.a\n", "{\n \"token\": \"hvs.a\"}", r#"{"token":"hv"#, "{}"];
+        assert_eq!(texts.map(is_well_formed), [true, true, false, false]);
     }
 }

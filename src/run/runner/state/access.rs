@@ -7,6 +7,7 @@ use quorate_cluster::collections::Collect as _;
 use quorate_core::journal;
 use quorate_core::state::{self, Token};
 use quorate_proto::codec;
+use quorate_source::consul;
 use quorate_terraform::{Backend, ConsulAccess, DefaultBackend, SelectedBackend, backend, backend_http};
 use tokio::sync::watch;
 
@@ -94,16 +95,16 @@ impl StateAccess {
     /// Returns Terraform's current settings for connecting to the agent's Consul.
     pub(in crate::runner) fn current_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
-        Some(match self.secrets.consul_credentials() {
-            Some(credentials) => ConsulAccess { token: credentials.token, auth: credentials.auth, ..access },
-            None => access,
-        })
+        let current = self.secrets.consul().map(consul::Client::credentials).unwrap_or_default();
+        // `access` may have credentials from the address.
+        let token = if current.token.is_empty() { access.token } else { current.token };
+        Some(ConsulAccess { token, auth: current.auth.or(access.auth), ..access })
     }
 
-    /// Returns the Consul settings for comparing runs, without credentials that Vault rotates.
+    /// Returns the Consul settings for comparing runs, which do not change when credentials are rotated.
     pub(in crate::runner) fn stable_consul(&self) -> Option<ConsulAccess> {
         let access = self.consul.clone()?;
-        let is_leased = self.secrets.consul_credentials().is_some();
+        let is_leased = self.secrets.consul().is_some_and(consul::Client::has_leased_credentials);
         Some(if is_leased { ConsulAccess { token: "".into(), auth: None, ..access } } else { access })
     }
 }

@@ -49,10 +49,8 @@ impl Watches {
 
     /// Whether a query's responses may be merged now. If not, schedules the missing requests.
     pub(super) fn is_consistent(&mut self, query: &ConsulQuery, now: Duration) -> bool {
-        let (ConsulQuery::Services(_), Some(query_state)) = (query, self.queries.states.get(query)) else {
-            return true;
-        };
-        let confirmation = query_state.confirmation.clone();
+        let Some(query_state) = self.queries.states.get(query) else { return true };
+        let confirmation = query_state.confirmation.clone().filter(|_| matches!(query, ConsulQuery::Services(_)));
         if let Some(since) = query_state.inconsistent_since {
             if !self.is_confirmed(query, &self.sources(query), ConfirmationPeriod { since, until: since }, now) {
                 return false;

@@ -37,7 +37,7 @@ struct WithheldResponse {
     /// The latest response.
     data: Arc<Data>,
     stage: Stage,
-    /// Whether the data has not been reread since the last denial.
+    /// Whether the data has not been reread since the last denial or token change.
     is_stale: bool,
     /// Whether a second response was read because the permissions cannot be verified.
     is_repeated: bool,
@@ -55,6 +55,16 @@ enum Stage {
 impl WithheldResponses {
     pub(super) fn contains(&self, query: &ConsulQuery) -> bool {
         self.0.contains_key(query)
+    }
+
+    /// Requires each response to be read and checked again, without waiting for a backoff.
+    pub(super) fn mark_stale(&mut self, now: Duration) {
+        for withheld in self.0.values_mut() {
+            withheld.is_stale = true;
+            if let Stage::Due(due) = &mut withheld.stage {
+                *due = now;
+            }
+        }
     }
 
     /// Returns the user-visible reasons for withholding responses.

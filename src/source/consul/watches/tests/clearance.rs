@@ -134,3 +134,33 @@ fn a_withheld_response_is_published_when_the_baseline_shrinks() {
     bench.drain();
     assert_eq!((bench.news(), bench.watches.faults(), bench.watches.waiting()), (vec![(web, 1)], BTreeMap::new(), 0));
 }
+
+#[test]
+fn a_new_token_does_not_vouch_for_a_response_to_the_old_one() {
+    let (mut bench, web) = watching();
+    bench.reply(&at(&web), Ok((8, on_nodes(&[]))));
+    bench.pass(5000);
+    bench.reply(&at(&web), Ok((8, on_nodes(&[]))));
+    bench.pass(10);
+    // Only the leader check is outstanding.
+    bench.watches.handle_new_credentials(bench.now);
+    bench.drain();
+    bench.serve(5, &at(&web), 8, &on_nodes(&["a", "b"]));
+    assert_eq!((bench.news(), bench.watches.faults().len()), (vec![], 0));
+    bench.reply(&at(&web), Ok((9, on_nodes(&["a", "b", "c"]))));
+    assert_eq!(bench.news(), [(web, 3)]);
+}
+
+#[test]
+fn a_loss_right_after_a_token_change_is_suspect_even_if_the_old_token_was_limited_too() {
+    let (mut bench, web) = watching();
+    let filtered =
+        |index, nodes| Reply { index, content: Some(on_nodes(nodes)), is_filtered: true, is_streamed: false };
+    bench.reply_with(&at(&web), filtered(8, &["a", "b"]));
+    bench.pass(120);
+    bench.watches.handle_new_credentials(bench.now);
+    bench.drain();
+    bench.reply_with(&at(&web), filtered(9, &["a"]));
+    bench.serve(5, &at(&web), 9, &on_nodes(&["a"]));
+    assert_eq!(bench.notices, [(web, Err(ConsulError::AclFilteringSuspected))]);
+}

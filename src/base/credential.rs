@@ -1,0 +1,176 @@
+//! Credentials for outside services, which another program may replace in their files at any time.
+//!
+//! A credential is reread whenever it is used. While its file is unusable, the last good value stays in effect.
+//! [`crate::tls`] applies the same rule to certificates.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::secret::SecretString;
+use crate::text_file;
+
+/// Whether a reread value has the form that its service expects.
+pub type Syntax = fn(&str) -> bool;
+
+/// A token, password or secret URL that is either fixed or read from files.
+#[derive(Clone, Default)]
+pub struct Credential {
+    configured: SecretString,
+    source: Option<Arc<Source>>,
+}
+
+struct Source {
+    /// The setting or file, for log messages.
+    name: String,
+    /// The path or template, for comparing configurations.
+    definition: String,
+    read: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
+    syntax: Syntax,
+    last_good: Mutex<LastGood<SecretString>>,
+}
+
+impl Credential {
+    /// Makes each use call `read`, whose errors must not contain the secret. `name` identifies the credential in the
+    /// log. Two credentials with the same `definition` are equal, whatever their values.
+    #[must_use]
+    pub fn reread_with(
+        self,
+        name: String,
+        definition: String,
+        syntax: Syntax,
+        read: impl Fn() -> Result<String, String> + Send + Sync + 'static,
+    ) -> Self {
+        let last_good = Mutex::new(LastGood::new(self.configured.clone()));
+        Self { source: Some(Arc::new(Source { name, definition, read: Box::new(read), syntax, last_good })), ..self }
+    }
+
+    /// Makes each use read a file that contains only the credential.
+    #[must_use]
+    pub fn reread_from(self, path: PathBuf, syntax: Syntax) -> Self {
+        let name = text_file::name(&path);
+        self.reread_with(name.clone(), name, syntax, move || match text_file::read_secret(&path) {
+            Ok(text) if text.is_empty() => Err("the file is empty".to_owned()),
+            Ok(text) => Ok(text.expose().to_owned()),
+            Err(error) => Err(format!("the file {error}")),
+        })
+    }
+
+    /// Returns the value to send now. Reads its files.
+    pub fn current(&self) -> SecretString {
+        let Some(source) = &self.source else { return self.configured.clone() };
+        let mut last_good = source.last_good.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = (source.read)().and_then(|text| {
+            let is_usable = text == last_good.value.expose() || (source.syntax)(&text);
+            if is_usable { Ok(text.into()) } else { Err("the new value is malformed".to_owned()) }
+        });
+        if result.as_ref().is_ok_and(|text| *text != last_good.value) {
+            tracing::info!(credential = source.name, "read a new credential");
+        }
+        if result.is_ok() || !last_good.value.is_empty() {
+            last_good.update(&source.name, result);
+        }
+        last_good.value.clone()
+    }
+
+    /// Returns the value from when the configuration was loaded. Requests use [`Self::current`].
+    pub fn expose(&self) -> &str {
+        self.configured.expose()
+    }
+
+    /// Whether the value comes from files, and can therefore change.
+    pub fn is_from_file(&self) -> bool {
+        self.source.is_some()
+    }
+}
+
+impl<T: Into<SecretString>> From<T> for Credential {
+    fn from(value: T) -> Self {
+        Self { configured: value.into(), source: None }
+    }
+}
+
+impl PartialEq for Credential {
+    /// A rotation is not a configuration change.
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.source, &other.source) {
+            (Some(source), Some(other)) => source.definition == other.definition,
+            (None, None) => self.configured == other.configured,
+            _ => false,
+        }
+    }
+}
+
+impl Eq for Credential {}
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.configured.fmt(f)
+    }
+}
+
+/// The [`Syntax`] of a token: one word of printable ASCII.
+pub fn is_token(text: &str) -> bool {
+    text.trim_matches(' ').bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// The [`Syntax`] of a password or header value: one line without control characters.
+pub fn is_single_line(text: &str) -> bool {
+    !text.contains(|character: char| character.is_control() && character != '\t')
+}
+
+/// The last value that was read successfully.
+pub(crate) struct LastGood<T> {
+    pub(crate) value: T,
+    /// Why the latest read failed, if it did.
+    pub(crate) error: Option<String>,
+}
+
+impl<T> LastGood<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self { value, error: None }
+    }
+
+    /// Takes the result of a read. Logs an error once, and again when it changes.
+    pub(crate) fn update(&mut self, name: &str, result: Result<T, String>) {
+        match result {
+            Ok(value) => *self = Self::new(value),
+            Err(error) if self.error.as_ref() == Some(&error) => {}
+            Err(error) => {
+                tracing::warn!(credential = name, error, "failed to reread a credential; using its last good value");
+                self.error = Some(error);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn an_unusable_file_keeps_the_last_good_value_in_every_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("token");
+        let token = Credential::from("first").reread_from(path.clone(), is_token);
+        let copy = token.clone();
+        assert_eq!(token.current().expose(), "first");
+        fs::write(&path, "\u{feff}second\r\n").unwrap();
+        assert_eq!(token.current().expose(), "second");
+        for unusable in [&b""[..], b" \n", b"two\nlines", b"\0\0\0", b"\xff\xff", b"<no value>"] {
+            fs::write(&path, unusable).unwrap();
+            assert_eq!(copy.current().expose(), "second", "{unusable:?}");
+        }
+    }
+
+    #[test]
+    fn only_another_file_or_literal_is_a_configuration_change() {
+        let from_file = |value: &str, path: &str| Credential::from(value).reread_from(path.into(), is_token);
+        assert_eq!(from_file("old", "/a"), from_file("new", "/a"));
+        assert_ne!(from_file("old", "/a"), from_file("old", "/b"));
+        assert_ne!(from_file("old", "/a"), Credential::from("old"));
+        assert_ne!(Credential::from("old"), Credential::from("new"));
+    }
+}
