@@ -217,7 +217,13 @@ impl<'a> StateSearch<'a> {
             return Ok(non_empty(content));
         }
         self.has_changed_directory = true;
-        let Some(content) = self.pull(&backend, location).await? else { return Ok(None) };
+        let content = match self.pull(&backend, location).await {
+            Err(AttemptError::Failed(error)) if backend.backend.kind == "consul" && is_key_name_rejected(&error) => {
+                return self.confirm_absence(&backend, location, &error).await.map(|()| None);
+            }
+            content => content?,
+        };
+        let Some(content) = content else { return Ok(None) };
         let task = &run.start.task;
         if location == SearchLocation::RunBackend
             || backend.has_workspaces()
@@ -227,6 +233,35 @@ impl<'a> StateSearch<'a> {
         }
         run.log_message("the earlier backend also has resources of other tasks, which are not copied");
         rename::without_other_tasks(&content, task).map(Some).map_err(AttemptError::failed)
+    }
+
+    /// Succeeds if the agent's Consul has no state for the task, after it rejected Terraform's request with `error`.
+    async fn confirm_absence(
+        &self,
+        source: &SelectedBackend,
+        location: SearchLocation,
+        error: &str,
+    ) -> Result<(), AttemptError> {
+        let StateMigration { run, access, .. } = self.migrator;
+        let argument = |name: &str| source.backend.body.get(name).and_then(|it| it.as_str()).unwrap_or_default();
+        let key = format!("{}-env:{}", argument("path"), run.start.task);
+        let is_own_consul = access.consul.as_ref().is_some_and(|consul| consul.address == argument("address"))
+            && argument("datacenter").is_empty();
+        let finding = match access.secrets.consul().filter(|_| is_own_consul && location != SearchLocation::RunBackend)
+        {
+            Some(consul) => match run.wait_for(consul.has_key(&key)).await? {
+                Ok(false) => {
+                    run.log_message(&format!("ignoring that error: a listing shows that Consul has no key {key}"));
+                    return Ok(());
+                }
+                Ok(true) => "That key exists. ".to_owned(),
+                Err(error) => format!("Listing its parent prefix failed too ({error}). "),
+            },
+            None => String::new(),
+        };
+        Err(AttemptError::Failed(format!(
+            "{error}\n\nConsul 1.21.5 rejects the colon in {key}. {finding}Upgrade Consul to 1.22 or later"
+        )))
     }
 
     /// Reads the task's state from a backend, if it has one.
@@ -363,6 +398,11 @@ fn difference(previous_backend: &Backend, current_backend: &Backend) -> BackendD
     } else {
         BackendDifference::Other
     }
+}
+
+/// Whether Consul rejected the name of a key. Terraform may wrap the message at any word.
+fn is_key_name_rejected(error: &str) -> bool {
+    error.split_whitespace().collect::<Vec<_>>().join(" ").contains("invalid key name")
 }
 
 /// `state pull` prints nothing if there is no state.
