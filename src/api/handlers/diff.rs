@@ -25,7 +25,7 @@ const LINES_MAX: usize = 500;
 /// The timeout after which the diff algorithm accepts a non-minimal result.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Diffs the Terraform files of two revisions. The diff may contain secrets, so it requires the `admin` role.
+/// Diffs the Terraform files and templates of two revisions. The diff may contain secrets, so it requires `admin`.
 pub(super) async fn diff_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &Arc<TaskRevision>) -> Vec<FileDiff> {
     let Some((before, after)) = from.module.as_ref().zip(to.module.as_ref()) else { return Vec::new() };
     if before.code_digest() == after.code_digest() {
@@ -73,7 +73,7 @@ fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Ve
     diffs
 }
 
-/// Returns the Terraform files of the packages in `content` that differ in `other`, keyed by display name.
+/// Returns the Terraform files and templates of the packages in `content` that differ in `other`, by display name.
 fn changed_packages(task: &str, content: &RevisionContent, other: &RevisionContent) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
     for (key, packed) in &content.packages {

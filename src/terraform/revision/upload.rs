@@ -84,11 +84,12 @@ impl ModuleUpload {
     }
 }
 
-/// The text of each Terraform file in a packed module, by its path.
+/// The text of each Terraform file and template in a packed module, by its path.
 pub fn packed_configuration(archive_bytes: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let items = ModuleArchive::read(archive_bytes)?.items;
-    let files = items.iter().filter(|item| item.kind == Kind::File && is_configuration(&text(&item.path)));
+    let is_shown = |name: &str| is_configuration(name) || [".tftpl", ".tpl"].iter().any(|it| name.ends_with(it));
+    let files = items.iter().filter(|item| item.kind == Kind::File && is_shown(&text(&item.path)));
     Ok(files.map(|item| (text(&item.path), text(&item.content))).collect_map())
 }
 
