@@ -1,8 +1,10 @@
 //! What a plan or a run does to resources, and how resources have drifted: counts and addresses, never values.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
-use quorate_cluster::collections::Sort as _;
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,8 @@ use crate::extensible::is_default;
 
 /// The maximum number of resources listed for a run or drift check. The run log contains all of them.
 pub const LISTED_MAX: usize = 50;
+/// The maximum number of resources that are tracked by address while a run is active, to recognize them in a retry.
+const TRACKED_MAX: usize = 5000;
 
 /// What happens to a resource. Variants are in display order, with destructive actions first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
@@ -49,6 +53,15 @@ impl Action {
             Self::Create => "create",
             Self::Import => "import",
             Self::Move => "move",
+        }
+    }
+
+    /// Returns the combined effect of this action and a later one on the same resource.
+    fn followed_by(self, next: Self) -> Self {
+        match (self, next) {
+            (Self::Delete, Self::Create) | (Self::Replace, Self::Create | Self::Update) => Self::Replace,
+            (Self::Create, Self::Update | Self::Replace) => Self::Create,
+            _ => next,
         }
     }
 
@@ -125,15 +138,15 @@ impl ChangeSummary {
         }
     }
 
-    fn plus(self, other: Self) -> Self {
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
         Self {
-            add: self.add.saturating_add(other.add),
-            change: self.change.saturating_add(other.change),
-            destroy: self.destroy.saturating_add(other.destroy),
-            outputs: self.outputs.saturating_add(other.outputs),
-            moved: self.moved.saturating_add(other.moved),
-            imported: self.imported.saturating_add(other.imported),
-            forgotten: self.forgotten.saturating_add(other.forgotten),
+            add: operation(self.add, other.add),
+            change: operation(self.change, other.change),
+            destroy: operation(self.destroy, other.destroy),
+            outputs: operation(self.outputs, other.outputs),
+            moved: operation(self.moved, other.moved),
+            imported: operation(self.imported, other.imported),
+            forgotten: operation(self.forgotten, other.forgotten),
         }
     }
 }
@@ -172,10 +185,15 @@ pub struct ResourceChanges {
 }
 
 impl ResourceChanges {
-    /// Counts all changes, and lists the first [`LISTED_MAX`].
+    /// Counts all changes, and lists the first [`TRACKED_MAX`].
     pub fn from_changes(mut changes: Vec<ResourceChange>) -> Self {
         changes.stable_sort();
-        Self { summary: ChangeSummary::from_changes(&changes), changes, omitted: 0 }.truncated(LISTED_MAX)
+        Self { summary: ChangeSummary::from_changes(&changes), changes, omitted: 0 }.truncated(TRACKED_MAX)
+    }
+
+    /// Returns the form that an event stores, which lists the first [`LISTED_MAX`] changes.
+    pub fn into_stored(self) -> Arc<Self> {
+        Arc::new(self.truncated(LISTED_MAX))
     }
 
     /// Truncates the list to at most `max` changes.
@@ -183,17 +201,31 @@ impl ResourceChanges {
     pub fn truncated(mut self, max: usize) -> Self {
         self.omitted = self.omitted.saturating_add(self.changes.len().saturating_sub(max) as u64);
         self.changes.truncate(max);
+        self.changes.shrink_to_fit();
         self
     }
 
-    /// Merges the changes of this attempt with those of the run's next attempt.
+    /// Merges the changes of this attempt with those of the run's next attempt, counting each resource once.
     #[must_use]
     pub fn merge(mut self, next: Self) -> Self {
-        self.changes.extend(next.changes);
-        self.changes.stable_sort();
-        let summary = self.summary.plus(next.summary);
-        let omitted = self.omitted.saturating_add(next.omitted);
-        Self { summary, changes: self.changes, omitted }.truncated(LISTED_MAX)
+        let unlisted = self.unlisted_summary().combine(next.unlisted_summary(), u64::saturating_add);
+        // A move or import is listed beside the action on the resource itself.
+        let key = |it: &ResourceChange| (it.address.clone(), it.action.is_state_only().then_some(it.action));
+        let mut positions: BTreeMap<_, usize> = self.changes.iter().map(key).zip(0..).collect_map();
+        for change in next.changes {
+            match positions.remove(&key(&change)) {
+                Some(at) => self.changes[at].action = self.changes[at].action.followed_by(change.action),
+                None => self.changes.push(change),
+            }
+        }
+        let mut merged = Self::from_changes(self.changes);
+        merged.summary = merged.summary.combine(unlisted, u64::saturating_add);
+        merged.omitted = merged.omitted.saturating_add(self.omitted).saturating_add(next.omitted);
+        merged
+    }
+
+    fn unlisted_summary(&self) -> ChangeSummary {
+        self.summary.combine(ChangeSummary::from_changes(&self.changes), u64::saturating_sub)
     }
 }
 
@@ -205,11 +237,32 @@ mod tests {
     fn merged_attempts_are_all_counted_and_deletions_are_listed_first() {
         let created = (0..60).map(|n| ResourceChange::new(Action::Create, &format!("a.b[{n}]")));
         let second = ResourceChanges::from_changes(vec![ResourceChange::new(Action::Delete, "z.z")]);
-        let both = ResourceChanges::from_changes(created.collect()).merge(second);
+        let both = ResourceChanges::from_changes(created.collect()).merge(second).into_stored();
         assert_eq!(
             (both.summary.to_string().as_str(), both.changes.len(), both.omitted),
             ("+60 ~0 -1", LISTED_MAX, 11)
         );
         assert_eq!(both.changes[0].address, "z.z");
+    }
+
+    #[test]
+    fn a_resource_is_counted_once_however_many_attempts_change_it() {
+        use Action::{Create, Delete, Import, Replace, Update};
+        for (attempts, expected) in [
+            (&[Delete, Delete, Delete][..], "+0 ~0 -60"),
+            (&[Delete, Delete, Replace], "+60 ~0 -60"),
+            (&[Delete, Create], "+60 ~0 -60"),
+            (&[Create, Replace, Update], "+60 ~0 -0"),
+            (&[Update, Update], "+0 ~60 -0"),
+            (&[Import, Update], "+0 ~60 -0, 60 imported"),
+        ] {
+            let attempt = |action: &Action| {
+                ResourceChanges::from_changes(
+                    (0..60).map(|n| ResourceChange::new(*action, &format!("a.b[{n}]"))).collect(),
+                )
+            };
+            let run = attempts.iter().map(attempt).fold(ResourceChanges::default(), ResourceChanges::merge);
+            assert_eq!(run.summary.to_string(), expected, "{attempts:?}");
+        }
     }
 }

@@ -522,7 +522,7 @@ mod tests {
         use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
         let changes = |count: u64| {
             let created = (0..count).map(|n| ResourceChange::new(Action::Create, &format!("module.t.{n:050}")));
-            Some(Arc::new(ResourceChanges::from_changes(created.collect())))
+            Some(ResourceChanges::from_changes(created.collect()).into_stored())
         };
         let (mut saved_history, mut values) = (SavedHistory::default(), Values::new());
         let finding =

@@ -131,7 +131,7 @@ impl Run {
             error,
             requested_by: self.request.requested_by.clone(),
             tickets: self.request.tickets[self.request.tickets.len().saturating_sub(TICKETS_MAX)..].to_vec(),
-            resources: self.resources.clone().map(Arc::new),
+            resources: self.resources.clone().map(ResourceChanges::into_stored),
             input_changes: self.input_changes.clone(),
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,

@@ -11,6 +11,7 @@ use crate::rollout::{Effect, RolloutOrder};
 use crate::task::drift::DriftState;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
+use crate::task::resource_changes::ResourceChanges;
 use crate::task::scheduler::Scheduler;
 use crate::task::task_state::{ApprovalUse, Moment, ReplacedByReload, Run, RunPhase, TaskState};
 use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger, preemption};
@@ -313,7 +314,7 @@ fn end_drift_check(task_state: &mut TaskState, check_result: Result<Option<Strin
     let Some(run) = task_state.run.take() else { return };
     let mut state = DriftState::after_check(task_state.history.saved().drift.as_ref(), check_result, run.id, at.wall);
     if let Some(drift) = state.detected.as_mut().filter(|drift| drift.run == run.id) {
-        drift.resources = run.resources.map(Arc::new);
+        drift.resources = run.resources.map(ResourceChanges::into_stored);
     }
     task_state.history.record_drift(state);
 }
