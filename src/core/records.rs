@@ -4,7 +4,7 @@
 //! To add a record, define a constant here, list it in `CURRENT` or [`ALL`], and make it [`extensible`]. If a suitable
 //! extensible record exists, add a field to it instead. Stored names and encodings never change.
 
-pub(crate) mod applied;
+pub mod applied;
 pub mod history;
 mod input_hashes;
 pub mod journal;

@@ -3,7 +3,8 @@
 //!
 //! Each task has a small *index* (register `state/<task>`) that records the state versions, the lock, and states that
 //! runs failed to write. The contents are in a ring buffer of [`RETAINED_VERSIONS`] separate registers
-//! (`state-content/<task>/<slot>`), so listing the indexes never reads them.
+//! (`state-content/<task>/<slot>`), so listing the indexes never reads them. The ring passes over the slot of the
+//! version that the last successful apply left, by skipping a version number.
 //!
 //! `run::state` reads and writes the registers and serializes requests per task. `api` handles HTTP.
 //!

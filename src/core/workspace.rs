@@ -88,6 +88,9 @@ pub struct Workspace {
     /// A version previously seen in the backend. The current state is this version or a successor.
     #[serde(default, skip_serializing_if = "is_default")]
     version: Option<StateVersion>,
+    /// The version number that the last successful apply left, if the cluster stores the state.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub applied_version: Option<u64>,
     /// States left by CTS or an earlier release that were already imported, so that none is imported twice.
     #[serde(default, skip_serializing_if = "is_default")]
     imported: Vec<StateVersion>,
@@ -201,6 +204,7 @@ impl Workspace {
         self.addresses.clear();
         self.url = None;
         self.version = None;
+        self.applied_version = None;
         self.is_location_unknown = false;
     }
 

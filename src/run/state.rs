@@ -23,7 +23,7 @@ use quorate_cluster::version::VersionTooOld;
 use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
 use quorate_core::hold::HoldChange;
-use quorate_core::records::RUN;
+use quorate_core::records::{RUN, Values, applied};
 use quorate_core::state::holds::{HoldCause, HoldChanges};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
@@ -287,10 +287,18 @@ impl<R: Registers> StateHandler<R> {
             content = Some(parts::download(&self.parts(leadership), manifest).await?);
         }
         let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| decode_fence(&value));
+        let mut records = Values::new();
+        if call.request.content().is_some() || matches!(call.request, StateRequest::Restore { .. }) {
+            for key in applied::state_version_keys(&call.task) {
+                // Saving the new state matters more than retaining an old one.
+                records.extend(self.registers.get(&key).await.ok().flatten().map(|value| (key.clone(), value)));
+            }
+        }
+        let last_applied = applied::state_version(&call.task, &state_index, &records);
         let is_large =
             [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();
-        let work = move || decide(call, state_index, content, fence, &leadership, now_ms());
+        let work = move || decide(call, state_index, content, fence, last_applied, &leadership, now_ms());
         if is_large { runtime::spawn_blocking(work).await.map_err(parts::shutdown_response) } else { Ok(work()) }
     }
 

@@ -17,10 +17,11 @@ use quorate_proto::message::{Entry, VALUE_MAX};
 
 use super::{
     APPLIED_INSTANCES, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN_NAMES, SYNC, SyncRecord,
-    Undecodable, Values,
+    Undecodable, Values, WORKSPACE,
 };
 use crate::cluster::{ClusterVersion, Feature};
 use crate::rollout::DependencyProgress;
+use crate::state::StateIndex;
 use crate::task::{SavedHistory, SeenNamesByQuery, TaskName};
 
 /// Maximum size of a value that contains full instances. A rejected write would block all later ones.
@@ -84,6 +85,22 @@ pub(crate) fn read_sync(
 /// Reads what each task in a dependency chain has applied and attempted.
 pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, DependencyProgress> {
     PROGRESS.decode_all(values, undecodable)
+}
+
+/// Returns the keys of the registers that [`state_version`] reads.
+pub fn state_version_keys(task: &str) -> [String; 2] {
+    [WORKSPACE.register.key(task), SYNC.register.key(task)]
+}
+
+/// Returns the Terraform state version that a task's last successful apply left: the one that it recorded, which
+/// it may not have written itself. Releases up to 0.5 record none, so a version by that run counts too.
+pub fn state_version(task: &str, index: &StateIndex, values: &Values) -> Option<u64> {
+    let recorded = WORKSPACE.get(values, task).and_then(|workspace| workspace.applied_version);
+    let run = SYNC.get(values, task).and_then(|sync| sync.successful_run());
+    let mut versions = index.versions.iter();
+    let version =
+        versions.rfind(|it| Some(it.number) == recorded || it.token.is_some_and(|token| Some(token.run) == run));
+    version.map(|version| version.number)
 }
 
 /// Returns the writes that accompany a new event.

@@ -91,6 +91,11 @@ impl SyncRecord {
         }
     }
 
+    /// Returns the ID of the last successful run, if it is known.
+    pub(super) fn successful_run(&self) -> Option<RunId> {
+        self.success.as_ref()?.run
+    }
+
     /// Merges the record into a history whose events are already loaded.
     pub fn add_to(self, history: &mut SavedHistory) {
         let last_apply = history.events.iter().find(|event| event.result == RunResult::Success && !event.is_skipped);

@@ -53,12 +53,14 @@ pub fn required_content_key(call: &StateCall, index: &StateIndex) -> Option<Stri
 }
 
 /// Evaluates one request. `fence` is the task's latest run in the journal, and `content` is the value of the register
-/// that [`required_content_key`] returned. `now_ms` is in Unix milliseconds and is used only for display.
+/// that [`required_content_key`] returned. The version `last_applied` stays in the history. `now_ms` is in Unix
+/// milliseconds and is used only for display.
 pub fn decide(
     call: StateCall,
     index: StateIndex,
     content: Option<Vec<u8>>,
     fence: Option<Fence>,
+    last_applied: Option<u64>,
     leadership: &Leadership,
     now_ms: u64,
 ) -> StateDecision {
@@ -66,7 +68,8 @@ pub fn decide(
     if !is_task_name(&task) {
         return StateResponse::Invalid(format!("{task:?} is not a valid task name")).into();
     }
-    let context = RequestContext { task: &task, index, fence, leadership, now_ms };
+    let next_version = index.next_version(last_applied);
+    let context = RequestContext { task: &task, index, next_version, fence, leadership, now_ms };
     let caller = context.with_current_token(caller);
     let outcome = match (caller, request) {
         (StateCaller::Run { token, .. }, StateRequest::Get { version: None }) => {
@@ -104,6 +107,7 @@ type DecisionResult = Result<StateDecision, StateResponse>;
 struct RequestContext<'a> {
     task: &'a str,
     index: StateIndex,
+    next_version: u64,
     fence: Option<Fence>,
     leadership: &'a Leadership,
     now_ms: u64,
@@ -191,7 +195,7 @@ impl RequestContext<'_> {
         if let Ok(mut info) = serde_json::from_slice::<Value>(&lock.info)
             && info["Operation"] == "OperationTypeApply"
         {
-            info[PROVISIONAL_VERSION_FIELD] = (self.index.latest_version + 1).into();
+            info[PROVISIONAL_VERSION_FIELD] = self.next_version.into();
             lock.info = info.to_string().into_bytes();
         }
     }
@@ -504,7 +508,8 @@ impl RequestContext<'_> {
         token: Option<Token>,
         agent: MemberId,
     ) -> DecisionResult {
-        let number = self.index.push(metadata, self.now_ms, token, agent);
+        let number = self.next_version;
+        self.index.push(number, metadata, self.now_ms, token, agent);
         let mut decision = self.write_index()?;
         decision.writes.push(Entry { key: content_key(self.task, number), value: Some(bytes) });
         Ok(decision)

@@ -27,7 +27,11 @@ pub fn index_key(task: &str) -> String {
 
 /// Returns the register key of a state version's content.
 pub fn content_key(task: &str, version: u64) -> String {
-    format!("{CONTENT_PREFIX}{task}/{}", version % RETAINED_VERSIONS)
+    format!("{CONTENT_PREFIX}{task}/{}", slot(version))
+}
+
+fn slot(version: u64) -> u64 {
+    version % RETAINED_VERSIONS
 }
 
 /// The metadata of a task's Terraform state, without the contents.
@@ -182,28 +186,29 @@ impl StateIndex {
         self.versions.iter().find(|version| version.number == number)
     }
 
-    /// Adds a new current version and prunes all but the latest [`RETAINED_VERSIONS`]. Returns the new version number.
-    pub(super) fn push(&mut self, metadata: StateMetadata, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
-        self.latest_version += 1;
+    /// Returns the number of the next version. It never shares a slot with the version `last_applied`.
+    pub(super) fn next_version(&self, last_applied: Option<u64>) -> u64 {
+        let next = self.latest_version + 1;
+        next + u64::from(last_applied.is_some_and(|number| slot(number) == slot(next)))
+    }
+
+    /// Adds the [`Self::next_version`] as the current one, in place of the version that had its slot.
+    pub(super) fn push(
+        &mut self,
+        number: u64,
+        metadata: StateMetadata,
+        at_ms: u64,
+        token: Option<Token>,
+        agent: MemberId,
+    ) {
+        self.latest_version = number;
+        self.versions.retain(|version| slot(version.number) != slot(number));
         let StateMetadata { lineage, serial, size, md5, hash, .. } = metadata;
-        self.versions.push(Version {
-            number: self.latest_version,
-            lineage,
-            serial,
-            size,
-            md5,
-            hash,
-            at_ms,
-            token,
-            agent,
-        });
-        let latest_version = self.latest_version;
-        self.versions.retain(|version| version.number + RETAINED_VERSIONS > latest_version);
-        self.current = Some(latest_version);
+        self.versions.push(Version { number, lineage, serial, size, md5, hash, at_ms, token, agent });
+        self.current = Some(number);
         // Any unsaved state with this content is now saved.
         self.unsaved_states.retain(|unsaved_record| unsaved_record.hash != hash);
         self.orphans.0.retain(|(state_hash, _)| *state_hash != hash);
-        latest_version
     }
 
     /// Returns the resources that appear only in this unsaved state, if it was compared with the stored state.

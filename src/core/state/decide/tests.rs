@@ -17,6 +17,7 @@ use crate::task::RunId;
 struct World {
     registers: BTreeMap<String, Vec<u8>>,
     fence: Option<Fence>,
+    last_applied: Option<u64>,
     restored: Epoch,
     lists_orphans: bool,
 }
@@ -26,6 +27,7 @@ impl World {
         Self {
             registers: BTreeMap::new(),
             fence: Some(Fence { token: token(1, 1), finished: false }),
+            last_applied: None,
             restored: Epoch(0),
             lists_orphans: true,
         }
@@ -46,7 +48,8 @@ impl World {
             supports_orphans: self.lists_orphans,
             restore_epoch: self.restored,
         };
-        let StateDecision { response: answer, writes } = decide(call, index, content, self.fence, &leadership, 1000);
+        let StateDecision { response: answer, writes } =
+            decide(call, index, content, self.fence, self.last_applied, &leadership, 1000);
         for Entry { key, value } in writes {
             self.registers.insert(key, value.unwrap());
         }
@@ -259,6 +262,26 @@ fn a_repeated_write_makes_no_second_version() {
     let mut world = locked();
     assert_eq!(world.put(token(1, 1), "l", state("a", 5, "")), StateResponse::Done);
     assert_eq!(world.document().versions.len(), 1);
+}
+
+#[test]
+fn the_last_applied_version_is_retained_until_another_apply_succeeds() {
+    let mut world = locked();
+    world.last_applied = Some(1);
+    for serial in 6..=40 {
+        assert_eq!(world.put(token(1, 1), "l", state("a", serial, "")), StateResponse::Done);
+    }
+    let versions = world.document().versions;
+    assert_eq!(versions.iter().map(|it| it.serial).collect::<Vec<_>>(), [5, 32, 33, 34, 35, 36, 37, 38, 39, 40]);
+    for Version { number, serial, .. } in versions {
+        let response = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });
+        assert!(matches!(response, StateResponse::Content { content, .. } if content == state("a", serial, "")));
+    }
+    world.last_applied = world.document().current;
+    for serial in 41..=50 {
+        world.put(token(1, 1), "l", state("a", serial, ""));
+    }
+    assert_eq!((world.document().versions[0].serial, world.registers.len() as u64), (40, 1 + RETAINED_VERSIONS));
 }
 
 #[test]

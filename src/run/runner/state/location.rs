@@ -46,6 +46,9 @@ impl StateLocation<'_> {
             if let Some(version) = StateFile::read(&content).version() {
                 workspace.record.update(|record| record.record_written(&self.0.backend_access(), version));
             }
+        } else {
+            let current = self.0.cluster_summary().await?.current;
+            workspace.record.update(|record| record.applied_version = current);
         }
         Ok(())
     }
