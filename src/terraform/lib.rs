@@ -48,6 +48,7 @@ pub mod settings;
 pub mod state_lock;
 pub mod steps;
 pub mod template;
+pub mod trace_log;
 pub mod version;
 pub mod workspace;
 

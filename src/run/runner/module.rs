@@ -7,7 +7,7 @@ use quorate_core::coordinator::OneOffResult;
 use quorate_core::definition::spec::TerraformWork;
 use quorate_core::task::{Outcome, RunKind};
 use quorate_terraform::revision::TerraformCli;
-use quorate_terraform::{SelectedBackend, initialized, workspace};
+use quorate_terraform::{SelectedBackend, initialized, trace_log, workspace};
 
 use super::actions::ActionTracker;
 use super::attempt_error::{AttemptError, blocking};
@@ -101,6 +101,11 @@ impl<'a> ModuleRun<'a> {
         let write = move || {
             workspace::write(&dir, &secrets.spec, &work, &inputs, &binary, &secrets.settings, &state)
                 .map_err(AttemptError::failed)?;
+            if secrets.settings.persist_log
+                && let Err(error) = trace_log::rotate(&dir)
+            {
+                tracing::warn!(task = secrets.spec.name.as_str(), %error, "failed to rotate the trace log");
+            }
             let Some(log_lines) = revision.map_or(Ok(Some(Vec::new())), |revision| revision.install(&program))? else {
                 return Ok(None);
             };

@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use super::installed::InstalledModules;
 use super::tree;
 use crate::directory::Directory;
-use crate::{env, initialized, steps};
+use crate::{env, initialized, steps, trace_log};
 
 const DEPTH_MAX: usize = 40;
 /// The retry count and interval for reading an incomplete state file.
@@ -62,7 +62,9 @@ fn copy_entries(from: &Directory, to: &Directory, depth: usize) -> io::Result<()
 /// Whether a file is a run's log, plan or unsaved state, or the marker that lets `init` be skipped.
 fn is_run_artifact(name: &str, depth: usize) -> bool {
     name == initialized::FILE
-        || depth == 0 && ([env::LOG_FILE, steps::PLAN_FILE].contains(&name) || name.starts_with("errored"))
+        || depth == 0
+            && ([env::LOG_FILE, trace_log::PREVIOUS_FILE, steps::PLAN_FILE].contains(&name)
+                || name.starts_with("errored"))
 }
 
 fn copy_entry(from: &Directory, to: &Directory, name: &str, depth: usize) -> io::Result<()> {
