@@ -12,7 +12,8 @@
 //! | [`run_context`], [`processes`] | run one process of any kind, under the lease and through the guardian |
 //!
 //! [`standby`] prepares revisions before a run needs them, and [`machine`] detects missing prerequisites on this
-//! machine. [`acceptance`] rejects an affected run if another member could execute it.
+//! machine. [`acceptance`] rejects an affected run if another member could execute it. [`pruning`] removes old
+//! providers.
 
 mod acceptance;
 mod actions;
@@ -37,6 +38,7 @@ mod outputs;
 mod prepare;
 mod processes;
 mod progress;
+mod pruning;
 mod recorder;
 mod resource_changes;
 mod review;
@@ -74,6 +76,7 @@ pub use self::authority::RunAuthority;
 pub use self::inventory::lister;
 pub use self::processes::Processes;
 pub use self::progress::ProgressTable;
+pub use self::pruning::prune_providers;
 pub use self::revision::RunRevisions;
 pub use self::secrets::Environment;
 pub use self::standby::Standby;

@@ -18,6 +18,7 @@
 //! | `scan` | searches the installed modules, for example for action triggers |
 //! | `data_sources` | finds data sources that query a server |
 //! | `providers` | shares one copy of each provider among all tasks |
+//! | `releases` | lists and removes installed providers |
 
 mod capture;
 mod code_in_place;
@@ -33,6 +34,7 @@ mod pack;
 mod path_uses;
 mod placement;
 mod providers;
+pub mod releases;
 mod scan;
 pub mod scratch;
 mod selection;

@@ -120,6 +120,8 @@ impl Execution {
             },
             terraform: TerraformTools::new(
                 settings.runs.terraform.clone(),
+                // Several agents on one machine may share a `working_dir`.
+                settings.runs.working_dir.join(format!(".standby-{}", settings.id)),
                 RunRevisions::new(module_reader.clone(), leases.clone(), peer.replica.clone()),
             ),
             metrics: peer.metrics.clone(),
@@ -128,6 +130,9 @@ impl Execution {
             traces,
             state: build_state_access(settings, services, address),
         });
+        if settings.mode == crate::settings::Mode::Daemon {
+            runtime::spawn(quorate_run::runner::prune_providers(Arc::downgrade(&runner)));
+        }
         let revisions =
             Revisions::new(file_loader, peer.replica.clone(), runner.clone(), services.health_report.clone());
         let executor = Arc::new(Executor {

@@ -78,8 +78,7 @@ impl Probes {
             let prepares_providers =
                 settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby;
             if prepares_providers {
-                // Several agents on one machine may share a `working_dir`.
-                let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
+                let dir = runner.terraform.standby_dir.clone();
                 runtime::spawn(run_probe(
                     ProvidersProbe { dir: dir.clone() },
                     requirements.clone(),

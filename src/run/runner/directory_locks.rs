@@ -19,6 +19,12 @@ impl DirectoryLocks {
         let dir = runtime::spawn_blocking(move || real_path(&path)).await.unwrap_or_else(|_| dir.to_owned());
         self.0.lock(dir).await
     }
+
+    /// Returns the directories in which runs are executing or waiting to execute.
+    pub(super) async fn in_use(&self) -> Vec<PathBuf> {
+        let locks = self.0.0.lock().await;
+        locks.iter().filter(|(_, lock)| lock.strong_count() > 0).map(|(dir, _)| dir.clone()).collect()
+    }
 }
 
 /// A lock for each key that is in use.

@@ -29,7 +29,7 @@ use crate::revisions::LocalModuleReader;
 
 /// Provides revisions to runs.
 pub struct RunRevisions {
-    module_reader: Arc<LocalModuleReader>,
+    pub(super) module_reader: Arc<LocalModuleReader>,
     leases: Arc<DelegatedLeases>,
     pub(super) replica: Replica,
     pub(super) prepared: PreparedTasks,

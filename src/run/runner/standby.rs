@@ -21,7 +21,7 @@ use quorate_core::registry::{self, TaskRevision};
 use quorate_core::revision::{ModuleDefinition, ModuleSnapshot};
 use quorate_core::task::TaskName;
 use quorate_report::health::{DependencyChecks, StandbyReport};
-use quorate_terraform::revision::{ProviderStore, Providers, remove_all};
+use quorate_terraform::revision::{Providers, remove_all};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -187,24 +187,21 @@ impl Standby {
         (entry.due_at, entry.result) = (Instant::now() + backoff.max(period), Some(result));
     }
 
-    /// Removes the directories of deleted tasks, and unused providers.
+    /// Removes the standby directories of deleted tasks.
     async fn remove_leftovers(&self) {
-        let specs = self.file_loader.module_reader.registry().unwrap_or_default().tasks().into_iter();
-        let dirs: BTreeMap<TaskName, PathBuf> = specs.map(|it| (it.name, it.working_dir)).collect_map();
-        self.runner.terraform.revisions.prepared.lock().retain(|task, _| dirs.contains_key(task));
+        let registry = self.file_loader.module_reader.registry().unwrap_or_default();
+        self.runner.terraform.revisions.prepared.lock().retain(|task, _| registry.has(task));
         let standby_dir = self.dir.clone();
         let remove = move || {
             for entry in std::fs::read_dir(&standby_dir)?.flatten() {
-                if entry.file_name().to_str().is_some_and(|name| !name.starts_with('.') && !dirs.contains_key(name)) {
+                if entry.file_name().to_str().is_some_and(|name| !name.starts_with('.') && !registry.has(name)) {
                     remove_all(&entry.path())?;
                 }
             }
-            let dirs_in_use: Vec<PathBuf> =
-                dirs.into_iter().flat_map(|(task, dir)| [standby_dir.join(task.as_str()), dir]).collect();
-            ProviderStore::remove_unused(&standby_dir, &dirs_in_use)
+            Ok(())
         };
         if let Err(error) = background::work(remove).await.flatten() {
-            debug!(%error, "failed to remove the files of earlier revisions from {}", self.dir.display());
+            debug!(%error, "failed to remove the files of deleted tasks from {}", self.dir.display());
         }
     }
 }

@@ -15,6 +15,8 @@ use super::revision::RunRevisions;
 pub struct TerraformTools {
     /// The Terraform driver's settings.
     pub settings: quorate_terraform::Settings,
+    /// The standby root, which contains one directory per task and the provider store.
+    pub standby_dir: PathBuf,
     /// The Terraform binary, located on first use.
     binary: OnceCell<quorate_terraform::Binary>,
     /// The provider caches. Tasks that share a cache initialize sequentially.
@@ -30,9 +32,10 @@ pub struct TerraformTools {
 
 impl TerraformTools {
     /// Creates the shared tools without locating the binary yet.
-    pub fn new(settings: quorate_terraform::Settings, revisions: RunRevisions) -> Self {
+    pub fn new(settings: quorate_terraform::Settings, standby_dir: PathBuf, revisions: RunRevisions) -> Self {
         Self {
             settings,
+            standby_dir,
             binary: OnceCell::new(),
             caches: quorate_terraform::Caches::default(),
             called_handlers: quorate_terraform::handler::CalledHandlers::default(),

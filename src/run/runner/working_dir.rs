@@ -14,7 +14,7 @@ use quorate_core::task::RunKind;
 use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::apply_effects::ApplyEffects;
 use quorate_terraform::directory::Directory;
-use quorate_terraform::revision::{LinkedCodeSnapshot, Providers, TerraformCli};
+use quorate_terraform::revision::{LinkedCodeSnapshot, ProviderStore, Providers, TerraformCli};
 use quorate_terraform::{SelectedBackend, StepKind, initialized, last_backend};
 use tracing::debug;
 
@@ -196,8 +196,8 @@ impl WorkingDir<'_> {
         mut step: quorate_terraform::Step,
         env: &[(String, String)],
     ) -> Result<Option<ProcessResult>, AttemptError> {
-        let providers = self.run.revision.as_ref().and_then(|revision| revision.providers());
-        if let Some(arguments) = providers.map(Providers::arguments).filter(|arguments| !arguments.is_empty()) {
+        let arguments = self.stored_providers().await.map(|providers| providers.arguments()).unwrap_or_default();
+        if !arguments.is_empty() {
             step.argv.extend(arguments);
             let result = self.run_process(step, env, &mut Vec::new()).await?;
             if result.exit == Exit::Code(0) || !result.redacted_output().contains("provider") {
@@ -208,6 +208,16 @@ impl WorkingDir<'_> {
         let (dir, program) = (self.run.dir().to_owned(), self.program.clone());
         blocking(move || Providers::unlink(&dir, &program)).await?;
         self.run.chown_directory().await.map(|()| None)
+    }
+
+    /// Returns the revision's providers if this agent has all of them: prefetched, or retained for a rollback.
+    async fn stored_providers(&self) -> Option<Providers> {
+        if let Some(prefetched) = self.run.revision.as_ref()?.providers() {
+            return Some(prefetched.clone());
+        }
+        let user = self.run.secrets.account.as_ref().map(|account| account.user.uid);
+        let (store, dir) = (ProviderStore::new(&self.terraform.standby_dir, user), self.run.dir().to_owned());
+        blocking(move || store.find_stored(&dir)).await.ok().filter(Providers::is_complete)
     }
 
     /// Whether the steps can skip `init`. For a prepared revision with its state in the cluster, `init` would only

@@ -44,7 +44,7 @@ pub(super) fn versions(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Translates an address in the other CLI's default registry to the default registry of `target`.
-fn translate_address(address: &str, target: Kind) -> Option<String> {
+pub(super) fn translate_address(address: &str, target: Kind) -> Option<String> {
     let (terraform, tofu) = ("registry.terraform.io/", "registry.opentofu.org/");
     let (from_registry, to_registry) = if target == Kind::OpenTofu { (terraform, tofu) } else { (tofu, terraform) };
     address.strip_prefix(from_registry).map(|name| format!("{to_registry}{name}"))

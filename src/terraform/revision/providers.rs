@@ -5,7 +5,7 @@
 //!
 //! Task directories symlink to the mirrors. Terraform verifies each provider against the lock file before starting it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
 use std::io;
@@ -14,11 +14,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::collections::Collect as _;
-
 use super::files::Files;
 use super::install::TerraformCli;
 use super::lock;
+use super::releases::{self, Releases};
 use super::tree::{self, Entry, Kind, Tree};
 use crate::directory::Directory;
 
@@ -53,12 +52,24 @@ impl ProviderStore {
     /// Looks up the providers in the lock file in `dir`. Providers missing from the store are copied from
     /// `installed_dir`.
     pub fn find(&self, dir: &Path, installed_dir: &Path) -> io::Result<Providers> {
-        let mirrors: Vec<PathBuf> = children(&self.dir).collect();
         Providers::from_lock_file(dir, |release| {
-            let existing = mirrors.iter().find_map(|mirror| Some((with_platform(mirror, release)?, mirror.clone())));
             // A run may be replacing the installed provider, in which case `init` downloads it.
-            Ok(existing.or_else(|| self.add(installed_dir, ".terraform/providers", release).ok().flatten()))
+            Ok(self.get(release).or_else(|| self.add(installed_dir, ".terraform/providers", release).ok().flatten()))
         })
+    }
+
+    /// Looks up the providers in the lock file in `dir`, without changing the store.
+    pub fn find_stored(&self, dir: &Path) -> io::Result<Providers> {
+        Providers::from_lock_file(dir, |release| Ok(self.get(release)))
+    }
+
+    /// Whether the store has a usable copy of this release.
+    pub fn has(&self, release: &str) -> bool {
+        self.get(release).is_some()
+    }
+
+    fn get(&self, release: &str) -> Option<(String, PathBuf)> {
+        children(&self.dir).find_map(|mirror| Some((with_platform(&mirror, release)?, mirror)))
     }
 
     /// Imports the providers that `init` downloaded to the `cache` subdirectory of `dir`.
@@ -91,15 +102,15 @@ impl ProviderStore {
         Ok(Some((package, destination)))
     }
 
-    /// Removes the providers under `base` that none of these task directories link to.
-    pub fn remove_unused(base: &Path, dirs: &[PathBuf]) -> io::Result<()> {
-        let data_dirs = dirs.iter().filter_map(|dir| Directory::open_existing(dir).ok()?.subdir(".terraform").ok());
-        let link_targets: BTreeSet<PathBuf> =
-            data_dirs.flat_map(|data_dir| links_to_stores(&data_dir)).map(|(_, target)| target).collect_set();
-        let mirrors = children(&base.join(STORES_DIR)).flat_map(|store| children(&store));
-        mirrors
-            .filter(|mirror| !link_targets.iter().any(|it| it.starts_with(mirror)))
-            .try_for_each(|it| remove_all(&it))
+    /// Returns the mirrors of all users under `base` that hold none of the `needed` releases.
+    pub fn unneeded_mirrors(base: &Path, needed: &Releases) -> Vec<PathBuf> {
+        // A directory with an extension is a copy in progress.
+        let stores = children(&base.join(STORES_DIR)).filter(|store| store.extension().is_none());
+        let is_unneeded = |mirror: &PathBuf| {
+            let held = Directory::open_existing(mirror).map(|mirror| releases::list(&mirror)).unwrap_or_default();
+            !held.is_empty() && held.is_disjoint(needed)
+        };
+        stores.flat_map(|store| children(&store)).filter(is_unneeded).collect()
     }
 }
 
@@ -152,7 +163,7 @@ impl Providers {
     pub fn unlink(dir: &Path, cli: &TerraformCli) -> io::Result<()> {
         // Without a data directory there are no symlinks.
         let Ok(data_dir) = cli.open_data_dir(dir) else { return Ok(()) };
-        for (path, _) in links_to_stores(&data_dir) {
+        for path in links_to_stores(&data_dir) {
             let (parent, name) = tree::open_parent(data_dir.subdir("providers")?.as_fd(), &path)?;
             tree::remove(parent, &name.to_string_lossy())?;
         }
@@ -161,11 +172,11 @@ impl Providers {
     }
 }
 
-/// Returns the path under `providers` and the target of each symlink into a store.
-fn links_to_stores(data_dir: &Directory) -> Vec<(Vec<u8>, PathBuf)> {
+/// Returns the path under `providers` of each symlink into a store.
+fn links_to_stores(data_dir: &Directory) -> Vec<Vec<u8>> {
     let entries = Tree::open_installed(data_dir, "providers").and_then(|tree| tree.list(true)).unwrap_or_default();
     let links = entries.into_iter().filter_map(|it| Some((it.path, PathBuf::from(OsStr::from_bytes(&it.target?)))));
-    links.filter(|(_, target)| target.iter().any(|name| name == STORES_DIR)).collect()
+    links.filter(|(_, target)| target.iter().any(|name| name == STORES_DIR)).map(|(path, _)| path).collect()
 }
 
 /// Appends the platform found in a mirror to `<address>/<version>`.

@@ -1,0 +1,199 @@
+//! Removes the provider releases that nothing on this agent needs any longer.
+//!
+//! - A task directory keeps the releases in its lock file, which its processes and its saved plan use.
+//! - A release that a stored revision pins keeps one copy for a rollback: in the provider store if it is there, and
+//!   otherwise in the task directory.
+//! - A directory that no stored revision refers to any longer, as after `task destroy -delete`, keeps nothing.
+//!
+//! This agent learns of new revisions with a delay, so a release is removed only if two consecutive passes agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+use std::time::Duration;
+
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
+use quorate_core::registry::TaskRegistry;
+use quorate_terraform::binary::Kind;
+use quorate_terraform::directory::real_path;
+use quorate_terraform::revision::releases::{self, Releases};
+use quorate_terraform::revision::{ProviderStore, TerraformCli, remove_all};
+use tracing::{debug, info};
+
+use super::Runner;
+use super::run_user::RunUser;
+
+/// The interval between passes. It grows with the number of tasks.
+const PERIOD: Duration = Duration::from_secs(10);
+const PERIOD_PER_TASK: Duration = Duration::from_millis(200);
+
+/// The tasks that install providers in one data directory. Usually there is one.
+#[derive(Debug, Clone, Default)]
+struct Usage {
+    /// The task directories.
+    dirs: BTreeSet<PathBuf>,
+    cli: TerraformCli,
+    /// The pinned releases that the provider store does not have.
+    retained: Releases,
+    is_abandoned: bool,
+}
+
+impl Usage {
+    /// Returns the installed releases that can be removed, or none if a lock file is unreadable.
+    fn unneeded(&self) -> Releases {
+        let mut unneeded = self.dirs.first().map(|dir| releases::installed(dir, &self.cli)).unwrap_or_default();
+        for dir in self.dirs.iter().filter(|_| !self.is_abandoned) {
+            let Ok(locked) = releases::locked(dir) else { return Releases::new() };
+            unneeded.retain(|release| !locked.contains(release) && !self.retained.contains(release));
+        }
+        unneeded
+    }
+
+    /// Removes those of `candidates` that are still unneeded. The caller must have locked the directories.
+    fn remove(&self, candidates: &Releases) {
+        let Some(dir) = self.dirs.first() else { return };
+        for release in self.unneeded().intersection(candidates) {
+            let path = dir.join(&self.cli.data_dir).join("providers").join(release);
+            log_removal(&path, releases::remove(dir, &self.cli, release));
+        }
+    }
+}
+
+/// What one pass found.
+#[derive(Debug, Clone, Default)]
+struct Pass {
+    /// The usage and the unneeded releases of each data directory.
+    data_dirs: BTreeMap<PathBuf, (Usage, Releases)>,
+    /// The unneeded mirrors of the provider store.
+    mirrors: Vec<PathBuf>,
+}
+
+impl Pass {
+    /// Finds what is unneeded now. Runs are executing in `active_dirs`. Blocks on disk I/O.
+    fn next(&self, runner: &Runner, registry: &TaskRegistry, active_dirs: &[PathBuf]) -> Self {
+        let (mut usages, mut needed) = read_usages(runner, registry);
+        // An agent with a new data directory knows no tasks until it has caught up.
+        if usages.is_empty() && self.data_dirs.is_empty() && self.mirrors.is_empty() {
+            return Self::default();
+        }
+        for (data_dir, (usage, unneeded)) in &self.data_dirs {
+            if !usage.is_abandoned || !unneeded.is_empty() {
+                usages.entry(data_dir.clone()).or_insert_with(|| Usage { is_abandoned: true, ..usage.clone() });
+            }
+        }
+        needed.extend(active_dirs.iter().flat_map(|dir| releases::locked(dir).unwrap_or_default()));
+        let with_unneeded = |(data_dir, mut usage): (PathBuf, Usage)| {
+            // A task that is not stored yet may have taken the directory over.
+            usage.is_abandoned &= !active_dirs.iter().any(|dir| usage.dirs.contains(dir));
+            let unneeded = usage.unneeded();
+            (data_dir, (usage, unneeded))
+        };
+        Self {
+            data_dirs: usages.into_iter().map(with_unneeded).collect_map(),
+            mirrors: ProviderStore::unneeded_mirrors(&runner.terraform.standby_dir, &needed),
+        }
+    }
+
+    /// Removes what both passes found. A directory with a run is left for a later pass.
+    async fn remove(&self, previous: &Self, runner: &Runner) {
+        for (data_dir, (usage, unneeded)) in &self.data_dirs {
+            let candidates = previous.data_dirs.get(data_dir).map(|(_, before)| before & unneeded).unwrap_or_default();
+            if candidates.is_empty() {
+                continue;
+            }
+            // Waiting in line gets a turn between the runs of a task that is always busy.
+            let locks =
+                futures_util::future::join_all(usage.dirs.iter().map(|it| runner.terraform.directories.lock(it)));
+            if let Ok(_locks) = tokio::time::timeout(PERIOD, locks).await {
+                let usage = usage.clone();
+                drop(runtime::spawn_blocking(move || usage.remove(&candidates)).await);
+            }
+        }
+        for mirror in self.mirrors.iter().filter(|mirror| previous.mirrors.contains(mirror)).cloned() {
+            drop(runtime::spawn_blocking(move || log_removal(&mirror, remove_all(&mirror))).await);
+        }
+    }
+}
+
+/// Removes unneeded providers periodically, until the agent shuts down.
+pub async fn prune_providers(runner: Weak<Runner>) {
+    let mut previous = Pass::default();
+    loop {
+        let task_count = u32::try_from(previous.data_dirs.len()).unwrap_or(u32::MAX);
+        tokio::time::sleep(PERIOD.max(PERIOD_PER_TASK * task_count)).await;
+        let Some(runner) = runner.upgrade() else { return };
+        let Some(registry) = runner.terraform.revisions.module_reader.registry() else { continue };
+        let (last, reader, active_dirs) =
+            (previous.clone(), runner.clone(), runner.terraform.directories.in_use().await);
+        let Ok(pass) = runtime::spawn_blocking(move || last.next(&reader, &registry, &active_dirs)).await else {
+            return;
+        };
+        pass.remove(&previous, &runner).await;
+        previous = pass;
+    }
+}
+
+/// Returns the usage of each data directory, and the releases that the provider store must keep.
+fn read_usages(runner: &Runner, registry: &TaskRegistry) -> (BTreeMap<PathBuf, Usage>, Releases) {
+    let (mut usages, mut needed) = (BTreeMap::<PathBuf, Usage>::new(), Releases::new());
+    for task in registry.stored_tasks().values() {
+        let modules = task.revisions.iter().filter_map(|revision| revision.module.as_ref());
+        let pinned = modules.flat_map(|module| releases::pinned(&module.providers)).collect_set();
+        // A deleted task still has its last revision, and an operator may destroy its resources by hand.
+        let revisions = task.revisions.iter().filter(|revision| revision.spec.module().is_some());
+        let by_location = revisions.map(|it| ((&it.spec.working_dir, it.rejection.is_some()), it)).collect_map();
+        for spec in by_location.values().map(|revision| registry.spec_of(revision)) {
+            let dir = real_path(&spec.working_dir);
+            let cli = TerraformCli::new(Kind::Terraform, &Vec::from_iter(runner.templates(&spec).run_env));
+            let account = spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).ok());
+            let store = ProviderStore::new(&runner.terraform.standby_dir, account.map(|it| it.user.uid));
+            needed.extend(releases::locked(&dir).unwrap_or_default());
+            let usage = usages.entry(dir.join(&cli.data_dir)).or_insert_with(|| Usage { cli, ..Usage::default() });
+            usage.retained.extend(pinned.iter().filter(|release| !store.has(release)).cloned());
+            usage.dirs.insert(dir);
+        }
+        needed.extend(pinned);
+    }
+    (usages, needed)
+}
+
+fn log_removal(path: &Path, result: io::Result<()>) {
+    match result {
+        Ok(()) => info!(path = %path.display(), "removed an unused provider release"),
+        Err(error) => debug!(path = %path.display(), %error, "failed to remove an unused provider release"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn locked_and_retained_releases_stay_and_a_plugin_cache_is_never_touched() {
+        let (dir, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let release = |version: u8| format!("example.com/acme/fw/{version}.0.0");
+        fs::write(cache.path().join("terraform-provider-fw"), "").unwrap();
+        for version in 1..=4 {
+            let installed = dir.path().join(".terraform/providers").join(release(version));
+            fs::create_dir_all(&installed).unwrap();
+            std::os::unix::fs::symlink(cache.path(), installed.join("linux_amd64")).unwrap();
+        }
+        let lock = |version: u8| {
+            let text = format!("provider \"example.com/acme/fw\" {{\n  version = \"{version}.0.0\"\n}}\n");
+            fs::write(dir.path().join(".terraform.lock.hcl"), text).unwrap();
+        };
+        let usage = Usage { dirs: [dir.path().to_owned()].into(), retained: [release(3)].into(), ..Usage::default() };
+        lock(4);
+        let candidates = usage.unneeded();
+        assert_eq!(candidates, [1, 2].map(release).into());
+        // A run selects one of them before the removal.
+        lock(2);
+        usage.remove(&candidates);
+        assert_eq!(releases::installed(dir.path(), &usage.cli), [2, 3, 4].map(release).into());
+        assert!(cache.path().join("terraform-provider-fw").exists());
+    }
+}
