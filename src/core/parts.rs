@@ -4,6 +4,7 @@
 //! in place of the value and deletes the register `staged/<id>`. Readers therefore never see a partial value, and
 //! messages stay small. Parts that remain staged belong to an abandoned transfer.
 
+use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
 
 use flate2::Compression;
@@ -91,8 +92,14 @@ pub enum PartError {
 
 /// Compresses one part of up to [`PART_SIZE`] bytes.
 pub fn compress(chunk: &[u8]) -> Vec<u8> {
-    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(COMPRESSION_LEVEL));
-    encoder.write_all(chunk).and_then(|()| encoder.finish()).expect("writing to memory does not fail")
+    thread_local! {
+        /// Reused because glibc cannot fit its large aligned buffer into the gap that the previous one left. An encoder
+        /// per call would grow the heap with every run.
+        static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> =
+            RefCell::new(DeflateEncoder::new(Vec::new(), Compression::new(COMPRESSION_LEVEL)));
+    }
+    let bytes = ENCODER.with_borrow_mut(|encoder| encoder.write_all(chunk).and_then(|()| encoder.reset(Vec::new())));
+    bytes.expect("writing to memory does not fail")
 }
 
 /// Decompresses up to `size` leading bytes of a part, ignoring errors.
