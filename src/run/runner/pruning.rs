@@ -3,7 +3,8 @@
 //! - A task directory keeps the releases in its lock file, which its processes and its saved plan use.
 //! - A release that a stored revision pins keeps one copy for a rollback: in the provider store if it is there, and
 //!   otherwise in the task directory.
-//! - A directory that no stored revision refers to any longer, as after `task destroy -delete`, keeps nothing.
+//! - A deleted task keeps its providers, because an operator may destroy its resources by hand. Once they are destroyed
+//!   or its state is deleted, its directory is abandoned and keeps none.
 //!
 //! This agent learns of new revisions with a delay, so a release is removed only if two consecutive passes agree.
 
@@ -15,11 +16,14 @@ use std::time::Duration;
 
 use quorate_base::runtime;
 use quorate_cluster::collections::Collect as _;
+use quorate_core::records::WORKSPACE;
 use quorate_core::registry::TaskRegistry;
+use quorate_core::task::TaskName;
 use quorate_terraform::binary::Kind;
 use quorate_terraform::directory::real_path;
 use quorate_terraform::revision::releases::{self, Releases};
 use quorate_terraform::revision::{ProviderStore, TerraformCli, remove_all};
+use quorate_terraform::steps::PLAN_FILE;
 use tracing::{debug, info};
 
 use super::Runner;
@@ -61,6 +65,31 @@ impl Usage {
     }
 }
 
+/// What a pass needs to know about the tasks.
+struct Tasks {
+    registry: TaskRegistry,
+    /// The deleted tasks whose resources were destroyed.
+    destroyed: BTreeSet<TaskName>,
+    /// The directories in which runs are executing.
+    active_dirs: Vec<PathBuf>,
+}
+
+impl Tasks {
+    /// Returns `None` until the agent has loaded the tasks.
+    async fn read(runner: &Runner) -> Option<Self> {
+        let revisions = &runner.terraform.revisions;
+        let (registry, mut destroyed) = (revisions.module_reader.registry()?, BTreeSet::new());
+        let deleted: Vec<TaskName> = registry.removed_task_revisions().map(|it| it.spec.name.clone()).collect();
+        for task in deleted {
+            let record = revisions.replica.get(&WORKSPACE.register.key(&task)).await.ok().flatten();
+            if record.and_then(|bytes| WORKSPACE.decode(&bytes)).is_some_and(|workspace| workspace.is_destroyed()) {
+                destroyed.insert(task);
+            }
+        }
+        Some(Self { registry, destroyed, active_dirs: runner.terraform.directories.in_use().await })
+    }
+}
+
 /// What one pass found.
 #[derive(Debug, Clone, Default)]
 struct Pass {
@@ -71,9 +100,9 @@ struct Pass {
 }
 
 impl Pass {
-    /// Finds what is unneeded now. Runs are executing in `active_dirs`. Blocks on disk I/O.
-    fn next(&self, runner: &Runner, registry: &TaskRegistry, active_dirs: &[PathBuf]) -> Self {
-        let (mut usages, mut needed) = read_usages(runner, registry);
+    /// Finds what is unneeded now. Blocks on disk I/O.
+    fn next(&self, runner: &Runner, tasks: &Tasks) -> Self {
+        let (mut usages, mut needed) = read_usages(runner, tasks);
         // An agent with a new data directory knows no tasks until it has caught up.
         if usages.is_empty() && self.data_dirs.is_empty() && self.mirrors.is_empty() {
             return Self::default();
@@ -83,10 +112,11 @@ impl Pass {
                 usages.entry(data_dir.clone()).or_insert_with(|| Usage { is_abandoned: true, ..usage.clone() });
             }
         }
-        needed.extend(active_dirs.iter().flat_map(|dir| releases::locked(dir).unwrap_or_default()));
+        needed.extend(tasks.active_dirs.iter().flat_map(|dir| releases::locked(dir).unwrap_or_default()));
         let with_unneeded = |(data_dir, mut usage): (PathBuf, Usage)| {
             // A task that is not stored yet may have taken the directory over.
-            usage.is_abandoned &= !active_dirs.iter().any(|dir| usage.dirs.contains(dir));
+            usage.is_abandoned &=
+                !usage.dirs.iter().any(|dir| tasks.active_dirs.contains(dir) || dir.join(PLAN_FILE).exists());
             let unneeded = usage.unneeded();
             (data_dir, (usage, unneeded))
         };
@@ -111,7 +141,8 @@ impl Pass {
                 drop(runtime::spawn_blocking(move || usage.remove(&candidates)).await);
             }
         }
-        for mirror in self.mirrors.iter().filter(|mirror| previous.mirrors.contains(mirror)).cloned() {
+        for mirror in self.mirrors.iter().filter(|mirror| previous.mirrors.contains(mirror)) {
+            let mirror = mirror.clone();
             drop(runtime::spawn_blocking(move || log_removal(&mirror, remove_all(&mirror))).await);
         }
     }
@@ -124,24 +155,21 @@ pub async fn prune_providers(runner: Weak<Runner>) {
         let task_count = u32::try_from(previous.data_dirs.len()).unwrap_or(u32::MAX);
         tokio::time::sleep(PERIOD.max(PERIOD_PER_TASK * task_count)).await;
         let Some(runner) = runner.upgrade() else { return };
-        let Some(registry) = runner.terraform.revisions.module_reader.registry() else { continue };
-        let (last, reader, active_dirs) =
-            (previous.clone(), runner.clone(), runner.terraform.directories.in_use().await);
-        let Ok(pass) = runtime::spawn_blocking(move || last.next(&reader, &registry, &active_dirs)).await else {
-            return;
-        };
+        let Some(tasks) = Tasks::read(&runner).await else { continue };
+        let (last, reader) = (previous.clone(), runner.clone());
+        let Ok(pass) = runtime::spawn_blocking(move || last.next(&reader, &tasks)).await else { return };
         pass.remove(&previous, &runner).await;
         previous = pass;
     }
 }
 
 /// Returns the usage of each data directory, and the releases that the provider store must keep.
-fn read_usages(runner: &Runner, registry: &TaskRegistry) -> (BTreeMap<PathBuf, Usage>, Releases) {
+fn read_usages(runner: &Runner, Tasks { registry, destroyed, .. }: &Tasks) -> (BTreeMap<PathBuf, Usage>, Releases) {
     let (mut usages, mut needed) = (BTreeMap::<PathBuf, Usage>::new(), Releases::new());
-    for task in registry.stored_tasks().values() {
+    for (name, task) in registry.stored_tasks() {
         let modules = task.revisions.iter().filter_map(|revision| revision.module.as_ref());
         let pinned = modules.flat_map(|module| releases::pinned(&module.providers)).collect_set();
-        // A deleted task still has its last revision, and an operator may destroy its resources by hand.
+        // A rollback may return to an earlier directory, and a rejected revision does not replace the current one.
         let revisions = task.revisions.iter().filter(|revision| revision.spec.module().is_some());
         let by_location = revisions.map(|it| ((&it.spec.working_dir, it.rejection.is_some()), it)).collect_map();
         for spec in by_location.values().map(|revision| registry.spec_of(revision)) {
@@ -149,12 +177,15 @@ fn read_usages(runner: &Runner, registry: &TaskRegistry) -> (BTreeMap<PathBuf, U
             let cli = TerraformCli::new(Kind::Terraform, &Vec::from_iter(runner.templates(&spec).run_env));
             let account = spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).ok());
             let store = ProviderStore::new(&runner.terraform.standby_dir, account.map(|it| it.user.uid));
-            needed.extend(releases::locked(&dir).unwrap_or_default());
-            let usage = usages.entry(dir.join(&cli.data_dir)).or_insert_with(|| Usage { cli, ..Usage::default() });
-            usage.retained.extend(pinned.iter().filter(|release| !store.has(release)).cloned());
+            let unused = Usage { cli, is_abandoned: true, ..Usage::default() };
+            let usage = usages.entry(dir.join(&unused.cli.data_dir)).or_insert(unused);
+            if !destroyed.contains(name) {
+                usage.is_abandoned = false;
+                usage.retained.extend(pinned.iter().filter(|release| !store.has(release)).cloned());
+                needed.extend(&pinned | &releases::locked(&dir).unwrap_or_default());
+            }
             usage.dirs.insert(dir);
         }
-        needed.extend(pinned);
     }
     (usages, needed)
 }

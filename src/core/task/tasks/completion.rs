@@ -3,7 +3,6 @@
 //! A canceled run has an event and is not retried. Triggers that fired during the run are retained and run the task
 //! afterward, because the canceled run did not see their data.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::definition::spec::Buffer;
