@@ -11,17 +11,30 @@ use crate::harness::{CtsSandbox, conda, task};
 use crate::state::SERVICES;
 
 /// Returns a module that requires a HashiCorp provider.
-fn module(provider: &str, resources: &str) -> String {
+pub(crate) fn module(provider: &str, resources: &str) -> String {
     let source = format!("{provider} = {{ source = \"registry.terraform.io/hashicorp/{provider}\" }}");
     format!("terraform {{\n required_providers {{\n {source}\n }}\n}}\nvariable \"services\" {{}}\n{resources}\n")
 }
 
 /// Restricts provider installation to the mirror. `more` is added to the CLI configuration.
-fn install_from(sandbox: &mut CtsSandbox, mirror: &Path, more: &str) {
+pub(crate) fn install_from(sandbox: &mut CtsSandbox, mirror: &Path, more: &str) {
     let file = sandbox.path().join("terraformrc");
     let text = format!("provider_installation {{\n filesystem_mirror {{\n path = {}\n }}\n}}\n{more}", json!(mirror));
     fs::write(&file, text).unwrap();
     sandbox.driver = format!("run_env {{\n set = {{ TF_CLI_CONFIG_FILE = {} }}\n}}\n", json!(file));
+}
+
+/// Adds the provider `null` to a mirror under this version. Terraform copies a packed provider, and symlinks others.
+pub(crate) fn add_packed_release(mirror: &Path, version: &str) {
+    let provider = Path::new("registry.terraform.io/hashicorp/null");
+    fs::create_dir_all(mirror.join(provider)).unwrap();
+    let archive = mirror.join(provider).join(format!("terraform-provider-null_{version}_linux_amd64.zip"));
+    let mut archive = zip::ZipWriter::new(fs::File::create(archive).unwrap());
+    let options = zip::write::SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
+    archive.start_file(format!("terraform-provider-null_v{version}"), options.unix_permissions(0o755)).unwrap();
+    let original = conda("terraform-provider-null").join("plugins").join(provider).join("3.3.0/linux_amd64");
+    std::io::copy(&mut fs::File::open(original.join("terraform-provider-null_v3.3.0")).unwrap(), &mut archive).unwrap();
+    archive.finish().unwrap();
 }
 
 /// A refresh finds differences throughout: the node's empty values, the data source, and the order of sensitive values.
@@ -85,15 +98,7 @@ fn a_new_task_does_not_write_a_cached_provider_again() {
     let (mirror, cache) = (sandbox.path().join("mirror"), sandbox.path().join("cache"));
     let provider = Path::new("registry.terraform.io/hashicorp/null");
     let (name, program) = ("terraform-provider-null_v3.3.0", provider.join("3.3.0/linux_amd64"));
-    // Only a packed provider is copied. The cache symlinks an unpacked one.
-    fs::create_dir_all(mirror.join(provider)).unwrap();
-    let archive = fs::File::create(mirror.join(provider).join("terraform-provider-null_3.3.0_linux_amd64.zip"));
-    let mut archive = zip::ZipWriter::new(archive.unwrap());
-    let options = zip::write::SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
-    archive.start_file(name, options.unix_permissions(0o755)).unwrap();
-    let original = conda("terraform-provider-null").join("plugins").join(&program).join(name);
-    std::io::copy(&mut fs::File::open(original).unwrap(), &mut archive).unwrap();
-    archive.finish().unwrap();
+    add_packed_release(&mirror, "3.3.0");
     fs::create_dir(&cache).unwrap();
     install_from(&mut sandbox, &mirror, &format!("plugin_cache_dir = {}\n", json!(cache)));
     sandbox.module("null", &module("null", ""));

@@ -261,3 +261,29 @@ fn start_vault_agent(vault: &Vault, sandbox: &CtsSandbox) -> (Running, u16) {
     command.args(["agent", "-config=vault.hcl"]).current_dir(dir).env("HOME", dir);
     (Running::logging(&mut command, None, &dir.join("vault.log")), port)
 }
+
+#[test]
+fn the_token_file_is_reread_and_its_last_good_value_outlives_it() {
+    let (consul, vault) = (Consul::start(), Vault::start());
+    vault.put("sys/mounts/secret", &json!({"type": "kv"}));
+    vault.put("secret/fw", &json!({"password": "hunter2"}));
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.driver = vault.block(&json!("{{ file `token` | trimSpace }}"), "");
+    let file = sandbox.path().join("token");
+    let issue = || {
+        let token = vault.put("auth/token/create", &json!({"policies": ["agent"]}))["auth"]["client_token"].clone();
+        fs::write(&file, token.as_str().unwrap()).unwrap();
+        token
+    };
+    let first = issue();
+    let env = format!("run_env {{ set {{ A = {} }} }}", template("secret/fw", "password"));
+    let agent = sandbox.ready(&format!("task {{\n name = \"cmd\"\n command = [\"true\"]\n {env}\n {SERVICES}\n}}\n"));
+    let checkpoint = agent.checkpoint("cmd");
+    issue();
+    vault.put("auth/token/revoke", &json!({"token": first}));
+    consul.register("api", "api-1", "10.0.0.1");
+    checkpoint.wait(1);
+    fs::remove_file(&file).unwrap();
+    consul.register("api", "api-2", "10.0.0.2");
+    checkpoint.wait(2);
+}

@@ -1,0 +1,149 @@
+//! What an agent keeps of providers, trace logs and state versions, and what it removes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Output;
+
+use serde_json::json;
+use test_support::{Consul, stdout, until, wait_for};
+
+use crate::harness::{CtsSandbox, task};
+use crate::providers::{add_packed_release, install_from, module};
+use crate::state::{SERVICES, cluster};
+
+fn cli(sandbox: &CtsSandbox, words: &str) -> Output {
+    let mut command = sandbox.command(&words.split(' ').collect::<Vec<_>>());
+    command.env("QUORATE_HTTP_ADDR", format!("http://127.0.0.1:{}", sandbox.port)).output().unwrap()
+}
+
+#[track_caller]
+fn succeeds(sandbox: &CtsSandbox, words: &str) -> String {
+    let output = cli(sandbox, words);
+    assert!(output.status.success(), "{words}: {output:?}");
+    stdout(&output)
+}
+
+#[track_caller]
+fn deploy(sandbox: &CtsSandbox, keys: &str) -> String {
+    fs::write(sandbox.path().join("task.hcl"), task("edge", "it", &format!("{keys}\n{SERVICES}"))).unwrap();
+    succeeds(sandbox, "task deploy -auto-approve -task-file=task.hcl")
+}
+
+/// Returns the version of each provider binary below a directory, without following symlinks.
+fn copies(dir: &Path) -> Vec<String> {
+    let mut versions = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            versions.extend(copies(&entry.path()));
+        }
+        versions.extend(entry.file_name().to_string_lossy().strip_prefix("terraform-provider-null_v").map(Into::into));
+    }
+    versions.sort();
+    versions
+}
+
+#[test]
+fn a_provider_stays_once_for_an_offline_rollback_and_goes_with_its_last_revision() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
+    install_from(&mut sandbox, &mirror, "");
+    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    let _agent = sandbox.serve(&cluster("id = \"a1\"\n"));
+    let is_stored =
+        |version: &str| copies(&tasks.join(".standby-a1/.quorate-providers/agent")).contains(&version.into());
+    add_packed_release(&mirror, "3.1.0");
+    deploy(&sandbox, "");
+    until("the first release is prepared", || is_stored("3.1.0"));
+    add_packed_release(&mirror, "3.2.0");
+    succeeds(&sandbox, "task upgrade -auto-approve edge");
+    until("the second release is prepared", || is_stored("3.2.0"));
+    until("the first is stored once", || !copies(&tasks.join("edge")).contains(&"3.1.0".into()));
+
+    fs::remove_dir_all(mirror.join("registry.terraform.io")).unwrap();
+    succeeds(&sandbox, "task rollback -auto-approve edge");
+    assert!(fs::read_to_string(sandbox.of("edge", ".terraform.lock.hcl")).unwrap().contains("3.1.0"));
+    for edit in 0..9 {
+        deploy(&sandbox, &format!("description = \"{edit}\""));
+    }
+    until("no revision needs the second release", || copies(&tasks) == ["3.1.0"]);
+}
+
+#[test]
+fn a_single_agent_removes_the_providers_of_a_destroyed_task() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    let (mirror, tasks) = (sandbox.path().join("mirror"), sandbox.path().join("sync-tasks"));
+    install_from(&mut sandbox, &mirror, "");
+    sandbox.module("it", &module("null", "resource \"null_resource\" \"it\" {}"));
+    add_packed_release(&mirror, "3.1.0");
+    let leftover = sandbox.of("edge", ".terraform/providers/registry.terraform.io/hashicorp/null/3.0.0/linux_amd64");
+    fs::create_dir_all(&leftover).unwrap();
+    let _agent = sandbox.serve("");
+    deploy(&sandbox, "");
+    until("a release from before the upgrade is removed", || !leftover.exists());
+    assert_eq!(copies(&tasks), ["3.1.0"]);
+    succeeds(&sandbox, "task destroy -auto-approve -delete edge");
+    until("the provider is removed", || copies(&tasks).is_empty());
+}
+
+#[test]
+fn a_full_trace_log_is_rotated_before_the_next_run() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    "driver \"terraform\" { persist_log = true }\n".clone_into(&mut sandbox.driver);
+    let _agent = sandbox.ready(&task("edge", "addresses", SERVICES));
+    let size = |name: &str| sandbox.of("edge", name).metadata().unwrap().len();
+    for full in [7 << 20, 6 << 20] {
+        fs::File::create(sandbox.of("edge", "terraform.log")).unwrap().set_len(full).unwrap();
+        succeeds(&sandbox, "task run -wait edge");
+        assert_eq!(size("terraform.log.1"), full);
+        assert!((1..full).contains(&size("terraform.log")));
+    }
+}
+
+/// Each attempt replaces the resource, and fails while the file `broken` exists.
+const REPLACED: &str = r#"
+variable "services" {}
+resource "terraform_data" "pool" {
+  triggers_replace = fileexists("../../broken")
+  provisioner "local-exec" { command = "test ! -e ../../broken" }
+}
+"#;
+
+#[test]
+fn retries_count_a_resource_once_and_do_not_displace_the_last_good_state() {
+    let consul = Consul::start();
+    let sandbox = CtsSandbox::new(&consul);
+    sandbox.module("it", REPLACED);
+    let agent = sandbox.ready(&cluster(&task("edge", "it", SERVICES)));
+    // The last successful run is not the one that wrote the state.
+    succeeds(&sandbox, "task run -wait edge");
+    let history = || agent.get("cluster/state/edge/history")["state"].clone();
+    let (version, good) = (history()["current"].as_u64().unwrap(), agent.get("cluster/state/edge"));
+    fs::write(sandbox.path().join("broken"), "").unwrap();
+    wait_for("the history wraps around", || {
+        assert!(!cli(&sandbox, "task run -wait edge").status.success());
+        history()["current"].as_u64().filter(|current| *current > version + 10)
+    });
+    assert_eq!(agent.get(&format!("cluster/state/edge?version={version}")), good);
+    let run = agent.get("runs?task=edge&outcome=failure")["runs"][0].clone();
+    assert_eq!(run["changes"]["summary"]["destroy"], json!(1), "{run}");
+}
+
+#[test]
+fn a_diff_shows_the_contents_of_templates_but_not_of_other_files() {
+    let consul = Consul::start();
+    let sandbox = CtsSandbox::new(&consul);
+    let names = ["pool.tftpl", "acl.tpl", "key.pem"];
+    let outputs = format!("locals {{ texts = [for it in {} : file(\"${{path.module}}/${{it}}\")] }}", json!(names));
+    sandbox.module("it", &format!("variable \"services\" {{}}\n{outputs}\n"));
+    let _agent = sandbox.serve("");
+    let [_, diff] = ["old", "new"].map(|age| {
+        for name in names {
+            fs::write(sandbox.path().join("modules/it").join(name), format!("{age} {name}\n")).unwrap();
+        }
+        deploy(&sandbox, "")
+    });
+    assert_eq!(names.map(|name| diff.contains(&format!("+new {name}"))), [true, true, false], "{diff}");
+}

@@ -1,0 +1,151 @@
+//! Certificates and tokens are replaced in their files while the agent runs.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use serde_json::{Value, json};
+use test_support::certificates::{Use, issue, new_ca};
+use test_support::request::Request;
+use test_support::{Consul, Sandbox, free_port, until};
+
+use crate::harness::{CtsAgent, CtsSandbox, task};
+use crate::state::SERVICES;
+
+const STATE_RULES: &str = r#"key_prefix "" { policy = "write" } session_prefix "" { policy = "write" }
+agent_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
+
+fn faults(agent: &CtsAgent<'_>) -> String {
+    agent.get("cluster/tasks")["consul"]["faults"].to_string()
+}
+
+/// Writes `ca.pem` and a key pair for each side, all from a new CA.
+fn issue_all(dir: &Path, name: &str) {
+    let ca = new_ca(name);
+    fs::write(dir.join("ca.pem"), ca.pem()).unwrap();
+    issue(dir, &ca, "server", Use::Server);
+    issue(dir, &ca, "client", Use::Client);
+}
+
+#[test]
+fn a_new_ca_and_client_certificate_are_used_and_unusable_files_are_not() {
+    let (issued, https) = (Sandbox::new(), free_port());
+    issue_all(&issued.path(""), "first");
+    let [ca, cert, key] = ["ca.pem", "server.pem", "server.key"].map(|name| json!(issued.path(name)));
+    let tls = format!("verify_incoming_https = true ca_file = {ca} cert_file = {cert} key_file = {key}");
+    let mut consul = Consul::start_with(&format!("ports {{ https = {https} }} {tls}"), None);
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.consul = format!("localhost:{https}");
+    r#"tls { ca_cert = "ca.pem" cert = "client.pem" key = "client.key" }"#.clone_into(&mut sandbox.more);
+    let install = |name: &str| fs::copy(issued.path(name), sandbox.path().join(name)).unwrap();
+    for name in ["ca.pem", "client.pem", "client.key"] {
+        install(name);
+    }
+    let pool = issued.path("pool");
+    let agent =
+        sandbox.ready(&format!("task {{\n name = \"lb\"\n command = {}\n {SERVICES}\n}}\n", json!(["tee", pool])));
+    let applies = |consul: &Consul, id: &str| {
+        consul.register("api", id, "10.0.0.1");
+        until(id, || fs::read_to_string(&pool).unwrap().contains(id));
+    };
+
+    // Only the new certificate has arrived, so the agent trusts Consul but still presents the old key pair.
+    issue_all(&issued.path(""), "second");
+    install("ca.pem");
+    install("client.pem");
+    consul.stop();
+    consul.restart();
+    until("the rejection is explained", || faults(&agent).contains("does not trust the client's certificate"));
+    install("client.key");
+    applies(&consul, "api-1");
+
+    fs::remove_file(sandbox.path().join("ca.pem")).unwrap();
+    fs::write(sandbox.path().join("client.key"), "").unwrap();
+    consul.stop();
+    consul.restart();
+    applies(&consul, "api-2");
+}
+
+#[test]
+fn a_new_consul_token_reaches_watches_and_terraform_and_a_weaker_one_removes_nothing() {
+    let acl = "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }";
+    let consul = Consul::start_with(acl, Some("root"));
+    consul.put("acl/policy", &json!({"Name": "weak", "Rules": STATE_RULES}));
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    "token = file(\"token\")".clone_into(&mut sandbox.more);
+    let file = sandbox.path().join("token");
+    let rotate = |policy: &str, old: Option<Value>| {
+        let token = consul.put("acl/token", &json!({"Policies": [{"Name": policy}]}));
+        fs::write(&file, token["SecretID"].as_str().unwrap()).unwrap();
+        if let Some(old) = old {
+            consul.delete(&format!("acl/token/{}", old["AccessorID"].as_str().unwrap()));
+        }
+        Some(token)
+    };
+    let token = rotate("global-management", None);
+    let agent = sandbox.ready(&task("edge", "addresses", SERVICES));
+    let checkpoint = agent.checkpoint("edge");
+
+    let token = rotate("global-management", token);
+    consul.register("api", "api-2", "10.0.0.2");
+    checkpoint.wait(1);
+    let reload = sandbox.command(&["reload", &format!("-http-addr=127.0.0.1:{}", sandbox.port)]).output().unwrap();
+    assert!(reload.status.success() && !format!("{reload:?}").contains("restart"), "{reload:?}");
+
+    fs::write(&file, "").unwrap();
+    consul.register("api", "api-3", "10.0.0.3");
+    checkpoint.wait(2);
+
+    let token = rotate("weak", token);
+    consul.register("api", "api-4", "10.0.0.4");
+    until("the permission is missed", || faults(&agent).contains("service:read"));
+    rotate("global-management", token);
+    checkpoint.wait(3);
+    assert_eq!(sandbox.resources("edge"), ["api-1", "api-2", "api-3", "api-4"]);
+    until("the fault clears", || faults(&agent) == "[]");
+}
+
+/// Starts a server that responds with an empty list. Returns its URL and the heads of its requests.
+fn recorder() -> (String, Arc<Mutex<Vec<String>>>) {
+    let (listener, heads) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<String>>>::default());
+    let result = (format!("http://{}", listener.local_addr().unwrap()), heads.clone());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            heads.lock().unwrap().extend(Request::read(&stream).map(|request| request.head));
+            let headers = "content-type: application/json\r\ncontent-length: 2\r\nconnection: close";
+            drop(write!(stream, "HTTP/1.1 200 OK\r\n{headers}\r\n\r\n[]"));
+        }
+    });
+    result
+}
+
+#[test]
+fn notifications_traces_and_inventories_follow_their_files() {
+    let (sandbox, (url, heads)) = (Sandbox::new(), recorder());
+    sandbox.file("token", "first\n");
+    let token = r#"{{ file \"token\" }}"#;
+    let agent = sandbox.start(&format!(
+        r#"
+        notify "ops" {{ webhook = "{url}/hook?key={token}" on = ["failure", "recovery"] }}
+        telemetry {{ otlp {{ endpoint = "{url}" headers = {{ authorization = "Bearer {token}" }} }} }}
+        inventory "cmdb" {{ every = "1s" http_sd {{ url = "{url}/targets" authorization = "Bearer {token}" }} }}
+        task {{ name = "lb" command = ["true"] condition "services" {{ inventory = "cmdb" names = ["web"] }} }}
+        task {{ name = "flip" command = ["sh", "-c", "! rm flag && touch flag"] policy {{ retries = 0 }} }}
+        "#
+    ));
+    agent.wait_leading();
+    for (contents, expected) in [("first", "first"), ("second\n", "second"), ("\n", "second")] {
+        sandbox.file("token", contents);
+        heads.lock().unwrap().clear();
+        let address = format!("-http-addr={}", agent.api_client().addr);
+        for _ in 0..2 {
+            sandbox.run(&["task", "run", "-wait", &address, "flip"]);
+        }
+        for path in ["/hook", "/v1/traces", "/targets"] {
+            until(path, || heads.lock().unwrap().iter().any(|head| head.contains(path) && head.contains(expected)));
+        }
+    }
+}
