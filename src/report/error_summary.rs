@@ -3,8 +3,12 @@
 //! The input is the stored error, whose secrets are already redacted. A summary quotes the run's output, so it requires
 //! the same permissions as the full error.
 
+mod attempts;
+mod levels;
 #[cfg(test)]
 mod tests;
+
+pub use self::attempts::{Attempts, same_cause};
 
 /// Maximum length of a summary, in characters.
 const LENGTH_MAX: usize = 300;
@@ -15,8 +19,9 @@ const TAIL_LINES: usize = 10;
 /// Maximum number of error messages in a summary. A script often adds its own, such as "Update failed", to the cause.
 const MESSAGES_MAX: usize = 3;
 /// Words that distinguish an error message from the cleanup output that may follow it.
-const ERROR_WORDS: [&str; 13] = [
+const ERROR_WORDS: [&str; 16] = [
     "cannot",
+    "could not",
     "curl: (",
     "denied",
     "error",
@@ -24,10 +29,12 @@ const ERROR_WORDS: [&str; 13] = [
     "fail",
     "fatal",
     "forbidden",
+    "no such",
     "not found",
     "refused",
     "rejected",
     "timed out",
+    "unable to",
     "unauthorized",
 ];
 /// Prefixes of lines that never show the cause: shell traces, stack traces, and exit reports from wrappers.
@@ -40,33 +47,28 @@ const EXIT_HEADINGS: [&str; 2] = [" failed with exit code ", " failed with signa
 /// The start of the warnings that can follow an error in Terraform's output.
 const WARNINGS: [&str; 2] = ["\n\nWarning: ", "There are some problems with the CLI configuration:"];
 
+const LOCAL_EXEC_TITLE: &str = "local-exec provisioner error";
+
 /// Returns the cause of a failure: Terraform's first error with its detail, or a command's last error messages.
 pub fn summarize(error: &str) -> String {
-    let error = strip_colors(latest_attempt(error));
+    let error = strip_colors(Attempts::parse(error).latest);
     let diagnostics = diagnostics(&error);
     let Some((first, others)) = diagnostics.split_first() else {
         return shorten(&output_cause(&error).unwrap_or_else(|| error.clone()));
     };
-    let cause = diagnostic_cause(first);
-    shorten(&match others.len() {
-        0 => cause,
+    shorten(&with_error_count(&diagnostic_cause(first), others.len()))
+}
+
+fn with_error_count(cause: &str, other_errors: usize) -> String {
+    match other_errors {
+        0 => cause.to_owned(),
         1 => format!("{cause} (and 1 more error)"),
         count => format!("{cause} (and {count} more errors)"),
-    })
+    }
 }
 
-/// Extracts the latest complete attempt. As in CTS, the error of a retried run quotes each attempt, latest first.
-fn latest_attempt(error: &str) -> &str {
-    const SEPARATOR: &str = "': retry attempt #";
-    // A long error is stored without its beginning.
-    let attempts = error.strip_prefix("retry attempt #").or_else(|| Some(error.split_once(SEPARATOR)?.1));
-    let Some((_, attempt_text)) = attempts.and_then(|text| text.split_once(" failed '")) else { return error };
-    attempt_text
-        .split_once(SEPARATOR)
-        .map_or(attempt_text.strip_suffix('\'').unwrap_or(attempt_text), |(latest, _)| latest)
-}
-
-fn strip_colors(text: &str) -> String {
+/// Removes the escape sequences from a process's output.
+pub fn strip_colors(text: &str) -> String {
     let mut pieces = text.split("\x1b[");
     let first = pieces.next();
     let rest = pieces.map(|piece| piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, text)| text));
@@ -74,13 +76,24 @@ fn strip_colors(text: &str) -> String {
 }
 
 /// Splits Terraform's output into its errors, without their `Error: ` prefixes. Drops warnings.
-fn diagnostics(error: &str) -> Vec<&str> {
+fn diagnostics(error: &str) -> Vec<String> {
     let mut pieces = error.split("\n\nError: ");
     // A validation error starts on the line that reports the failed step.
     let first = pieces.next().and_then(|head| {
         head.strip_prefix("Error: ").or_else(|| Some(head.strip_prefix("error tf-")?.split_once("': Error: ")?.1))
     });
-    first.into_iter().chain(pieces).map(without_warnings).collect()
+    let mut diagnostics: Vec<String> = Vec::new();
+    for piece in first.into_iter().chain(pieces) {
+        let has_location = piece.contains("\n\n  with ") || piece.contains("\n\n  on ");
+        match diagnostics.last_mut() {
+            // The provisioner's command printed this error.
+            Some(last) if last.starts_with(LOCAL_EXEC_TITLE) && !last.ends_with(['\n', ' ']) && !has_location => {
+                last.extend(["\n\nError: ", piece]);
+            }
+            _ => diagnostics.push(piece.to_owned()),
+        }
+    }
+    diagnostics.iter().map(|text| without_warnings(text).to_owned()).collect()
 }
 
 fn without_warnings(diagnostic: &str) -> &str {
@@ -90,7 +103,7 @@ fn without_warnings(diagnostic: &str) -> &str {
 /// Joins a diagnostic's title and detail. For `local-exec`, returns the cause from the command's output instead.
 fn diagnostic_cause(diagnostic: &str) -> String {
     let (title, body) = diagnostic.split_once("\n\n").unwrap_or((diagnostic, ""));
-    if title == "local-exec provisioner error"
+    if title == LOCAL_EXEC_TITLE
         && let Some((command, output)) = unwrap_lines(body).split_once(". Output:")
     {
         let exit = command.rsplit_once("': ").map_or("failed", |(_, exit)| exit);
@@ -122,7 +135,8 @@ fn unwrap_lines(text: &str) -> String {
         let width = previous.chars().count();
         let word_width = line.chars().take_while(|c| !c.is_whitespace()).count();
         let is_wrappable = !previous.starts_with(char::is_whitespace) && (1..=WRAP_COLUMN).contains(&width);
-        unwrapped.push(if is_wrappable && word_width > 0 && width + 1 + word_width >= WRAP_COLUMN {
+        let starts_message = line.starts_with('[') && levels::has_level(line);
+        unwrapped.push(if is_wrappable && !starts_message && word_width > 0 && width + 1 + word_width >= WRAP_COLUMN {
             ' '
         } else {
             '\n'
@@ -133,14 +147,19 @@ fn unwrap_lines(text: &str) -> String {
     unwrapped
 }
 
-/// Finds the cause in a command's output: a trailing JSON response, the last error messages, or else the last line.
+/// Finds the cause in a command's output: a trailing JSON response, a fatal log message and the last error messages, or
+/// else the last line.
 fn output_cause(output: &str) -> Option<String> {
     let lines = join_json_objects(output.trim());
     if let Some(response) = lines.last().filter(|line| line.contains('{') && line.ends_with(" }")) {
         return Some(response.clone());
     }
-    let messages = join_continued_lines(&lines);
-    let mut tail = messages.iter().rev().filter(|message| is_meaningful(message.trim())).take(TAIL_LINES);
+    let messages = join_continued_lines(&without_python_frames(lines));
+    let fatal = levels::first_fatal(&messages).map(|(cause, others)| with_error_count(cause, others));
+    let is_superseded = |message: &str| {
+        fatal.is_some() && (levels::has_level(message) || message.starts_with(' ') || is_verdict(message))
+    };
+    let mut tail = messages.iter().rev().filter(|it| is_meaningful(it.trim()) && !is_superseded(it)).take(TAIL_LINES);
     let mut causes: Vec<&str> = Vec::new();
     for message in tail.clone().filter(|message| is_error_message(message)) {
         // Indented lines above an error message are its stack trace.
@@ -150,7 +169,36 @@ fn output_cause(output: &str) -> Option<String> {
             causes.insert(0, message.trim());
         }
     }
-    if causes.is_empty() { tail.next().cloned() } else { Some(causes.join("; ")) }
+    if let Some(fatal) = &fatal {
+        causes.insert(0, fatal);
+    } else if causes.iter().all(|cause| is_verdict(cause)) {
+        // The cause has none of the error words. It is most likely the last line before the verdict.
+        let line = match causes.first() {
+            Some(verdict) => tail.skip_while(|line| line.trim() != *verdict).find(|line| !is_verdict(line)),
+            None => tail.next(),
+        };
+        causes.splice(..0, line.map(|line| line.trim()));
+    }
+    (!causes.is_empty()).then(|| causes.join("; "))
+}
+
+/// Whether a line only says that something failed, such as "Reload failed".
+fn is_verdict(line: &str) -> bool {
+    let line = line.trim().trim_end_matches(['.', '!']).to_lowercase();
+    line.ends_with(" failed") && line.split(' ').count() <= 3 && !line.contains(':')
+        || line.ends_with(" test failed")
+        || line.contains(" returned non-zero exit status ")
+}
+
+/// Reduces each Python traceback to its exception.
+fn without_python_frames(mut lines: Vec<String>) -> Vec<String> {
+    let mut is_in_traceback = false;
+    lines.retain(|line| {
+        is_in_traceback =
+            line.ends_with("Traceback (most recent call last):") || is_in_traceback && line.starts_with(' ');
+        !is_in_traceback
+    });
+    lines
 }
 
 /// Joins each error message that ends with a colon with the lines that continue it.

@@ -1,4 +1,4 @@
-//! Error summary tests. The fixtures are the unedited standard error of Terraform with `-no-color`.
+//! Error summary tests. The fixtures are the standard error of HAProxy, and of Terraform with `-no-color`.
 
 use super::*;
 
@@ -91,4 +91,50 @@ fn a_long_error_keeps_both_ends() {
     let summary = summarize(&failed_apply(&format!("Error: Update failed\n\n{}: 403", "東".repeat(2000))));
     assert!(summary.starts_with("Update failed: 東") && summary.ends_with("東: 403"), "{summary}");
     assert_eq!(summary.chars().count(), LENGTH_MAX);
+}
+
+#[test]
+fn a_configuration_check_shows_the_cause_instead_of_its_verdict() {
+    for (error, expected) in [
+        (
+            failed_apply(include_str!("fixtures/haproxy.txt")),
+            "config : parsing [a.cfg:4] : balance only supports 'roundrobin', 'static-rr', 'leastconn', 'source', 'uri', \
+             'url_param', 'hdr(name)' and 'rdp-cookie(name)' options.",
+        ),
+        (
+            failed_apply(include_str!("fixtures/haproxy_warnings.txt")),
+            "config : Proxy 'f': unable to find required default_backend: 'wep'.",
+        ),
+        (failed_apply(include_str!("fixtures/nginx.txt")), "no servers are inside upstream in ./n.conf:2"),
+        (
+            format!("haproxy failed with exit code 1: {}", include_str!("fixtures/haproxy_command.txt")),
+            "config : [b.cfg:4] : 'server web/a' : unknown keyword 'chek'; did you mean 'check' maybe ? (and 3 more errors)",
+        ),
+    ] {
+        assert_eq!(summarize(&error), expected);
+    }
+}
+
+#[test]
+fn a_wrapper_does_not_hide_the_cause() {
+    let traceback = "Traceback (most recent call last):\n  File \"push\", line 1, in fail\n    raise error";
+    let exit = "subprocess.CalledProcessError: Command 'x' returned non-zero exit status 1.";
+    let provisioner = "Error: local-exec provisioner error\n\nError running command 'x': exit status 2. Output:";
+    for (error, expected) in [
+        ("bad option at line 1\nReload failed\ncleaning up", "bad option at line 1; Reload failed"),
+        ("nginx: [alert] could not open error log\nnginx: [emerg] duplicate upstream", "duplicate upstream"),
+        ("[ALERT] (7) : backend 'old' has no server\nHTTP 403", "backend 'old' has no server; HTTP 403"),
+        (&format!("{traceback}\nPoolFull: web"), "PoolFull: web"),
+        (&format!("bad option\n{traceback}\n{exit}"), &format!("bad option; {exit}")),
+        (&format!("{provisioner} Usage: x\n\nError: No such option"), "Error: No such option"),
+    ] {
+        assert_eq!(summarize(error), expected);
+    }
+}
+
+#[test]
+fn times_and_ids_do_not_make_a_cause_different() {
+    assert!(same_cause("10:00:01 refused after 2 ms (id 1f2e3d4c)", "10:00:09 refused after 31 ms (id 99aa00bb)"));
+    assert!(!same_cause("HTTP 403", "HTTP 503"));
+    assert!(!same_cause("10.0.0.1:443: refused", "10.0.0.2:443: refused"));
 }
