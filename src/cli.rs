@@ -1,7 +1,7 @@
 //! The CLI. Each command has its own module, a thin layer over the HTTP API and the configuration.
 //!
 //! Flags take one dash or two, as in CTS, and a value as `-a b` or `-a=b` (`argv`). Exit codes match those of CTS
-//! (`exit`). Output is rendered by pure functions of the response, the time and `Color`, so that tests can compare
+//! (`exit`). Output is rendered by pure functions of the response, the time and `View`, so that tests can compare
 //! whole tables. When the binary is invoked under the name of CTS, the help and version output use that name
 //! (`program`).
 //!
@@ -47,7 +47,9 @@ mod time;
 mod tls;
 mod token;
 mod token_source;
+mod view;
 mod watch;
+mod wrap;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;

@@ -65,7 +65,7 @@ prepare() {
     local tier=$1
     [ "$(id -u)" = 0 ] || { missing+=(root); echo "not root: no network namespaces, no small file systems"; }
     tools curl git ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
-        dnsmasq:dnsmasq-base faketime man:man-db
+        dnsmasq:dnsmasq-base faketime man:man-db script:bsdutils
     if is_wanted chromium; then
         tools chromium chromedriver:chromium-driver
         # The browser tests prefer this smaller program, which Ubuntu does not package.

@@ -2,8 +2,6 @@
 
 use quorate_base::plain_text::is_control;
 
-use super::{env, output};
-
 /// The semantic style that determines a string's color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Style {
@@ -22,29 +20,18 @@ pub(super) enum Style {
     Dim,
 }
 
-/// Whether output is colored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Color {
-    pub(super) enabled: bool,
-}
-
-impl Color {
-    /// Enables color if standard output is a terminal, unless `NO_COLOR` is set or `TERM` is `dumb`.
-    pub(super) fn detect() -> Self {
-        let is_disabled = env::read("NO_COLOR").is_some() || env::read("TERM").as_deref() == Some("dumb");
-        Self { enabled: output::stdout_is_terminal() && !is_disabled }
-    }
-
-    pub(super) fn apply(self, style: Style, text: &str) -> String {
-        let code = match style {
-            Style::Heading => "1",
-            Style::Good => "32",
-            Style::Warn => "33",
-            Style::Bad => "31",
-            Style::Dim => "2",
-            Style::Plain => return text.to_owned(),
+impl Style {
+    /// Surrounds `text` with the escape sequences of this style.
+    pub(super) fn apply(self, text: &str) -> String {
+        let code = match self {
+            Self::Heading => "1",
+            Self::Good => "32",
+            Self::Warn => "33",
+            Self::Bad => "31",
+            Self::Dim => "2",
+            Self::Plain => return text.to_owned(),
         };
-        if self.enabled { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+        format!("\x1b[{code}m{text}\x1b[0m")
     }
 }
 
@@ -109,11 +96,5 @@ mod tests {
     fn program_output_keeps_only_its_color_sequences() {
         let said = "\x1b[1;31mred\x1b[0m\tx\r\n\x1b[2J\x1b]0;title\x07\x1b[";
         assert_eq!(clean_output(said), "\x1b[1;31mred\x1b[0m\tx \n [2J ]0;title  [");
-    }
-
-    #[test]
-    fn color_is_optional() {
-        assert_eq!(Color { enabled: false }.apply(Style::Bad, "x"), "x");
-        assert_eq!(Color { enabled: true }.apply(Style::Bad, "x"), "\x1b[31mx\x1b[0m");
     }
 }

@@ -8,10 +8,11 @@ use serde_json::{Map, Value, json};
 
 use super::address::Address;
 use super::client::Client;
-use super::color::{Color, clean};
+use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, plain};
 use super::time;
+use super::view::View;
 
 /// Subcommands of `inventory`.
 #[derive(Debug, Subcommand)]
@@ -82,7 +83,7 @@ fn skipped_table(body: &InventoryBody) -> String {
     for it in &body.left_out {
         table.row(vec![plain(&it.entry), plain(&it.reason)]);
     }
-    let text = table.render(Color::detect());
+    let text = table.render(View::detect());
     match body.left_out_count.saturating_sub(body.left_out.len()) {
         0 => text,
         omitted => format!("{text}and {omitted} more\n"),
@@ -98,7 +99,7 @@ fn instance_table(instances: &[Map<String, Value>]) -> String {
         });
         table.row(cells.into());
     }
-    table.render(Color::detect())
+    table.render(View::detect())
 }
 
 /// Returns the `task show` warning for names that match nothing, or an empty string if there are none.

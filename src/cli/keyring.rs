@@ -14,12 +14,13 @@ use serde_json::{Value, json};
 
 use super::address::Address;
 use super::client::Client;
-use super::color::{Color, Style, clean};
+use super::color::{Style, clean};
 use super::file_argument::{self, Destination};
 use super::keygen;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_message, print_stdout};
 use super::table::{Table, cell, plain};
+use super::view::View;
 
 /// Subcommands of `keyring`.
 #[derive(Debug, Subcommand)]
@@ -93,7 +94,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let keyring: Keyring = client.deserialize(&value)?;
-    print_stdout(&render(&keyring, Color::detect()))
+    print_stdout(&render(&keyring, View::detect()))
 }
 
 fn install(args: &InstallArgs) -> Result<(), Failure> {
@@ -176,7 +177,7 @@ fn describe_change(response: &KeyringChanged, success_text: &str, unchanged_text
     text
 }
 
-fn render(keyring: &Keyring, color: Color) -> String {
+fn render(keyring: &Keyring, view: View) -> String {
     let reporting_members: Vec<&KeyringMember> =
         keyring.members.iter().filter(|member| member.unknown.is_none()).collect();
     let describe_members = |ids: &[String]| match ids.len() {
@@ -193,11 +194,11 @@ fn render(keyring: &Keyring, color: Color) -> String {
             plain(describe_members(&key.installed_on)),
         ]);
     }
-    let mut text = table.render(color);
+    let mut text = table.render(view);
     for member in &keyring.members {
         if let Some(reason) = &member.unknown {
             text.push_str(
-                &color.apply(Style::Warn, &format!("{}: keys not known: {}", clean(&member.id), clean(reason))),
+                &view.paint(Style::Warn, &format!("{}: keys not known: {}", clean(&member.id), clean(reason))),
             );
             text.push('\n');
         }
@@ -276,7 +277,7 @@ FINGERPRINT       ENCRYPTS ON  DECRYPTS ON
 ffee000000000000  -            1 of 2: a1
 a3: keys not known: it is down
 ";
-        assert_eq!(render(&keyring, Color { enabled: false }), expected);
+        assert_eq!(render(&keyring, View::PIPED), expected);
     }
 
     #[test]

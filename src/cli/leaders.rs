@@ -9,10 +9,11 @@ use serde_json::json;
 
 use super::address::Address;
 use super::client::Client;
-use super::color::{Color, Style};
+use super::color::Style;
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
+use super::view::{View, ViewArgs};
 
 /// The maximum number of lines per reason.
 const REASON_LINES: usize = 3;
@@ -25,6 +26,8 @@ pub(super) struct LeadersArgs {
     /// Output in JSON format
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    view: ViewArgs,
 }
 
 pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
@@ -38,11 +41,11 @@ pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
     }
     let caveat =
         if is_persisted { "" } else { "Showing only the history that this agent has observed since it started:\n\n" };
-    print_stdout(&format!("{caveat}{}", render(&leaders, clock::wall().fixed_offset(), Color::detect())))
+    print_stdout(&format!("{caveat}{}", render(&leaders, clock::wall().fixed_offset(), args.view.detect())))
 }
 
 /// Renders the table of leadership terms, which `leaders` lists latest first.
-fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, view: View) -> String {
     if leaders.is_empty() {
         return "No leader has been elected yet\n".to_owned();
     }
@@ -68,7 +71,8 @@ fn render(leaders: &[LeadershipBody], now: DateTime<FixedOffset>, color: Color) 
             }
         }
     }
-    table.render(color)
+    table.hide_details(view, &["EPOCH"]);
+    table.render(view)
 }
 
 #[cfg(test)]
@@ -98,7 +102,7 @@ EPOCH  LEADER  FROM            UNTIL      LED FOR
     began: lowest id alive
     ended: it went down
 ";
-        assert_eq!(render(&leaders, now, Color { enabled: false }), expected);
-        assert_eq!(render(&[], now, Color { enabled: false }), "No leader has been elected yet\n");
+        assert_eq!(render(&leaders, now, View::PIPED), expected);
+        assert_eq!(render(&[], now, View::PIPED), "No leader has been elected yet\n");
     }
 }

@@ -9,9 +9,10 @@ use quorate_base::clock;
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
-use super::color::{Color, Style, state_style};
+use super::color::{Style, state_style};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes_no};
+use super::view::{View, ViewArgs};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
 
@@ -26,18 +27,19 @@ pub(super) struct MembersArgs {
     /// Watch for changes and update the output
     #[arg(long)]
     watch: bool,
+    #[command(flatten)]
+    view: ViewArgs,
 }
 
 pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address)?;
-    let color = Color::detect();
     if args.watch {
-        return watch(!args.json, |index| fetch(&client, args, color, index));
+        return watch(!args.json, |index| fetch(&client, args, index));
     }
-    print_stdout(&fetch(&client, args, color, None)?.text)
+    print_stdout(&fetch(&client, args, None)?.text)
 }
 
-fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
+fn fetch(client: &Client, args: &MembersArgs, index: Option<u64>) -> Result<RenderedReport, ClientError> {
     let mut value =
         client.call(GET_CLUSTER.with_optional("index", index).with_optional("wait", index.and(Some("30s"))))?;
     let mut cluster: Cluster = client.deserialize(&value)?;
@@ -58,10 +60,11 @@ fn fetch(client: &Client, args: &MembersArgs, color: Color, index: Option<u64>) 
         value["executors"] = serde_json::json!(executors);
     }
     let key = status::to_json_line(value.clone());
+    let view = args.view.detect();
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&value),
-        (false, _) => render(&cluster, &executors, clock::wall().fixed_offset(), color),
+        (false, _) => render(&cluster, &executors, clock::wall().fixed_offset(), view),
     };
     Ok(RenderedReport { text, key, index: cluster.index })
 }
@@ -81,7 +84,7 @@ fn voter_label(member: &Member) -> &'static str {
 }
 
 /// Renders the member table, including each member's load if runs are delegated.
-fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffset>, view: View) -> String {
     let mut headers = vec!["ID", "STATE", "VOTER", "LEADER", "GOSSIP ADDRESS", "API ADDRESS", "VERSION", "SINCE"];
     if !executors.is_empty() {
         headers.insert(4, "RUNS");
@@ -111,9 +114,15 @@ fn render(cluster: &Cluster, executors: &[ExecutorBody], now: DateTime<FixedOffs
             table.note(Style::Dim, &format!("labels {}", executor.format_labels()), 3);
         }
     }
-    let version = status::version_line(cluster, color);
+    // Commits matter only if they are what tells the members' builds apart.
+    let builds: Vec<_> = cluster.members.iter().filter_map(|it| Some((&it.version, commit(cluster, it)?))).collect();
+    if !builds.iter().any(|build| builds.iter().any(|other| build.0 == other.0 && build.1 != other.1)) {
+        table.hide_details(view, &["COMMIT"]);
+    }
+    table.hide_details(view, &["GOSSIP ADDRESS"]);
+    let version = status::version_line(cluster, view);
     let separator = if version.is_empty() { "" } else { "\n" };
-    format!("{}{separator}{version}", table.render(color))
+    format!("{}{separator}{version}", table.render(view))
 }
 
 #[cfg(test)]
@@ -129,7 +138,7 @@ cts-01  alive  yes    yes     10.0.0.1:8559   10.0.0.1:8558  0.1.0    04:00:00
 cts-02  alive  yes    no      10.0.0.2:8559   10.0.0.2:8558  0.1.0    11-22 21:13:00
 cts-03  down   yes    no      10.0.0.3:8559   10.0.0.3:8558  0.1.0    -
 ";
-        assert_eq!(render(&cluster, &[], now, Color { enabled: false }), expected);
+        assert_eq!(render(&cluster, &[], now, View::PIPED), expected);
     }
 
     #[test]
@@ -142,7 +151,7 @@ cts-01  alive  yes    yes     3/8          10.0.0.1:8559   10.0.0.1:8558  0.1.0 
 cts-02  alive  yes    no      0/4 drained  10.0.0.2:8559   10.0.0.2:8558  0.1.0    11-22 21:13:00
 cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0    -
 ";
-        assert_eq!(render(&cluster, &status::samples::executors(), now, Color { enabled: false }), expected);
+        assert_eq!(render(&cluster, &status::samples::executors(), now, View::PIPED), expected);
     }
 
     #[test]
@@ -151,7 +160,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
         let held_by = vec!["cts-02".to_owned(), "cts-03".to_owned()];
         let version = quorate_api::bodies::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
         cluster.details.as_mut().unwrap().cluster_version = Some(version);
-        let text = render(&cluster, &[], now, Color { enabled: false });
+        let text = render(&cluster, &[], now, View::PIPED);
         assert!(text.ends_with("\n\nVersion  cluster version 1; held below 6 by cts-02, cts-03\n"), "{text}");
     }
 
@@ -160,7 +169,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
         let (mut cluster, now) = status::samples::sample();
         let vitals = serde_json::json!({"cts-01": {"health_score": 0, "commit": "1a2b3c4d"}});
         cluster.details.as_mut().unwrap().vitals = serde_json::from_value(vitals).unwrap();
-        let text = render(&cluster, &[], now, Color { enabled: false });
+        let text = render(&cluster, &[], now, View::PIPED);
         let last: Vec<_> = text.lines().take(3).filter_map(|line| line.split(' ').next_back()).collect();
         assert_eq!(last, ["COMMIT", "1a2b3c4d", "-"], "{text}");
     }
@@ -172,7 +181,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
             cluster.members[member].role = "witness".to_owned();
             cluster.members[member].voter = voter;
         }
-        let text = render(&cluster, &[], now, Color { enabled: false });
+        let text = render(&cluster, &[], now, View::PIPED);
         assert!(text.contains("cts-02  alive  witness      no  "), "{text}");
         assert!(text.contains("cts-03  down   no, witness  no  "), "{text}");
     }
@@ -188,7 +197,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
         let mut executors = status::samples::executors();
         executors[0].id.clone_from(&cluster.members[0].id);
         executors[0].labels.insert("l".repeat(63), "v".repeat(63));
-        let text = render(&cluster, &executors, now, Color { enabled: false });
+        let text = render(&cluster, &executors, now, View::PIPED);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }
 }

@@ -15,11 +15,12 @@ use quorate_core::state::{CONTENT_MAX, StateSummary, UnsavedStateSummary, Versio
 
 use super::address::Address;
 use super::client::Client;
-use super::color::{Color, Style, clean};
+use super::color::{Style, clean};
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_bytes};
 use super::table::{Table, cell, plain};
 use super::time;
+use super::view::{View, ViewArgs};
 
 /// The maximum number of lines in an unsaved-state note. The note contains a command, which must not be truncated.
 const NOTE_LINES_MAX: usize = 8;
@@ -29,7 +30,7 @@ const NOTE_LINES_MAX: usize = 8;
 pub(super) enum StateCommand {
     /// List the Terraform states of all tasks
     #[command(override_usage = "quorate state list [-help] [options]")]
-    List(ListArgs),
+    List(StateListArgs),
     /// Print a task's Terraform state
     #[command(override_usage = "quorate state pull [-help] [options] <task name>")]
     Pull(PullArgs),
@@ -52,6 +53,15 @@ pub(super) enum StateCommand {
     /// If the task is not on hold, this also gives up on its incomplete Terraform actions
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
+}
+
+/// Flags of `state list`.
+#[derive(Debug, Args)]
+pub(super) struct StateListArgs {
+    #[command(flatten)]
+    list: ListArgs,
+    #[command(flatten)]
+    view: ViewArgs,
 }
 
 /// Flags of `state pull`.
@@ -91,6 +101,8 @@ pub(super) struct HistoryArgs {
     /// Output in JSON format
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    view: ViewArgs,
     /// Name of the task
     #[arg(value_name = "TASK NAME")]
     task: String,
@@ -132,14 +144,14 @@ pub(super) fn run(command: StateCommand) -> Result<(), Failure> {
     }
 }
 
-fn list(args: &ListArgs) -> Result<(), Failure> {
+fn list(StateListArgs { list: args, view }: &StateListArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.call(GET_STATES)?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
     let states: States = client.deserialize(&value)?;
-    print_stdout(&render_list(&states.states, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_list(&states.states, clock::wall().fixed_offset(), view.detect()))
 }
 
 fn history(args: &HistoryArgs) -> Result<(), Failure> {
@@ -153,7 +165,7 @@ fn history(args: &HistoryArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&render_history(&state, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_history(&state, clock::wall().fixed_offset(), args.view.detect()))
 }
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
@@ -217,7 +229,7 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     ))
 }
 
-fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, view: View) -> String {
     if states.is_empty() {
         return "the cluster stores no state yet\n".to_owned();
     }
@@ -234,6 +246,7 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color
             plain(current.map_or_else(|| "-".to_owned(), |version| format_timestamp(version.written_ms, now))),
             plain(state.versions.len().to_string()),
             match &state.lock {
+                Some(lock) if view.is_brief() => cell(Style::Warn, &lock.agent),
                 Some(lock) => cell(Style::Warn, format!("{} (epoch {})", lock.agent, lock.epoch)),
                 None => plain("-"),
             },
@@ -248,10 +261,11 @@ fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color
             }
         }
     }
-    table.render(color)
+    table.hide_details(view, &["LINEAGE"]);
+    table.render(view)
 }
 
-fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) -> String {
     if state.versions.is_empty() && state.errored.is_empty() {
         return format!("the cluster has no state for '{}'\n", clean(&state.task));
     }
@@ -267,12 +281,15 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, color: Color
             plain(&version.lineage),
             plain(format_size(version.size)),
             plain(format_timestamp(version.written_ms, now)),
-            plain(format_author(version)),
+            plain(format_author(version, view)),
         ]);
     }
-    let mut text = table.render(color);
+    if state.versions.windows(2).all(|pair| pair[0].lineage == pair[1].lineage) {
+        table.hide_details(view, &["LINEAGE"]);
+    }
+    let mut text = table.render(view);
     for unsaved_state in &state.errored {
-        text.push_str(&color.apply(Style::Bad, &clean(&unsaved_state.text)));
+        text.push_str(&view.paint(Style::Bad, &clean(&unsaved_state.text)));
         text.push('\n');
         text.extend(orphan_lines(unsaved_state).iter().map(|line| clean(line) + "\n"));
     }
@@ -292,8 +309,9 @@ fn orphan_lines(unsaved_state: &UnsavedStateSummary) -> Vec<String> {
     lines
 }
 
-fn format_author(version: &VersionSummary) -> String {
+fn format_author(version: &VersionSummary, view: View) -> String {
     match version.epoch {
+        Some(_) if view.is_brief() => format!("a run on {}", version.agent),
         Some(epoch) => format!("a run on {} (epoch {epoch})", version.agent),
         None => format!("an operator, via {}", version.agent),
     }
@@ -319,8 +337,6 @@ mod tests {
 
     use super::super::status::samples::sample;
     use super::*;
-
-    const NO_COLOR: Color = Color { enabled: false };
 
     fn version(version: u64, epoch: Option<u64>) -> VersionSummary {
         VersionSummary {
@@ -374,14 +390,14 @@ fw    8       3f0c8b1e-2d7a-4c55-9e53-0b7f7d6e4a11  32.0 MiB  03:00:00  2       
     task fw: a run of cts-02 could not save its state
 db    -       -                                     -         -         0         -
 ";
-        assert_eq!(render_list(&[state(), empty], now, NO_COLOR), expected);
-        assert_eq!(render_list(&[], now, NO_COLOR), "the cluster stores no state yet\n");
+        assert_eq!(render_list(&[state(), empty], now, View::PIPED), expected);
+        assert_eq!(render_list(&[], now, View::PIPED), "the cluster stores no state yet\n");
     }
 
     #[test]
     fn the_history_shows_the_writer_of_each_version() {
         let (_, now) = sample();
-        let text = render_history(&state(), now, NO_COLOR);
+        let text = render_history(&state(), now, View::PIPED);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].starts_with("5 (current)  8"), "{text}");
         assert!(lines[1].contains("an operator, via"), "{text}");

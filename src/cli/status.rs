@@ -1,9 +1,12 @@
 //! `quorate status`: a one-screen overview of the cluster.
 //!
-//! The output starts with what needs attention: alarms, a pause, and tasks that are out of sync or held. The leader,
+//! [`terminal`] arranges the report for people. This module has the shared parts and the piped layout.
+//!
+//! Piped output starts with what needs attention: alarms, a pause, and tasks that are out of sync or held. The leader,
 //! quorum and members follow. Tasks are listed with their activity, or only counted if there are many.
 
 mod attention;
+pub(super) mod digest;
 mod holds;
 mod report;
 #[cfg(test)]
@@ -11,7 +14,8 @@ pub(super) mod samples;
 mod standby;
 pub(super) mod summary;
 pub(super) mod sync;
-mod tasks;
+pub(super) mod tasks;
+mod terminal;
 #[cfg(test)]
 mod tests;
 
@@ -26,17 +30,16 @@ use serde_json::Value;
 use self::attention::Section;
 pub(super) use self::holds::holds;
 use self::tasks::task_table;
-pub(super) use self::tasks::{
-    activity_cell, add_reason, format_end_time, format_run_duration, status_cell, status_style,
-};
+pub(super) use self::tasks::{add_reason, format_end_time, format_run_duration, status_style};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
-use super::color::{Color, Style, clean, state_style};
+use super::color::{Style, state_style};
 use super::output::{Failure, pretty, print_stdout};
 use super::stale;
-use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes_no};
+use super::table::{Cell, Table, cell, plain, yes_no};
 use super::time;
+use super::view::{View, ViewArgs};
 use super::watch::{RenderedReport, watch};
 
 /// The width of the label column.
@@ -56,25 +59,28 @@ pub(super) struct StatusArgs {
     /// Watch for changes and update the output
     #[arg(long)]
     watch: bool,
+    #[command(flatten)]
+    view: ViewArgs,
 }
 
 pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address)?;
-    let color = Color::detect();
     if args.watch {
-        return watch(!args.json, |index| fetch(&client, args, color, index));
+        return watch(!args.json, |index| fetch(&client, args, index));
     }
-    print_stdout(&fetch(&client, args, color, None)?.text)
+    print_stdout(&fetch(&client, args, None)?.text)
 }
 
-fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
+fn fetch(client: &Client, args: &StatusArgs, index: Option<u64>) -> Result<RenderedReport, ClientError> {
     let report = report::fetch(client, index)?;
     let key = to_json_line(report.json.clone());
+    let view = args.view.detect();
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
         (true, false) => pretty(&report.json),
         (false, _) => {
-            render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), color)
+            let render = if view.is_terminal { terminal::render } else { render };
+            render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), view)
         }
     };
     Ok(RenderedReport { text, key, index: report.cluster.index })
@@ -97,11 +103,11 @@ fn render(
     tasks: Option<&ClusterTasksBody>,
     problems: &[ProblemBody],
     now: DateTime<FixedOffset>,
-    color: Color,
+    view: View,
 ) -> String {
     let task_list = tasks.map_or(&[][..], |tasks| &tasks.tasks);
-    let section = |section| attention::render(problems, task_list, section, now, color);
-    let mut screen = StatusOutput { text: section(Section::Alarms), color };
+    let section = |section| attention::render(problems, task_list, section, now, view);
+    let mut screen = StatusOutput { text: section(Section::Alarms), view };
     if let Some(pause) = tasks.and_then(|tasks| tasks.pause.as_ref()) {
         screen.line("PAUSED", Style::Warn, &super::pause::describe(pause, now));
     }
@@ -120,7 +126,7 @@ fn render(
     write_header(&mut screen, cluster, now);
     screen.text.push('\n');
     let executors = tasks.map_or(&[][..], |tasks| &tasks.executors);
-    screen.text.push_str(&member_table(cluster, executors, now).render(color));
+    screen.text.push_str(&member_table(cluster, executors, now).render(view));
     screen.text.push('\n');
     screen.text.push_str(&section(Section::Notes));
     let Some(tasks) = tasks else { return screen.text };
@@ -139,7 +145,7 @@ fn render(
     }
     match tasks.tasks.len() {
         0 => screen.line("Tasks", Style::Plain, "none configured"),
-        1..=LISTED_MAX => screen.text.push_str(&task_table(&tasks.tasks, problems, now).render(color)),
+        1..=LISTED_MAX => screen.text.push_str(&task_table(&tasks.tasks, problems, now).render(view)),
         count => {
             let text = format!("`quorate task list` shows all {count} tasks; add -behind for those out of sync");
             screen.line("List", Style::Plain, &text);
@@ -162,7 +168,7 @@ fn deleted_tasks_note(tasks: &[String]) -> String {
 
 struct StatusOutput {
     text: String,
-    color: Color,
+    view: View,
 }
 
 impl StatusOutput {
@@ -170,16 +176,18 @@ impl StatusOutput {
     fn line(&mut self, label: &str, style: Style, text: &str) {
         // Reasons are never truncated. Other values may list thousands of tasks.
         let is_reason = ["Leader", "PAUSED", "Held", "Marked"].contains(&label);
-        self.lines(label, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
+        self.lines(label, style, &self.view.wrap(text, INDENT, if is_reason { usize::MAX } else { 4 }));
     }
 
     /// Writes a label and lines that are already sanitized and wrapped.
     fn lines(&mut self, label: &str, style: Style, lines: &[String]) {
-        for (number, line) in lines.iter().enumerate() {
-            let label = if number == 0 { label } else { "" };
-            let colored = self.color.apply(style, line);
-            let label = self.color.apply(Style::Heading, &format!("{label:INDENT$}"));
-            self.text.extend([label.as_str(), colored.as_str(), "\n"]);
+        self.text.push_str(&self.view.labeled(label, INDENT, style, lines));
+    }
+
+    /// Writes a line that a terminal shows only if it is a warning, or with `-verbose`.
+    fn detail(&mut self, label: &str, style: Style, text: &str) {
+        if !self.view.is_brief() || style == Style::Warn {
+            self.line(label, style, text);
         }
     }
 }
@@ -223,20 +231,25 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
         let (style, text) = health_line(health);
         screen.line("Health", style, &text);
     }
+    write_details(screen, cluster);
+}
+
+fn write_details(screen: &mut StatusOutput, cluster: &Cluster) {
+    let details = cluster.details.as_ref();
     if let Some(witness) = details.and_then(|details| details.witness.as_ref()).filter(|it| it.error.is_none()) {
         let (style, text) = witness_line(witness);
-        screen.line("Witness", style, &text);
+        screen.detail("Witness", style, &text);
     }
-    screen.text.push_str(&version_line(cluster, screen.color));
+    screen.text.push_str(&version_line(cluster, screen.view));
     if cluster.leader.is_some() && !cluster.reason.is_empty() {
         screen.line("Note", Style::Warn, &cluster.reason);
     }
     if let Some(access) = details.and_then(|details| details.access.as_ref()).filter(|access| access.enabled) {
-        screen.line("Access", Style::Good, access_line(access));
+        screen.detail("Access", Style::Good, access_line(access));
     }
     match details.and_then(|details| details.state_encrypted) {
         Some(true) => {
-            screen.line(
+            screen.detail(
                 "At rest",
                 Style::Good,
                 "tasks, events and Terraform state are encrypted on the disk of each agent",
@@ -244,7 +257,7 @@ fn write_header(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<Fixe
         }
         Some(false) => {
             let text = "tasks, events and Terraform state are in plain text on the disk of each agent";
-            screen.line("At rest", Style::Plain, text);
+            screen.detail("At rest", Style::Plain, text);
         }
         None => {}
     }
@@ -272,7 +285,7 @@ fn describe_voters(cluster: &Cluster) -> String {
 }
 
 /// Renders the cluster version and any outdated agents. Empty for a single agent.
-pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
+pub(super) fn version_line(cluster: &Cluster, view: View) -> String {
     let details = cluster.details.as_ref().filter(|details| details.high_availability);
     let Some(version_info) = details.and_then(|details| details.cluster_version.as_ref()) else { return String::new() };
     let mut parts = vec![format!("cluster version {}", version_info.version)];
@@ -282,8 +295,8 @@ pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
     if !version_info.too_old.is_empty() {
         parts.push(format!("too old to lead: {}", version_info.too_old.join(", ")));
     }
-    let mut screen = StatusOutput { text: String::new(), color };
-    screen.line("Version", if parts.len() == 1 { Style::Plain } else { Style::Warn }, &parts.join("; "));
+    let mut screen = StatusOutput { text: String::new(), view };
+    screen.detail("Version", if parts.len() == 1 { Style::Plain } else { Style::Warn }, &parts.join("; "));
     screen.text
 }
 

@@ -1,14 +1,20 @@
-//! Aligned tables that fit [`WIDTH`] columns.
+//! Aligned tables.
 //!
-//! If a table is too wide, its widest column is shortened until the table fits. Shortened cells end with `…`.
+//! In a pipe, the widest column is shortened until the table fits [`WIDTH`] columns, and shortened cells end with `…`.
+//! On a terminal, nothing is shortened: see [`terminal`].
 
-use super::color::{Color, Style, clean};
+mod terminal;
 
-/// Maximum width of all output, in columns.
+use super::color::{Style, clean};
+use super::view::View;
+
+/// Maximum width of piped output, in columns.
 pub(super) const WIDTH: usize = 100;
 
 /// The separator between columns.
 const GAP: &str = "  ";
+
+const NOTE_INDENT: usize = 4;
 
 /// No column is made narrower than this.
 const COLUMN_WIDTH_MIN: usize = 6;
@@ -37,12 +43,28 @@ pub(super) fn plain(text: impl AsRef<str>) -> Cell {
     cell(Style::Plain, text)
 }
 
+/// Indented text below a row.
+#[derive(Debug)]
+struct Note {
+    content: Cell,
+    /// The maximum number of lines in a pipe, or `None` for a line that is never wrapped.
+    max_lines: Option<usize>,
+}
+
+impl Note {
+    fn render(&self, view: View) -> String {
+        let Cell { text, style } = &self.content;
+        let lines = self.max_lines.map_or_else(|| vec![text.clone()], |max| view.wrap(text, NOTE_INDENT, max));
+        view.labeled("", NOTE_INDENT, *style, &lines)
+    }
+}
+
 /// A table with a header row and optional notes below each row.
 #[derive(Debug)]
 pub(super) struct Table {
     rows: Vec<Vec<Cell>>,
-    /// Note lines, each with the index of the row that it follows.
-    notes: Vec<(usize, Cell)>,
+    /// Notes, each with the index of the row that it follows.
+    notes: Vec<(usize, Note)>,
     /// Only the last column is shortened, even if the table is then too wide.
     truncate_last_only: bool,
     /// Number of columns added by [`Self::append_column`].
@@ -78,15 +100,15 @@ impl Table {
         self.appended_columns += 1;
     }
 
-    /// Adds an indented note below the last row, wrapped and truncated to a maximum number of lines.
+    /// Adds an indented note below the last row, which a pipe limits to a maximum number of lines.
     pub(super) fn note(&mut self, style: Style, text: &str, max_lines: usize) {
-        self.lines(style, wrap(&clean(text), WIDTH - 4, max_lines));
+        self.notes.push((self.rows.len() - 1, Note { content: cell(style, text), max_lines: Some(max_lines) }));
     }
 
     /// Adds note lines that are already sanitized and wrapped.
     pub(super) fn lines(&mut self, style: Style, lines: Vec<String>) {
         for line in lines {
-            self.notes.push((self.rows.len() - 1, Cell { text: line, style }));
+            self.notes.push((self.rows.len() - 1, Note { content: Cell { text: line, style }, max_lines: None }));
         }
     }
 
@@ -95,12 +117,30 @@ impl Table {
         let mut text = String::new();
         for notes in std::mem::take(&mut self.notes).chunk_by(|previous, next| previous.0 == next.0) {
             text.extend([&self.rows[notes[0].0][0].text, ":\n"]);
-            text.extend(notes.iter().flat_map(|(_, note)| ["    ", &note.text, "\n"]));
+            text.extend(notes.iter().map(|(_, note)| note.render(View::PIPED)));
         }
         text
     }
 
-    pub(super) fn render(&self, color: Color) -> String {
+    /// Removes the columns with these headings if the view leaves out details.
+    pub(super) fn hide_details(&mut self, view: View, headings: &[&str]) {
+        while view.is_brief()
+            && let Some(column) = self.rows[0].iter().position(|it| headings.contains(&it.text.as_str()))
+        {
+            for row in &mut self.rows {
+                row.remove(column);
+            }
+        }
+    }
+
+    fn render_notes(&self, row: usize, view: View) -> String {
+        self.notes.iter().filter(|(number, _)| *number == row).map(|(_, note)| note.render(view)).collect()
+    }
+
+    pub(super) fn render(&self, view: View) -> String {
+        if view.is_terminal {
+            return terminal::render(self, view);
+        }
         let widths = self.widths();
         let mut text = String::new();
         for (number, row) in self.rows.iter().enumerate() {
@@ -109,15 +149,11 @@ impl Table {
                 let truncated = truncate(&cell.text, widths[column]);
                 let pad = if column == last { 0 } else { widths[column] - truncated.chars().count() };
                 text.push_str(if column == 0 { "" } else { GAP });
-                text.push_str(&color.apply(cell.style, &truncated));
+                text.push_str(&view.paint(cell.style, &truncated));
                 text.push_str(&" ".repeat(pad));
             }
             text.push('\n');
-            for (_, note) in self.notes.iter().filter(|(row, _)| *row == number) {
-                text.push_str("    ");
-                text.push_str(&color.apply(note.style, &note.text));
-                text.push('\n');
-            }
+            text.push_str(&self.render_notes(number, view));
         }
         text
     }
@@ -182,14 +218,12 @@ pub(super) fn yes_no(flag: bool) -> &'static str {
 mod tests {
     use super::*;
 
-    const NO_COLOR: Color = Color { enabled: false };
-
     #[test]
     fn an_appended_column_truncates_nothing() {
         let mut table = Table::new(&["A"]).truncate_last_column_only();
         table.row(vec![plain("x".repeat(WIDTH))]);
         table.append_column("B", vec![plain("needs approval")]);
-        assert!(table.render(NO_COLOR).ends_with("x  needs approval\n"));
+        assert!(table.render(View::PIPED).ends_with("x  needs approval\n"));
     }
 
     #[test]
@@ -199,14 +233,14 @@ mod tests {
         table.row(vec![plain("longer"), plain("up"), plain("x")]);
         table.note(Style::Bad, "why\nnot", 3);
         let expected = "ID      STATE    NOTE\na       suspect\nlonger  up       x\n    why not\n";
-        assert_eq!(table.render(NO_COLOR), expected);
+        assert_eq!(table.render(View::PIPED), expected);
     }
 
     #[test]
     fn the_widest_column_shrinks() {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![plain("x".repeat(300)), plain("short")]);
-        let text = table.render(NO_COLOR);
+        let text = table.render(View::PIPED);
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
         assert!(text.contains("…  short"));
     }
@@ -215,7 +249,7 @@ mod tests {
     fn color_does_not_move_columns() {
         let mut table = Table::new(&["A", "B"]);
         table.row(vec![cell(Style::Bad, "x"), plain("y")]);
-        assert_eq!(table.render(Color { enabled: true }).lines().last(), Some("\x1b[31mx\x1b[0m  y"));
+        assert_eq!(table.render(View { has_color: true, ..View::PIPED }).lines().last(), Some("\x1b[31mx\x1b[0m  y"));
     }
 
     #[test]

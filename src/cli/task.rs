@@ -8,6 +8,7 @@ mod change;
 mod create;
 mod deploy;
 mod dialogue;
+mod failure;
 mod follow;
 mod hidden;
 mod history;
@@ -32,21 +33,23 @@ use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody
 use quorate_api::endpoints::GET_CLUSTER_TASKS;
 use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
+use quorate_report::error_summary;
 use serde_json::Value;
 
 pub(super) use self::follow::fetch_task;
 use self::names::single_task_name;
 use super::address::Address;
 use super::client::Client;
-use super::color::{Color, Style, clean};
+use super::color::{Style, clean};
 use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
-use super::status::{
-    activity_cell, add_reason, format_end_time, format_run_duration, holds, status_cell, status_style, summary, sync,
-};
-use super::table::{Table, WIDTH, cell, plain, wrap, yes_no};
+use super::status::digest::{Digest, steps};
+use super::status::tasks::Column;
+use super::status::{add_reason, format_end_time, format_run_duration, holds, status_style, summary, sync};
+use super::table::{Table, WIDTH, cell, plain};
 use super::time;
+use super::view::{View, ViewArgs};
 
 /// The maximum number of lines shown per error.
 const ERROR_LINES: usize = 20;
@@ -141,6 +144,8 @@ pub(super) struct ShowArgs {
     /// Also show the task's current inputs, such as service instances and KV pairs
     #[arg(long)]
     inputs: bool,
+    #[command(flatten)]
+    view: ViewArgs,
     /// Name of the task
     #[arg(value_name = "TASK NAME")]
     names: Vec<String>,
@@ -193,10 +198,10 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
         }
         return print_stdout(&pretty(&task));
     }
-    let (now, color) = (clock::wall().fixed_offset(), Color::detect());
+    let (now, view) = (clock::wall().fixed_offset(), args.view.detect());
     let changes = inputs::fetch_run_causes(&client, name);
-    let mut text = banner(&tasks, now) + &render_task(&tasks.tasks[position], &changes, now, color);
-    text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, color)));
+    let mut text = banner(&tasks, now, view) + &render_task(&tasks.tasks[position], &changes, now, view);
+    text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, view)));
     print_stdout(&text)
 }
 
@@ -210,14 +215,16 @@ fn task_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 }
 
 /// Renders a banner if the data is stale or the cluster is paused.
-fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
+fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>, view: View) -> String {
     let pause =
         tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::describe(pause, now)));
     let lines = stale::describe_age(tasks, "no leader is reachable", now)
         .map(|age| format!("Tasks {age}"))
         .into_iter()
         .chain(pause);
-    lines.map(|line| clean(&line) + "\n\n").collect()
+    let format =
+        |line: String| if view.is_terminal { view.field("", 0, Style::Warn, &line) } else { clean(&line) + "\n" };
+    lines.map(|line| format(line) + "\n").collect()
 }
 
 /// Renders `task show`. `changes` maps run IDs to the input changes that triggered them.
@@ -225,15 +232,40 @@ fn render_task(
     task: &ClusterTaskBody,
     changes: &BTreeMap<String, Vec<String>>,
     now: DateTime<FixedOffset>,
-    color: Color,
+    view: View,
 ) -> String {
-    let mut overview = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
-    overview.row(vec![
-        plain(&task.name),
-        plain(yes_no(task.enabled)),
-        status_cell(task),
-        sync::with_sync_status(activity_cell(task, now), task),
-    ]);
+    let row = Digest::with_all_obstacles(task, now);
+    let mut text = if view.is_terminal { render_headline(&row, view) } else { render_overview(&row, view) };
+    text.push_str(&render_fields(task, now, view));
+    text.push_str(&holds(std::slice::from_ref(task), view));
+    text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, &task.name, now, view)));
+    if view.is_terminal {
+        text.extend(row.full_error().map(|error| failure::render(error, view)));
+    }
+    text.push('\n');
+    text.push_str(&render_runs(&row, changes, view));
+    if view.is_terminal {
+        text.push_str(&steps::render(&[row], view));
+    }
+    text
+}
+
+/// Opens the terminal view with the status and its reasons. The error has its own paragraph.
+fn render_headline(row: &Digest<'_>, view: View) -> String {
+    let age = row.age().map(|age| format!(" for {age}")).unwrap_or_default();
+    let detail = row.detail_without_error();
+    let status = format!("{}{age}{}{detail}", row.label(), if detail.is_empty() { "" } else { ": " });
+    view.field("Task", INDENT, Style::Plain, &row.task.name)
+        + &view.field("Status", INDENT, row.style(), &status)
+        + &view.field("Obstacle", INDENT, Style::Plain, &row.obstacle_names())
+}
+
+/// Opens the piped view with the status, the task's row and its obstacles.
+fn render_overview(row: &Digest<'_>, view: View) -> String {
+    let (task, now) = (row.task, row.now);
+    let columns = [Column::Task, Column::Enabled, Column::RunStatus, Column::ActivityAndSync];
+    let mut overview = Column::table(&columns);
+    overview.row(Column::cells(&columns, row));
     if task.sync.is_none() || sync::out_of_sync(task).is_some() {
         add_reason(&mut overview, task, now);
     }
@@ -245,8 +277,12 @@ fn render_task(
             sync::format_obstacle(&format!("obstacle: {}", obstacle.name), obstacle, WIDTH - 4, now),
         );
     }
-    let mut text = render_status(task, color) + &overview.render(color);
-    text.push('\n');
+    render_status(task, view) + &overview.render(view) + "\n"
+}
+
+/// Renders the task's settings, revision and warnings.
+fn render_fields(task: &ClusterTaskBody, now: DateTime<FixedOffset>, view: View) -> String {
+    let mut text = String::new();
     let next_run = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
     let next_retry = task.next_retry.as_deref().and_then(|text| time::parse(text, &now));
     let schedule = task.schedule.clone().map(|it| Upcoming {
@@ -262,10 +298,12 @@ fn render_task(
         ("Source", task.source.clone()),
         (
             "Revision",
-            task.revision.as_ref().map_or_else(String::new, |it| upgrade::revision_line(it, &display_time(&it.since))),
+            task.revision
+                .as_ref()
+                .map_or_else(String::new, |it| upgrade::revision_line(it, &display_time(&it.since), view)),
         ),
         ("Candidate", task.candidate.map_or_else(String::new, |it| format!("the next run validates revision {it}"))),
-        ("Versions", task.revision.as_ref().map_or_else(String::new, upgrade::versions_line)),
+        ("Versions", task.revision.as_ref().map_or_else(String::new, |it| upgrade::versions_line(it, view))),
         ("Providers", task.providers.join(", ")),
         ("Timeout", timeout_line(task)),
         ("Where", executor_line(task)),
@@ -283,43 +321,35 @@ fn render_task(
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| last_change_line(change, now))),
     ] {
-        for (number, line) in wrap(&clean(&value), WIDTH - INDENT, usize::MAX).iter().enumerate() {
-            let name = if number == 0 { name } else { "" };
-            text.extend([&format!("{name:INDENT$}"), line.as_str(), "\n"]);
+        let is_detail = match name {
+            "Timeout" | "Next run" | "Next retry" => true,
+            "Plan" => task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()),
+            "Where" => task.unplaced.is_some(),
+            _ => false,
+        };
+        if !(is_detail && view.is_brief()) {
+            text.push_str(&view.field(name, INDENT, Style::Plain, &value));
         }
         if let Some(detected) = task.drift.as_ref().and_then(|drift| drift.found.as_ref()).filter(|_| name == "Drift") {
-            text.push_str(&resources::render(&detected.resources, detected.more_resources, INDENT, color));
+            text.push_str(&resources::render(&detected.resources, detected.more_resources, INDENT, view));
         }
     }
-    text.push_str(&holds(std::slice::from_ref(task), color));
-    text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, now, color)));
-    text.push('\n');
-    text.push_str(&render_runs(task, changes, now, color));
     text
 }
 
 /// The paragraph that opens `task show`: the status, its reason, and the cause of a failure.
-fn render_status(task: &ClusterTaskBody, color: Color) -> String {
+fn render_status(task: &ClusterTaskBody, view: View) -> String {
     let Some(StatusSummary { status, reason, error }) = &task.summary else { return String::new() };
-    let mut text = String::new();
-    for (label, value) in
-        [("Status", format!("{}: {reason}", status.label())), ("Error", error.clone().unwrap_or_default())]
-    {
-        for (number, line) in wrap(&clean(&value), WIDTH - INDENT, usize::MAX).iter().enumerate() {
-            let label = if number == 0 { label } else { "" };
-            text.extend([&format!("{label:INDENT$}"), &color.apply(summary::style(*status), line), "\n"]);
-        }
-    }
-    text + "\n"
+    let field = |label, value: &str| view.field(label, INDENT, summary::style(*status), value);
+    field("Status", &format!("{}: {reason}", status.label()))
+        + &field("Error", error.as_deref().unwrap_or_default())
+        + "\n"
 }
 
 /// Renders a task's recent runs, each with its causes and error.
-fn render_runs(
-    task: &ClusterTaskBody,
-    changes: &BTreeMap<String, Vec<String>>,
-    now: DateTime<FixedOffset>,
-    color: Color,
-) -> String {
+fn render_runs(row: &Digest<'_>, changes: &BTreeMap<String, Vec<String>>, view: View) -> String {
+    let (task, now) = (row.task, row.now);
+    let mut error_above = row.full_error();
     if task.events.is_empty() {
         return "No run has finished yet.\n".to_owned();
     }
@@ -334,22 +364,32 @@ fn render_runs(
             "interrupted" => (Style::Warn, "interrupted"),
             _ => (status_style("errored"), "failure"),
         };
+        let is_repeated = view.is_terminal
+            && error_above
+                .zip(run.error.as_deref())
+                .is_some_and(|(above, error)| error_summary::same_cause(above, error));
+        let outcome = cell(style, outcome);
         runs.row(vec![
             plain(&run.id),
             plain(format_end_time(run, now)),
             plain(format_run_duration(run, now)),
             plain(&run.trigger),
             plain(run.epoch.to_string()),
-            cell(style, outcome),
+            if is_repeated && !row.is_output_hidden() { outcome.with_remark("error above") } else { outcome },
         ]);
         if let Some(requester) = &run.asked_by {
             runs.note(Style::Dim, &format!("requested by {requester}"), 1);
         }
-        if let Some(agent) = &run.agent {
+        if let Some(agent) = run.agent.as_ref().filter(|_| !view.is_brief()) {
             let code = run.exit_code.map_or_else(String::new, |code| format!(", exit code {code}"));
             runs.note(Style::Dim, &format!("executed by {agent}{code}"), 1);
         }
         let revision = match (run.revision_number, &run.revision) {
+            (number, _) if view.is_brief() => {
+                let has_changed = task.events.iter().any(|other| other.revision_number != number)
+                    || task.revision.as_ref().is_some_and(|current| Some(current.number) != number);
+                number.filter(|_| has_changed).map(|number| number.to_string())
+            }
             (Some(number), Some(id)) => Some(format!("{number} ({id})")),
             (Some(number), None) => Some(number.to_string()),
             (None, id) => id.clone(),
@@ -363,7 +403,13 @@ fn render_runs(
         if let Some(changes) = run.changes.as_ref().filter(|it| !it.resources.is_empty() || it.more_resources > 0) {
             runs.note(Style::Dim, &format!("resources: {}", changes.summary.text), 1);
         }
-        if let Some(error) = &run.error {
+        let Some(error) = run.error.as_deref().filter(|_| !is_repeated) else { continue };
+        if view.is_terminal {
+            let is_hold = task.holds.iter().any(|hold| hold.held && error.contains(&hold.text));
+            let cause = if is_hold { "the task is held".to_owned() } else { error_summary::summarize(error) };
+            runs.note(style, &cause, ERROR_LINES);
+            error_above = Some(error);
+        } else {
             // A long error may be truncated before its cause.
             if let Some(cause) = run.error_summary.as_ref().filter(|_| error.contains('\n')) {
                 runs.note(style, &format!("cause: {cause}"), ERROR_LINES);
@@ -371,7 +417,11 @@ fn render_runs(
             runs.note(style, error, ERROR_LINES);
         }
     }
-    runs.render(color)
+    if view.is_brief() {
+        runs.append_column("AGENT", task.events.iter().map(|run| plain(run.agent.as_deref().unwrap_or("-"))).collect());
+    }
+    runs.hide_details(view, &["RUN", "EPOCH"]);
+    runs.render(view)
 }
 
 /// For delegated runs, describes the task's current or last executor and why the task is waiting.
@@ -429,8 +479,6 @@ mod tests {
     use super::list::list_table;
     use super::*;
 
-    const NO_COLOR: Color = Color { enabled: false };
-
     #[test]
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
@@ -441,7 +489,7 @@ db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
 new   no       unknown     never                 disabled                ./new
 dns   yes      unknown     never                 running for 12s         ./dns
 ";
-        assert_eq!(list_table(&sample_tasks().tasks, now).render(NO_COLOR), expected);
+        assert_eq!(list_table(&sample_tasks().tasks, now).render(View::PIPED), expected);
     }
 
     #[test]
@@ -460,11 +508,13 @@ db    yes      errored     04:01:13 (2m0s ago)   -       waits                  
 new   no       unknown     never                 -       disabled                ./new
 dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
-        assert_eq!(list_table(&tasks, now).render(NO_COLOR), expected);
-        assert!(render_task(&tasks[0], &BTreeMap::new(), now, NO_COLOR).contains("\nWhere      cts-02 ran it last\n"));
-        assert!(render_task(&tasks[3], &BTreeMap::new(), now, NO_COLOR).contains("\nWhere      cts-01\n"));
+        assert_eq!(list_table(&tasks, now).render(View::PIPED), expected);
+        assert!(
+            render_task(&tasks[0], &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-02 ran it last\n")
+        );
+        assert!(render_task(&tasks[3], &BTreeMap::new(), now, View::PIPED).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());
-        let text = render_task(&tasks[1], &BTreeMap::new(), now, NO_COLOR);
+        let text = render_task(&tasks[1], &BTreeMap::new(), now, View::PIPED);
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(&format!("Where {reason}; cts-03 ran it last Next run")), "{text}");
     }
@@ -485,7 +535,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
             &task,
             &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
             now,
-            NO_COLOR,
+            View::PIPED,
         );
         assert!(text.contains(&format!("\nChanged    disabled by {requester}, 04:02:00\n")), "{text}");
         assert!(
@@ -503,7 +553,7 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         let task =
             ClusterTaskBody { schedule: serde_json::from_value(schedule).unwrap(), ..sample_tasks().tasks.remove(1) };
-        let text = render_task(&task, &BTreeMap::new(), sample().1, NO_COLOR);
+        let text = render_task(&task, &BTreeMap::new(), sample().1, View::PIPED);
         let expected =
             "Schedule   @daily in Asia/Tokyo (local time)\nTimes      2026-11-24 00:00:00+09:00\nWarning    odd\n";
         assert!(text.contains(expected), "{text}");
@@ -525,7 +575,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
 8f0c  04:01:13 (2m0s ago)  1m12s  take-over  7      failure
     exit status 1 [31mcannot reach the firewall
 ";
-        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, NO_COLOR), expected);
+        assert_eq!(render_task(&sample_tasks().tasks[1], &BTreeMap::new(), now, View::PIPED), expected);
     }
 
     #[test]
@@ -549,7 +599,7 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
     fn a_stale_response_does_not_imply_that_there_is_no_leader() {
         let since = "2026-11-23T04:02:00Z";
         let tasks = ClusterTasksBody { stale_since: Some(since.to_owned()), ..sample_tasks() };
-        let text = banner(&tasks, DateTime::parse_from_rfc3339(since).unwrap());
+        let text = banner(&tasks, DateTime::parse_from_rfc3339(since).unwrap(), View::PIPED);
         assert!(text.contains("no leader is reachable"), "{text}");
     }
 }

@@ -35,6 +35,21 @@ pub(super) fn format_duration(delta: TimeDelta) -> String {
     }
 }
 
+/// Formats a duration with one unit, such as `90s` or `2h`.
+pub(super) fn format_rough(delta: TimeDelta) -> String {
+    match delta.num_seconds().max(0) {
+        seconds @ 0..120 => format!("{seconds}s"),
+        120..7200 => format!("{}m", delta.num_minutes()),
+        7200..172_800 => format!("{}h", delta.num_hours()),
+        _ => format!("{}d", delta.num_days()),
+    }
+}
+
+/// Formats the time since an RFC 3339 timestamp with one unit.
+pub(super) fn format_age(timestamp: Option<&str>, now: DateTime<FixedOffset>) -> Option<String> {
+    Some(format_rough(now - parse(timestamp?, &now)?))
+}
+
 /// A short duration, with tenths of a second if useful.
 pub(super) fn format_elapsed(delta: TimeDelta) -> String {
     let millis = delta.num_milliseconds().max(0);

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
-use super::color::{Color, Style, clean, clean_lines};
+use super::color::{Style, clean, clean_lines};
 use super::env::Environment;
 use super::exit::Exit;
 use super::list_args::ListArgs;
@@ -26,6 +26,7 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::time::in_hours;
+use super::view::View;
 
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
@@ -231,7 +232,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let tokens: Tokens = client.deserialize(&value)?;
-    print_stdout(&render_list(&tokens.tokens, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_list(&tokens.tokens, clock::wall().fixed_offset(), View::detect()))
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
@@ -272,7 +273,7 @@ fn format_last_used(text: Option<&String>, now: DateTime<FixedOffset>) -> String
     timestamp.map_or_else(|| "never".to_owned(), |timestamp| timestamp.format("%Y-%m-%d %Hh").to_string())
 }
 
-fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, view: View) -> String {
     if tokens.is_empty() {
         return "there are no tokens: `quorate token bootstrap` on an agent's host creates the first one\n".to_owned();
     }
@@ -288,7 +289,7 @@ fn render_list(tokens: &[TokenBody], now: DateTime<FixedOffset>, color: Color) -
             plain(&token.description),
         ]);
     }
-    table.render(color)
+    table.render(view)
 }
 
 fn render_fields(pairs: &[(&str, String)]) -> String {
@@ -352,13 +353,13 @@ mod tests {
     fn the_list_is_a_table() {
         let (_, now) = sample();
         let other = TokenBody { tasks: vec![], expires: None, last_used: None, ..token("0a0a0a0a0a0a", "admin") };
-        let text = render_list(&[other, token("1f2e3d4c5b6a", "operate")], now, Color { enabled: false });
+        let text = render_list(&[other, token("1f2e3d4c5b6a", "operate")], now, View::PIPED);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "ACCESSOR      ROLE     TASKS  EXPIRES              LAST USED       DESCRIPTION");
         assert!(lines[1].starts_with("0a0a0a0a0a0a  admin    all    never "), "{text}");
         assert!(lines[2].starts_with("1f2e3d4c5b6a  operate  web-*  2027-02-20 "), "{text}");
         assert!(lines[2].ends_with("deploys the edge"), "{text}");
-        assert!(render_list(&[], now, Color { enabled: false }).contains("quorate token bootstrap"));
+        assert!(render_list(&[], now, View::PIPED).contains("quorate token bootstrap"));
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod init;
 mod local;
 mod task_keys;
 mod task_status;
+mod terminal;
 mod usage;
 
 #[test]

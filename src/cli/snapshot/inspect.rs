@@ -17,10 +17,11 @@ use quorate_store::snapshot::{Header, Source};
 use serde::Serialize;
 
 use super::file::{self, VerifiedSnapshot};
-use crate::cli::color::{Color, clean};
+use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stdout, print_stdout_bytes};
 use crate::cli::state::format_size;
 use crate::cli::table::{Table, plain};
+use crate::cli::view::View;
 
 /// Flags of `snapshot inspect`.
 #[derive(Debug, Args)]
@@ -79,7 +80,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&serde_json::json!(report)));
     }
     super::warn(&report.warnings);
-    print_stdout(&render(&report, Color::detect()))
+    print_stdout(&render(&report, View::detect()))
 }
 
 /// Loads the key files. Each key may be an `at_rest` key or a gossip encryption key.
@@ -155,7 +156,7 @@ fn state_text(snapshot: &File, task: &str, keys: &Keys) -> Result<Vec<u8>, Strin
         .map_err(|error| format!("the state of '{task}' cannot be read: {error}"))
 }
 
-fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Color) -> String {
+fn render(Report { header, size: bytes, tasks, states, .. }: &Report, view: View) -> String {
     let source = match header.source {
         Source::Leader => "the leader",
         Source::Stale => "the copy of",
@@ -199,5 +200,5 @@ fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Col
             state_cell(|state| state.versions.map(|versions| versions.to_string())),
         ]);
     }
-    format!("{text}\n{}", table.render(color))
+    format!("{text}\n{}", table.render(view))
 }

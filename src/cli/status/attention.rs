@@ -4,9 +4,10 @@ use chrono::{DateTime, FixedOffset};
 use quorate_api::attention::format_names;
 use quorate_api::bodies::{ClusterTaskBody, ProblemBody, Severity, SummaryStatus};
 
-use super::super::color::{Color, Style, clean};
-use super::super::table::{WIDTH, wrap};
+use super::super::color::{Style, clean};
+use super::super::table::WIDTH;
 use super::super::time;
+use super::super::view::View;
 use super::{INDENT, StatusOutput, summary, sync};
 
 const TEXT_WIDTH: usize = WIDTH - INDENT;
@@ -30,34 +31,48 @@ pub(super) fn render(
     tasks: &[ClusterTaskBody],
     section: Section,
     now: DateTime<FixedOffset>,
-    color: Color,
+    view: View,
 ) -> String {
     // Start no new paragraph after this many lines, so that the cluster summary stays on screen.
     let (lines_max, overflow_hint) = match section {
         Section::Tasks => (10, "run `quorate task list`, then `quorate task show NAME` for details"),
         _ => (24, "`quorate status -json` lists all problems"),
     };
-    let mut screen = StatusOutput { text: String::new(), color };
+    let mut screen = StatusOutput { text: String::new(), view };
     let mut omitted = 0;
     for group in problems.chunk_by(|previous, next| previous.group == next.group) {
-        let (group_section, label) = section_and_label(&group[0]);
-        if group_section != section {
+        if section_and_label(&group[0]).0 != section {
             continue;
         }
-        if screen.text.lines().count() >= lines_max {
+        if screen.text.lines().count() >= lines_max && !is_approval(&group[0]) {
             omitted += group.len();
             continue;
         }
         if section == Section::Tasks {
             screen.text.push('\n');
         }
-        let style = if group[0].severity == Severity::Critical { Style::Bad } else { Style::Warn };
-        screen.lines(label, style, &paragraph(&group[0], &group[1..], tasks, now));
+        write_group(&mut screen, group, tasks, now);
     }
     if omitted > 0 {
         screen.line("More", Style::Bad, &format!("{omitted} more not shown: {overflow_hint}"));
     }
     screen.text
+}
+
+/// Whether a plan is waiting for approval, which no line limit may hide.
+pub(super) fn is_approval(problem: &ProblemBody) -> bool {
+    problem.kind == "not-applied" || problem.obstacle.as_ref().is_some_and(|it| it.name == "approval")
+}
+
+/// Writes one paragraph for problems that differ only in their subject.
+pub(super) fn write_group(
+    screen: &mut StatusOutput,
+    group: &[ProblemBody],
+    tasks: &[ClusterTaskBody],
+    now: DateTime<FixedOffset>,
+) {
+    let style = if group[0].severity == Severity::Critical { Style::Bad } else { Style::Warn };
+    screen.lines(section_and_label(&group[0]).1, style, &paragraph(&group[0], &group[1..], tasks, now, screen.view));
 }
 
 /// Returns the section and label for a problem.
@@ -102,8 +117,9 @@ fn paragraph(
     similar_problems: &[ProblemBody],
     tasks: &[ClusterTaskBody],
     now: DateTime<FixedOffset>,
+    view: View,
 ) -> Vec<String> {
-    let wrap_text = |text: String, lines_max| wrap(&clean(&text), TEXT_WIDTH, lines_max);
+    let wrap_text = |text: String, lines_max| view.wrap(&text, INDENT, lines_max);
     let name = &problem.subject.name;
     let task = tasks.iter().find(|task| problem.kind == "behind" && task.name == *name);
     let mut lines = match &problem.obstacle {

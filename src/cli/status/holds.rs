@@ -2,12 +2,13 @@
 
 use quorate_api::bodies::ClusterTaskBody;
 
-use super::super::color::{Color, Style, clean};
-use super::{INDENT, StatusOutput};
+use super::super::color::{Style, clean};
+use super::super::view::View;
+use super::StatusOutput;
 
 /// Renders one paragraph per hold. The command gets its own unwrapped line so that it can be copied.
-pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {
-    let mut screen = StatusOutput { text: String::new(), color };
+pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], view: View) -> String {
+    let mut screen = StatusOutput { text: String::new(), view };
     for task in tasks {
         // The reason why a task is out of sync has its own paragraph.
         let sync_reason = super::sync::reason(task).map_or("", |reason| &reason.text);
@@ -15,7 +16,7 @@ pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {
             let (label, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
             screen.text.push('\n');
             screen.line(label, style, &format!("task {}: {}. Then run:", task.name, hold.text));
-            screen.text.extend([" ".repeat(INDENT).as_str(), &clean(&hold.command), "\n"]);
+            screen.lines("", Style::Plain, &[clean(&hold.command)]);
         }
     }
     screen.text

@@ -45,7 +45,7 @@ pub(super) fn counts(tasks: &[ClusterTaskBody]) -> Option<(Style, String)> {
     Some((style(*by_status.keys().next()?), counts.join(", ")))
 }
 
-fn format_count(status: SummaryStatus, names: &[&str]) -> String {
+pub(super) fn format_count(status: SummaryStatus, names: &[&str]) -> String {
     let count = names.len();
     let label = if status == SummaryStatus::NeedsApproval && count > 1 { "need approval" } else { status.label() };
     if status.needs_attention() && count <= NAMES_MAX {

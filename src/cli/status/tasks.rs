@@ -1,12 +1,16 @@
 //! Renders each task's current activity and last run.
 
+use std::collections::BTreeMap;
+
 use chrono::{DateTime, FixedOffset};
 use quorate_api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, ProblemBody, Progress};
 use quorate_core::task::Trigger;
 
 use super::super::color::Style;
-use super::super::table::{Cell, Table, WIDTH, cell, plain};
+use super::super::table::{Cell, Table, WIDTH, cell, plain, yes_no};
 use super::super::time;
+use super::super::view::View;
+use super::digest::Digest;
 use super::{summary, sync};
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
@@ -15,22 +19,104 @@ const WAIT_REASON_CHARS_MAX: usize = 26;
 /// The maximum number of waiting tasks to explain individually. Above this, the summary line counts their reasons.
 const REASONS_MAX: usize = 4;
 
-/// Builds the task table. A waiting task's reason appears below its row, unless `problems` already covers it.
+/// A column of a task table. Each command and view selects its own from the same row.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli) enum Column {
+    Task,
+    Status,
+    Since,
+    Detail,
+    Enabled,
+    /// The status as CTS defines it.
+    RunStatus,
+    LastRun,
+    Took,
+    Trigger,
+    Where,
+    Activity,
+    ActivityAndSync,
+    /// Like `ActivityAndSync`, but a task without an executor always "waits".
+    PlacementAndSync,
+    Source,
+}
+
+impl Column {
+    pub(in crate::cli) fn table(columns: &[Self]) -> Table {
+        Table::new(&columns.iter().map(|column| column.heading()).collect::<Vec<_>>())
+    }
+
+    pub(in crate::cli) fn cells(columns: &[Self], row: &Digest<'_>) -> Vec<Cell> {
+        columns.iter().map(|column| column.cell(row)).collect()
+    }
+
+    fn heading(self) -> &'static str {
+        match self {
+            Self::Task => "TASK",
+            Self::Status | Self::RunStatus => "STATUS",
+            Self::Since => "SINCE",
+            Self::Detail => "DETAIL",
+            Self::Enabled => "ENABLED",
+            Self::LastRun => "LAST RUN",
+            Self::Took => "TOOK",
+            Self::Trigger => "TRIGGER",
+            Self::Where => "WHERE",
+            Self::Activity | Self::ActivityAndSync | Self::PlacementAndSync => "NOW",
+            Self::Source => "SOURCE",
+        }
+    }
+
+    fn cell(self, row: &Digest<'_>) -> Cell {
+        let (task, now) = (row.task, row.now);
+        let last_run = task.events.first();
+        match self {
+            Self::Task => plain(&task.name),
+            Self::Status => cell(row.style(), row.label()),
+            Self::Since => plain(row.age().unwrap_or_default()),
+            Self::Detail => plain(row.detail()),
+            Self::Enabled => plain(yes_no(task.enabled)),
+            Self::RunStatus => status_cell(task),
+            Self::LastRun => plain(last_run.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
+            Self::Took => plain(last_run.map_or_else(String::new, |run| format_run_duration(run, now))),
+            Self::Trigger => plain(last_run.map_or("", |run| &run.trigger)),
+            Self::Where => plain(task.agent.as_deref().unwrap_or("-")),
+            Self::Activity => activity_cell(task, now),
+            Self::PlacementAndSync if task.unplaced.is_some() => {
+                sync::with_sync_status(cell(Style::Warn, "waits"), task)
+            }
+            Self::ActivityAndSync | Self::PlacementAndSync => sync::with_sync_status(activity_cell(task, now), task),
+            Self::Source => plain(&task.source),
+        }
+    }
+}
+
+/// Builds the task table of a terminal. A cause that several tasks share is spelled out for the first one.
+pub(in crate::cli) fn terminal_table(rows: &[Digest<'_>], verbose_columns: &[Column], view: View) -> Table {
+    let mut columns = vec![Column::Task, Column::Status];
+    columns.extend(rows.iter().any(|row| row.age().is_some()).then_some(Column::Since));
+    columns.extend(rows.iter().any(|row| row.task.agent.is_some()).then_some(Column::Where));
+    columns.extend(verbose_columns.iter().filter(|_| view.is_verbose));
+    columns.extend(rows.iter().any(|row| !row.detail().is_empty()).then_some(Column::Detail));
+    let mut table = Column::table(&columns);
+    let mut first_by_cause = BTreeMap::new();
+    for row in rows {
+        let first = *first_by_cause.entry(row.cause()).or_insert(&row.task.name);
+        table.row(Column::cells(&columns, &row.referring_to(first)));
+        if !row.similar.is_empty() {
+            table.note(row.style(), &format!("Also affects {}", row.similar_names()), usize::MAX);
+        }
+    }
+    table
+}
+
+/// Builds the piped task table of `status`. A waiting task's reason appears below its row, unless `problems` already covers it.
 pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Table {
-    let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
+    let columns = [Column::Task, Column::RunStatus, Column::LastRun, Column::Took, Column::Trigger, Column::Activity];
+    let mut table = Column::table(&columns);
     let is_explained =
         |task: &ClusterTaskBody| problems.iter().any(|it| it.kind == "behind" && it.subject.name == task.name);
     let waiting_count = tasks.iter().filter(|task| sync::out_of_sync(task).is_some() && !is_explained(task)).count();
     for task in tasks {
-        let last_run = task.events.first();
-        table.row(vec![
-            plain(&task.name),
-            status_cell(task),
-            plain(last_run.map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            plain(last_run.map_or_else(String::new, |run| format_run_duration(run, now))),
-            plain(last_run.map_or("", |run| &run.trigger)),
-            activity_cell(task, now),
-        ]);
+        table.row(Column::cells(&columns, &Digest::new(task, now)));
         if waiting_count <= REASONS_MAX && !is_explained(task) {
             add_reason(&mut table, task, now);
         }
@@ -58,7 +144,7 @@ fn long_wait_reason(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Optio
 }
 
 /// Renders the `STATUS` cell. Distinguishes plan-only and destroy runs, which the API also reports as `successful`.
-pub(in crate::cli) fn status_cell(task: &ClusterTaskBody) -> Cell {
+fn status_cell(task: &ClusterTaskBody) -> Cell {
     let latest_run =
         task.events.iter().find(|run| run.outcome != "interrupted").filter(|_| task.status == "successful");
     let is_rejected = task.plan.as_ref().and_then(|plan| plan.decision.as_ref()).is_some_and(|it| !it.approved);
@@ -108,7 +194,7 @@ fn wait_reason(activity: &Activity, now: DateTime<FixedOffset>) -> String {
 }
 
 /// Formats a run's progress, with a leading comma.
-fn format_progress(progress: &Progress) -> String {
+pub(super) fn format_progress(progress: &Progress) -> String {
     match progress {
         Progress { step, total: 0, .. } => format!(", {step}"),
         Progress { done, total, .. } => format!(", {done} of {total} changes made"),
@@ -116,7 +202,7 @@ fn format_progress(progress: &Progress) -> String {
 }
 
 /// The current activity of a task as text.
-pub(in crate::cli) fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
+fn activity_cell(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Cell {
     let parse_time = |text: &Option<String>| text.as_deref().and_then(|text| time::parse(text, &now));
     let time_until =
         |text: &Option<String>| parse_time(text).map_or_else(|| "?".to_owned(), |at| time::format_duration(at - now));

@@ -8,18 +8,17 @@ use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
 
-const NO_COLOR: Color = Color { enabled: false };
-
 /// Renders the status output, with the problems that an agent would derive from these responses.
-fn render(
+pub(super) fn render(
     cluster: &Cluster,
     tasks: &Result<ClusterTasksBody, String>,
     now: DateTime<FixedOffset>,
-    color: Color,
+    view: View,
 ) -> String {
     let tasks = tasks.as_ref().map_err(String::as_str);
     let problems = problems(AttentionInputs { cluster, tasks, states: Ok(&[]), definitions: &[] }, now.to_utc());
-    super::render(cluster, tasks.ok(), &problems, now, color)
+    let render = if view.is_terminal { terminal::render } else { super::render };
+    render(cluster, tasks.ok(), &problems, now, view)
 }
 
 #[test]
@@ -40,7 +39,7 @@ fn an_unreadable_consul_is_reported() {
         faults,
     };
     let screen =
-        |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, NO_COLOR);
+        |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, View::PIPED);
     let away = screen(consul(vec![fault(&["service \"web\"", "key \"a\""])], 0));
     assert!(
         away.contains("Consul at localhost:8500: 2 of 3 queries failed, retrying") && away.contains("(for 1h59m)"),
@@ -74,7 +73,7 @@ db    errored     04:01:13 (2m0s ago)   1m12s  take-over  tries again in 7s
 new   unknown     never                                   disabled
 dns   unknown     never                                   running for 12s
 ";
-    assert_eq!(render(&cluster, &Ok(sample_tasks()), now, NO_COLOR), expected);
+    assert_eq!(render(&cluster, &Ok(sample_tasks()), now, View::PIPED), expected);
 }
 
 #[test]
@@ -84,7 +83,7 @@ fn an_error_before_the_last_run_is_not_shown() {
     let failed = tasks.tasks[1].events[0].clone();
     tasks.tasks[0].events.push(failed);
     tasks.tasks.truncate(1);
-    let text = render(&cluster, &Ok(tasks), now, NO_COLOR);
+    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
     assert!(text.contains("\nweb   successful  04:00:02") && !text.contains("error"), "{text}");
 }
 
@@ -92,7 +91,7 @@ fn an_error_before_the_last_run_is_not_shown() {
 fn configured_tasks_deleted_at_runtime_are_listed() {
     let (cluster, now) = sample();
     let deleted = vec!["dns".to_owned(), "fw".to_owned()];
-    let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { deleted, ..sample_tasks() }), now, View::PIPED);
     assert!(
         text.contains(
             "\nDeleted  dns, fw: in the leader's configuration, but deleted at runtime; `quorate task create"
@@ -106,7 +105,7 @@ fn the_command_for_an_unsaved_state_can_be_copied() {
     let command = format!("quorate state push fw /w/{}/errored.tfstate", "d".repeat(200));
     let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
     let problem = ProblemBody::critical("state-not-saved", Subject::state("fw"), said).with_command(&command);
-    let text = attention::render(&[problem], &[], Section::Notes, sample().1, NO_COLOR);
+    let text = attention::render(&[problem], &[], Section::Notes, sample().1, View::PIPED);
     let expected = format!("State    {said}\n");
     assert_eq!(text, format!("{expected}         {command}\n"));
 }
@@ -120,7 +119,7 @@ fn executor_load_is_shown_when_members_execute_runs() {
     tasks.tasks[0].activity.state = "waiting".to_owned();
     tasks.tasks[0].activity.why = Some(why.to_owned());
     tasks.tasks[0].activity.until = None;
-    let text = render(&cluster, &Ok(tasks), now, NO_COLOR);
+    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
     let expected = "\
 MEMBER  STATE  FOR    VOTER  RUNS         API ADDRESS    VERSION
 cts-01  alive  3m12s  yes    3/8          10.0.0.1:8558  0.1.0    leader
@@ -137,7 +136,7 @@ fn witnesses_are_labeled_in_the_status_output() {
     for member in &mut cluster.members[1..] {
         member.role = "witness".to_owned();
     }
-    let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOR);
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
     assert!(text.contains("10.0.0.2:8558  0.1.0    witness, this agent\n"), "{text}");
     assert!(text.contains("10.0.0.3:8558  0.1.0    witness\n"), "{text}");
 }
@@ -164,7 +163,7 @@ cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
 
 Tasks    unknown: no agent leads at the moment
 ";
-    assert_eq!(render(&cluster, &tasks, now, NO_COLOR), expected);
+    assert_eq!(render(&cluster, &tasks, now, View::PIPED), expected);
 }
 
 #[test]
@@ -177,7 +176,7 @@ fn cached_task_status_is_shown_when_there_is_no_leader() {
         stale_since: Some("2026-11-23T04:02:00Z".to_owned()),
         ..sample_tasks()
     };
-    let text = render(&cluster, &Ok(stale), now, NO_COLOR);
+    let text = render(&cluster, &Ok(stale), now, View::PIPED);
     let line = "\nTasks    cached on cts-02 at 04:02:00 (1m13s ago): there is no leader, so no tasks run\nTASK ";
     assert!(text.contains(line) && text.contains("\nweb   successful"), "{text}");
 }
@@ -195,7 +194,7 @@ fn a_long_wait_reason_is_printed_below_its_task() {
         task.activity.until = None;
     }
     tasks.tasks[1].activity.until = Some((now + chrono::TimeDelta::seconds(3)).to_rfc3339());
-    let text = render(&cluster, &Ok(tasks), now, NO_COLOR);
+    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
     assert!(text.contains("waits for the next leader\n"), "{text}");
     assert!(text.contains("  waits\n    waits for the interrupted run of cts-01 (epoch 6), 3s left\n"), "{text}");
 }
@@ -211,7 +210,7 @@ fn bootstrapping_is_not_shown_as_quorum_loss_and_its_reason_appears_once() {
         details.not_ready = Some(cluster.reason.clone());
     }
     let tasks = Err(format!("no agent leads at the moment: {}", cluster.reason));
-    let text = render(&cluster, &tasks, now, NO_COLOR);
+    let text = render(&cluster, &tasks, now, View::PIPED);
     assert!(text.contains("\nQuorum   not yet: a new cluster needs 3 agents\n"), "{text}");
     assert_eq!(text.matches("the seed a:1").count(), 1, "{text}");
 }
@@ -223,7 +222,7 @@ fn single_agent_mode_and_alive_leadership_mode_are_shown() {
         details.high_availability = false;
     }
     cluster.quorum.mode = "alive".to_owned();
-    let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOR);
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
     assert!(text.starts_with("Cluster  none: cts-02 is a single agent\n"), "{text}");
     assert!(text.contains("Quorum   not needed (leadership = \"alive\"): a network partition"), "{text}");
 }
@@ -243,7 +242,7 @@ fn the_output_fits_with_names_of_any_length() {
             run.error = run.error.as_ref().map(|_| "e".repeat(5000));
         }
     }
-    let text = render(&cluster, &Ok(tasks), now, NO_COLOR);
+    let text = render(&cluster, &Ok(tasks), now, View::PIPED);
     assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
 }
 
@@ -253,7 +252,7 @@ fn access_control_is_shown_when_it_is_on() {
     let mut line = |enabled: bool, anonymous: &str| {
         let access = AccessBody { enabled, anonymous: anonymous.to_owned(), insecure: false };
         cluster.details.as_mut().unwrap().access = Some(access);
-        let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOR);
+        let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
         text.lines().find_map(|line| line.strip_prefix("Access   ").map(str::to_owned))
     };
     assert_eq!(line(false, "write"), None);
@@ -268,7 +267,7 @@ fn the_consul_witness_is_shown_with_its_current_state() {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let witness = WitnessBody { names, alone: false, error: error.map(str::to_owned) };
         cluster.details.as_mut().unwrap().witness = Some(witness);
-        let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOR);
+        let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
         text.lines().find(|line| line.starts_with("Witness")).unwrap().to_owned()
     };
     assert_eq!(shown(&["a1", "a2"], None), "Witness  in Consul: lists a1 and a2; each can continue without the other");
@@ -280,7 +279,7 @@ fn the_consul_witness_is_shown_with_its_current_state() {
 }
 
 /// Returns a task that has been out of sync since 04:00:00.
-fn behind(name: &str, reason: &Value) -> quorate_api::bodies::ClusterTaskBody {
+pub(super) fn behind(name: &str, reason: &Value) -> quorate_api::bodies::ClusterTaskBody {
     let mut task = sample_tasks().tasks.remove(0);
     let needs_person = reason["ends"] == "by-person";
     let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});
@@ -288,7 +287,7 @@ fn behind(name: &str, reason: &Value) -> quorate_api::bodies::ClusterTaskBody {
     task
 }
 
-fn guard(text: &str, command: &str) -> Value {
+pub(super) fn guard(text: &str, command: &str) -> Value {
     json!({"name": "guard", "text": text, "ends": "by-person", "command": command, "chosen": false})
 }
 
@@ -299,7 +298,7 @@ fn obstacle_text_is_untruncated_and_ends_with_a_command_or_resume_time() {
     let retry =
         json!({"name": "retry", "text": "it follows", "ends": "at", "until": "2026-11-23T04:03:20Z", "chosen": false});
     let tasks = vec![behind("fw", &retry), behind("lb", &guard(&"§".repeat(2000), &command))];
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
     let top = "Tasks    0 of 2 in sync, 2 behind (1 guard, 1 retry)\n\n\
                Behind   lb has been behind since 04:00:00, for 3m13s (guard):\n";
     assert!(text.starts_with(top) && text.contains(&format!("To continue, run: {command}\n")), "{text}");
@@ -312,7 +311,7 @@ fn a_problem_starts_with_the_status_of_its_task() {
     let (cluster, now) = sample();
     let mut task = behind("lb", &guard("too few", "quorate task run lb"));
     task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "too few"})).unwrap();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
     assert!(text.contains("Behind   lb is blocked, behind since 04:00:00"), "{text}");
     assert!(!text.contains("Blocked:"), "{text}");
 }
@@ -323,7 +322,7 @@ fn a_blocked_task_shows_the_cause_when_another_obstacle_comes_first() {
     for (name, ends) in [("earlier-task", "by-itself"), ("failed", "by-person")] {
         let mut task = behind("lb", &json!({"name": name, "text": "other", "ends": ends, "chosen": false}));
         task.summary = serde_json::from_value(json!({"status": "blocked", "reason": "Consul is down"})).unwrap();
-        let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
+        let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
         assert_eq!(text.matches("Blocked: Consul is down\n").count(), 1, "{text}");
     }
 }
@@ -334,7 +333,7 @@ fn a_disabled_task_is_not_counted_as_in_sync() {
     let mut task = behind("lb", &Value::Null);
     "in-sync".clone_into(&mut task.sync.as_mut().unwrap().state);
     task.summary = serde_json::from_value(json!({"status": "disabled", "reason": "disabled"})).unwrap();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks: vec![task], ..sample_tasks() }), now, View::PIPED);
     assert!(text.contains("1 disabled") && text.contains("0 of 1 in sync"), "{text}");
 }
 
@@ -342,7 +341,7 @@ fn a_disabled_task_is_not_counted_as_in_sync() {
 fn two_hundred_different_problems_stay_on_one_screen() {
     let (cluster, now) = sample();
     let tasks = (0..200).map(|it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), "c"))).collect();
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
     assert!(text.lines().count() <= 30 && text.contains("196 more not shown"), "{text}");
 }
 
@@ -359,7 +358,7 @@ fn grouped_tasks_show_their_own_resume_time() {
         task.sync.as_mut().unwrap().overdue = true;
         tasks.push(task);
     }
-    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOR);
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, View::PIPED);
     assert!(text.contains("Also affects t2, t3 (resumes at 04:09:00)\n"), "{text}");
     assert!(text.contains("To continue, run: quorate task run t0\n"), "{text}");
 }
@@ -373,6 +372,6 @@ fn an_ineligible_agent_is_not_shown_as_ready() {
         "cts-02": {"health_score": 0, "standby": standby, "cannot_work": {"consul": "connection refused"}},
     });
     cluster.details.as_mut().unwrap().vitals = serde_json::from_value(vitals).unwrap();
-    let text = render(&cluster, &Ok(sample_tasks()), now, NO_COLOR);
+    let text = render(&cluster, &Ok(sample_tasks()), now, View::PIPED);
     assert!(text.contains("cts-02: 4 of 4 prepared, but cannot run tasks; cts-01: ready for 4 of 4 tasks"), "{text}");
 }

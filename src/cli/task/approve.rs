@@ -6,10 +6,11 @@ use quorate_api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
 
 use super::super::address::Address;
 use super::super::client::Client;
-use super::super::color::{Color, Style, clean};
+use super::super::color::{Style, clean};
 use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
+use super::super::view::View;
 use super::follow::{RequestedRun, follow};
 use super::names::single_task_name;
 use super::{logs, resources};
@@ -51,7 +52,7 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    print_stdout(&render_plan(&client.deserialize(&value)?, Color::detect()))
+    print_stdout(&render_plan(&client.deserialize(&value)?, View::detect()))
 }
 
 /// Flags of `task approve`.
@@ -123,19 +124,19 @@ fn review_plan(
             "task '{display_name}' is disabled, enable it to run it: quorate task enable {display_name}"
         )));
     }
-    print_stdout(&render_plan(&plan, Color::detect()))?;
+    print_stdout(&render_plan(&plan, View::detect()))?;
     let question = format!("\n==> Do you want to {verb} this plan for '{display_name}'?");
     Ok(args.approval.confirm_task(&question, gerund, name)?.then(|| id.clone()))
 }
 
 /// Renders a plan, starting with its resource list.
-fn render_plan(plan: &PlanText, color: Color) -> String {
-    let resource_list = resources::render(&plan.resources, 0, 2, color);
+fn render_plan(plan: &PlanText, view: View) -> String {
+    let resource_list = resources::render(&plan.resources, 0, 2, view);
     let resource_list = if resource_list.is_empty() { resource_list } else { format!("Resources\n{resource_list}\n") };
     let PlanBody { id, made: created_at, agent, epoch, trigger, summary, .. } = &plan.plan;
     format!(
         "{resource_list}{}\n\nTask     {}\nPlan     {}\nChanges  {}\nMade     {} by {}, epoch {epoch}, trigger {}\nNow      {}\n",
-        colorize(indented(&plan.text).trim_end(), color),
+        colorize(indented(&plan.text).trim_end(), view),
         clean(&plan.task),
         clean(id),
         clean(&summary.text),
@@ -147,7 +148,7 @@ fn render_plan(plan: &PlanText, color: Color) -> String {
 }
 
 /// Colors each plan line by its change symbol.
-fn colorize(text: &str, color: Color) -> String {
+fn colorize(text: &str, view: View) -> String {
     let style = |line: &str| match line.split_whitespace().next() {
         Some("+") => Style::Good,
         Some("~") => Style::Warn,
@@ -155,7 +156,7 @@ fn colorize(text: &str, color: Color) -> String {
         Some("Plan:") => Style::Heading,
         _ => Style::Plain,
     };
-    text.lines().map(|line| color.apply(style(line), line)).collect::<Vec<_>>().join("\n")
+    text.lines().map(|line| view.paint(style(line), line)).collect::<Vec<_>>().join("\n")
 }
 
 /// Describes a plan's approval status.
@@ -177,7 +178,7 @@ mod tests {
     #[test]
     fn a_plan_is_shown_with_its_id() {
         let summary = ChangeSummary { add: 3, change: 1, ..ChangeSummary::default() }.into();
-        let text = |plan: &PlanText| render_plan(plan, Color { enabled: false });
+        let text = |plan: &PlanText| render_plan(plan, View::PIPED);
         let mut now = PlanBody {
             id: "8f0c".to_owned(),
             made: "2026-11-23T04:02:00.000Z".to_owned(),

@@ -7,10 +7,11 @@ use quorate_base::clock;
 
 use super::super::address::Address;
 use super::super::client::Client;
-use super::super::color::{Color, Style, clean, clean_lines};
+use super::super::color::{Style, clean, clean_lines};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::table::{Table, plain};
 use super::super::time;
+use super::super::view::View;
 use super::names::single_task_name;
 
 /// The maximum number of changes listed per revision.
@@ -60,7 +61,7 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
         }
         table.lines(Style::Plain, diff_lines(&revision.diffs));
     }
-    print_stdout(&table.render(Color::detect()))
+    print_stdout(&table.render(View::detect()))
 }
 
 /// Formats a change as `variables.port: 80 -> 8080`, or as just the name for a file.

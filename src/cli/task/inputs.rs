@@ -8,9 +8,10 @@ use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use crate::cli::client::Client;
-use crate::cli::color::{Color, clean};
+use crate::cli::color::clean;
 use crate::cli::output::Failure;
 use crate::cli::table::{Table, WIDTH, plain, truncate};
+use crate::cli::view::View;
 
 /// The maximum number of rows per variable. `-json` shows all.
 const ROWS_MAX: usize = 50;
@@ -63,7 +64,7 @@ fn format_changed_inputs(changes: &ChangedInputsBody) -> String {
 }
 
 /// Every variable, with one line for each of its entries.
-pub(super) fn render(body: &InputsBody, color: Color) -> String {
+pub(super) fn render(body: &InputsBody, view: View) -> String {
     let mut text = String::new();
     for query in &body.missing {
         text.extend(["\nNo response yet for ", &clean(query), "\n"]);
@@ -77,7 +78,7 @@ pub(super) fn render(body: &InputsBody, color: Color) -> String {
         for (key, entry) in entries.iter().take(ROWS_MAX) {
             table.row(vec![plain(key), plain(truncate(&clean(&format_value(entry)), WIDTH))]);
         }
-        text.extend(["\n", &table.render(color)]);
+        text.extend(["\n", &table.render(view)]);
         if entries.is_empty() {
             text.push_str("none\n");
         }
@@ -126,7 +127,7 @@ mod tests {
             inputs: inputs.as_object().unwrap().clone(),
             missing: vec!["service \"api\"".to_owned()],
         };
-        let text = render(&body, Color { enabled: false });
+        let text = render(&body, View::PIPED);
         assert!(text.contains("No response yet for service \"api\"\n"), "{text}");
         assert!(text.contains("web.n1.dc1  web 10.0.0.7:80 passing\n") && text.contains("cfg/size   big\n"), "{text}");
     }

@@ -11,11 +11,14 @@ use quorate_cluster::collections::Collect as _;
 
 use super::{banner, names};
 use crate::cli::client::Client;
-use crate::cli::color::{Color, Style};
+use crate::cli::color::Style;
 use crate::cli::list_args::ListArgs;
-use crate::cli::output::{Failure, pretty, print_message, print_stdout, stdout_is_terminal};
-use crate::cli::status::{activity_cell, add_reason, format_end_time, holds, status_cell, summary, sync};
-use crate::cli::table::{Table, cell, plain, yes_no};
+use crate::cli::output::{Failure, pretty, print_message, print_stdout};
+use crate::cli::status::digest::{Digest, steps};
+use crate::cli::status::tasks::{Column, terminal_table};
+use crate::cli::status::{add_reason, holds, summary, sync};
+use crate::cli::table::Table;
+use crate::cli::view::ViewArgs;
 
 /// Flags of `task list`.
 #[derive(Debug, Args)]
@@ -25,6 +28,8 @@ pub(in crate::cli) struct TaskListArgs {
     /// List only tasks that are out of sync
     #[arg(long)]
     behind: bool,
+    #[command(flatten)]
+    view: ViewArgs,
     /// Filter by task names or patterns, such as 'web-*'
     #[arg(value_name = "PATTERN")]
     patterns: Vec<String>,
@@ -52,43 +57,35 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let now = clock::wall().fixed_offset();
-    let color = Color::detect();
+    let view = args.view.detect();
     // When piped, print only the header and one line per task. Explanations go to standard error.
-    let is_piped = !stdout_is_terminal();
+    let is_piped = !view.is_terminal;
     let print_prose = |text: &str| if text.is_empty() { Ok(()) } else { print_message(is_piped, text) };
-    print_prose(&banner(&response, now))?;
+    print_prose(&banner(&response, now, view))?;
     if response.tasks.is_empty() {
         return print_stdout(if args.behind { "no task is behind\n" } else { "no tasks configured\n" });
     }
+    if view.is_terminal {
+        let rows: Vec<_> = response.tasks.iter().map(|task| Digest::new(task, now).with_drift()).collect();
+        let table = terminal_table(&rows, &[Column::LastRun, Column::Source], view);
+        return print_stdout(&(table.render(view) + &holds(&response.tasks, view) + &steps::render(&rows, view)));
+    }
     let mut table = list_table(&response.tasks, now);
-    let reasons = if is_piped { table.take_notes() } else { String::new() };
-    print_stdout(&table.render(color))?;
-    print_prose(&(reasons + &holds(&response.tasks, color)))
+    let reasons = table.take_notes();
+    print_stdout(&table.render(view))?;
+    print_prose(&(reasons + &holds(&response.tasks, view)))
 }
 
-/// Builds the task table, with each waiting task's reason below its row.
+/// Builds the piped task table, with each waiting task's reason below its row.
 pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
     // Whether runs are delegated.
     let delegation_enabled = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
-    let mut headers = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
-    if delegation_enabled {
-        headers.insert(4, "WHERE");
-    }
-    let mut table = Table::new(&headers).truncate_last_column_only();
+    let mut columns = vec![Column::Task, Column::Enabled, Column::RunStatus, Column::LastRun];
+    columns.extend(delegation_enabled.then_some(Column::Where));
+    columns.extend([Column::PlacementAndSync, Column::Source]);
+    let mut table = Column::table(&columns).truncate_last_column_only();
     for task in tasks {
-        let now_cell = if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity_cell(task, now) };
-        let mut row = vec![
-            plain(&task.name),
-            plain(yes_no(task.enabled)),
-            status_cell(task),
-            plain(task.events.first().map_or_else(|| "never".to_owned(), |run| format_end_time(run, now))),
-            sync::with_sync_status(now_cell, task),
-            plain(&task.source),
-        ];
-        if delegation_enabled {
-            row.insert(4, plain(task.agent.as_deref().unwrap_or("-")));
-        }
-        table.row(row);
+        table.row(Column::cells(&columns, &Digest::new(task, now)));
         add_reason(&mut table, task, now);
         if let Some(error) = task.summary.as_ref().and_then(|summary| summary.error.as_ref()) {
             table.note(Style::Bad, &format!("Last error: {error}"), usize::MAX);

@@ -2,10 +2,11 @@
 
 use quorate_api::bodies::ResourceChangeBody;
 
-use super::super::color::{Color, Style, clean};
+use super::super::color::{Style, clean};
+use super::super::view::View;
 
 /// Renders one indented line per resource, plus a count of those that are not listed.
-pub(super) fn render(resources: &[ResourceChangeBody], omitted: u64, indent: usize, color: Color) -> String {
+pub(super) fn render(resources: &[ResourceChangeBody], omitted: u64, indent: usize, view: View) -> String {
     let format_resource = |ResourceChangeBody { address, action, previous_address }: &ResourceChangeBody| {
         let (style, sign, label) = match action.as_str() {
             "create" => (Style::Good, "+", "create"),
@@ -20,7 +21,7 @@ pub(super) fn render(resources: &[ResourceChangeBody], omitted: u64, indent: usi
         };
         let moved_from =
             previous_address.as_ref().map_or_else(String::new, |moved_from| format!(" (from {})", clean(moved_from)));
-        let action = color.apply(style, &format!("{sign:>3} {:7}", clean(label)));
+        let action = view.paint(style, &format!("{sign:>3} {:7}", clean(label)));
         format!("{:indent$}{action}  {}{moved_from}\n", "", clean(address))
     };
     let omitted_note =

@@ -8,6 +8,7 @@ use quorate_cluster::collections::Collect as _;
 
 use super::super::color::clean_lines;
 use super::super::output::Failure;
+use super::super::view::View;
 use super::dialogue::{Change, Flags, change_task};
 use super::names::single_task_name;
 
@@ -48,13 +49,18 @@ pub(super) fn render_diff(Upgrade { from, to, .. }: &Upgrade) -> String {
 }
 
 /// Formats the `Revision` line of `task show`. `since` is the formatted creation time.
-pub(super) fn revision_line(revision: &RevisionBody, since: &str) -> String {
+pub(super) fn revision_line(revision: &RevisionBody, since: &str, view: View) -> String {
     let RevisionBody { id, number, agent, cause, stored, .. } = revision;
     let size_note = if *stored { "" } else { "; too large to be stored, so each agent needs the same files" };
+    if view.is_brief() {
+        return format!("{number} ({cause}, {since}){size_note}");
+    }
     format!("{id} (revision {number}, {cause}, created on {agent}, {since}){size_note}")
 }
 
-/// The versions in one line.
-pub(super) fn versions_line(revision: &RevisionBody) -> String {
-    versions(revision).iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join(", ")
+/// The versions in one line. A local module has only a hash of its files, which is a detail.
+pub(super) fn versions_line(revision: &RevisionBody, view: View) -> String {
+    let mut versions = versions(revision);
+    versions.retain(|_, version| !(view.is_brief() && version.starts_with("files ")));
+    versions.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join(", ")
 }

@@ -1,0 +1,230 @@
+//! Condenses a task's report into one row: its status, since when, and why.
+
+pub(in crate::cli) mod steps;
+
+use chrono::{DateTime, FixedOffset};
+use quorate_api::attention::format_names;
+use quorate_api::bodies::{ActiveRunBody, ClusterTaskBody, ObstacleBody, SummaryStatus};
+use quorate_core::task::Trigger;
+use quorate_report::error_summary;
+
+use super::{summary, sync, tasks};
+use crate::cli::color::{Style, clean};
+use crate::cli::time;
+
+/// A shorter cause is easier to read again than to look up in another row.
+const REPEATED_CAUSE_MAX: usize = 45;
+
+/// A row of a task table.
+#[derive(Debug, Clone)]
+pub(in crate::cli) struct Digest<'a> {
+    pub(in crate::cli) task: &'a ClusterTaskBody,
+    pub(in crate::cli) now: DateTime<FixedOffset>,
+    pub(super) status: SummaryStatus,
+    /// The cause of the failure, if the last run failed.
+    pub(super) error: Option<String>,
+    /// What the status and the error do not already say.
+    pub(super) reasons: Vec<String>,
+    /// The other tasks that this row stands for.
+    pub(super) similar: Vec<&'a str>,
+    obstacles: Vec<&'a ObstacleBody>,
+}
+
+impl<'a> Digest<'a> {
+    /// Includes the obstacles that explain the status or need an operator.
+    pub(in crate::cli) fn new(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
+        Self::with_obstacles(task, now, |obstacle| {
+            task.enabled && (obstacle.command.is_some() || obstacle.name == "source-failing") && !obstacle.chosen
+                || task.summary.as_ref().is_some_and(|summary| summary.reason == clean(&obstacle.text))
+        })
+    }
+
+    pub(in crate::cli) fn with_all_obstacles(task: &'a ClusterTaskBody, now: DateTime<FixedOffset>) -> Self {
+        Self::with_obstacles(task, now, |_| true)
+    }
+
+    fn with_obstacles(
+        task: &'a ClusterTaskBody,
+        now: DateTime<FixedOffset>,
+        include: impl Fn(&ObstacleBody) -> bool,
+    ) -> Self {
+        let reason = sync::reason(task);
+        // A hold that is not the reason has its own paragraph.
+        let others = task.obstacles.iter().filter(|it| Some(*it) != reason && it.name != "held" && include(it));
+        let mut obstacles: Vec<_> = reason.into_iter().chain(others).collect();
+        if obstacles.iter().any(|it| it.name == "source-failing") {
+            obstacles.retain(|it| it.name != "no-inputs");
+        }
+        let status = task.summary.as_ref().map_or_else(|| status_from_older_agent(task), |summary| summary.status);
+        obstacles.retain(|it| status != SummaryStatus::Running || it.name != "paused");
+        let has_failed = task.summary.as_ref().map_or(status == SummaryStatus::Failing, |it| it.error.is_some());
+        let error = last_run(task).filter(|_| has_failed).and_then(|run| run.error.as_deref());
+        let mut reasons: Vec<String> = obstacles.iter().filter_map(|it| describe(it)).collect();
+        if task.summary.is_none() && task.sync.is_none() {
+            reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
+        }
+        Self { task, now, status, error: error.map(error_summary::summarize), reasons, similar: Vec::new(), obstacles }
+    }
+
+    /// Mentions drift, for a screen that has no paragraph about it.
+    pub(in crate::cli) fn with_drift(mut self) -> Self {
+        self.reasons.extend(self.task.drift.iter().flat_map(|it| &it.found).map(|it| format!("drift: {}", it.text)));
+        self
+    }
+
+    /// Replaces a long cause with a reference to the first task that has it.
+    pub(super) fn referring_to(&self, first: &str) -> Self {
+        let length: usize = self.error.iter().chain(&self.reasons).map(String::len).sum();
+        if first == self.task.name || length <= REPEATED_CAUSE_MAX || self.is_output_hidden() {
+            return self.clone();
+        }
+        Self { error: None, reasons: vec![format!("same as {first}")], ..self.clone() }
+    }
+
+    /// A key that is equal for rows that differ only in the task's name and in times.
+    pub(super) fn cause(&self) -> (SummaryStatus, Vec<String>) {
+        let texts = self.error.iter().chain(&self.reasons);
+        let words = texts.flat_map(|text| text.split([' ', '`', '\'']));
+        (self.status, words.filter(|word| *word != self.task.name).map(str::to_owned).collect())
+    }
+
+    pub(super) fn similar_names(&self) -> String {
+        if self.needs_approval() { self.similar.join(", ") } else { format_names(&self.similar) }
+    }
+
+    /// The names under which docs/troubleshooting.md explains the obstacles.
+    pub(in crate::cli) fn obstacle_names(&self) -> String {
+        self.obstacles
+            .iter()
+            .map(|it| it.name.as_str())
+            .filter(|name| *name != self.label())
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+
+    pub(super) fn needs_approval(&self) -> bool {
+        self.status == SummaryStatus::NeedsApproval || self.obstacles.iter().any(|it| it.name == "approval")
+    }
+
+    pub(super) fn needs_attention(&self) -> bool {
+        self.status.needs_attention()
+            || self.task.sync.as_ref().is_some_and(|sync| sync.needs_person || sync.overdue)
+            || self.obstacles.iter().any(|it| it.command.is_some() && !it.chosen)
+    }
+
+    /// Whether the agent withheld the error from this token.
+    pub(in crate::cli) fn is_output_hidden(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.ends_with("requires the operate role)"))
+    }
+
+    pub(in crate::cli) fn full_error(&self) -> Option<&'a str> {
+        self.error.as_ref().and(last_run(self.task)?.error.as_deref())
+    }
+
+    pub(in crate::cli) fn label(&self) -> &'a str {
+        if self.status == SummaryStatus::Unknown && self.task.summary.is_none() {
+            &self.task.status
+        } else {
+            self.status.label()
+        }
+    }
+
+    pub(in crate::cli) fn style(&self) -> Style {
+        if self.needs_attention() && !self.status.needs_attention() { Style::Warn } else { summary::style(self.status) }
+    }
+
+    /// How long the task has been running or out of sync, or else how long ago it was last applied.
+    pub(in crate::cli) fn age(&self) -> Option<String> {
+        let since = match self.status {
+            SummaryStatus::Running => self.task.activity.since.as_deref(),
+            SummaryStatus::InSync => last_run(self.task).map(|run| run.end_time.as_str()),
+            SummaryStatus::Disabled => {
+                self.task.changed.as_ref().filter(|it| it.what == "disabled").map(|it| it.at.as_str())
+            }
+            _ => sync::out_of_sync(self.task)?.since.as_deref(),
+        };
+        time::format_age(since, self.now)
+    }
+
+    /// The cause, followed by what happens next.
+    pub(super) fn detail(&self) -> String {
+        let rest = self.detail_without_error();
+        match &self.error {
+            Some(error) if self.is_output_hidden() => join([format!("the last run failed {error}"), rest]),
+            Some(error) if self.status == SummaryStatus::Failing => join([error.clone(), rest]),
+            Some(error) => join([rest, format!("last error: {error}")]),
+            None => rest,
+        }
+    }
+
+    pub(in crate::cli) fn detail_without_error(&self) -> String {
+        join(self.reasons.iter().cloned().chain(self.outlook()))
+    }
+
+    fn outlook(&self) -> Option<String> {
+        let (task, is_failing) = (self.task, self.status == SummaryStatus::Failing);
+        let remaining = |until: &str| Some(time::format_rough(time::parse(until, &self.now)? - self.now));
+        if task.activity.state == "running" {
+            let progress = task.activity.progress.as_ref().map(tasks::format_progress).unwrap_or_default();
+            return Some(match self.status {
+                SummaryStatus::Running => progress.trim_start_matches(", ").to_owned(),
+                SummaryStatus::InSync => "checking for drift".to_owned(),
+                _ => format!("a run is in progress{progress}"),
+            });
+        }
+        match self.obstacles.first() {
+            Some(obstacle) => {
+                let verb =
+                    if matches!(obstacle.name.as_str(), "failed" | "retry" | "parked") { "retries" } else { "resumes" };
+                Some(format!("{verb} in {}", remaining(obstacle.until.as_deref()?)?))
+            }
+            None if !task.enabled || self.status == SummaryStatus::Blocked => None,
+            None if is_failing => Some(format!("retries in {}", remaining(task.next_retry.as_deref()?)?)),
+            None => Some(format!("next run in {}", remaining(task.next_run.as_deref()?)?)),
+        }
+    }
+}
+
+fn join(parts: impl IntoIterator<Item = String>) -> String {
+    let parts = parts.into_iter().filter(|part| !part.is_empty());
+    parts.reduce(|text, part| format!("{}; {part}", text.trim_end_matches('.'))).unwrap_or_default()
+}
+
+/// Returns what an obstacle adds to the status and to the screen's pause notice.
+fn describe(obstacle: &ObstacleBody) -> Option<String> {
+    let text = match obstacle.name.as_str() {
+        "disabled" | "running" => "",
+        "paused" => "paused",
+        "retry" => "an attempt failed",
+        "failed" => obstacle
+            .text
+            .trim_start_matches("the last run failed")
+            .trim_start_matches(", and ")
+            .trim_start_matches(". "),
+        _ => &obstacle.text,
+    };
+    (!text.is_empty()).then(|| clean(text))
+}
+
+/// The latest run that affects the status.
+fn last_run(task: &ClusterTaskBody) -> Option<&ActiveRunBody> {
+    task.events
+        .iter()
+        .find(|run| run.outcome != "interrupted" && Trigger::parse(&run.trigger) != Some(Trigger::DriftCheck))
+}
+
+/// Approximates the status for an agent that sends none. Without a sync state, a task is never called in sync.
+fn status_from_older_agent(task: &ClusterTaskBody) -> SummaryStatus {
+    match &task.sync {
+        _ if !task.enabled => SummaryStatus::Disabled,
+        _ if task.holds.iter().any(|hold| hold.held) => SummaryStatus::Blocked,
+        _ if task.plan.as_ref().is_some_and(|plan| plan.decision.is_none()) => SummaryStatus::NeedsApproval,
+        _ if last_run(task).is_some_and(|run| !run.success && run.outcome != "cancelled") => SummaryStatus::Failing,
+        Some(sync) if sync.needs_person => SummaryStatus::Blocked,
+        _ if task.activity.state == "running" => SummaryStatus::Running,
+        Some(sync) if sync.state == "behind" => SummaryStatus::Waiting,
+        Some(_) => SummaryStatus::InSync,
+        None if task.activity.state == "idle" => SummaryStatus::Unknown,
+        None => SummaryStatus::Waiting,
+    }
+}

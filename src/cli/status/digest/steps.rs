@@ -1,0 +1,85 @@
+//! The commands to run next, which close a terminal screen.
+
+use quorate_api::bodies::SummaryStatus;
+
+use super::Digest;
+use crate::cli::color::{Style, clean};
+use crate::cli::view::View;
+use crate::cli::wrap::width;
+
+/// If more tasks need the same command, it is shown once, with a placeholder.
+const REPEATS_MAX: usize = 2;
+
+struct Step<'a> {
+    /// The start of a sentence that the task's name completes.
+    purpose: &'static str,
+    task: &'a str,
+    command: String,
+}
+
+impl Step<'_> {
+    /// The command without the task's name at its end.
+    fn stem(&self) -> Option<&str> {
+        self.command.strip_suffix(self.task)?.strip_suffix(' ')
+    }
+}
+
+/// Renders a paragraph with the steps for these tasks. Empty if there are none.
+pub(in crate::cli) fn render(rows: &[Digest<'_>], view: View) -> String {
+    let mut groups: Vec<Vec<Step<'_>>> = Vec::new();
+    for step in rows.iter().flat_map(steps) {
+        match groups.iter_mut().find(|group| group[0].purpose == step.purpose && group[0].stem() == step.stem()) {
+            Some(group) if group.iter().any(|other| other.command == step.command) => {}
+            Some(group) => group.push(step),
+            None => groups.push(vec![step]),
+        }
+    }
+    let mut text = String::from(if groups.is_empty() { "" } else { "\n" });
+    for group in groups {
+        match group[0].stem().filter(|_| group.len() > REPEATS_MAX) {
+            Some(stem) => text.push_str(&line(&format!("{} a task", group[0].purpose), &format!("{stem} NAME"), view)),
+            None => text.extend(group.iter().map(|it| line(&format!("{} {}", it.purpose, it.task), &it.command, view))),
+        }
+    }
+    text
+}
+
+/// Renders a command after its purpose, or below it. The command is never wrapped, so that it can be copied.
+fn line(purpose: &str, command: &str, view: View) -> String {
+    let (purpose, command) = (clean(purpose) + ":", clean(command));
+    if width(&purpose) + width(&command) < view.width {
+        return format!("{purpose} {}\n", view.paint(Style::Heading, &command));
+    }
+    view.field("", 0, Style::Plain, &purpose) + &view.labeled("", 2, Style::Heading, &[command])
+}
+
+fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
+    let task = row.task.name.as_str();
+    let mut steps = Vec::new();
+    let is_retrying = row.obstacles.iter().any(|it| it.name == "retry");
+    if row.error.is_some() && row.status == SummaryStatus::Failing || is_retrying {
+        let purpose =
+            if row.is_output_hidden() { "With an operate token, see the output of" } else { "To see the output of" };
+        steps.push(Step { purpose, task, command: format!("quorate task logs {task}") });
+    }
+    if row.needs_approval() {
+        steps.push(Step {
+            purpose: "To review and approve the plan of",
+            task,
+            command: format!("quorate task approve {task}"),
+        });
+    }
+    for obstacle in &row.obstacles {
+        let purpose = match obstacle.name.as_str() {
+            "approval" | "paused" | "disabled" => continue,
+            "guard" => "To override the guard of",
+            "held" => "After those checks, to release",
+            "failed" => "After a fix, to retry",
+            "revision-rejected" => "To roll back",
+            "not-run" | "cancelled" => "To run",
+            _ => "To unblock",
+        };
+        steps.extend(obstacle.command.clone().map(|command| Step { purpose, task, command }));
+    }
+    steps
+}

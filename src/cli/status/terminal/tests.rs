@@ -1,0 +1,81 @@
+//! Tests of the terminal layout. `tests/cli/terminal.rs` covers real agents.
+
+use quorate_api::bodies::{ClusterTaskBody, ClusterVersionBody};
+use serde_json::json;
+
+use super::super::samples::{sample, sample_tasks};
+use super::super::tests::{behind, guard, render};
+use super::*;
+
+fn screen(tasks: Vec<ClusterTaskBody>, view: View) -> String {
+    let (cluster, now) = sample();
+    render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, view)
+}
+
+#[test]
+fn an_older_agent_is_not_called_healthy_or_in_sync() {
+    let expected = "\
+Cluster  edge is running: 2 of 3 voters. Leader: cts-01, for 3m
+Down     no response from cts-03 at 10.0.0.3:8559. Start it, or check the
+         network. If it is gone for good, run `quorate force-leave cts-03`
+Members  cts-01, cts-02 (this agent), cts-03 (down)
+
+TASK  STATUS      SINCE  DETAIL
+db    failing            cannot reach the firewall
+dns   running     12s
+new   disabled
+web   successful         next run in 107s
+
+To see the output of db: quorate task logs db
+";
+    assert_eq!(screen(sample_tasks().tasks, View::terminal(80)), expected);
+}
+
+#[test]
+fn no_view_hides_an_approval_behind_other_problems() {
+    let blocked = |it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), &format!("quorate task run t{it}")));
+    let mut approval = guard("a plan is waiting", "quorate task approve fw");
+    approval["name"] = json!("approval");
+    let tasks: Vec<_> = (0..200).map(blocked).chain([behind("fw", &approval)]).collect();
+    for (view, lines_max) in [(View::terminal(80), 24), (View::PIPED, 33)] {
+        let text = screen(tasks.clone(), view);
+        assert!(text.contains("quorate task approve fw\n") && text.lines().count() <= lines_max, "{text}");
+    }
+    assert!(screen(tasks, View { is_verbose: true, ..View::terminal(80) }).contains("199 are gone"));
+}
+
+#[test]
+fn a_hold_and_its_command_are_never_cut() {
+    let command = format!("quorate state push lb /{}/errored.tfstate", "d".repeat(150));
+    let mut hold = guard(&"§".repeat(900), &command);
+    hold["name"] = json!("held");
+    for width in [40, 80, 120] {
+        let text = screen(vec![behind(&"n".repeat(64), &hold)], View::terminal(width));
+        let too_long: Vec<_> = text.lines().filter(|line| line.chars().count() > width).map(str::trim).collect();
+        assert_eq!((too_long, text.matches('§').count()), (vec![command.as_str()], 900), "{text}");
+    }
+}
+
+#[test]
+fn a_consul_outage_is_explained_once() {
+    let (cluster, now) = sample();
+    let fault = json!({"error": "connection refused", "queries": ["service web"], "since": "2026-11-23T04:00:00Z"});
+    let consul = json!({"address": "localhost:8500", "watched": 1, "waiting": 0, "faults": [fault]});
+    let reason =
+        json!({"name": "source-failing", "text": "no data: connection refused", "ends": "by-itself", "chosen": false});
+    let tasks = (0..30).map(|it| behind(&format!("t{it}"), &reason)).collect();
+    let tasks = ClusterTasksBody { tasks, consul: serde_json::from_value(consul).unwrap(), ..sample_tasks() };
+    let text = render(&cluster, &Ok(tasks), now, View::terminal(120));
+    assert_eq!(["refused", "no data", "and 21 more"].map(|it| text.matches(it).count()), [1; 3], "{text}");
+}
+
+#[test]
+fn the_cluster_version_appears_only_while_it_is_held_back() {
+    let (mut cluster, now) = sample();
+    for held_by in [vec![], vec!["cts-03".to_owned()]] {
+        let is_held = !held_by.is_empty();
+        let version = ClusterVersionBody { version: 5, newest: 6, held_by, too_old: Vec::new() };
+        cluster.details.as_mut().unwrap().cluster_version = Some(version);
+        assert_eq!(render(&cluster, &Ok(sample_tasks()), now, View::terminal(80)).contains("version 5"), is_held);
+    }
+}
