@@ -69,6 +69,13 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
             command: format!("quorate task approve {task}"),
         });
     }
+    if row.task.unplaced.is_some() {
+        steps.push(Step {
+            purpose: "To find a member to start, label or undrain for",
+            task,
+            command: "quorate members".to_owned(),
+        });
+    }
     for obstacle in &row.obstacles {
         let purpose = match obstacle.name.as_str() {
             "approval" | "paused" | "disabled" => continue,
