@@ -27,7 +27,7 @@ const RESULT_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
 pub(in super::super) struct LogsArgs {
     #[command(flatten)]
     address: Address,
-    /// ID of the run, from `task show` [default: the latest run]
+    /// ID of the run, from `task show -verbose` [default: the latest run]
     #[arg(long, value_name = "ID")]
     run: Option<String>,
     /// Stream the log until the run finishes. Exits with 0 if the run succeeded, or 11 if not
