@@ -12,6 +12,7 @@ pub use quorate_core::coordinator::{
 };
 use quorate_core::records::Pause;
 use quorate_core::registry::{self, DefinitionDiff, ReloadDiff};
+use quorate_core::rollout::device::InstanceList;
 use quorate_core::rollout::wait::{self, InstanceLocation, WaitStatus};
 use quorate_core::task::manual::ManualResult;
 use quorate_core::task::{RunId, TaskName};
@@ -117,6 +118,7 @@ impl_from_response! {
     Option<Arc<Pause>>: ChangeResponse::Pause(pause) => pause;
     quorate_core::rollout::Outputs: ChangeResponse::Outputs(outputs) => outputs;
     Result<WaitStatus, wait::WaitError>: ChangeResponse::Wait(status) => status;
+    InstanceList: ChangeResponse::Instances(list) => list;
     Result<Vec<InstanceLocation>, wait::WaitError>: ChangeResponse::Locations(locations) => locations;
     InputsView: ChangeResponse::Inputs(inputs) => inputs;
     Option<MemberId>: ChangeResponse::SteppedDown(successor) => Some(successor), ChangeResponse::Done => None;

@@ -8,11 +8,13 @@
 //! | [`chain`] | how tasks depend on each other, and whether those dependencies are valid |
 //! | `progress` | what a chained task has applied, as stored by the cluster |
 //! | `order` | which instances and outputs a chained task receives, and when another task triggers it |
+//! | [`device`] | which instances a task's device has |
 //! | [`wait`] | when a caller that waits for tasks may proceed |
 //!
 //! The `task` module starts the runs. It queries these state machines and reports each wait as an obstacle.
 
 pub mod chain;
+pub mod device;
 mod instances;
 mod order;
 mod outputs;

@@ -85,6 +85,10 @@ pub(super) fn handle_request(request: Request, cx: &mut Context<'_>) -> Result<R
         Request::Locate(name, roles) => {
             Ok(Unchanged(ChangeResponse::Locations(cx.state.tasks.waits().locate(&name, &roles))))
         }
+        Request::ShowInstances { task, limit } => {
+            cx.task(&task)?;
+            Ok(Unchanged(ChangeResponse::Instances(cx.state.tasks.waits().instances(&task, limit))))
+        }
         Request::ShowInputs { task } => Ok(Unchanged(ChangeResponse::Inputs(cx.inputs(&task)?))),
         Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
             unreachable!("other state machines handle these requests")

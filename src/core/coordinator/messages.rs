@@ -24,6 +24,7 @@ use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::registry::{LocalSettings, ModuleScans, RegistryError, ReloadDiff, Source};
 use crate::revision::RevisionId;
+use crate::rollout::device::InstanceList;
 use crate::rollout::wait::{InstanceLocation, InstanceName, WaitError, WaitPoll, WaitStatus};
 use crate::rollout::{Outputs, RolloutBlocks};
 use crate::rules::Rules;
@@ -144,6 +145,8 @@ pub enum Request {
     AcceptHidden { caller: Caller, task: TaskName },
     /// Return the inputs that a run would get if it started now.
     ShowInputs { task: TaskName },
+    /// Return up to `limit` of a task's instances, each with whether it is applied.
+    ShowInstances { task: TaskName, limit: usize },
     /// Replace the agent's configured tasks, modules, targets and windows. Served by any agent; a follower responds
     /// with [`ChangeResponse::Done`].
     Reload(Vec<TaskSpec>, ModuleScans, RolloutBlocks),
@@ -201,6 +204,8 @@ pub enum ChangeResponse {
     Pause(Option<Arc<Pause>>),
     /// The response to [`Request::ShowInputs`].
     Inputs(InputsView),
+    /// The response to [`Request::ShowInstances`].
+    Instances(InstanceList),
     /// The response to [`Request::ShowOutputs`].
     Outputs(Outputs),
     /// The response to [`Request::Wait`].

@@ -354,11 +354,11 @@ impl RolloutOrder {
     pub fn applied(&self, task: &str, filter: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
         let node = self.nodes.get(task).filter(|node| node.progress.provenance == Provenance::Success)?;
         let matching: Vec<_> = node.progress.possibly_applied().filter(|it| filter(it.instance)).collect();
-        let is_certain = |entry: &ListedInstance<'_>| {
-            let mut versions = matching.iter().filter(|it| it.id == entry.id);
-            node.definitely_applied.contains(&entry.id)
-                && versions.all(|it| it.instance.status == entry.instance.status)
-        };
+        let statuses = matching.iter().map(|it| (it.id, &it.instance.status)).collect_map();
+        let changed =
+            matching.iter().filter(|it| *statuses[&it.id] != it.instance.status).map(|it| it.id).collect_set();
+        let is_certain =
+            |it: &ListedInstance<'_>| node.definitely_applied.contains(&it.id) && !changed.contains(&it.id);
         Some(matching.iter().map(|it| (it.instance, is_certain(it))).collect())
     }
 

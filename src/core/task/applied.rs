@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sync::Timestamp;
 use super::{Attempts, InputHashes, RunId};
-use crate::definition::{Data, Fingerprint, Instance, Presence, hashed_name};
+use crate::definition::{Data, Fingerprint, Instance, hashed_name};
 use crate::revision::RevisionId;
 
 /// The instance query responses that one attempt received.
@@ -189,18 +189,10 @@ impl<'a> AppliedState<'a> {
         self.success.inputs_taken_at
     }
 
-    /// Whether the device has an instance that matches.
-    pub fn presence(&self, matches: impl Fn(&Instance) -> bool) -> Presence {
-        let has_match = |results: &InstanceResults| results.iter().flat_map(|data| data.instances()).any(&matches);
-        let matches_per_attempt: Vec<Option<bool>> =
-            self.results().into_iter().map(|results| results.map(has_match)).collect();
-        if matches_per_attempt.iter().all(|has_match| *has_match == Some(true)) {
-            Presence::Present
-        } else if matches_per_attempt.iter().all(|has_match| *has_match == Some(false)) {
-            Presence::Absent
-        } else {
-            Presence::Unknown
-        }
+    /// Returns the instances of the last success and of each attempt since, with `None` for unknown ones.
+    pub(super) fn versions(&self) -> Vec<Option<Vec<&'a Instance>>> {
+        let instances = |results: &'a InstanceResults| results.iter().flat_map(|data| data.instances()).collect();
+        self.results().into_iter().map(|results| results.map(instances)).collect()
     }
 
     /// Returns the known instances of the last success and the attempts since, including duplicates.

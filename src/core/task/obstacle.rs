@@ -172,17 +172,17 @@ impl ObstacleKind {
 
     /// Creates an obstacle that clears at `time`.
     pub fn until(self, time: DateTime<Local>, text: impl Into<String>) -> Obstacle {
-        Obstacle { kind: self, text: text.into(), clears_when: ClearsWhen::At(time) }
+        Obstacle { clears_when: ClearsWhen::At(time), ..self.self_clearing(text) }
     }
 
     /// Creates an obstacle that clears automatically, at an unknown time.
     pub fn self_clearing(self, text: impl Into<String>) -> Obstacle {
-        Obstacle { kind: self, text: text.into(), clears_when: ClearsWhen::Automatic }
+        Obstacle { kind: self, text: text.into(), clears_when: ClearsWhen::Automatic, suggests_rollback: false }
     }
 
     /// Creates an obstacle that an operator clears by running `command`.
     pub fn cleared_by(self, command: impl Into<String>, text: impl Into<String>) -> Obstacle {
-        Obstacle { kind: self, text: text.into(), clears_when: ClearsWhen::OperatorAction { command: command.into() } }
+        Obstacle { clears_when: ClearsWhen::OperatorAction { command: command.into() }, ..self.self_clearing(text) }
     }
 }
 
@@ -195,6 +195,8 @@ pub struct Obstacle {
     pub text: String,
     /// How the obstacle clears.
     pub clears_when: ClearsWhen,
+    /// Whether the task's latest revision is the likely cause, so that a rollback may help.
+    pub suggests_rollback: bool,
 }
 
 /// How an obstacle clears.

@@ -84,7 +84,8 @@ fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
         "revision {} failed validation, so runs use revision {}. {}. {retry_hint}; fix it or roll back",
         candidate.number, task.record.current, rejection.reason,
     );
-    Some(ObstacleKind::RevisionRejected.cleared_by(format!("quorate task rollback {name}"), message))
+    let obstacle = ObstacleKind::RevisionRejected.cleared_by(format!("quorate task rollback {name}"), message);
+    Some(Obstacle { suggests_rollback: true, ..obstacle })
 }
 
 /// Returns the obstacle for a task whose pending change is waiting for a leader reload or for other agents.

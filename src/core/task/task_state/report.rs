@@ -193,27 +193,27 @@ impl TaskState {
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
         let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);
-        let text = match self.definition.revertible_revision {
-            Some((number, created_at))
-                if kind == ObstacleKind::Failed
-                    && success.is_none_or(|success| success.end_time.timestamp() < created_at) =>
-            {
-                format!(
-                    "{text}, and no run of revision {number} has succeeded (to roll back, run `quorate task \
-                     rollback {task}`)"
-                )
-            }
-            _ => text.to_owned(),
+        let suspect_revision = self.definition.revertible_revision.filter(|(_, created_at)| {
+            kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.timestamp() < *created_at)
+        });
+        let text = match suspect_revision {
+            Some((number, _)) => format!(
+                "{text}, and no run of revision {number} has succeeded (to roll back, run `quorate task \
+                 rollback {task}`)"
+            ),
+            None => text.to_owned(),
         };
         let text = match (&self.last_run.advice, self.history.latest()) {
             (Some((run, advice)), Some(latest)) if latest.id == *run => format!("{text}. {advice}"),
             _ => text,
         };
-        Some(match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min() {
+        let obstacle = match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min()
+        {
             Some(next) => kind.until(next, text),
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.self_clearing(text),
             None => kind.cleared_by(format!("quorate task run {task}"), text),
-        })
+        };
+        Some(Obstacle { suggests_rollback: suspect_revision.is_some(), ..obstacle })
     }
 
     /// Whether a failed task is retried automatically when the cluster resumes or its window opens.

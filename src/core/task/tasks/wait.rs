@@ -10,6 +10,7 @@ use quorate_proto::Epoch;
 use crate::access::{Role, ScopedRoles};
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
+use crate::rollout::device::{Device, InstanceList, RoutingFields, routing_fields};
 use crate::rollout::wait::{
     self, Candidates, InstanceLocation, InstanceName, LastListing, PoolQuery, TaskWaitInfo, WaitError, WaitPoll,
     WaitStatus,
@@ -80,6 +81,18 @@ impl WaitHandler<'_> {
         self.sources.waits.locate(&name, &facts, roles)
     }
 
+    /// Lists up to `limit` of a task's instances, each with whether a wait would consider it applied.
+    pub(crate) fn instances(&self, task: &str, limit: usize) -> InstanceList {
+        let Some(task_state) = self.task_states.get(task) else { return InstanceList::default() };
+        let definition = &task_state.definition;
+        let queries = definition.queries.iter().filter(|query| query.lists_instances());
+        let sources: Vec<_> =
+            queries.map(|query| Some(self.sources.latest_result(&definition.spec, query)?.data.instances())).collect();
+        // A task that stopped watching instances keeps its old baseline.
+        let baseline = task_state.history.saved().last_success.baseline().filter(|_| !sources.is_empty());
+        self.device(task_state, |_| true).list(&sources, baseline.unwrap_or(&BTreeSet::new()), limit)
+    }
+
     /// The instances that these tasks may have, and those that their sources list.
     fn candidates<'a>(&'a self, task_states: &[&'a TaskState]) -> Candidates<'a> {
         let mut queries = BTreeSet::new();
@@ -144,8 +157,7 @@ impl WaitHandler<'_> {
             },
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
-            may_have_diverged: task_state.history.attempts().has_stale_run()
-                || self.holds.may_have_stale_state(task_state.name()),
+            may_have_diverged: self.may_have_diverged(task_state),
             is_untriggered: is_in_sync && !has_inputs,
             inputs_captured_at: applied.inputs_taken_at(),
             deferred_since: order.deferred_since(task_state.name()),
@@ -155,29 +167,10 @@ impl WaitHandler<'_> {
         };
         let Some(name) = name else { return facts };
 
-        // The cluster stores the instances of a chain, so a new leader knows them too.
-        let chain_instances = order.applied(task_state.name(), |it| name.matches(it));
-        let presence = |predicate: &dyn Fn(&Instance) -> bool| match &chain_instances {
-            None => applied.presence(predicate),
-            Some(chain_instances) if chain_instances.iter().any(|(it, is_certain)| *is_certain && predicate(it)) => {
-                Presence::Present
-            }
-            Some(chain_instances) if chain_instances.iter().any(|(it, _)| predicate(it)) => Presence::Unknown,
-            Some(_) => Presence::Absent,
-        };
+        let device = self.device(task_state, |it| name.matches(it));
         facts.listed = current_instances.filter(|it| name.matches(it)).collect();
-        let is_unapplied =
-            |instance: &&Instance| presence(&|it| routing_fields(it) == routing_fields(instance)) != Presence::Present;
-        facts.presence = match presence(&|it| name.matches(it)) {
-            _ if facts.may_have_diverged => Presence::Unknown,
-            Presence::Present if facts.listed.iter().any(is_unapplied) => Presence::Unknown,
-            Presence::Present if self.are_overridden(task_state, &facts.listed) => Presence::Unknown,
-            presence => presence,
-        };
-        facts.applied = match chain_instances {
-            Some(chain_instances) => chain_instances.into_iter().map(|(instance, _)| instance).collect(),
-            None => applied.instances().filter(|it| name.matches(it)).collect(),
-        };
+        facts.presence = device.presence(|it| name.matches(it), &facts.listed);
+        facts.applied = device.instances().filter(|it| name.matches(it)).collect();
         facts
     }
 
@@ -201,29 +194,34 @@ impl WaitHandler<'_> {
         PoolQuery { query, is_stale: self.sources.is_stale(spec, query), listing }
     }
 
-    /// Whether, in the last successful apply, earlier `condition` blocks overrode the keys of all these instances.
-    fn are_overridden(&self, task_state: &TaskState, instances: &[&Instance]) -> bool {
-        let spec = &task_state.definition.spec;
-        if !spec.condition.has_multiple_blocks() || instances.is_empty() {
-            return false;
+    /// What a task's device may have. Instances that are not relevant may be omitted.
+    fn device<'a>(&'a self, task_state: &'a TaskState, is_relevant: impl Fn(&Instance) -> bool) -> Device<'a> {
+        // The cluster stores the instances of a chain, so a new leader knows them too.
+        let versions = match self.sources.order.applied(task_state.name(), is_relevant) {
+            Some(possible) => {
+                let certain = possible.iter().filter(|(_, is_certain)| *is_certain).map(|(it, _)| *it).collect();
+                vec![Some(possible.into_iter().map(|(it, _)| it).collect()), Some(certain)]
+            }
+            None => task_state.applied().versions(),
+        };
+        Device { versions, rendered: self.rendered(task_state), may_have_diverged: self.may_have_diverged(task_state) }
+    }
+
+    fn may_have_diverged(&self, task_state: &TaskState) -> bool {
+        task_state.history.attempts().has_stale_run() || self.holds.may_have_stale_state(task_state.name())
+    }
+
+    /// The instances of the last successful apply in the order of their `condition` blocks, if there are several.
+    fn rendered(&self, task_state: &TaskState) -> Vec<&Instance> {
+        let condition = &task_state.definition.spec.condition;
+        if !condition.has_multiple_blocks() {
+            return Vec::new();
         }
         let is_rendered = |block: &&Condition| matches!(block, Condition::Services { use_as_module_input: true, .. });
-        let input_queries: Vec<Query> =
-            spec.condition.blocks().iter().filter(is_rendered).flat_map(Condition::queries).collect();
+        let queries = condition.blocks().iter().filter(is_rendered).flat_map(Condition::queries);
         let applied = self.sources.order.last_applied(task_state.name()).collect_map();
-        instances.iter().all(|instance| {
-            let mut applied_instances = input_queries.iter().filter_map(|query| applied.get(query)).copied().flatten();
-            let winner = applied_instances.find(|it| it.id == instance.id && it.key() == instance.key());
-            winner.is_some_and(|winner| routing_fields(winner) != routing_fields(instance))
-        })
+        queries.filter_map(|query| applied.get(&query).copied()).flatten().collect()
     }
-}
-
-/// The fields that determine whether traffic can reach an instance.
-type RoutingFields<'a> = ([&'a String; 5], u16);
-
-fn routing_fields(instance: &Instance) -> RoutingFields<'_> {
-    ([&instance.id, &instance.node, &instance.name, &instance.address, &instance.status], instance.port)
 }
 
 fn routing_field_set<'a>(instances: impl Iterator<Item = &'a Instance>) -> BTreeSet<RoutingFields<'a>> {

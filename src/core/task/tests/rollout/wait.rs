@@ -96,6 +96,28 @@ fn a_wait_reports_that_a_module_input_does_not_trigger_a_run() {
 }
 
 #[test]
+fn an_instance_that_a_failed_apply_may_have_changed_is_not_listed_as_applied() {
+    for names in [&["fw"][..], &["fw", "lb"]] {
+        let mut world = site([linked(names), vec![on_services("without-answer", &["db"])]].concat(), 0);
+        let listed = |world: &mut World| -> Vec<String> {
+            let list = world.tasks.waits().instances("fw", 10);
+            list.instances.iter().map(|(state, it)| format!("{} {state:?}", it.id)).collect()
+        };
+        world.register("a:1");
+        assert_eq!(listed(&mut world), ["a Pending"]);
+        world.apply_all();
+        world.register("a:1 b:1");
+        world.end("fw", failure());
+        assert_eq!(listed(&mut world), ["b Pending", "a Applied"]);
+        world.register("a:1");
+        assert_eq!(listed(&mut world), ["b PendingRemoval", "a Applied"]);
+        world.apply_all();
+        assert_eq!(listed(&mut world), ["a Applied"]);
+        assert!(!world.tasks.waits().instances("without-answer", 10).is_complete);
+    }
+}
+
+#[test]
 fn a_wait_needs_a_task() {
     let mut world = site(vec![command("backup")], 0);
     for (request, error) in [
