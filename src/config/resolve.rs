@@ -51,6 +51,7 @@ use quorate_proto::ids::MEMBER_ID_MAX;
 use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
 pub(super) use rollout::warn_ineffective_rollout;
 pub(super) use task::{TaskFormat, default_grace_and_timeout, resolve_task as one_task};
+pub(super) use variables::plain_variable;
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::object_context::ObjectContext;

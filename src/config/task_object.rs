@@ -3,11 +3,13 @@
 //! An object is parsed like a JSON configuration, so the same rules apply. API-specific forms (underscores, the buffer
 //! period, multiple conditions) are normalized first.
 
+mod hcl;
 mod show;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use hcl::to_hcl;
 use quorate_core::definition::duration;
 use quorate_core::definition::spec::{Buffer, Condition, TaskSpec};
 use serde_json::{Map, Value};

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use quorate::config::task_keys::{self, FILE_ONLY};
+use quorate::config::task_object::to_hcl;
 use quorate::config::{TaskFileError, task_file};
 use serde_json::{Value, json};
 use test_support::request::Request;
@@ -171,6 +172,44 @@ fn every_key_survives_a_deployment_and_a_restart() {
                 assert_eq!(get(&stored["task"], &key.replace('-', "_")), get(&task, key), "{key} in {stored}");
             }
         }
+    }
+}
+
+#[test]
+fn a_definition_that_is_shown_as_hcl_reads_back_unchanged() {
+    let sandbox = workstation();
+    let texts = [
+        "plain",
+        "",
+        " é\t",
+        "80",
+        "0644",
+        "true",
+        "[x]",
+        "a \"b\" \\n",
+        "${HOME} $${x} %{y}",
+        "${a:-\"b\"} ${a${b}} ${",
+        "one\n  \"${two}\"\n\n",
+        "one\n EOT\n",
+        "one\r\n",
+        "one\ntwo",
+        "\u{1b}\u{8}",
+    ];
+    let mut tasks = [samples(), namespace_samples()].concat();
+    tasks.push(json!({"name": "pool", "command": ["true"],
+        "condition": [{"services": {"regexp": ""}}, {"services": {"names": ["web"], "datacenter": "dc2"}}]}));
+    for text in texts {
+        tasks.push(json!({"name": "t", "description": text, "command": ["echo", text, text],
+            "condition": {"services": {"regexp": "", "cts_user_defined_meta": {"a.b/c": text, "for": text}}}}));
+        let string = json!(text).to_string().replace("${", "$${").replace("%{", "%%{").replace("\\b", "");
+        tasks.push(json!({"name": "t", "module": REMOTE_MODULE,
+            "variables": {"list": format!("[\n{string}]"), "string": string, "template": "{{ env \"A\" }}"}}));
+    }
+    for task in tasks {
+        let object = sent_object(&sandbox, &task).unwrap();
+        let hcl = to_hcl(object.clone());
+        sandbox.file("shown.hcl", &hcl);
+        assert_eq!(task_file(Path::new("shown.hcl"), &sandbox.path("")).expect(&hcl).object, object, "{hcl}");
     }
 }
 

@@ -69,6 +69,14 @@ pub(super) fn variables(
     (values, quoted_variables)
 }
 
+/// Returns a string constant without its quotes, if [`variables`] adds exactly those quotes again.
+pub(crate) fn plain_variable(source: &str) -> Option<String> {
+    let text = literal::from_text(source).ok()?.value()?.as_str()?.to_owned();
+    let trimmed = text.trim();
+    let is_plain = trimmed != REDACTED && !is_template_variable(trimmed) && TextKind::of(trimmed) == TextKind::Plain;
+    (is_plain && quoted(&text) == source).then_some(text)
+}
+
 fn arithmetic_warning(name: &str, span: &Span) -> Diagnostic {
     Diagnostic::warning(format!("variable `{name}` is evaluated as arithmetic, and the module gets the result"))
         .at(span, "no local module declares it as a string or a number")
