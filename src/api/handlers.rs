@@ -19,6 +19,7 @@ pub(super) mod executors;
 pub(super) mod health;
 pub(super) mod hidden;
 pub(super) mod history;
+pub(super) mod instances;
 pub(super) mod inventories;
 pub(super) mod keyring;
 pub(super) mod manual;

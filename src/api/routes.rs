@@ -39,7 +39,7 @@ use super::handlers::{
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
     tokens, upgrade,
 };
-use super::handlers::{state_resources, wait};
+use super::handlers::{instances, state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 
@@ -308,8 +308,18 @@ routes! {
                  catalog_services, consul_kv, members. `missing` lists queries that have no response yet.")
             .responds::<InputsBody>(200, "The inputs.")
             .errors(&[404, 500]);
+    GET "/v1/tasks/{name}/instances" => leader async instances::list, OPERATE_TASK, [slashes, read_timeout] =>
+        describe("listTaskInstances", "List a task's instances, applied or pending (not in CTS)")
+            .about("Based on the sources' latest responses, and on the same rule as /v1/wait.")
+            .query("limit", json!({"type": "integer", "minimum": 0, "maximum": 10000, "default": 1000}),
+                "The maximum number of instances to return.")
+            .ok::<TaskInstances>()
+            .errors(&[404, 500]);
     GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
-        describe("getTask", "Read a task definition").ok::<TaskResponse>().errors(&[404]);
+        describe("getTask", "Read a task definition")
+            .flag("hcl", "Also return the definition as HCL (not in CTS).")
+            .ok::<TaskResponse>()
+            .errors(&[404]);
     PATCH "/v1/tasks/{name}", UPDATE_TASK => leader async patch::patch, OPERATE_TASK,
         [slashes, audit("task.update", Details::Enabled), inspects(Inspection::OnRequest), retryable] =>
         describe("updateTask", "Enable or disable a task")

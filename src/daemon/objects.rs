@@ -4,7 +4,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use quorate_agent::handle::{TaskObjects, TaskToCheck};
 use quorate_agent::settings::InvalidTask;
-use quorate_config::task_object::{from_object, to_object};
+use quorate_config::task_object::{from_object, to_hcl, to_object};
 use quorate_config::{Settings, task_warnings};
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::Work;
@@ -52,6 +52,10 @@ impl TaskObjects for TaskObjectCodec {
 
     fn to_json(&self, spec: &TaskSpec) -> Value {
         to_object(spec, &self.settings().api.object_context)
+    }
+
+    fn to_hcl(&self, spec: &TaskSpec) -> String {
+        to_hcl(self.to_json(spec))
     }
 
     fn check(&self, task: &TaskToCheck) -> Vec<String> {

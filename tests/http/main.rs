@@ -172,6 +172,10 @@ impl TaskObjects for Objects {
         json!({"name": spec.name})
     }
 
+    fn to_hcl(&self, spec: &TaskSpec) -> String {
+        format!("task {{ name = \"{}\" }}", spec.name)
+    }
+
     fn check(&self, _: &TaskToCheck) -> Vec<String> {
         Vec::new()
     }

@@ -42,4 +42,7 @@ pub struct ObstacleBody {
     pub command: Option<String>,
     /// Whether an operator intended this wait, in which case it raises no alert.
     pub chosen: bool,
+    /// Whether the task's latest revision is the likely cause, so that a rollback may help.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suggests_rollback: bool,
 }

@@ -28,6 +28,9 @@ pub struct TaskResponse {
     pub request_id: String,
     /// The task definition.
     pub task: TaskObject,
+    /// With `hcl=true`: the same definition as a `task` block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hcl: Option<String>,
     /// With `run=inspect`: the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<TrialPlan>,

@@ -136,6 +136,7 @@ pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
         until: obstacle.until().map(rfc3339_nanos),
         command: obstacle.command().map(str::to_owned),
         chosen: obstacle.is_intentional(),
+        suggests_rollback: obstacle.suggests_rollback,
     }
 }
 

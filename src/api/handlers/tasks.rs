@@ -25,7 +25,8 @@ pub(crate) fn get(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
     let spec = context.tasks.specs.get(&name).ok_or_else(|| ApiError::unknown_task(&name))?;
     let task = TaskObject(context.handle.task_objects.to_json(spec));
-    Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, run: None, warnings: Vec::new() }))
+    let hcl = call.flag("hcl")?.then(|| context.handle.task_objects.to_hcl(spec));
+    Ok(json(StatusCode::OK, &TaskResponse { request_id: call.id(), task, hcl, run: None, warnings: Vec::new() }))
 }
 
 /// `POST /v1/tasks[?run=now|inspect]`.
@@ -50,7 +51,7 @@ pub(crate) async fn create(context: &LeaderContext<'_>, call: &Call<'_>) -> ApiR
     let (status, task) =
         if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, task_with_defaults) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
-    Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run, warnings }))
+    Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), hcl: None, run, warnings }))
 }
 
 /// Returns the leader's warnings about a task.

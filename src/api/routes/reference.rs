@@ -1,11 +1,14 @@
 //! Generates `docs/api.md` from the OpenAPI document and the required roles.
 
+mod responses;
+
 use std::fmt::Write as _;
 
 use quorate_core::access::{OPEN_BY_DEFAULT, OPENABLE_PATHS, Scope};
 use serde_json::{Map, Value};
 use test_support::generated;
 
+use self::responses::Responses;
 use super::{Operation, openapi};
 use crate::bodies::ErrorCode;
 
@@ -25,7 +28,7 @@ This page is generated from the code.
   - *open*: no role is required by default. *may be open*: the `open` setting can exempt the path.
 - **Handled by**: the leader, or the agent that receives the request.
 - Send write requests with `Content-Type: application/json`. `HEAD` works wherever `GET` does.
-- Errors use the CTS format with an added [code](#error-codes): `{\"error\": {\"message\": .., \"code\": ..}, \"request_id\": ..}`. `/leader` and unknown paths return plain text, and `/readyz` returns its reasons.
+- Errors use the [CTS format](api-responses.md#error) with an added [code](#error-codes): `{\"error\": {\"message\": .., \"code\": ..}, \"request_id\": ..}`. `/leader` and unknown paths return plain text, and `/readyz` returns its reasons.
 
 | request | role | handled by | description |
 |---|---|---|---|
@@ -99,6 +102,7 @@ fn statuses(operation: &Map<String, Value>) -> String {
 fn the_api_reference_page_is_up_to_date() {
     let document = openapi::document();
     let (mut table, mut details) = (PAGE_HEADER.to_owned(), String::new());
+    let mut responses = Responses::default();
     for (method, path, operation) in operations(&document) {
         let handled_by = if Operation::parse(&method, path).route.requires_leader() { "leader" } else { "agent" };
         let role = role(&method, path);
@@ -107,7 +111,7 @@ fn the_api_reference_page_is_up_to_date() {
         if let Some(description) = operation.get("description") {
             writeln!(details, "{}", escaped(description)).unwrap();
         }
-        writeln!(details, "Status codes: {}.", statuses(operation)).unwrap();
+        writeln!(details, "Response: {}. Status codes: {}.", responses.links(operation), statuses(operation)).unwrap();
         if let Some(audit) = Operation::parse(&method, path).audit() {
             writeln!(details, "Audit action: `{}`.", audit.action).unwrap();
         }
@@ -117,6 +121,7 @@ fn the_api_reference_page_is_up_to_date() {
             writeln!(details, "\n{}", parameters.join("\n")).unwrap();
         }
     }
+    generated::check(&format!("docs/{}", responses::PAGE), &responses.page(&document));
     generated::check(
         "docs/api.md",
         &format!("{table}{}\n<a id=\"each-request\"></a>\n\n## Endpoints\n{details}", error_codes()),

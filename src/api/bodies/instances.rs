@@ -1,0 +1,46 @@
+//! The body with a task's instances.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /v1/tasks/{name}/instances`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TaskInstances {
+    /// The request ID.
+    pub request_id: String,
+    /// The current instances and the pending removals, up to `limit`. Applied instances come last.
+    pub instances: Vec<TaskInstance>,
+    /// The number of instances in each state that occurs, including those that `instances` omits.
+    pub counts: BTreeMap<String, usize>,
+    /// How many pending removals the leader cannot name, because they were applied before a failover or restart.
+    pub unnamed_removals: usize,
+    /// Whether every source has data. Otherwise, instances may be missing, and no removals are reported.
+    pub complete: bool,
+}
+
+/// An instance, and whether the task has applied it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TaskInstance {
+    /// `applied` with this address, port and health status; `pending`; `pending-removal`; `unconfirmed` until the next
+    /// successful run; or `overridden` by an instance with the same key in an earlier `condition` block.
+    pub state: String,
+    /// The instance's key in `services`.
+    pub key: String,
+    /// The instance ID.
+    pub id: String,
+    /// The service name.
+    pub service: String,
+    /// The service address.
+    pub address: String,
+    /// The service port, or 0 if there is none.
+    pub port: u16,
+    /// The health status. For a pending removal, the status that the task received.
+    pub status: String,
+    /// The node name.
+    pub node: String,
+    /// The node's datacenter.
+    pub datacenter: String,
+}
