@@ -62,6 +62,8 @@ const FILES: &[File] = &[
     file!("run.js", SCRIPT),
     file!("history.js", SCRIPT),
     file!("inputs.js", SCRIPT),
+    file!("instances.js", SCRIPT),
+    file!("rollback.js", SCRIPT),
     file!("state.js", SCRIPT),
     file!("task.js", SCRIPT),
     file!("tasks.js", SCRIPT),

@@ -8,6 +8,7 @@ mod approval;
 mod browser;
 mod delegation;
 mod history;
+mod instances;
 mod live;
 mod many_tasks;
 mod network;

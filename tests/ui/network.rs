@@ -100,7 +100,7 @@ fn a_new_instance_is_followed_through_the_graph() {
     browser.wait_for("after (dependency)");
     for (route, says, file, height) in [
         ("overview", "Review plan", "ui.png", 900),
-        ("tasks/balancer", "Plan: 1 to add", "ui-task.png", 1130),
+        ("tasks/balancer", "Plan: 1 to add", "ui-task.png", 1500),
         ("network?instance=web-7", "Instance web-7", "ui-network.png", 800),
     ] {
         browser.go(&page(&site, 0, route));

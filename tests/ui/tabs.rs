@@ -12,7 +12,7 @@ fn each_tab_has_a_link_that_survives_a_reload_and_the_back_button() {
     push_state(&site, 1, "small", "swordfish");
     let tabs = [
         ("tasks/idle", "Overview", "Last run"),
-        ("tasks/idle/runs", "Runs", "Trigger"),
+        ("tasks/idle/runs", "Runs", "Epoch"),
         ("tasks/idle/revisions", "Revisions", "Current definition"),
         ("tasks/idle/inputs", "Inputs", "has no inputs"),
         ("tasks/idle/state", "State", "wall.north"),

@@ -3,7 +3,7 @@
 use test_support::{ApiSite, stdout, until};
 
 use crate::browser::{Browser, ENTER};
-use crate::site::{open_gate, page, site};
+use crate::site::{fits, open_gate, page, site};
 
 fn first(site: &ApiSite) -> String {
     let output = site.admin(0, &["token", "create", "-role", "admin", "-json"]);
@@ -68,6 +68,26 @@ fn the_ui_prompts_for_a_token_stores_it_per_tab_and_shows_missing_roles() {
     browser.press("Sign out");
     browser.wait_for("Sign in with a token");
     assert_eq!(browser.run("return sessionStorage.length"), 0);
+}
+
+#[test]
+fn the_sign_in_dialog_explains_a_missing_wrong_or_revoked_token() {
+    let site = site(1, "access { default = \"deny\" }");
+    let root = first(&site);
+    let (token, accessor) = site.create(0, &root, &["-role", "read"]);
+    let browser = Browser::start();
+    let expect_reason = |reason| browser.wait_for_texts("dialog div > p:first-child", &[reason]);
+    let rejected = "The token was not accepted. It may be mistyped, expired or revoked.";
+    browser.go(&page(&site, 0, "tasks/idle"));
+    expect_reason("This agent requires a token.");
+    browser.wait_for("quorate token create -role operate");
+    fits(&browser, "the sign-in dialog");
+    browser.fill("#secret", &format!("wrong{ENTER}"));
+    expect_reason(rejected);
+    browser.fill("#secret", &format!("{token}{ENTER}"));
+    browser.wait_for("Run now");
+    assert_eq!(site.call(0, "DELETE", &format!("/v1/tokens/{accessor}"), Some(&root)).0, 200);
+    expect_reason(rejected);
 }
 
 #[test]

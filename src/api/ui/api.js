@@ -4,7 +4,7 @@ const BASE = new URL("../", new URL(".", location.href.split("#")[0]));
 const KEY = "quorate-token";
 
 /** A failed request. `status` is 0 if there was no response. */
-export class ApiError extends Error {
+class ApiError extends Error {
   constructor(status, message) {
     super(message);
     this.status = status;
@@ -12,7 +12,7 @@ export class ApiError extends Error {
 }
 
 let tokenRequired = () => {};
-/** Registers a callback that receives the agent's error message when a token is required. */
+/** Registers a callback for when the agent requires a token, or rejects the current one. */
 export function onTokenRequired(callback) { tokenRequired = callback; }
 
 // The token is stored per browser tab, and discarded when the tab closes.
@@ -22,6 +22,8 @@ export function setToken(text) {
   else sessionStorage.removeItem(KEY);
 }
 
+export const signInReason = () => (token() ? "The token was not accepted. It may be mistyped, expired or revoked." : "This agent requires a token.");
+
 function headers(more) {
   const own = token();
   return own ? { Authorization: `Bearer ${own}`, ...more } : { ...more };
@@ -29,13 +31,11 @@ function headers(more) {
 
 /** Converts an error response to an `ApiError`. `sent` is the request's token, which may have been replaced since. */
 async function toApiError(response, sent) {
-  let message = "";
-  try {
-    message = (await response.json()).error.message;
-  } catch {
-    message = "";
+  const message = await response.json().then((body) => body.error.message).catch(() => "");
+  if (response.status === 401) {
+    if (sent === token()) tokenRequired();
+    return new ApiError(401, signInReason());
   }
-  if (response.status === 401 && sent === token()) tokenRequired(message);
   const prefix = response.status === 403 ? "Permission denied: " : "";
   return new ApiError(response.status, `${prefix}${message || `the agent returned HTTP status ${response.status}`}`);
 }
@@ -59,6 +59,12 @@ export async function get(path, signal) {
   const stale = response.headers.get("x-quorate-stale") === "true";
   return { body: await response.json(), since: stale ? response.headers.get("x-quorate-stale-since") : null };
 }
+
+/** Like `get`, but returns a failure as `{error}`. */
+export const tryGet = (path, signal) => get(path, signal).catch((error) => {
+  if (error.name === "AbortError") throw error;
+  return { error };
+});
 
 /** Sends a write request and returns the response body. */
 export async function send(method, path, body) {

@@ -1,6 +1,6 @@
 // Routing, and the header and banners that all pages share.
 
-import { get, onTokenRequired, token } from "./api.js";
+import { get, onTokenRequired, signInReason, token } from "./api.js";
 import { promptForToken } from "./dialogs.js";
 import { h, formatTime, placeholder, showError, show, formatDuration, updateTimes } from "./dom.js";
 import { connect, disconnect, listen, onConnectionChange, Poll } from "./live.js";
@@ -21,15 +21,15 @@ function route() {
   });
   const [name, of, tab] = parts;
   const params = new URLSearchParams(query || "");
-  if (name === "tasks" && of) return { title: `Task ${of}`, name, tab, file: "task", create: (module, context) => module.taskPage(of, tab, context) };
-  if (name === "tasks") return { title: "Tasks", name, file: "tasks", create: (module, context) => module.tasksPage(params, context) };
-  if (name === "runs" && of) return { title: `Run ${of.slice(0, 8)}`, name, file: "run", create: (module, context) => module.runPage(of, context) };
-  if (name === "runs") return { title: "Runs", name, file: "runs", create: (module, context) => module.runsPage(params, context) };
-  if (name === "state" && of) return { title: `State of ${of}`, name, file: "state", create: (module, context) => module.statePage(of, context) };
-  if (name === "state") return { title: "State", name, file: "state", create: (module, context) => module.statesPage(params, context) };
-  if (name === "network") return { title: "Network", name, file: "network", create: (module, context) => module.networkPage(params, context) };
-  if (name === "cluster") return { title: "Cluster", name, file: "cluster", create: (module, context) => module.clusterPage(context) };
-  return { title: "Overview", name: "overview", file: "overview", create: (module, context) => module.overviewPage(context) };
+  const to = (title, file, factory, ...args) => ({ title, name, tab, file, create: (module, context) => module[factory](...args, context) });
+  switch (name) {
+    case "tasks": return of ? to(`Task ${of}`, "task", "taskPage", of, tab) : to("Tasks", name, "tasksPage", params);
+    case "runs": return of ? to(`Run ${of.slice(0, 8)}`, "run", "runPage", of) : to("Runs", name, "runsPage", params);
+    case "state": return of ? to(`State of ${of}`, name, "statePage", of) : to("State", name, "statesPage", params);
+    case "network": return to("Network", name, "networkPage", params);
+    case "cluster": return to("Cluster", name, "clusterPage");
+    default: return { ...to("Overview", "overview", "overviewPage"), name: "overview" };
+  }
 }
 
 /** Imports a page module, retrying until the import succeeds or the user leaves the page. */
@@ -49,8 +49,8 @@ async function importPage(file, own) {
 function stop() {
   if (!page) return;
   clearTimeout(page.slowTimer);
-  if (page.poll) page.poll.stop();
-  if (page.unlisten) page.unlisten();
+  page.poll?.stop();
+  page.unlisten?.();
   page.view?.leave?.();
   page = null;
 }
@@ -73,7 +73,7 @@ function showStaleness(error) {
 function handleError(error) {
   showStaleness(error);
   if (error.status === 401) {
-    showUnavailable("This agent requires a token. ", h("button", { type: "button", onclick: () => changeToken("") }, "Sign in"));
+    showUnavailable(error.message, " ", h("button", { type: "button", onclick: () => changeToken("") }, "Sign in"));
   } else if (page.shown) {
     // Keep existing content, such as the log of a run.
     if (error.status !== 0) showPageError(page, error);
@@ -186,11 +186,14 @@ async function changeToken(reason) {
   showAgentName();
 }
 
-function updateSignInButton() {
-  element("token").textContent = token() ? "Signed in" : "Sign in";
+function updateSignInButton(isRejected) {
+  element("token").textContent = token() && !isRejected ? "Signed in" : "Sign in";
 }
 
-onTokenRequired((reason) => { if (!declined) changeToken(reason); });
+onTokenRequired(() => {
+  updateSignInButton(true);
+  if (!declined) changeToken(signInReason());
+});
 onConnectionChange((kind, label) => {
   element("dot").className = kind;
   if (element("live").textContent !== label) element("live").textContent = label;

@@ -1,8 +1,10 @@
 // Renders the problems that the agent reports as needing attention.
 
-import { badge, h, formatTime, linkTo, subline, withCode } from "./dom.js";
-import { get } from "./api.js";
+import { badge, h, formatTime, linkTo, subline, withCode, commandLine } from "./dom.js";
+import { tryGet } from "./api.js";
 import { resourceList } from "./resources.js";
+import { permissions } from "./permissions.js";
+import { suggestedRollback } from "./rollback.js";
 import { errorLine, obstacleText, statusBadge, statusOf } from "./status.js";
 
 const PAGES = { task: "tasks", state: "state" };
@@ -12,12 +14,11 @@ const KIND_LABELS = { behind: "out of sync", marked: "warning", "cannot-work": "
 
 /** Fetches `/v1/attention`. A failed request becomes a problem itself, so that it is not mistaken for a healthy cluster. */
 export async function fetchProblems(query, signal) {
-  try {
-    return (await get(`v1/attention${query}`, signal)).body.problems;
-  } catch (error) {
-    if (error.name === "AbortError" || error.status === 0 || error.status === 401) throw error;
-    return [{ kind: "problems", subject: { kind: "cluster" }, text: `failed to load: ${error.message}` }];
-  }
+  const { body, error } = await tryGet(`v1/attention${query}`, signal);
+  // A problem's buttons depend on the permissions.
+  if (body?.problems.some(({ subject }) => subject.kind === "task")) await permissions(signal);
+  if (error?.status === 0 || error?.status === 401) throw error;
+  return body?.problems ?? [{ kind: "problems", subject: { kind: "cluster" }, text: `failed to load: ${error.message}` }];
 }
 
 /** The most urgent problem of each subject of this kind, by name. */
@@ -47,9 +48,10 @@ function item(problem, pageOf, tasks) {
   const isStatus = status && STATUS_KINDS.includes(kind);
   const isLinked = PAGES[subject.kind] && subject.name !== pageOf;
   const next = [
-    command && h("code", { class: "command" }, command),
+    commandLine(command),
     isLinked && obstacle?.name === "approval" && linkTo("Review plan", "tasks", subject.name),
     run && linkTo("View run", "runs", run),
+    suggestedRollback(subject.name, obstacle ? [obstacle] : isStatus ? task.obstacles : []),
   ].filter(Boolean);
   return h("li", { class: isStatus && status.id !== "in-sync" ? status.tone : isCritical ? "bad" : "busy" },
     h("p", {},

@@ -1,7 +1,7 @@
 // The cluster page: members, leadership history and events, as this agent sees them.
 
 import { badge, facts, h, hint, formatTime, placeholder, formatDuration, subline, table, relativeTime } from "./dom.js";
-import { get } from "./api.js";
+import { get, tryGet } from "./api.js";
 import { fetchProblems, grouped, problemList } from "./attention.js";
 import { confirmAndSend } from "./dialogs.js";
 import { listen } from "./live.js";
@@ -61,7 +61,7 @@ function health({ details }, { id, state }) {
 /** Describes the remaining lease time. A follower shows the value that it last fetched from the leader. */
 function lease({ details, leader, observed_by: observer }) {
   const vitals = details.vitals?.[leader];
-  const left = details.lease_left_ms ?? (vitals ? vitals.lease_left_ms : undefined);
+  const left = details.lease_left_ms ?? vitals?.lease_left_ms;
   if (left === null || left === undefined) return details.leading ? "" : `${leader} has not reported the remaining time`;
   const age = leader === observer || !details.vitals_age_ms ? "just now" : `${formatDuration(details.vitals_age_ms)} ago`;
   return [`${formatDuration(left)} remaining, auto-renewed`, subline(`reported by ${leader} ${age}`)];
@@ -80,11 +80,11 @@ function overview(cluster) {
     ["Leader", cluster.leader || "none"],
     ["Time as leader", details.leader_since ? relativeTime(details.leader_since, "for") : null],
     ["Election reason", details.leader_why],
-    ["Epoch", String(cluster.epoch)],
+    ["Epoch", cluster.epoch],
     ["Lease", cluster.leader ? lease(cluster) : null],
     ["Voters", details.high_availability ? voters : "standalone agent"],
     ["Health", cluster.health?.status],
-    ["Failure tolerance", cluster.health && String(cluster.health.failure_tolerance)],
+    ["Failure tolerance", cluster.health?.failure_tolerance],
     ["Cluster version", details.high_availability ? version(details.cluster_version) : null],
     ["Reported by", cluster.observed_by],
   ]);
@@ -155,17 +155,6 @@ async function fetchPastEvents(signal) {
   return all.slice(-MAX_EVENTS);
 }
 
-/** Fetches the executors. Returns none if the leader is unreachable or runs an older version. */
-async function fetchExecutors(signal) {
-  try {
-    const { body } = await get("v1/cluster/executors", signal);
-    return body.executors;
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    return [];
-  }
-}
-
 export function clusterPage(context) {
   let events = [];
   let requested = false;
@@ -180,14 +169,13 @@ export function clusterPage(context) {
   const act = async (request) => { if (await confirmAndSend(request)) context.refresh(); };
   return {
     interval: 3000,
-    isRelevant: () => true,
     leave: unlisten,
     async refresh(signal) {
       const [cluster, problems] = await Promise.all([context.get("v1/cluster?full=true", signal), fetchProblems("?local=true", signal)]);
       const render = () => context.show(problemList(grouped(problems)), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, denial), denialHint(denial), epochs(cluster), eventList(events, hasPastEvents));
       // Render local data first, in case the leader is unresponsive.
       render();
-      executors = cluster.leader ? await fetchExecutors(signal) : [];
+      executors = cluster.leader && (await tryGet("v1/cluster/executors", signal)).body?.executors || [];
       denial = executors.length ? (await permissions(signal))("operate") : "";
       render();
       if (requested) return;

@@ -1,6 +1,6 @@
 // The resources and outputs in a Terraform state. The agent extracts them, so the browser does not download the state.
 
-import { get, encode } from "./api.js";
+import { encode, tryGet } from "./api.js";
 import { badge, h, placeholder, table } from "./dom.js";
 
 const ROWS = 200;
@@ -26,7 +26,7 @@ export class Contents {
     const query = `version=${version}&limit=${ROWS}&search=${encode(this.search)}`;
     if (version === null || query === this.lastQuery) return;
     this.lastQuery = query;
-    const response = await get(`v1/cluster/state/${encode(this.task)}/resources?${query}`).catch((error) => ({ error }));
+    const response = await tryGet(`v1/cluster/state/${encode(this.task)}/resources?${query}`);
     if (query !== this.lastQuery) return;
     this.body = response.body;
     this.error = response.error?.message || "";

@@ -86,6 +86,9 @@ export function show(parent, ...nodes) {
 export const subline = (...text) => h("span", { class: "hint under" }, text);
 export const hint = (...text) => h("p", { class: "hint" }, text);
 export const placeholder = (...text) => h("p", { class: "none" }, text);
+export const errorText = (...text) => h("p", { class: "error" }, text);
+export const commandLine = (text) => text && h("code", { class: "command" }, text);
+export const plural = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
 
 const columnHeading = (head) => h("th", { scope: "col", role: "columnheader" }, head);
 
@@ -106,13 +109,13 @@ export function table(caption, heads, rows, empty, heading = columnHeading) {
 
 /** Renders `[term, value]` pairs as a description list, skipping empty values. */
 export function facts(pairs) {
-  const known = pairs.filter((pair) => pair && pair[1] !== null && pair[1] !== undefined && pair[1] !== "");
+  const known = pairs.filter((pair) => (pair?.[1] ?? "") !== "");
   return h("dl", { class: "facts" }, known.map(([term, what]) => h("div", { key: term }, h("dt", {}, term), h("dd", {}, what))));
 }
 
-const GOOD = new Set(["alive", "successful", "success", "leader", "enabled"]);
+const GOOD = new Set(["alive", "successful", "success", "leader", "enabled", "applied", "passing"]);
 const BAD = new Set(["down", "critical", "errored", "failure", "timed-out", "failed"]);
-const BUSY = new Set(["suspect", "retrying", "buffering", "waiting", "cancelled", "interrupted", "planned"]);
+const BUSY = new Set(["suspect", "retrying", "buffering", "waiting", "cancelled", "interrupted", "planned", "warning", "maintenance"]);
 
 /** Renders a badge. `as` selects the color of another label. The label must be clear without the color. */
 export function badge(word, as) {
@@ -182,6 +185,8 @@ export const linkTo = (text, ...parts) => h("a", { href: pageUrl(...parts) }, te
 
 /** Abbreviates a run ID for display. */
 export const shortId = (id) => id.slice(0, 8);
+
+export const runLink = (id) => linkTo(shortId(id), "runs", id);
 
 /** Matches the agent's description of a caller: an optional identity, an address, and an agent ID. */
 const CALLER = /((?:(?:token \S+|certificate \S+|local user (?:with uid )?\S+)(?: \(.*?\))? at )?(?:[\w.:%[\]]{1,64}:\d+|a local socket) through [\w.-]*\w)/;

@@ -1,6 +1,7 @@
 // A task's current inputs, and the input changes that led to a run.
 
 import { badge, h, hint, placeholder, table } from "./dom.js";
+import { endpoint } from "./instances.js";
 
 /** Maximum number of rows, because a service can have thousands of instances. */
 const ROWS = 100;
@@ -32,24 +33,23 @@ export function causesView({ causes = [], more_causes: more, skipped }) {
   ];
 }
 
-const text = (value) => (value === null || value === undefined ? "" : typeof value === "object" ? JSON.stringify(value) : String(value));
+const text = (value) => (value && typeof value === "object" ? JSON.stringify(value) : String(value ?? ""));
+
+/** The column headings of each input, and the cells that follow an entry's key. */
+const COLUMNS = {
+  services: [["Instance", "Service", "Address", "Status", "Node", "Tags"], (of) => [of.name, endpoint(of), badge(of.status), of.node, of.tags?.join(", ")]],
+  members: [["Member", "Address", "Gossip address"], (of) => [of.address, of.gossip_address]],
+  catalog_services: [["Service", "Tags"], (of) => [of.join(", ")]],
+};
 
 function inputSection(name, value) {
   const all = Object.entries(value || {});
-  const rows = (cells) => all.slice(0, ROWS).map(([key, of]) => ({ key, cells: cells(key, of) }));
-  const more = all.length > ROWS ? hint(`${all.length - ROWS} more not shown. Use the API for the full list.`) : null;
-  const heading = h("h3", {}, h("code", {}, name), ` (${all.length})`);
-  switch (name) {
-    case "services":
-      return [heading, table(name, ["Instance", "Service", "Address", "Status", "Node", "Tags"], rows((key, of) => [
-        key, of.name, `${of.address}:${of.port}`, badge(of.status, of.status === "passing" ? "alive" : of.status === "critical" ? "down" : "suspect"), of.node, text((of.tags || []).join(", "))]), "No instances."), more];
-    case "members":
-      return [heading, table(name, ["Member", "Address", "Gossip address"], rows((key, of) => [key, text(of.address), text(of.gossip_address)]), "No members."), more];
-    case "catalog_services":
-      return [heading, table(name, ["Service", "Tags"], rows((key, of) => [key, text(of.join(", "))]), "No services."), more];
-    default:
-      return [heading, table(name, ["Key", "Value"], rows((key, of) => [key, h("span", { class: "clamp" }, text(of))]), "No entries."), more];
-  }
+  const [heads, cells] = COLUMNS[name] ?? [["Key", "Value"], (of) => [h("span", { class: "clamp" }, text(of))]];
+  return [
+    h("h3", {}, h("code", {}, name), ` (${all.length})`),
+    table(name, heads, all.slice(0, ROWS).map(([key, of]) => ({ key, cells: [key, ...cells(of)] })), `No ${heads[0].toLowerCase()}s.`),
+    all.length > ROWS && hint(`${all.length - ROWS} more not shown. Use the API for the full list.`),
+  ];
 }
 
 /** Renders the inputs that a run would receive if it started now. */

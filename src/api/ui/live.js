@@ -1,6 +1,6 @@
 // The cluster event stream that all pages share, and refresh scheduling.
 
-import { ApiError, stream } from "./api.js";
+import { stream } from "./api.js";
 
 const listeners = new Set();
 let last = null;
@@ -15,12 +15,15 @@ export function listen(callback) {
   return () => listeners.delete(callback);
 }
 
+export function refreshPage() {
+  for (const callback of listeners) callback({ kind: "refresh" });
+}
+
 /** Opens the stream, or reopens it after the token changed or the browser tab became visible. */
 export function connect() {
-  if (abort) abort.abort();
-  const own = new AbortController();
-  abort = own;
-  readEvents(own.signal);
+  disconnect();
+  abort = new AbortController();
+  readEvents(abort.signal);
 }
 
 export function disconnect() {
@@ -55,9 +58,8 @@ async function readEvents(signal) {
       failure = error;
     }
     if (signal.aborted) return;
-    const isLeaderless = failure instanceof ApiError && (failure.status === 503 || failure.status === 504);
-    const hasResponded = failure instanceof ApiError && failure.status !== 0;
-    report(isLeaderless ? "none" : "lost", isLeaderless ? "no leader" : hasResponded ? "polling" : "reconnecting");
+    const isLeaderless = failure.status === 503 || failure.status === 504;
+    report(isLeaderless ? "none" : "lost", isLeaderless ? "no leader" : failure.status ? "polling" : "reconnecting");
     await sleep(backoff * (0.8 + Math.random() * 0.4), signal);
     backoff = Math.min(backoff * 2, 30000);
   }

@@ -1,10 +1,11 @@
 // The network page: the dependency graph and the instance search.
 
-import { badge, h, hint, pageUrl, placeholder, table, linkTo } from "./dom.js";
-import { get, encode } from "./api.js";
+import { badge, h, hint, pageUrl, placeholder, table, linkTo, commandLine, errorText } from "./dom.js";
+import { encode, tryGet } from "./api.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { graph } from "./graph.js";
 import { Listing } from "./listing.js";
+import { suggestedRollback } from "./rollback.js";
 import { obstacleText } from "./status.js";
 import { definitionCache } from "./tasks.js";
 import { describe, topology } from "./topology.js";
@@ -16,10 +17,11 @@ function presence({ has, listed }) {
   return listed ? badge("pending add", "waiting") : badge("not present");
 }
 
-function instanceView({ instance, tasks, seen, error }) {
-  if (error) return h("p", { class: "error" }, error);
-  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), obstacle.command && h("code", { class: "command" }, obstacle.command));
-  const rows = tasks.filter(({ has }) => seen || has !== "no").map((task) => ({ key: task.name, cells: [linkTo(task.name, "tasks", task.name), presence(task), task.obstacles.map(wait)] }));
+function instanceView({ instance, body, error }) {
+  if (error) return errorText(error.message);
+  const { tasks, seen } = body;
+  const wait = (obstacle) => h("div", {}, obstacleText(obstacle), commandLine(obstacle.command));
+  const rows = tasks.filter(({ has }) => seen || has !== "no").map((task) => ({ key: task.name, cells: [linkTo(task.name, "tasks", task.name), presence(task), [task.obstacles.map(wait), suggestedRollback(task.name, task.obstacles)]] }));
   return [h("h2", {}, `Instance ${instance}`), table(`Tasks that watch ${instance}`, ["Task", "Instance", "Details"], rows, "Instance not found in any task or source that you can view.")];
 }
 
@@ -68,13 +70,7 @@ export function networkPage(params, context) {
       group && [h("h2", {}, `${group.label}, ${group.state}`), h("p", { class: "buttons members" }, [...group.names].map((name) => h("a", { href: `#/network?q=${encode(name)}` }, name)))]);
   }
 
-  async function locate(instance, signal) {
-    try {
-      return instance && { ...(await get(`v1/instances/${encode(instance)}`, signal)).body, instance };
-    } catch (error) {
-      return { error: error.message };
-    }
-  }
+  const locate = async (instance, signal) => instance && { ...await tryGet(`v1/instances/${encode(instance)}`, signal), instance };
 
   return {
     interval: 3000,

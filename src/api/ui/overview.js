@@ -1,6 +1,6 @@
 // The overview page: a cluster summary, the problems that need attention, and the latest runs.
 
-import { badge, h, linkTo, placeholder, relativeTime, shortId, subline, table } from "./dom.js";
+import { badge, h, linkTo, placeholder, relativeTime, subline, table, plural, runLink } from "./dom.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { changeCounts } from "./resources.js";
 import { countStatuses, statusBadge, statusOf, triggerText } from "./status.js";
@@ -9,8 +9,6 @@ import { countStatuses, statusBadge, statusOf, triggerText } from "./status.js";
 const MAX_PROBLEMS = 12;
 const MAX_MEMBERS = 7;
 const MAX_RUNS = 8;
-
-const plural = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
 
 function tile(title, page, tone, value, ...details) {
   return h("section", { id: `summary-${title.toLowerCase()}`, class: `tile ${tone}` }, h("h2", {}, linkTo(title, page)), h("p", { class: "figure" }, value), details);
@@ -62,7 +60,7 @@ function latestRuns(tasks) {
   const runs = tasks.flatMap((task) => task.events.map((run) => ({ task: task.name, run, finished: Date.parse(run.end_time) })));
   const rows = runs.sort((one, other) => other.finished - one.finished).slice(0, MAX_RUNS).map(({ task, run }) => ({
     key: run.id,
-    cells: [linkTo(task, "tasks", task), badge(run.outcome), changeCounts(run.changes), relativeTime(run.end_time), triggerText(run.trigger), linkTo(shortId(run.id), "runs", run.id)],
+    cells: [linkTo(task, "tasks", task), badge(run.outcome), changeCounts(run.changes), relativeTime(run.end_time), triggerText(run.trigger), runLink(run.id)],
   }));
   return [h("h2", {}, "Latest runs"), table("Latest runs", ["Task", "Outcome", "Changes", "Finished", "Trigger", "Run"], rows, "No runs yet.")];
 }

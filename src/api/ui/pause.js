@@ -1,7 +1,7 @@
 // The banner that every page shows while the cluster is paused.
 
 import { get } from "./api.js";
-import { h, formatTime, show, relativeTime, withCallers } from "./dom.js";
+import { h, formatTime, show, relativeTime, withCallers, commandLine } from "./dom.js";
 import { Poll } from "./live.js";
 
 function render(pause) {
@@ -12,7 +12,7 @@ function render(pause) {
   show(box, h("p", {},
     h("b", {}, "The cluster is paused"), reason ? `: ${reason}. ` : ". ", "Paused by ", withCallers(by), ` at ${formatTime(since)}, `,
     until ? [`until ${formatTime(until)} (`, relativeTime(until), ")"] : "until resumed", ". Automatic runs are suspended. ",
-    h("code", { class: "command" }, "quorate resume")));
+    commandLine("quorate resume")));
 }
 
 /** Keeps the banner up to date. Errors leave the banner unchanged, and the page reports them. */

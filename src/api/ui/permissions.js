@@ -2,7 +2,7 @@
 // The agent still checks every request.
 
 import { h } from "./dom.js";
-import { get, token } from "./api.js";
+import { token, tryGet } from "./api.js";
 
 const ROLES = ["read", "operate", "admin"];
 /** Cache lifetime in milliseconds. Short, because tokens can be revoked. */
@@ -13,17 +13,15 @@ let cached = null;
 export async function permissions(signal) {
   const shown = token();
   if (cached && cached.shown === shown && Date.now() - cached.at < CACHE_TTL) return cached.may;
-  let self = null;
-  try {
-    self = (await get("v1/tokens/self", signal)).body;
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    // The agent runs an older version or has no leader, so leave all buttons enabled.
-  }
+  // If the agent runs an older version or has no leader, all buttons stay enabled.
+  const { body: self } = await tryGet("v1/tokens/self", signal);
   const may = (role, task) => denialReason(self, role, task);
-  cached = { shown, at: Date.now(), may };
+  cached = { shown, at: self ? Date.now() : 0, may };
   return may;
 }
+
+/** Returns a denial reason from the last call to `permissions`. */
+export const cachedDenial = (role, task) => cached?.may(role, task);
 
 /** Matches a glob pattern as the agent does: `*` is any string, and `?` is one character. */
 const matches = (pattern, task) => new RegExp(`^${pattern.replace(/[^\w*?-]/g, "\\$&").replaceAll("*", ".*").replaceAll("?", ".")}$`).test(task);

@@ -1,6 +1,6 @@
 // Renders resource changes and Terraform plans. Symbols and labels carry the meaning, so color is optional.
 
-import { h } from "./dom.js";
+import { h, plural } from "./dom.js";
 
 /** The symbol, label and color of each action. */
 const ACTIONS = {
@@ -29,7 +29,7 @@ const HEADINGS = [
 ];
 
 /** Extracts the resource changes from plan output. */
-export function resourcesIn(text) {
+function resourcesIn(text) {
   return [...text.matchAll(/^ {1,2}# (.+)$/gm)].flatMap(([, heading]) => {
     const moved = heading.match(/^(.+) has moved to (.+)$/);
     if (moved) return [{ action: "move", address: moved[2], previous_address: moved[1] }];
@@ -57,7 +57,7 @@ const stateOnlyChanges = ({ moved, imported, forgotten }) =>
 export function summaryView(summary) {
   const { add, change, destroy, outputs } = summary;
   const others = stateOnlyChanges(summary).map(([number, word, action]) => h("b", { class: `nowrap f-${ACTIONS[action][2]}` }, `${number} ${word}`));
-  if (outputs > 0) others.push(`${outputs} output${outputs === 1 ? "" : "s"}`);
+  if (outputs > 0) others.push(plural(outputs, "output"));
   const three = [h("b", { class: "f-green" }, `+${add}`), " ", h("b", { class: "f-yellow" }, `~${change}`), " ", h("b", { class: "f-red" }, `-${destroy}`)];
   const parts = add + change + destroy > 0 ? [h("span", { class: "nowrap" }, three), ...others] : others;
   return parts.length ? parts.map((part, index) => [index ? ", " : "", part]) : h("span", { class: "none" }, "none");
@@ -77,7 +77,7 @@ export const changeCounts = (changes) => (changes ? summaryView(changes.summary)
 export function lineClass(line) {
   if (/^ {1,2}# |^Plan: /.test(line)) return "line bold";
   const [, sign] = line.match(/^\s*(\S+) /) || [];
-  if (sign === "#") return "line hint-color";
+  if (sign === "#") return "line none";
   return `line ${Object.hasOwn(SIGNS, sign) ? SIGNS[sign] : ""}`;
 }
 
@@ -91,3 +91,6 @@ export function planText(text, key) {
   const content = lines.length > COLORED_MAX ? short : lines.map((line) => h("div", { class: lineClass(line) }, line));
   return h("pre", { key, class: "plan", tabindex: "0", "data-own": "" }, content);
 }
+
+/** Renders a plan's resources and text. */
+export const planView = (text) => [resourceList(resourcesIn(text || "")), planText(text || "No changes.")];

@@ -1,7 +1,7 @@
 // A task's dependency chain and outputs.
 
-import { badge, h, hint, placeholder, table, linkTo, withCode } from "./dom.js";
-import { get } from "./api.js";
+import { badge, h, placeholder, table, linkTo, withCode } from "./dom.js";
+import { tryGet } from "./api.js";
 import { statusBadge, statusOf } from "./status.js";
 
 /** Renders one row per task, indented by its depth in the chain. */
@@ -12,7 +12,7 @@ export function chainView(name, chain) {
     const depth = Math.max(0, ...[...link.after, ...link.outputs_of].map((other) => (depths.get(other) ?? -1) + 1));
     depths.set(link.name, depth);
     const task = link.name === name ? name : linkTo(link.name, "tasks", link.name);
-    const cells = [["→ ".repeat(depth), task], link.after.join(", "), link.outputs_of.join(", "), statusBadge(statusOf(link)), withCode(link.summary?.reason ?? link.sync.reason?.text)];
+    const cells = [["→ ".repeat(depth), task], link.after.join(", "), link.outputs_of.join(", "), statusBadge(statusOf(link)), link.name !== name && withCode(link.summary?.reason ?? link.sync.reason?.text)];
     return { key: link.name, cells };
   });
   return [h("h2", {}, "Dependency chain"), table(`Chain of ${name}`, ["Task", "Runs after", "Uses outputs of", "Status", "Details"], rows, "")];
@@ -20,15 +20,8 @@ export function chainView(name, chain) {
 
 /** Fetches the outputs of the task at API `path`, and returns a function that renders them. `denial` is set if the user cannot read them. */
 export async function loadOutputs(path, denial, signal) {
-  const section = (content) => () => [h("h2", {}, "Outputs"), content()];
-  if (denial) return section(() => hint(`Viewing outputs ${denial}.`));
-  try {
-    const { outputs } = (await get(`${path}/outputs`, signal)).body;
-    const shown = ({ value, sensitive }) => (sensitive ? badge("sensitive") : h("span", { class: "clamp" }, JSON.stringify(value)));
-    const rows = () => Object.entries(outputs).map(([key, output]) => ({ key, cells: [key, shown(output)] }));
-    return section(() => table("Outputs", ["Name", "Value"], rows(), "The module has no outputs."));
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    return section(() => placeholder(error.message));
-  }
+  const { body, error } = denial ? {} : await tryGet(`${path}/outputs`, signal);
+  const row = ([key, { value, sensitive }]) => ({ key, cells: [key, sensitive ? badge("sensitive") : h("span", { class: "clamp" }, JSON.stringify(value))] });
+  return () => [h("h2", {}, "Outputs"),
+    body ? table("Outputs", ["Name", "Value"], Object.entries(body.outputs).map(row), "The module has no outputs.") : placeholder(error?.message ?? `Viewing outputs ${denial}.`)];
 }

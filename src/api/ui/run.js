@@ -1,9 +1,9 @@
 // The run page, with a live log.
 
-import { badge, shortId, formatBytes, facts, h, hint, formatTime, announce, show, formatDuration, subline, linkTo, relativeTime, withCallers } from "./dom.js";
+import { badge, shortId, formatBytes, facts, h, hint, formatTime, announce, show, formatDuration, subline, linkTo, relativeTime, withCallers, errorText } from "./dom.js";
 import { defaultStyle, renderAnsi, stripAnsi } from "./ansi.js";
-import { encode, ApiError, stream } from "./api.js";
-import { confirmAndSend } from "./dialogs.js";
+import { encode, stream } from "./api.js";
+import { cancelRun } from "./dialogs.js";
 import { causesView, changedView } from "./inputs.js";
 import { lineClass, resourceList, summaryText, summaryView } from "./resources.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
@@ -16,11 +16,7 @@ const PLAN = /(?:Plan: (?:(\d+) to import, )?(\d+) to add, (\d+) to change, (\d+
 const PLAN_BEGINS = /^(Terraform|OpenTofu) (will perform the following actions|detected the following changes)/;
 const APPLIED = /Apply complete! Resources: .*/;
 
-/** The summary of a log: steps with their times, and the planned changes. */
-function Outline() {
-  return { steps: [], plan: null, applied: "" };
-}
-
+/** Adds a line to the summary of a log: steps with their times, and the planned changes. */
 function updateOutline(outline, line) {
   const text = stripAnsi(line);
   const header = text.match(STEP_HEADER);
@@ -37,9 +33,7 @@ function updateOutline(outline, line) {
   if (applied) [outline.applied] = applied;
 }
 
-function planText(plan) {
-  return plan ? [summaryView(plan), subline(summaryText(plan))] : null;
-}
+const planText = (plan) => plan && [summaryView(plan), subline(summaryText(plan))];
 
 /** Renders the resources that the run changed, or that its plan would change. */
 function changesView({ changes, outcome }) {
@@ -60,7 +54,7 @@ class Log {
     this.open = null;
     this.follow = true;
     this.isInPlan = false;
-    this.outline = Outline();
+    this.outline = { steps: [], plan: null, applied: "" };
     this.lines.onscroll = () => {
       const { scrollHeight, scrollTop, clientHeight } = this.lines;
       this.follow = scrollHeight - scrollTop - clientHeight < 40;
@@ -112,10 +106,10 @@ function header(run, outline) {
     ["Started", run.start_time ? [formatTime(run.start_time), " ", h("span", { class: "hint" }, relativeTime(run.start_time))] : "unknown"],
     ["Finished", run.end_time ? formatTime(run.end_time) : null],
     ["Duration", ended ? formatDuration(run.took_ms) : run.start_time ? [relativeTime(run.start_time, "for"), " so far"] : null],
-    ["Epoch", run.epoch === null ? "" : String(run.epoch)],
+    ["Epoch", run.epoch],
     ["Agent", run.agent],
     ["Revision", run.revision_number ?? run.revision],
-    ["Exit code", run.exit_code === null || run.exit_code === undefined ? null : String(run.exit_code)],
+    ["Exit code", run.exit_code],
     // Prefer the agent's record of the changes, which is more detailed than the log.
     ["Plan", run.changes && run.outcome !== "failure" ? null : planText(outline.plan)],
     ["Applied", run.changes ? null : outline.applied],
@@ -142,17 +136,14 @@ export function runPage(id, context) {
   let last = null;
   let timer = null;
 
-  const cancel = () => confirmAndSend({
-    title: `Cancel the run of ${run.task}?`, text: "The run will receive SIGINT, then SIGKILL after the grace period. Applied changes are not rolled back.",
-    button: "Yes, cancel run", method: "POST", path: `v1/tasks/${encode(run.task)}/cancel`, done: `Canceled the run of ${run.task}`,
-  }).then(context.refresh);
+  const cancel = () => cancelRun(run.task).then(context.refresh);
 
   function render() {
     if (!run) return;
     context.show(
       run.state === "running" ? [h("p", { class: "buttons" }, actionButton(denial, { onclick: cancel }, "Cancel run")), denialHint(denial)] : null,
       header(run, log.outline),
-      run.error ? [h("h2", {}, run.state === "running" ? "Stopping" : "Error"), run.error_summary && run.error_summary !== run.error ? h("p", { class: "error" }, h("b", {}, withCallers(run.error_summary))) : null,
+      run.error ? [h("h2", {}, run.state === "running" ? "Stopping" : "Error"), run.error_summary && run.error_summary !== run.error ? errorText(h("b", {}, withCallers(run.error_summary))) : null,
         h("pre", { class: "error", tabindex: "0" }, stripAnsi(run.error))] : null,
       changesView(run),
       run.changed === undefined ? null : [h("h2", {}, "Input changes since the previous run"), changedView(run.changed)],
@@ -196,7 +187,7 @@ export function runPage(id, context) {
         if (isClosed) return;
         if (error.name === "AbortError") continue;
         show(slot, error.message);
-        if (error instanceof ApiError && error.status >= 400 && error.status < 500) return;
+        if (error.status >= 400 && error.status < 500) return;
       }
       await new Promise((resolve) => { setTimeout(resolve, backoff); });
       backoff = Math.min(backoff * 2, 30000);

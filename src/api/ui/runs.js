@@ -1,6 +1,6 @@
 // The run list. Filters are applied on the server, so they also find older runs.
 
-import { h, linkTo } from "./dom.js";
+import { h, linkTo, plural } from "./dom.js";
 import { instant, Listing } from "./listing.js";
 import { RUN_HEADS, runCells } from "./task.js";
 
@@ -48,7 +48,7 @@ export function runsPage(params, context) {
   function render() {
     const { runs, answered_by: by } = response;
     const items = listing.search(runs, (run) => [run.task, run.id, run.error, run.asked_by]);
-    const count = `${items.length} run${items.length === 1 ? "" : "s"}${runs.length === LIMIT ? ` among the latest ${LIMIT}` : ""}`;
+    const count = `${plural(items.length, "run")}${runs.length === LIMIT ? ` among the latest ${LIMIT}` : ""}`;
     context.show(form(),
       h("p", { class: "hint", role: "status" }, `${count}, reported by ${by}`),
       listing.table({ caption: "Runs", heads: HEADS, items, row, orders: ORDERS, empty: params.size ? "No matching runs." : "No runs yet." }));

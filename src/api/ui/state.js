@@ -1,6 +1,6 @@
 // Terraform state stored in the cluster: versions, diffs and restore.
 
-import { badge, shortId, formatBytes, facts, h, hint, formatTime, showError, table, linkTo } from "./dom.js";
+import { badge, formatBytes, facts, h, hint, formatTime, showError, table, linkTo, commandLine, runLink } from "./dom.js";
 import { get, encode } from "./api.js";
 import { confirmAndSend } from "./dialogs.js";
 import { fetchProblems, problemList } from "./attention.js";
@@ -8,12 +8,10 @@ import { Contents } from "./contents.js";
 import { Listing } from "./listing.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
 
-/** Formats a 32-digit run ID from the state metadata as a UUID. */
-const uuid = (hex) => `${hex.slice(0, 8)}-${hex.slice(8, 12)}-${hex.slice(12, 16)}-${hex.slice(16, 20)}-${hex.slice(20)}`;
+/** Links to a run. The state metadata has its UUID without dashes. */
+const runOn = ({ run, agent }) => ["run ", runLink(run.replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-")), ` on ${agent}`];
 
-const writer = (of) => (of.run
-  ? ["run ", linkTo(shortId(of.run), "runs", uuid(of.run)), ` on ${of.agent}, epoch ${of.epoch}`]
-  : `an operator, via ${of.agent}`);
+const writer = (of) => (of.run ? [runOn(of), `, epoch ${of.epoch}`] : `an operator, via ${of.agent}`);
 
 const current = (state) => state.versions.find((version) => version.version === state.current);
 const HEADS = ["Task", "Version", "Serial", "Size", "Written", "By", "Lock"];
@@ -31,9 +29,9 @@ export function statesPage(params, context) {
     return {
       key: state.task,
       cells: [
-        [linkTo(state.task, "state", state.task), " ", unsaved, isOrphaned ? badge("no task", "waiting") : null], version ? String(version.version) : "none", version ? String(version.serial) : "",
+        [linkTo(state.task, "state", state.task), " ", unsaved, isOrphaned ? badge("no task", "waiting") : null], version?.version ?? "none", version?.serial,
         version ? formatBytes(version.size) : "", version ? formatTime(version.written_ms) : "", version ? writer(version) : "",
-        state.lock ? ["run ", linkTo(shortId(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "unlocked",
+        state.lock ? runOn(state.lock) : "unlocked",
       ],
     };
   }
@@ -46,7 +44,7 @@ export function statesPage(params, context) {
 
   return {
     interval: 10000,
-    isRelevant: (event) => event.kind === "run" && event.data && event.data.what === "ended",
+    isRelevant: (event) => event.kind === "run" && event.data?.what === "ended",
     async refresh(signal) {
       [{ states }, { tasks }] = await Promise.all([context.get("v1/cluster/state", signal), context.get("v1/cluster/tasks", signal)]);
       render();
@@ -195,7 +193,7 @@ export function stateSection(task, context, render) {
   function view(taskLink) {
     if (isEmpty()) {
       return h("p", {}, `The cluster stores no Terraform state for ${task}. If the task uses another backend, list its resources with: `,
-        h("code", { class: "command" }, `quorate task terraform ${/^[\w-]+$/.test(task) ? task : "NAME"} -- state list`));
+        commandLine(`quorate task terraform ${/^[\w-]+$/.test(task) ? task : "NAME"} -- state list`));
     }
     const heads = ["Version", "Serial", "Size", "Written", "By", "Lineage", "Action"];
     const rows = state.versions.map((version) => ({
@@ -211,8 +209,8 @@ export function stateSection(task, context, render) {
       problemList(problems.filter(({ subject }) => subject.kind === "state"), task),
       facts([
         ["Task", taskLink],
-        ["Current version", state.current === null ? "none" : String(state.current)],
-        ["Lock", state.lock ? [`held since ${formatTime(state.lock.since_ms)} by run `, linkTo(shortId(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "unlocked"],
+        ["Current version", state.current ?? "none"],
+        ["Lock", state.lock ? [`held since ${formatTime(state.lock.since_ms)} by `, runOn(state.lock)] : "unlocked"],
         ...state.errored.map((file) => ["Unsaved state", `${file.path} on ${file.agent}${orphaned(file.orphaned)}`]),
       ]),
       current.view(),
@@ -243,7 +241,7 @@ export function statePage(task, context) {
   const section = stateSection(task, context, render);
   return {
     interval: 10000,
-    isRelevant: (event) => event.kind === "run" && event.data && event.data.task === task,
+    isRelevant: (event) => event.kind === "run" && event.data?.task === task,
     async refresh(signal) {
       hasTask = (await context.get(`v1/cluster/tasks?task=${encode(task)}`, signal)).tasks.length > 0;
       await section.load(signal);

@@ -1,6 +1,6 @@
 // Displays the task status and error summary that the server derives.
 
-import { h, relativeTime, subline, withCallers, withCode } from "./dom.js";
+import { h, relativeTime, subline, withCallers, withCode, commandLine } from "./dom.js";
 import { stripAnsi } from "./ansi.js";
 
 /** All statuses, most urgent first. Each has its own icon, so that none depends on color. "behind" and "unknown" are fallbacks for other versions. */
@@ -49,7 +49,7 @@ export function statusDetails(task) {
   return [
     obstacle && (!task.summary || task.summary.reason === obstacle.text) ? obstacleText(obstacle, task.sync.since) : withCode(task.summary?.reason),
     errorLine(taskError(task)),
-    obstacle?.command && h("div", {}, h("code", { class: "command" }, obstacle.command)),
+    obstacle?.command && h("div", {}, commandLine(obstacle.command)),
   ];
 }
 

@@ -1,29 +1,32 @@
 // The task page: status, actions and tabs.
 
-import { badge, shortId, facts, h, hint, formatTime, placeholder, showError, announce, formatDuration, subline, table, linkTo, relativeTime, withCallers, withCode, pageUrl } from "./dom.js";
-import { send, get, encode } from "./api.js";
-import { confirmAndSend, confirmDialog, showDialog } from "./dialogs.js";
+import { badge, shortId, facts, h, hint, formatTime, placeholder, showError, announce, formatDuration, subline, table, linkTo, relativeTime, withCallers, withCode, pageUrl, errorText, runLink } from "./dom.js";
+import { send, get, encode, tryGet } from "./api.js";
+import { cancelRun, confirmAndSend, confirmDialog, showDialog } from "./dialogs.js";
 import { fetchProblems, problemList } from "./attention.js";
-import { durationChart } from "./durations.js";
+import { durationChart, hasFailed } from "./durations.js";
 import { CAUSES, historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
-import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
+import { loadInstances } from "./instances.js";
+import { changeCounts, planText, planView, resourceList, summaryText, summaryView } from "./resources.js";
 import { denialHint, actionButton, permissions } from "./permissions.js";
 import { chainView, loadOutputs } from "./rollout.js";
 import { stateSection } from "./state.js";
 import { errorLine, errorSummary, statusBadge, statusOf, taskError, triggerText } from "./status.js";
-import { activity, conditionText, lastRun } from "./tasks.js";
+import { activity, conditionText } from "./tasks.js";
 import { timeline } from "./timeline.js";
+
+const LAST_RUNS = 5;
 
 /** Returns a run's table cells, in the order of `RUN_HEADS`. */
 export function runCells(run) {
   const outcome = run.outcome || run.state;
   const took = run.state === "running" ? [relativeTime(run.start_time, "for"), " so far"] : formatDuration(run.took_ms);
   return [
-    [linkTo(shortId(run.id), "runs", run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
+    [runLink(run.id), run.revision_number || run.revision ? h("span", { class: "hint under nowrap", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
     badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes), run.start_time ? [formatTime(run.start_time), h("span", { class: "hint under nowrap" }, relativeTime(run.start_time))] : "",
     h("span", { class: "nowrap" }, took), [triggerText(run.trigger) || "", run.asked_by ? subline(withCallers(run.asked_by)) : null],
-    run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "clamp", title: errorSummary(run) }, withCallers(errorSummary(run))) : "",
+    run.epoch, run.error ? h("span", { class: "clamp", title: errorSummary(run) }, withCallers(errorSummary(run))) : "",
   ];
 }
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "Trigger", "Epoch", "Error"];
@@ -32,7 +35,7 @@ export const RUN_HEADS = ["Run", "Outcome", "Changes", "Started", "Duration", "T
 function otherObstacles({ name, sync, obstacles = [] }, problems) {
   const isListed = (obstacle) => problems.some((problem) => (problem.obstacle?.name ?? problem.kind) === obstacle.name);
   const reason = sync?.reason;
-  const all = [reason, ...obstacles.filter((one) => one.name !== reason?.name)];
+  const all = [reason, ...obstacles.filter((one) => ![reason?.name, "running"].includes(one.name))];
   return all.filter((one) => one && !isListed(one)).map((obstacle) => (
     { kind: obstacle === reason ? "behind" : "obstacle", subject: { kind: "task", name }, since: sync?.since, obstacle, command: obstacle.command }));
 }
@@ -44,7 +47,7 @@ function drift(task) {
   return [
     h("h2", {}, "Drift ", found ? badge("detected", "failed") : badge("none", "success")),
     hint("Checked ", formatTime(checked), found ? [", first detected ", formatTime(found.since), " by ", linkTo(`run ${shortId(found.run)}`, "runs", found.run)] : null),
-    error ? h("p", { class: "error" }, `The last check failed: ${errorSummary(task.drift)}`) : null,
+    error ? errorText(`The last check failed: ${errorSummary(task.drift)}`) : null,
     found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];
 }
@@ -62,7 +65,7 @@ function plan(name, task, detail, act, denial) {
       ["Changes", summaryView(summary)],
       ["Created", [formatTime(made), ` by ${agent}, epoch ${epoch}`]],
       ["Trigger", triggerText(trigger)],
-      ["Run", linkTo(shortId(id), "runs", id)],
+      ["Run", runLink(id)],
       ["Reviewed", decision ? [`${formatTime(decision.at)} by `, withCallers(decision.by)] : null],
     ]),
     detail.text !== null ? detail.text() : h("p", {}, detail.error),
@@ -95,22 +98,26 @@ function revision(of) {
 
 const upcoming = (at) => at && [formatTime(at), subline(relativeTime(at))];
 
-const definitionView = (definition) => [h("h2", {}, "Current definition"), h("pre", { class: "plan", tabindex: "0" }, JSON.stringify(definition, null, 2))];
+// An older leader sends no HCL.
+const definitionView = ({ definition, hcl }) => [
+  h("h2", {}, "Current definition"), h("pre", { id: "definition", tabindex: "0" }, hcl ?? JSON.stringify(definition, null, 2)),
+  hint(withCode("Sensitive variables are redacted. Keys that only an agent's configuration can set, such as `run_as`, are omitted.")),
+];
 
 /** Explains the task's status with its problems and obstacles, or with the server's reason if there are none. */
-function statusSection(task, problems) {
+function statusSection({ task, problems, runs }) {
+  // After a rejected revision, runs of the previous one succeed.
+  const failure = task.sync?.reason?.name === "revision-rejected" && runs.find(hasFailed);
   const all = [...problems.filter(({ kind }) => !kind.startsWith("drift")), ...otherObstacles(task, problems)];
   return [
     problemList(all, task.name, [task]) ?? (task.summary && h("ul", { class: "problems" }, h("li", { class: statusOf(task).tone }, withCode(task.summary.reason)))),
-    all.some(({ error }) => error) ? null : errorLine(taskError(task)),
+    all.some(({ error }) => error) ? null : errorLine(taskError(task) || failure && errorSummary(failure)),
   ];
 }
 
-function taskFacts({ task, definition, runs }) {
-  const running = runs.find((run) => run.state === "running");
+function taskFacts({ task, definition }) {
   return facts([
-    ["Activity", [activity(task), running ? [" ", linkTo(`run ${shortId(running.id)}`, "runs", running.id)] : null]],
-    ["Last run", lastRun(task)],
+    ["Activity", activity(task)],
     ["Next run", upcoming(task.next_run)],
     ["Next retry", upcoming(task.next_retry)],
     ["Executor", executor(task)],
@@ -122,6 +129,14 @@ function taskFacts({ task, definition, runs }) {
     ["Timeout", task.timeout],
     ["Last change", task.changed && [`${task.changed.what} ${formatTime(task.changed.at)} by `, withCallers(task.changed.by)]],
   ]);
+}
+
+/** Renders the last few runs without their errors, because the status shows the current one. */
+function lastRuns({ task, runs }) {
+  const row = (run) => ({ key: run.id, cells: [runLink(run.id), ...runCells(run).slice(1, 3), relativeTime(run.start_time), triggerText(run.trigger)] });
+  return h("section", { id: "last-runs" }, h("h2", {}, "Last runs"),
+    table("Last runs", [...RUN_HEADS.slice(0, 4), "Trigger"], runs.slice(0, LAST_RUNS).map(row), "No runs yet."),
+    runs.length > LAST_RUNS && hint(linkTo("All runs", "tasks", task.name, "runs")));
 }
 
 function runsView({ task: { name, sync }, runs }, revisions) {
@@ -149,8 +164,7 @@ async function inspect(name, busy) {
   announce(`Inspecting ${name}`);
   try {
     const { inspect: found } = await send("PATCH", `v1/tasks/${encode(name)}?run=inspect`, { enabled: true });
-    await showDialog(found.changes_present ? `Planned changes for ${name}` : `No changes for ${name}`,
-      resourceList(resourcesIn(found.plan || "")), planText(found.plan || "No changes."));
+    await showDialog(found.changes_present ? `Planned changes for ${name}` : `No changes for ${name}`, planView(found.plan));
   } catch (error) {
     showError(error.message);
   }
@@ -158,11 +172,12 @@ async function inspect(name, busy) {
 }
 
 export function taskPage(name, initialTab, context) {
-  const revisions = historySection(name, () => context.refresh());
+  const revisions = historySection(name);
   const state = stateSection(name, context, render);
   let inspecting = false;
   let inputs = null;
   let outputs = null;
+  let instances = null;
   // The latest responses that all tabs share.
   let data = null;
   let selected = null;
@@ -172,13 +187,9 @@ export function taskPage(name, initialTab, context) {
   /** Fetches the text of the pending plan, once per plan. */
   async function loadPlan(of, signal) {
     if (detail.id === of.id) return;
-    try {
-      const { body } = await get(`${path}/plan`, signal);
-      if (body.plan.id === of.id) detail = planDetail(of.id, body);
-    } catch (error) {
-      if (error.name === "AbortError") throw error;
-      detail = { id: error.status === 403 ? of.id : "", text: null, error: error.message };
-    }
+    const { body, error } = await tryGet(`${path}/plan`, signal);
+    if (error) detail = { id: error.status === 403 ? of.id : "", text: null, error: error.message };
+    else if (body.plan.id === of.id) detail = planDetail(of.id, body);
   }
 
   const act = async (question) => { if (await confirmAndSend(question)) context.refresh(); };
@@ -200,10 +211,7 @@ export function taskPage(name, initialTab, context) {
         ...guard && { title: `Override the guard of ${name}?`, text: `A guard blocks this task: ${guard.text}.`, button: "Override guard" },
       })) : null,
       definition.module ? button(inspecting ? "Inspecting…" : "Inspect", () => inspect(name, (is) => { inspecting = is; refresh(); }), inspecting) : null,
-      running ? button("Cancel run", () => act({
-        title: `Cancel the run of ${name}?`, text: `The run will receive SIGINT, then SIGKILL after ${task.grace || "the grace period"}. Applied changes are not rolled back.`,
-        button: "Yes, cancel run", method: "POST", path: `${path}/cancel`, done: `Canceled the run of ${name}`,
-      })) : null,
+      running ? button("Cancel run", () => cancelRun(name, task.grace).then(refresh)) : null,
       task.enabled ? button("Disable", () => setEnabled(false)) : button("Enable", () => setEnabled(true)));
     return [group, denialHint(denial)];
   }
@@ -214,14 +222,17 @@ export function taskPage(name, initialTab, context) {
   // Only the selected tab loads its data, because plans, inputs and states can be large.
   const tabs = [{
     title: "Overview",
-    async load({ task, denial }, signal) {
+    async load({ task, definition, denial }, signal) {
+      instances = await loadInstances(path, { definition, denial }, signal);
       if (task.plan) await loadPlan(task.plan, signal);
       outputs = task.rollout?.stores_outputs ? await loadOutputs(path, denial, signal) : null;
     },
-    view({ task, problems, denial }) {
+    view({ task, denial }) {
       // Never show an earlier plan's text above the current plan's Approve button.
       const current = detail.text && detail.id !== task.plan?.id ? { text: null, error: "Loading…" } : detail;
-      return [statusSection(task, problems), plan(name, task, current, act, denial), taskFacts(data), chainView(name, task.rollout?.chain), outputs?.(), drift(task)];
+      return [statusSection(data), plan(name, task, current, act, denial),
+        h("div", { key: "columns", class: "columns" }, instances?.(), lastRuns(data)),
+        h("h2", {}, "Details"), taskFacts(data), chainView(name, task.rollout?.chain), outputs?.(), drift(task)];
     },
   }, {
     id: "runs",
@@ -232,7 +243,7 @@ export function taskPage(name, initialTab, context) {
     id: "revisions",
     title: "Revisions",
     load: loadRevisions,
-    view: ({ definition, adminDenial }) => [revisions.view(adminDenial), definitionView(definition)],
+    view: () => [revisions.view(), definitionView(data)],
   }, {
     id: "inputs",
     title: "Inputs",
@@ -251,7 +262,7 @@ export function taskPage(name, initialTab, context) {
     if (!data) return;
     const { task, definition, denial } = data;
     const tabLink = (tab) => h("a", { href: tab.id ? pageUrl("tasks", name, tab.id) : pageUrl("tasks", name), "aria-current": tab === selected && "page" }, tab.title);
-    const content = selected.error ? h("p", { class: "error" }, selected.error) : selected.isLoaded ? selected.view(data) : placeholder("Loading…");
+    const content = selected.error ? errorText(selected.error) : selected.isLoaded ? selected.view(data) : placeholder("Loading…");
     context.show(
       h("div", {}, definition.description ? h("p", { class: "description" }, definition.description) : null, buttons(task, definition, denial, context.refresh)),
       h("nav", { class: "tabs", "aria-label": "Task sections" }, tabs.map(tabLink)),
@@ -282,9 +293,9 @@ export function taskPage(name, initialTab, context) {
     isRelevant: (event) => event.kind !== "member" && (!event.data?.task || event.data.task === name),
     selectTab,
     async refresh(signal) {
-      const [{ tasks }, { task: definition }, { runs }, problems] = await Promise.all([
+      const [{ tasks }, { task: definition, hcl }, { runs }, problems] = await Promise.all([
         context.get(`v1/cluster/tasks?task=${encode(name)}`, signal),
-        context.get(path, signal),
+        context.get(`${path}?hcl=true`, signal),
         context.get(`v1/runs?limit=100&task=${encode(name)}`, signal),
         fetchProblems(`?task=${encode(name)}`, signal),
       ]);
@@ -292,10 +303,10 @@ export function taskPage(name, initialTab, context) {
       const task = tasks.find((one) => one.name === name);
       if (!task) {
         data = null;
-        context.show(h("p", {}, `${name} is defined, but its status is not available yet.`), definitionView(definition));
+        context.show(h("p", {}, `${name} is defined, but its status is not available yet.`), definitionView({ definition, hcl }));
         return;
       }
-      const fresh = { task, definition, runs, problems, denial: denialFor("operate", name), adminDenial: denialFor("admin", name) };
+      const fresh = { task, definition, hcl, runs, problems, denial: denialFor("operate", name) };
       await loadTab(selected, fresh, signal);
       data = fresh;
       render();

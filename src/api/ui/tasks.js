@@ -3,6 +3,7 @@
 import { badge, shortId, h, formatTime, subline, linkTo, relativeTime, withCallers, withCode } from "./dom.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { instant, Listing } from "./listing.js";
+import { suggestedRollback } from "./rollback.js";
 import { countStatuses, failedRun, isBehind, STATUSES, statusBadge, statusDetails, statusOf, taskError } from "./status.js";
 
 const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
@@ -34,7 +35,7 @@ export function activity(task) {
 }
 
 /** Renders the outcome of a task's latest run. */
-export function lastRun(task) {
+function lastRun(task) {
   const [latest] = task.events;
   if (!latest) return h("span", { class: "none" }, "never run");
   const outcome = latest.outcome || (latest.success ? "success" : "failure");
@@ -55,7 +56,7 @@ function notes(task) {
 
 function details(task) {
   if (statusOf(task).id === "in-sync" && task.activity.state === "idle") return withCode(task.problem?.text);
-  return [statusDetails(task), task.activity.state === "running" ? subline(activity(task)) : null];
+  return [statusDetails(task), suggestedRollback(task.name, task.obstacles), task.activity.state === "running" ? subline(activity(task)) : null];
 }
 
 /** The `show` parameter, label and predicate of each filter. */
@@ -66,7 +67,7 @@ const FILTERS = [
   ["behind", "out of sync", isBehind],
   ["failed", "last run failed", failedRun],
   ["plan", "pending plan", hasPendingPlan],
-  ["held", "hold or warning", (task) => (task.holds || []).length > 0],
+  ["held", "hold or warning", (task) => task.holds?.length],
   ["drift", "drift detected", hasDrift],
   ["unplaced", "no eligible executor", (task) => Boolean(task.unplaced)],
   ["enabled", "enabled", (task) => task.enabled],

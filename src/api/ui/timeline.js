@@ -2,8 +2,7 @@
 
 import { h, formatTime, formatDuration } from "./dom.js";
 import { revisionBadge, revisionOrigin } from "./history.js";
-
-const hasFailed = (run) => run.outcome === "failure" || run.outcome === "timed-out";
+import { hasFailed } from "./durations.js";
 
 /** Returns the out-of-sync periods as `[from, until]`, oldest first. A successful run records when its earliest change occurred. */
 function periodsBehind(runs, sync, end) {
