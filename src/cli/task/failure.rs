@@ -20,7 +20,7 @@ pub(super) fn render(error: &str, view: View) -> String {
 
 /// Counts the attempts. Only retries can be compared, because the first attempt's error is only in the log.
 fn heading(attempts: &Attempts<'_>) -> String {
-    let retries = attempts.retries.len();
+    let retries = attempts.latest_retry;
     let same = attempts.retries.iter().filter(|error| same_cause(error, attempts.latest)).count();
     let total = retries + 1;
     match (retries, same) {

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use super::applied::{AttemptBasis, DesiredState, LastSuccess};
 use super::drift::DriftState;
 use super::output::Trigger;
-use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
+use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, SAME_ERROR, Status};
 use super::stale_runs::StaleRuns;
 use super::sync::SyncState;
 use super::{Attempts, RunId, SyncDifference};
@@ -195,7 +195,7 @@ impl History {
 
     /// Adds the latest event, and drops the oldest events beyond the limit.
     fn push(&mut self, mut event: RunEvent) {
-        event.error = event.error.map(truncate_error);
+        event.error = event.error.map(|error| truncate_error(error, ERROR_MAX));
         // Each run has one event. It already exists if it reached a majority before this leadership term.
         if self.saved.events.front().is_some_and(|latest| latest.id == event.id) {
             self.saved.events.pop_front();
@@ -340,11 +340,11 @@ fn is_applied(event: &RunEvent) -> bool {
 }
 
 /// Truncates a long error message to its tail, which contains the cause.
-fn truncate_error(text: String) -> String {
-    if text.len() <= ERROR_MAX {
+fn truncate_error(text: String, max: usize) -> String {
+    if text.len() <= max {
         return text;
     }
-    let start = text.ceil_char_boundary(text.len() - ERROR_MAX);
+    let start = text.ceil_char_boundary(text.len() - max);
     format!("(the first {start} bytes are omitted) {}", &text[start..])
 }
 
@@ -362,6 +362,20 @@ pub(super) fn failure_text(errors: &[String]) -> String {
         .map(|(n, cause)| format!("retry attempt #{} failed '{cause}'", n + 1))
         .collect();
     texts.join(": ")
+}
+
+/// Returns the [`failure_text`] for an event. If that is too long, only the latest retry is quoted, because truncating
+/// the whole text would leave the oldest.
+pub(super) fn stored_failure_text(errors: &[String]) -> String {
+    /// The room for the words around each retry.
+    const OVERHEAD: usize = 64;
+    let text = failure_text(errors);
+    let Some((latest, earlier @ [_, ..])) = errors.split_last().filter(|_| text.len() > ERROR_MAX) else { return text };
+    let abbreviate = |error: &String| if error == latest { SAME_ERROR } else { "see the log" }.to_owned();
+    let max = ERROR_MAX.saturating_sub(OVERHEAD * errors.len()).max(ERROR_MAX / 2);
+    let text =
+        failure_text(&earlier.iter().map(abbreviate).chain([truncate_error(latest.clone(), max)]).collect::<Vec<_>>());
+    text[..text.floor_char_boundary(ERROR_MAX)].to_owned()
 }
 
 #[cfg(test)]
@@ -446,6 +460,13 @@ mod tests {
         assert_eq!(failure_text(&errors[..1]), "a");
         assert_eq!(failure_text(&errors[..2]), "retry attempt #1 failed 'b'");
         assert_eq!(failure_text(&errors), "retry attempt #2 failed 'c': retry attempt #1 failed 'b'");
+    }
+
+    #[test]
+    fn a_long_failure_is_stored_with_its_latest_retry() {
+        let text = stored_failure_text(&["a", "b", "c", "c"].map(|cause| "x".repeat(ERROR_MAX) + cause));
+        assert!(text.len() <= ERROR_MAX && text.starts_with("retry attempt #3 failed '(the first "), "{text}");
+        assert!(text.ends_with("xc': retry attempt #2 failed 'the same error': retry attempt #1 failed 'see the log'"));
     }
 
     /// Asserts the status after `outcomes`, which are listed oldest first.

@@ -298,3 +298,6 @@ pub const EVENTS_SHOWN: usize = 5;
 /// The maximum length of an event's error, in bytes. Longer errors are truncated to their tail, which contains the
 /// cause.
 pub const ERROR_MAX: usize = 4 * 1024;
+
+/// Stands for an earlier retry's error that equals the latest one, if there is no room to repeat it.
+pub const SAME_ERROR: &str = "the same error";

@@ -23,7 +23,7 @@ use self::schedule::Schedule;
 use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::conflicts::KeyConflict;
-use super::history::{History, failure_text};
+use super::history::{History, failure_text, stored_failure_text};
 use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
@@ -691,7 +691,7 @@ impl TaskState {
     pub(super) fn end_run(&mut self, result: RunResult, at: Moment) -> Option<String> {
         let run = self.run.take()?;
         let error = (!matches!(result, RunResult::Success | RunResult::Planned)).then(|| failure_text(&run.errors));
-        let event = run.event(result, error.clone(), at.wall);
+        let event = run.event(result, error.is_some().then(|| stored_failure_text(&run.errors)), at.wall);
         self.requests.complete(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);
         self.history.attempts_mut().latest.end_run();

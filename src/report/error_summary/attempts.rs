@@ -1,7 +1,9 @@
 //! Splits a run's error into its attempts.
 //!
-//! As in CTS, the error of a retried run quotes each retry, latest first, and omits the first attempt. A long error is
-//! stored without its beginning, and therefore without its latest retries.
+//! As in CTS, the error of a retried run quotes each retry, latest first, and omits the first attempt. Releases up to
+//! 0.5 stored a long error without its beginning, and therefore without its latest retries.
+
+use quorate_core::task::report::SAME_ERROR;
 
 const PREFIX: &str = "retry attempt #";
 const SEPARATOR: &str = "': retry attempt #";
@@ -13,6 +15,8 @@ pub struct Attempts<'a> {
     pub latest: &'a str,
     /// The errors of the retries that are stored in full, latest first.
     pub retries: Vec<&'a str>,
+    /// The number of the retry that `latest` is from, or 0 for the first attempt.
+    pub latest_retry: usize,
     /// Whether the beginning of the error is missing, so that there may have been more retries.
     pub is_truncated: bool,
 }
@@ -24,7 +28,10 @@ impl<'a> Attempts<'a> {
         let retries = quoted.strip_suffix('\'').unwrap_or(quoted).split(SEPARATOR);
         let retries: Vec<&str> = retries.filter_map(|retry| Some(retry.split_once(" failed '")?.1)).collect();
         let latest = retries.first().copied().unwrap_or(error);
-        Self { latest, retries, is_truncated: error.starts_with("(the first ") }
+        let retries = retries.into_iter().map(|retry| if retry == SAME_ERROR { latest } else { retry }).collect();
+        let latest_retry =
+            quoted.split(' ').next().and_then(|number| number.parse::<u16>().ok()).map_or(0, usize::from);
+        Self { latest, latest_retry, retries, is_truncated: error.starts_with("(the first ") }
     }
 }
 
