@@ -318,7 +318,7 @@ fn start_core(
         control,
         commands,
         store,
-        task_reader: TaskReader::new(replica.clone()),
+        task_reader: TaskReader::start(replica.clone()).map_err(StartError::Thread)?,
         replica,
         views,
         lease: watch::Sender::new(None),

@@ -1,24 +1,38 @@
 //! Reads the stored tasks for the periodic checks and for a failover. They share one decoded copy.
+//!
+//! One thread does all decoding. glibc keeps freed memory for the thread that allocated it, so a pool of threads would
+//! end up holding the memory of one failover each.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io;
+use std::sync::mpsc;
 
-use quorate_base::runtime;
 use quorate_core::coordinator::RecoveredData;
 use quorate_core::records::tasks::{self, StoredTasks, TaskDecoder};
 use quorate_core::records::{self, Register, Undecodable, Values};
 use quorate_peer::at_rest::UnreadableValue;
 use quorate_peer::replica::Replica;
+use tokio::sync::oneshot;
+
+type Job = Box<dyn FnOnce(&mut TaskDecoder) + Send>;
 
 /// Reads the tasks from the local replica. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TaskReader {
     replica: Replica,
-    decoder: Arc<Mutex<TaskDecoder>>,
+    jobs: mpsc::Sender<Job>,
 }
 
 impl TaskReader {
-    pub(super) fn new(replica: Replica) -> Self {
-        Self { replica, decoder: Arc::default() }
+    /// Starts the decoding thread, which exits when the last clone is dropped.
+    pub(super) fn start(replica: Replica) -> io::Result<Self> {
+        let (jobs, queue) = mpsc::channel::<Job>();
+        std::thread::Builder::new().name("decoder".to_owned()).spawn(move || {
+            let mut decoder = TaskDecoder::default();
+            for job in queue {
+                job(&mut decoder);
+            }
+        })?;
+        Ok(Self { replica, jobs })
     }
 
     /// Returns the records and revisions of all tasks.
@@ -41,8 +55,8 @@ impl TaskReader {
         decode: fn(&mut TaskDecoder, &Values) -> T,
     ) -> Result<Option<T>, UnreadableValue> {
         let values = self.replica.values(kinds).await?;
-        let decoder = self.decoder.clone();
-        let decode = move || decode(&mut decoder.lock().unwrap_or_else(PoisonError::into_inner), &values);
-        Ok(runtime::spawn_blocking(decode).await.ok())
+        let (reply, result) = oneshot::channel();
+        drop(self.jobs.send(Box::new(move |decoder| drop(reply.send(decode(decoder, &values))))));
+        Ok(result.await.ok())
     }
 }
