@@ -6,14 +6,16 @@
 //! cgroup. With v1, including controllers that are only available there, each controller has its own hierarchy, and the
 //! run has a directory in each.
 //!
+//! systemd cannot restart the agent in a cgroup with enabled controllers, so `deploy/quorate.service` disables them.
+//!
 //! If a limit cannot be set, the run does not start.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::cgroup;
 use super::message::ResourceLimits;
+use super::{cgroup, tree};
 
 /// The cgroup that the agent moves into when it must leave the one that it was started in.
 const AGENT_CGROUP: &str = "quorate-agent";
@@ -189,32 +191,43 @@ fn enable_controller(dir: &Path, controller: &str) -> Result<(), String> {
             dir.display()
         ));
     }
-    let file = dir.join("cgroup.subtree_control");
-    let result = fs::write(&file, format!("+{controller}"));
-    if result.as_ref().is_err_and(|error| error.raw_os_error() == Some(rustix::io::Errno::BUSY.raw_os_error())) {
-        move_agent_to_child(dir)
+    // Only the root cgroup, which has no type, may keep its processes.
+    if dir.join("cgroup.type").exists()
+        && let Some(agent) = rustix::process::getppid()
+    {
+        move_agent_to_child(dir, agent.as_raw_nonzero().get())
             .map_err(|error| format!("failed to move the agent out of {}: {error}", dir.display()))?;
-        return fs::write(&file, format!("+{controller}")).map_err(|error| {
-            format!(
-                "{} cannot enable {controller} for its child cgroups: {error}; does it contain other \
-                 processes? The agent needs its own cgroup, such as a systemd unit with Delegate=yes",
-                dir.display()
-            )
-        });
     }
-    result.map_err(|error| format!("write +{controller} to {}: {error}", file.display()))
+    let file = dir.join("cgroup.subtree_control");
+    fs::write(&file, format!("+{controller}")).map_err(|error| match error.kind() {
+        io::ErrorKind::ResourceBusy => format!(
+            "{} cannot enable {controller} for its child cgroups: {error}; does it contain other \
+             processes? The agent needs its own cgroup, such as a systemd unit with Delegate=yes",
+            dir.display()
+        ),
+        _ => format!("write +{controller} to {}: {error}", file.display()),
+    })
 }
 
-/// Moves the agent one level down, into a cgroup of its own. The guardian already has one.
-fn move_agent_to_child(parent: &Path) -> io::Result<()> {
+/// Moves the agent and its descendants, such as the reaper, from `parent` into a child cgroup.
+fn move_agent_to_child(parent: &Path, agent: i32) -> io::Result<()> {
     let agent_cgroup = parent.join(AGENT_CGROUP);
-    match fs::create_dir(&agent_cgroup) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(error),
+    fs::create_dir_all(&agent_cgroup)?;
+    let mut target = fs::File::create(agent_cgroup.join("cgroup.procs"))?;
+    let members = || -> io::Result<Vec<i32>> {
+        Ok(fs::read_to_string(parent.join("cgroup.procs"))?.lines().filter_map(|line| line.parse().ok()).collect())
+    };
+    // The agent goes first, so that it starts no process in `parent` after the list is read.
+    if members()?.contains(&agent) {
+        target.write_all(format!("{agent}\n").as_bytes())?;
     }
-    let Some(agent) = rustix::process::getppid() else { return Ok(()) };
-    fs::write(agent_cgroup.join("cgroup.procs"), agent.as_raw_nonzero().to_string())?;
+    let parent_of = |pid: &i32| tree::read_process(*pid).map(|process| process.parent);
+    for pid in members()? {
+        if std::iter::successors(parent_of(&pid), parent_of).any(|ancestor| ancestor == agent) {
+            // The process may have exited. If it stays, enabling the controller fails.
+            drop(target.write_all(format!("{pid}\n").as_bytes()));
+        }
+    }
     Ok(())
 }
 
@@ -270,6 +283,18 @@ mod tests {
         ] {
             assert_eq!(limits_parent(Path::new(own)), Path::new("/c/q.service"), "{own}");
         }
+    }
+
+    #[test]
+    fn the_agent_takes_only_its_descendants_into_the_child_cgroup() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut reaper = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let (agent, shell) = (std::process::id(), std::os::unix::process::parent_id());
+        fs::write(dir.path().join("cgroup.procs"), format!("{shell}\n{}\n{agent}\n", reaper.id())).unwrap();
+        move_agent_to_child(dir.path(), agent.cast_signed()).unwrap();
+        let moved = fs::read_to_string(dir.path().join(AGENT_CGROUP).join("cgroup.procs")).unwrap();
+        assert_eq!(moved, format!("{agent}\n{}\n", reaper.id()));
+        reaper.wait().unwrap();
     }
 
     #[test]
