@@ -1,6 +1,7 @@
 //! `quorate config`, and its subcommand `check`.
 
 mod init;
+mod service;
 
 use std::process::ExitCode;
 
@@ -75,6 +76,7 @@ fn check(args: &CheckArgs) -> ExitCode {
         let resources = StartResources { data_dir: true, listeners: true };
         let mut problems = preflight::start_problems(settings, &environment.env, resources);
         problems.extend(preflight::storage_warnings(&settings.tasks, settings));
+        problems.extend(service::problems(&args.config, &environment));
         problems.extend(id_warning.map(StartProblem::warning));
         let inventory_findings = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
         check = check.with_preflight_results(

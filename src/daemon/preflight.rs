@@ -237,7 +237,9 @@ fn check_audit_trail(settings: &audit::Settings, syslog: Option<&Syslog>) -> Res
     if let Some(file) = &settings.file {
         LogFile::check(file).map_err(|error| {
             let path = file.path.display();
-            StartProblem::error(format!("the audit trail cannot be written to {path}: {error}"))
+            let is_read_only = error.kind() == ErrorKind::ReadOnlyFilesystem;
+            let advice = if is_read_only { "; under systemd, add its directory to ReadWritePaths" } else { "" };
+            StartProblem::error(format!("the audit trail cannot be written to {path}: {error}{advice}"))
         })?;
     }
     if settings.syslog {

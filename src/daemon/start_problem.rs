@@ -27,7 +27,8 @@ pub(crate) enum Impact {
 }
 
 impl StartProblem {
-    pub(crate) fn error(text: String) -> Self {
+    /// Creates an error, with which `start` exits as it does for an invalid configuration.
+    pub fn error(text: String) -> Self {
         Self { text, impact: Impact::Fatal(Exit::Config) }
     }
 
