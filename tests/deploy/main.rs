@@ -5,5 +5,6 @@ mod agent;
 mod files;
 mod operations;
 mod promtool;
+mod sandbox;
 mod service;
 mod unit;
