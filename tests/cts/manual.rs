@@ -15,7 +15,7 @@ use test_support::bodies::Cluster;
 use test_support::files::text_of;
 use test_support::{Site, wait_for};
 
-/// Mock commands for a machine's shell. There is no `quorate` user or group.
+/// Mock commands for a machine's shell. There is no `quorate` user or group, and `scp` copies to this machine.
 const PRELUDE: &str = r#"
 exec 2>&1 3>&1 4<&0 </dev/null
 quorate() { "$PROGRAM" "$@" <<< yes; }
@@ -26,6 +26,7 @@ install() {
     command install "${words[@]}"
 }
 chown() { :; }
+scp() { cp "$1" "${2#*:}"; }
 "#;
 
 /// Creating a resource twice shows in `RECORD`.

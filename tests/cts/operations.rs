@@ -76,14 +76,16 @@ fn a_cluster_grows_and_shrinks() {
 #[test]
 fn gossip_and_at_rest_encryption_keys_are_rotated() {
     let (mut machines, all) = (Machines::found(), [0, 1, 2]);
+    // The second machine is also the workstation.
+    machines.shell(1, "mkdir -p edge/admin; cp -r secrets edge/admin; quorate snapshot save before.snap");
     let mut steps = Procedure::read("keys.md", "Rotate the gossip encryption key");
     steps.run(&mut machines, &[1]);
-    machines.copy_secret("gossip.new", 1, &all);
-    steps.run(&mut machines, &all);
+    steps.run(&mut machines, &[1]);
+    machines.copy_secret("gossip.key", 1, &all);
 
     let mut steps = Procedure::read("keys.md", "Rotate the storage key");
-    steps.run(&mut machines, &[2]);
-    machines.copy_secret("at-rest.new", 2, &all);
+    steps.run(&mut machines, &[1]);
+    machines.copy_secret("at-rest.new", 1, &all);
     steps.run(&mut machines, &all);
     // The first leader may have logged this too, for the values written at bootstrap.
     let told = |machines: &Machines| -> usize {
@@ -93,6 +95,13 @@ fn gossip_and_at_rest_encryption_keys_are_rotated() {
     steps.run(&mut machines, &all);
     until("all is encrypted again", || told(&machines) > before);
     steps.run(&mut machines, &all);
+
+    // The backed-up directory has the current keys, and reads old and new snapshots.
+    machines.shell(1, "cmp secrets/gossip.key edge/admin/secrets/gossip.key; quorate snapshot save after.snap");
+    for file in ["before.snap", "after.snap"] {
+        let inspect = format!("quorate snapshot inspect -state edge -key-file edge/admin/secrets/at-rest.keys {file}");
+        assert!(machines.shell(1, &inspect).contains("terraform_data"));
+    }
 
     // A new machine has only the new keys.
     let new = machines.provide();

@@ -46,7 +46,9 @@ fn help(words: &[&str]) -> Option<String> {
 
 #[test]
 fn commands_and_flags_in_the_operations_guide_exist() {
-    let page = ["docs/operations.md", "docs/install.md", "docs/keys.md", "docs/access.md"].map(text_of).concat();
+    let page = ["docs/operations.md", "docs/install.md", "docs/keys.md", "docs/access.md", "docs/production.md"]
+        .map(text_of)
+        .concat();
     let calls = calls(&page);
     assert!(calls.len() > 35, "only {calls:#?} were found");
     let groups = ["task", "state", "token", "config", "keyring", "snapshot"];
