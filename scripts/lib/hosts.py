@@ -72,14 +72,9 @@ class Host:
         # The log outlasts the host, to be shown after a failure.
         self.log = Path.home() / f"host-{number}.log"
         self.log.touch()
-        files = [str(self.log), "/agent.log", "/etc/hosts", "/etc/hosts"]
-        for program in [*programs, str(folder / "systemctl")]:
-            files += [str(shutil.which(program)), f"/usr/local/bin/{Path(program).name}"]
-        unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--kill-child"]
-        self.boot = subprocess.Popen(
-            [*unshare, "bash", "-ec", BOOT, "boot", *files], cwd=folder, stdout=subprocess.PIPE, text=True
-        )
-        self.pid = self.boot.stdout.readline().strip() if self.boot.stdout else ""
+        files = {"/agent.log": str(self.log), "/etc/hosts": "/etc/hosts"}
+        files |= {f"/usr/local/bin/{program}": str(shutil.which(program)) for program in programs}
+        self.boot, self.pid = self.power_on(folder, files)
         check(self.pid.isdigit(), f"{self.address} has booted")
         for name in (self.address, self.name):
             (folder / f"{name}.pid").write_text(self.pid)
@@ -90,6 +85,16 @@ class Host:
         self.run(f"ip link set lo up && ip addr add {self.address}/24 dev eth0 && ip link set eth0 up")
         # Otherwise dpkg updates the index of all manual pages.
         self.run("rm -f /var/lib/man-db/auto-update")
+
+    def power_on(self, folder: Path, files: dict[str, str]) -> tuple[subprocess.Popen[str], str]:
+        """Returns the process that holds the host, and the ID of its process 1. `files` are keyed by host path."""
+        files = files | {"/usr/local/bin/systemctl": str(folder / "systemctl")}
+        pairs = [path for target, source in files.items() for path in (source, target)]
+        unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--kill-child"]
+        boot = subprocess.Popen(
+            [*unshare, "bash", "-ec", BOOT, "boot", *pairs], cwd=folder, stdout=subprocess.PIPE, text=True
+        )
+        return boot, boot.stdout.readline().strip() if boot.stdout else ""
 
     def run(self, command: str) -> str:
         """The output of a command that must succeed, run as root."""

@@ -1,4 +1,4 @@
-"""Extracts the README's commands, and runs them as a reader would."""
+"""Extracts the commands of the README and the manual, and runs them as a reader would."""
 
 import os
 import re
@@ -6,17 +6,23 @@ import subprocess
 
 from .isolated import REPO, check, fail
 
-# One line, with its here-document if it has one.
-COMMAND = re.compile(r"[^\n]*<<'END'\n.*?\nEND$|[^\n]+", re.DOTALL | re.MULTILINE)
+# One line, with its here-document or loop body if it has one.
+COMMAND = re.compile(r"[^\n]*<<'END'\n.*?\nEND$|[^\n]*; do\n.*?\ndone[^\n]*|[^\n]+", re.DOTALL | re.MULTILINE)
+
+
+def sections(page: str, language: str) -> dict[str, list[str]]:
+    """The code blocks below each heading of a page. `language` is a regular expression."""
+    found: dict[str, list[str]] = {}
+    for section in re.split(r"^##+ ", (REPO / page).read_text(), flags=re.MULTILINE):
+        fenced = re.findall(r"^ *```(\w*)[^\n]*\n(.*?)^ *```", section, re.DOTALL | re.MULTILINE)
+        if code := [text for name, text in fenced if re.fullmatch(language, name)]:
+            found.setdefault(section.splitlines()[0], []).extend(code)
+    return found
 
 
 def blocks(language: str) -> dict[str, str]:
-    """The code in this language below each heading."""
-    found: dict[str, str] = {}
-    for section in re.split(r"^##+ ", (REPO / "README.md").read_text(), flags=re.MULTILINE):
-        if code := re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE):
-            found[section.splitlines()[0]] = "".join(code)
-    return found
+    """The README's code in this language below each heading."""
+    return {heading: "".join(code) for heading, code in sections("README.md", language).items()}
 
 
 def follow(block: str) -> None:

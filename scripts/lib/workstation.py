@@ -1,0 +1,33 @@
+"""What the README expects its reader to have: a workstation with the package, and Consul on every machine."""
+
+import os
+from pathlib import Path
+
+from .harness import Api
+from .hosts import WORKSTATION, Host, create_network
+from .isolated import run, start, wait_until
+
+CONSUL_AGENT = "consul agent -log-level=err -hcl=disable_update_check=true"
+
+
+def consul(path: str) -> str:
+    return Api("127.0.0.1:8500").expect("GET", f"/v1/{path}").body.decode()
+
+
+def set_up_workstation(work: Path, package: Path) -> None:
+    os.chdir(work)
+    for name in [name for name in os.environ if name.startswith(("QUORATE_", "CONSUL_", "CTS_"))]:
+        del os.environ[name]
+    create_network()
+    Path("dist").mkdir()
+    Path("dist", package.name).symlink_to(package)
+    run("dpkg-deb", "-x", package, "unpacked")
+    Path("found/quorate").symlink_to(work / "unpacked/usr/bin/quorate")
+    start(work, *CONSUL_AGENT.split(), "-dev", "-node=workstation", f"-bind={WORKSTATION}")
+    wait_until("Consul has a leader", lambda: WORKSTATION in consul("status/leader"))
+
+
+def join_consul(host: Host) -> None:
+    node = host.name.removesuffix(".test")
+    host.start(f"{CONSUL_AGENT} -data-dir=/consul -node={node} -bind={host.address} -retry-join={WORKSTATION}")
+    wait_until("its Consul agent has joined", lambda: node in consul("catalog/nodes"))
