@@ -78,3 +78,19 @@ fn commands_and_flags_in_the_operations_guide_exist() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
+
+/// `scripts/suites/production` runs this job in a real Prometheus.
+#[test]
+fn the_prometheus_job_has_the_scheme_and_ca_of_a_generated_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut init = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    init.args(["config", "init", "-out", "edge", "edge-2=10.0.0.2"]).current_dir(&dir);
+    assert!(init.output().unwrap().status.success());
+    let env = std::fs::read_to_string(dir.path().join("edge/admin/env")).unwrap();
+    let page = text_of("docs/monitoring.md");
+    let value = |key: &str| page.split_once(key).unwrap().1.split(['\n', '}', '"']).next().unwrap();
+    assert!(env.contains(&format!("QUORATE_HTTP_ADDR={}://{}\n", value("scheme: "), value("targets: [\""))), "{env}");
+    let copy = page.lines().find(|line| line.starts_with("scp ") && line.ends_with(value("ca_file: "))).unwrap();
+    let ca = env.lines().find(|line| line.contains("QUORATE_CACERT=")).unwrap();
+    assert!(ca.contains(copy.split(' ').nth(1).unwrap()), "{ca}: {copy}");
+}

@@ -1,7 +1,6 @@
 """The systems around the cluster: a device, a provider registry and a notification receiver."""
 
 import hashlib
-import hmac
 import json
 import os
 import ssl
@@ -85,7 +84,8 @@ class Receiver:
 
     NAME = "hooks.example.com"
 
-    def __init__(self, secret: Path) -> None:
+    def __init__(self, secret: Path, sign: str) -> None:
+        """`sign` is the manual's command that computes a signature."""
         self.verified: list[tuple[str, str]] = []
         self.certificate, key = Path.home() / "receiver.pem", Path.home() / "receiver.key"
         request = f"req -x509 -newkey rsa:2048 -nodes -subj /CN={self.NAME} -addext subjectAltName=DNS:{self.NAME}"
@@ -98,8 +98,12 @@ class Receiver:
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers["Content-Length"]))
-                signed = f"{self.headers['X-Quorate-Timestamp']}.".encode() + body
-                signature = hmac.new(secret.read_bytes().strip(), signed, "sha256").hexdigest()
+                inputs = {
+                    "timestamp": self.headers["X-Quorate-Timestamp"],
+                    "body": body.decode(),
+                    "secret": secret.read_text().strip(),
+                }
+                signature = run("env", *map("=".join, inputs.items()), "sh", "-c", sign).split()[-1]
                 if self.headers["X-Quorate-Signature"] == f"sha256={signature}":
                     notification = json.loads(body)
                     verified.append((notification["kind"], notification["task"]))
