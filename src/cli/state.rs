@@ -272,11 +272,16 @@ fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, view: View) 
     let mut table = Table::new(&["VERSION", "SERIAL", "LINEAGE", "SIZE", "WRITTEN", "BY"]);
     for version in &state.versions {
         let is_current = Some(version.version) == state.current;
+        let is_last_good = view.is_terminal && Some(version.version) == state.last_applied.0;
+        let note = if is_current {
+            " (current)"
+        } else if is_last_good {
+            " (last successful apply)"
+        } else {
+            ""
+        };
         table.row(vec![
-            cell(
-                if is_current { Style::Good } else { Style::Plain },
-                format!("{}{}", version.version, if is_current { " (current)" } else { "" }),
-            ),
+            cell(if is_current { Style::Good } else { Style::Plain }, format!("{}{note}", version.version)),
             plain(version.serial.to_string()),
             plain(&version.lineage),
             plain(format_size(version.size)),
@@ -371,6 +376,7 @@ mod tests {
         let lock =
             LockSummary { id: "i".to_owned(), run: "07".to_owned(), epoch: 7, agent: "cts-01".to_owned(), since_ms: 0 };
         StateSummary {
+            last_applied: quorate_core::state::Unencoded(Some(2)),
             task: "fw".to_owned(),
             current: Some(5),
             versions: vec![version(5, None), version(2, Some(6))],
@@ -382,8 +388,14 @@ mod tests {
     #[test]
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
-        let empty =
-            StateSummary { task: "db".to_owned(), current: None, versions: vec![], lock: None, errored: vec![] };
+        let empty = StateSummary {
+            task: "db".to_owned(),
+            current: None,
+            versions: vec![],
+            lock: None,
+            errored: vec![],
+            ..state()
+        };
         let expected = "\
 TASK  SERIAL  LINEAGE                               SIZE      WRITTEN   VERSIONS  LOCK
 fw    8       3f0c8b1e-2d7a-4c55-9e53-0b7f7d6e4a11  32.0 MiB  03:00:00  2         cts-01 (epoch 7)
@@ -402,6 +414,7 @@ db    -       -                                     -         -         0       
         assert!(lines[1].starts_with("5 (current)  8"), "{text}");
         assert!(lines[1].contains("an operator, via"), "{text}");
         assert!(lines[2].starts_with("2            5") && lines[2].contains("1.0 KiB"), "{text}");
+        assert!(render_history(&state(), now, View::terminal(120)).contains("2 (last successful apply)"));
         assert_eq!(lines[3], "task fw: a run of cts-02 could not save its state");
         assert!(lines[..3].iter().all(|line| line.chars().count() <= 100), "{text}");
     }

@@ -288,7 +288,8 @@ impl<R: Registers> StateHandler<R> {
         }
         let fence = self.read(&call.task, &RUN.register.key(&call.task)).await?.and_then(|value| decode_fence(&value));
         let mut records = Values::new();
-        if call.request.content().is_some() || matches!(call.request, StateRequest::Restore { .. }) {
+        if call.request.content().is_some() || matches!(call.request, StateRequest::Restore { .. } | StateRequest::Show)
+        {
             for key in applied::state_version_keys(&call.task) {
                 // Saving the new state matters more than retaining an old one.
                 records.extend(self.registers.get(&key).await.ok().flatten().map(|value| (key.clone(), value)));

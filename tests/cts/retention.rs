@@ -127,6 +127,7 @@ fn retries_count_a_resource_once_and_do_not_displace_the_last_good_state() {
         history()["current"].as_u64().filter(|current| *current > version + 10)
     });
     assert_eq!(agent.get(&format!("cluster/state/edge?version={version}")), good);
+    assert_eq!(history()["last_applied"], version);
     let run = agent.get("runs?task=edge&outcome=failure")["runs"][0].clone();
     assert_eq!(run["changes"]["summary"]["destroy"], json!(1), "{run}");
 }

@@ -13,8 +13,8 @@ use super::call::{Fence, Leadership, StateCall, StateCaller, StateRequest, State
 use super::content::{ContentKind, StateMetadata, derive_lineage, with_lineage};
 use super::document::{Lock, StateIndex, UnsavedStateRecord, Version, content_key};
 use super::file::StateFile;
-use super::list::summary;
-use super::orphans::Orphans;
+use super::list::{StateSummary, summary};
+use super::orphans::{Orphans, Unencoded};
 use super::parts::Manifest;
 use super::token::Token;
 use crate::ids::RunId;
@@ -94,7 +94,10 @@ pub fn decide(
             context.recover_unsaved(&record, unsaved, content)
         }
         (StateCaller::Run { token, .. }, StateRequest::RunExited) => context.release_stale_lock(token),
-        (_, StateRequest::Show) => Ok(StateResponse::Shown(Box::new(summary(&task, &context.index))).into()),
+        (_, StateRequest::Show) => {
+            let summary = StateSummary { last_applied: Unencoded(last_applied), ..summary(&task, &context.index) };
+            Ok(StateResponse::Shown(Box::new(summary)).into())
+        }
         (caller, request) => Err(StateResponse::Invalid(format!("{caller:?} may not request {request:?}"))),
     };
     outcome.unwrap_or_else(StateDecision::from)

@@ -15,6 +15,9 @@ pub struct StateSummary {
     pub task: String,
     /// The current version number. Null if there is no state or it was deleted.
     pub current: Option<u64>,
+    /// The version that the last successful apply left. Null if unknown, and in a list of states.
+    #[serde(default)]
+    pub last_applied: Unencoded<Option<u64>>,
     /// The retained versions, latest first.
     pub versions: Vec<VersionSummary>,
     /// The lock, if a run holds it.
@@ -99,6 +102,7 @@ pub fn summary(task: &str, index: &StateIndex) -> StateSummary {
     StateSummary {
         task: task.to_owned(),
         current: index.current,
+        last_applied: Unencoded(None),
         versions: index.versions.iter().rev().map(version_summary).collect(),
         lock: index.lock.as_ref().map(lock_summary),
         errored: index

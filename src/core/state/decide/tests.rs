@@ -506,7 +506,8 @@ fn invalid_names_do_not_become_keys() {
     };
     let push = StateRequest::Push { content: state("a", 1, ""), force: true };
     let call = StateCall { task: "fw/3".into(), caller: StateCaller::Operator, request: push };
-    let StateDecision { response: answer, writes } = decide(call, StateIndex::default(), None, None, &leadership, 0);
+    let StateDecision { response: answer, writes } =
+        decide(call, StateIndex::default(), None, None, None, &leadership, 0);
     assert!(matches!(answer, StateResponse::Invalid(_)) && writes.is_empty());
 }
 

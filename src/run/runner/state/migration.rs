@@ -250,13 +250,7 @@ impl StateMigration<'_> {
         match self.request_state(StateCaller::Operator, StateRequest::Show).await? {
             StateResponse::Shown(summary) => Ok(*summary),
             // In `alive` mode, the cluster stores no state.
-            _ => Ok(StateSummary {
-                task: self.run.start.task.to_string(),
-                current: None,
-                versions: Vec::new(),
-                lock: None,
-                errored: Vec::new(),
-            }),
+            _ => Ok(quorate_core::state::summary(&self.run.start.task, &quorate_core::state::StateIndex::default())),
         }
     }
 
