@@ -5,7 +5,7 @@
 //! 1. A disabled task is *disabled*, once its last run has finished.
 //! 2. Without a leader, the task is *blocked*.
 //! 3. An obstacle that needs attention makes the task *blocked*, *needs approval* or *failing*.
-//! 4. After a failed run, an out-of-sync task stays *failing* during retries, pauses and closed windows.
+//! 4. After a failed attempt, an out-of-sync task stays *failing* during retries, pauses and closed windows.
 //! 5. Otherwise the task is *running*, *waiting* or *in sync*. Drift checks and inspections do not count as running.
 
 #[cfg(test)]
@@ -21,7 +21,8 @@ use crate::bodies::{StatusSummary, SummaryStatus};
 /// Returns the status of a task. `has_leader` is false if the report comes from a follower's stale copy.
 pub(crate) fn summarize(task: &TaskReport, has_leader: bool) -> StatusSummary {
     let (status, reason) = decide(task, has_leader);
-    let error = failed_run(task).filter(|_| status != InSync).and_then(|run| run.error.as_deref());
+    let error =
+        failed_run(task).and_then(|run| run.error.as_deref()).or(attempt_error(task)).filter(|_| status != InSync);
     StatusSummary {
         status,
         reason: reason.split_whitespace().collect::<Vec<_>>().join(" "),
@@ -50,6 +51,9 @@ fn decide(task: &TaskReport, has_leader: bool) -> (SummaryStatus, &str) {
     match &task.out_of_sync {
         Some(_) if has_failed && is_running => (Failing, "the last run failed, and a new run is in progress"),
         Some(_) if has_failed => (Failing, "the last run failed, and the next run is pending"),
+        Some(_) if is_running && attempt_error(task).is_some() => {
+            (Failing, "an attempt failed, and a retry is in progress")
+        }
         _ if is_running => (Running, "a run is in progress"),
         Some(behind) => (Waiting, &behind.reason.text),
         None if task.events.is_empty() && task.next_run.is_some() => {
@@ -115,6 +119,10 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::Order
         | Kind::NotRun => Waiting,
     }
+}
+
+fn attempt_error(task: &TaskReport) -> Option<&str> {
+    task.run.as_ref()?.attempt_error.as_deref()
 }
 
 /// The latest run, if it failed. Ignores drift checks, and interrupted runs, which are repeated.

@@ -253,7 +253,7 @@ fn render_task(
 /// Opens the terminal view with the status and its reasons. The error has its own paragraph.
 fn render_headline(row: &Digest<'_>, view: View) -> String {
     let age = row.age().map(|age| format!(" for {age}")).unwrap_or_default();
-    let detail = row.detail_without_error();
+    let detail = row.short_detail();
     let status = format!("{}{age}{}{detail}", row.label(), if detail.is_empty() { "" } else { ": " });
     view.field("Task", INDENT, Style::Plain, &row.task.name)
         + &view.field("Status", INDENT, row.style(), &status)

@@ -130,6 +130,7 @@ pub(super) fn tasks() -> TaskList<TaskReport> {
             deleted: false,
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
+                attempt_error: None,
                 tickets: Vec::new(),
                 id: RunId::from_u128(9),
                 start_time: moment,

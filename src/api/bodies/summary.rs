@@ -10,7 +10,7 @@ pub struct StatusSummary {
     pub status: SummaryStatus,
     /// Why the task has this status, in one line. The wording may change between releases.
     pub reason: String,
-    /// The cause of the latest run's failure, in one line. Absent if that run did not fail, or the task is in sync.
+    /// Why the last run, or else an attempt of the active run, failed, in one line. Absent if the task is in sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -149,6 +149,9 @@ fn without_outputs(task: &TaskReport) -> TaskReport {
     if let Some(error) = task.drift.as_mut().and_then(|drift| drift.error.as_mut()) {
         REDACTED_OUTPUT.clone_into(error);
     }
+    if let Some(error) = task.run.as_mut().and_then(|run| run.attempt_error.as_mut()) {
+        REDACTED_OUTPUT.clone_into(error);
+    }
     if let Some(detected_drift) = task.drift.as_mut().and_then(|drift| drift.detected.as_mut()) {
         detected_drift.resources = detected_drift.resources.as_deref().map(without_addresses);
     }

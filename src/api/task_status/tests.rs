@@ -22,6 +22,7 @@ const CASES: &[(&str, &str, SummaryStatus)] = &[
     ("paused running", "applying", Running),
     ("running", "applying interrupted success", Running),
     ("running", "applying interrupted failure", Failing),
+    ("running", "applying retrying success", Failing),
     ("retry", "", Failing),
     ("failed!", "failure", Failing),
     ("parked", "failure", Failing),
@@ -90,6 +91,7 @@ fn report(obstacles: &str, facts: &str) -> TaskReport {
         input_changes: None,
         agent: None,
         revision_number: None,
+        attempt_error: facts.contains("retrying").then(|| "HTTP 403".to_owned()),
     });
     TaskReport {
         name: "web".into(),

@@ -58,12 +58,15 @@ impl<'a> Digest<'a> {
         let status = task.summary.as_ref().map_or_else(|| status_from_older_agent(task), |summary| summary.status);
         obstacles.retain(|it| status != SummaryStatus::Running || it.name != "paused");
         let has_failed = task.summary.as_ref().map_or(status == SummaryStatus::Failing, |it| it.error.is_some());
-        let error = last_run(task).filter(|_| has_failed).and_then(|run| run.error.as_deref());
-        let mut reasons: Vec<String> = obstacles.iter().filter_map(|it| describe(it)).collect();
+        let error = failed_run_error(task).filter(|_| has_failed).map(error_summary::summarize);
+        // Until its first failing run finishes, only the summary has the cause.
+        let error = error.or_else(|| task.summary.as_ref()?.error.as_deref().map(clean));
+        let unexplained = obstacles.iter().filter(|it| it.name != "retry" || error.is_none());
+        let mut reasons: Vec<String> = unexplained.filter_map(|it| describe(it)).collect();
         if task.summary.is_none() && task.sync.is_none() {
             reasons.extend(task.unplaced.clone().or_else(|| task.activity.why.clone()));
         }
-        Self { task, now, status, error: error.map(error_summary::summarize), reasons, similar: Vec::new(), obstacles }
+        Self { task, now, status, error, reasons, similar: Vec::new(), obstacles }
     }
 
     /// Mentions drift, for a screen that has no paragraph about it.
@@ -118,7 +121,12 @@ impl<'a> Digest<'a> {
     }
 
     pub(in crate::cli) fn full_error(&self) -> Option<&'a str> {
-        self.error.as_ref().and(last_run(self.task)?.error.as_deref())
+        self.error.as_ref().and(failed_run_error(self.task))
+    }
+
+    /// The [`Self::detail`] for a screen that also prints the [`Self::full_error`].
+    pub(in crate::cli) fn short_detail(&self) -> String {
+        if self.full_error().is_some() { self.detail_without_error() } else { self.detail() }
     }
 
     pub(in crate::cli) fn label(&self) -> &'a str {
@@ -157,7 +165,7 @@ impl<'a> Digest<'a> {
         }
     }
 
-    pub(in crate::cli) fn detail_without_error(&self) -> String {
+    fn detail_without_error(&self) -> String {
         join(self.reasons.iter().cloned().chain(self.outlook()))
     }
 
@@ -204,6 +212,10 @@ fn describe(obstacle: &ObstacleBody) -> Option<String> {
         _ => &obstacle.text,
     };
     (!text.is_empty()).then(|| clean(text))
+}
+
+fn failed_run_error(task: &ClusterTaskBody) -> Option<&str> {
+    last_run(task).filter(|run| run.outcome != "cancelled")?.error.as_deref()
 }
 
 /// The latest run that affects the status.

@@ -340,7 +340,7 @@ fn is_applied(event: &RunEvent) -> bool {
 }
 
 /// Truncates a long error message to its tail, which contains the cause.
-fn truncate_error(text: String, max: usize) -> String {
+pub(super) fn truncate_error(text: String, max: usize) -> String {
     if text.len() <= max {
         return text;
     }

@@ -184,6 +184,8 @@ pub struct ActiveRun {
     pub agent: Option<MemberId>,
     /// The number of the revision that the latest attempt uses, if that revision is stored.
     pub revision_number: Option<u64>,
+    /// The error of the run's latest failed attempt, if it had one.
+    pub attempt_error: Option<String>,
 }
 
 /// The CTS-compatible status, derived from the last five events.

@@ -4,11 +4,14 @@ use quorate_api::bodies::SummaryStatus;
 
 use super::Digest;
 use crate::cli::color::{Style, clean};
+use crate::cli::time;
 use crate::cli::view::View;
 use crate::cli::wrap::width;
 
 /// If more tasks need the same command, it is shown once, with a placeholder.
 const REPEATS_MAX: usize = 2;
+/// An operator who has fixed the cause would not wait this long for the next retry.
+const LONG_BACKOFF: chrono::TimeDelta = chrono::TimeDelta::minutes(2);
 
 struct Step<'a> {
     /// The start of a sentence that the task's name completes.
@@ -62,6 +65,13 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
             if row.is_output_hidden() { "With an operate token, see the output of" } else { "To see the output of" };
         steps.push(Step { purpose, task, command: format!("quorate task logs {task}") });
     }
+    let next_retry = row.task.next_retry.as_deref().and_then(|time| time::parse(time, &row.now));
+    if row.status == SummaryStatus::Failing
+        && row.obstacles.iter().all(|it| it.name == "failed")
+        && next_retry.is_some_and(|time| time - row.now > LONG_BACKOFF)
+    {
+        steps.push(Step { purpose: "After a fix, to retry", task, command: format!("quorate task run {task}") });
+    }
     if row.needs_approval() {
         steps.push(Step {
             purpose: "To review and approve the plan of",
@@ -79,7 +89,14 @@ fn steps<'a>(row: &Digest<'a>) -> Vec<Step<'a>> {
     for obstacle in &row.obstacles {
         let purpose = match obstacle.name.as_str() {
             "approval" | "paused" | "disabled" => continue,
-            "guard" => "To override the guard of",
+            "guard" => {
+                steps.push(Step {
+                    purpose: "To preview the removals of",
+                    task,
+                    command: format!("quorate task inspect {task}"),
+                });
+                "Only if they are intended, override the guard of"
+            }
             "held" => "After those checks, to release",
             "failed" => "After a fix, to retry",
             "revision-rejected" => "To roll back",

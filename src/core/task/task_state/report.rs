@@ -6,8 +6,9 @@ use super::{BufferState, Run, RunPhase, TaskState};
 use crate::definition::retry_later;
 use crate::definition::spec::Work;
 use crate::hold::Hold;
+use crate::task::history::truncate_error;
 use crate::task::obstacle::{WaitKind, Waiver};
-use crate::task::report::{ActiveRun, Activity, RunResult, Status, TaskReport};
+use crate::task::report::{ActiveRun, Activity, ERROR_MAX, RunResult, Status, TaskReport};
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
 impl TaskState {
@@ -65,6 +66,7 @@ impl TaskState {
             tickets: run.request.tickets.clone(),
             input_changes: run.input_changes.clone(),
             revision_number: run.attempt.revision_number,
+            attempt_error: run.errors.last().map(|error| truncate_error(error.clone(), ERROR_MAX)),
             agent: self.last_run.executor.clone(),
         })
     }
