@@ -47,6 +47,9 @@ const EXIT_HEADINGS: [&str; 2] = [" failed with exit code ", " failed with signa
 /// The start of the warnings that can follow an error in Terraform's output.
 const WARNINGS: [&str; 2] = ["\n\nWarning: ", "There are some problems with the CLI configuration:"];
 
+/// How a stored error starts if its beginning was cut off.
+const TRUNCATION_PREFIX: &str = "(the first ";
+
 const LOCAL_EXEC_TITLE: &str = "local-exec provisioner error";
 
 /// Returns the cause of a failure: Terraform's first error with its detail, or a command's last error messages.
@@ -54,9 +57,33 @@ pub fn summarize(error: &str) -> String {
     let error = strip_colors(Attempts::parse(error).latest);
     let diagnostics = diagnostics(&error);
     let Some((first, others)) = diagnostics.split_first() else {
-        return shorten(&output_cause(&error).unwrap_or_else(|| error.clone()));
+        return shorten(
+            &output_cause(error.split(WARNINGS[1]).next().unwrap_or_default()).unwrap_or_else(|| error.clone()),
+        );
     };
-    shorten(&with_error_count(&diagnostic_cause(first), others.len()))
+    let cause = diagnostic_cause(first);
+    // The omitted part may have had any number of errors.
+    let is_truncated = error.starts_with(TRUNCATION_PREFIX) && !others.is_empty();
+    shorten(&if is_truncated { format!("{cause} (and more errors)") } else { with_error_count(&cause, others.len()) })
+}
+
+/// Removes the Terraform errors that repeat an earlier one for another resource, and returns how many it removed.
+pub fn without_repeats(error: &str) -> (String, usize) {
+    const SEPARATOR: &str = "\n\nError: ";
+    let mut pieces = error.split(SEPARATOR);
+    let (mut kept, mut causes) = (Vec::from_iter(pieces.next()), Vec::new());
+    for piece in pieces {
+        let cause = diagnostic_cause(without_warnings(piece));
+        if !causes.contains(&cause) {
+            causes.push(cause);
+            kept.push(piece);
+        }
+    }
+    let repeats = error.matches(SEPARATOR).count() - causes.len();
+    if repeats > 0 && error.starts_with(TRUNCATION_PREFIX) {
+        kept[0] = "(earlier errors are only in the log)";
+    }
+    (kept.join(SEPARATOR), repeats)
 }
 
 fn with_error_count(cause: &str, other_errors: usize) -> String {
@@ -178,6 +205,9 @@ fn output_cause(output: &str) -> Option<String> {
             None => tail.next(),
         };
         causes.splice(..0, line.map(|line| line.trim()));
+        // Or a long cleanup has followed the cause.
+        let mut earlier = messages.iter().rev().filter(|it| is_meaningful(it.trim())).skip(TAIL_LINES);
+        causes.splice(..0, earlier.find(|it| is_error_message(it)).map(|line| line.trim()));
     }
     (!causes.is_empty()).then(|| causes.join("; "))
 }

@@ -1,6 +1,6 @@
 //! Renders a failed run's error for a terminal: one attempt, with its original lines.
 
-use quorate_report::error_summary::{Attempts, same_cause, strip_colors};
+use quorate_report::error_summary::{Attempts, same_cause, strip_colors, without_repeats};
 
 use crate::cli::color::{Style, clean_lines};
 use crate::cli::view::View;
@@ -11,7 +11,9 @@ const INDENT: &str = "  ";
 
 pub(super) fn render(error: &str, view: View) -> String {
     let attempts = Attempts::parse(error);
-    let mut lines = wrap::output(clean_lines(&strip_colors(attempts.latest)).trim(), view.width - INDENT.len());
+    let (mut error, repeats) = without_repeats(&strip_colors(attempts.latest));
+    error.extend((repeats > 0).then(|| format!("\n\n(and {repeats} more with the same cause)")));
+    let mut lines = wrap::output(clean_lines(&error).trim(), view.width - INDENT.len());
     lines.dedup_by(|line, previous| line.is_empty() && previous.is_empty());
     let mut text = format!("\n{}", view.field("", 0, Style::Bad, &heading(&attempts)));
     text.extend(lines.iter().flat_map(|line| [if line.is_empty() { "" } else { INDENT }, line, "\n"]));

@@ -31,7 +31,7 @@ impl<'a> Attempts<'a> {
         let retries = retries.into_iter().map(|retry| if retry == SAME_ERROR { latest } else { retry }).collect();
         let latest_retry =
             quoted.split(' ').next().and_then(|number| number.parse::<u16>().ok()).map_or(0, usize::from);
-        Self { latest, latest_retry, retries, is_truncated: error.starts_with("(the first ") }
+        Self { latest, latest_retry, retries, is_truncated: error.starts_with(super::TRUNCATION_PREFIX) }
     }
 }
 

@@ -138,3 +138,21 @@ fn times_and_ids_do_not_make_a_cause_different() {
     assert!(!same_cause("HTTP 403", "HTTP 503"));
     assert!(!same_cause("10.0.0.1:443: refused", "10.0.0.2:443: refused"));
 }
+
+#[test]
+fn a_long_cleanup_does_not_hide_the_cause() {
+    let error = format!("(the first 9 bytes are omitted) ok\nERROR: quota exceeded{}", "\nrolled back".repeat(99));
+    for warning in ["", "\nThere are some problems with the CLI configuration:\nError: no such file"] {
+        assert_eq!(summarize(&format!("{error}{warning}")), "ERROR: quota exceeded; rolled back");
+    }
+}
+
+#[test]
+fn an_error_that_several_resources_share_is_shown_once() {
+    let block =
+        |resource: &str, status: u16| format!("\n\nError: Update failed\n\n  with {resource},\n\nHTTP {status}");
+    let [first, repeat, other] = [block("a.a", 503), block("a.b", 503), block("a.c", 403)];
+    assert_eq!(without_repeats(&format!("exit 1{first}{repeat}{other}")), (format!("exit 1{first}{other}"), 1));
+    let truncated = format!("(the first 9 bytes are omitted) 03{first}{repeat}");
+    assert_eq!(summarize(&truncated), "Update failed: HTTP 503 (and more errors)");
+}

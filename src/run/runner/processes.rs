@@ -65,7 +65,12 @@ impl ProcessResult {
 
     /// Appends the tail of the output to an error message.
     pub(super) fn with_tail(&self, text: &str) -> String {
-        let output = self.redacted_output();
+        let mut output = self.redacted_output();
+        // Ansible and others print their warnings to standard error, and the failure to standard output.
+        let has_both = [&self.stdout, &self.stderr].iter().all(|stream| !stream.trim_ascii().is_empty());
+        if has_both && output.lines().all(|line| line.is_empty() || line.to_lowercase().contains("warning")) {
+            output.extend(["\n", String::from_utf8_lossy(&self.mask.redact(&self.stdout)).trim()]);
+        }
         let tail = &output[output.ceil_char_boundary(output.len().saturating_sub(ERROR_TAIL))..];
         if tail.is_empty() { text.to_owned() } else { format!("{text}: {tail}") }
     }
