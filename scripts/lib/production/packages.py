@@ -5,7 +5,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from ..isolated import REPO, check, run
+from ..isolated import REPO, attempt, check, run
 from ..systemd_hosts import SystemdHost
 
 # The releases in which quorate.hcl was a conffile.
@@ -45,9 +45,13 @@ def check_upgrades(host: SystemdHost, packages: Path) -> None:
         "generated": f"quorate config init -out one a1={host.address}\ncp -r one/a1/* /etc/quorate\n"
         "chgrp -R quorate /etc/quorate\nchmod -R g+rX /etc/quorate",
     }
+    host.follow(f"dpkg -i 0.4.0.deb\n{changes['edited']}")
+    is_installed, said = attempt("ssh", host.address, "apt install -y ./0.5.0.deb")
+    check(not is_installed and "conffile prompt" in said, "the known prompt of 0.5.0 is detected", said)
+    host.follow("dpkg -P quorate")
     for version in RELEASES:
         for kind, change in changes.items():
-            host.follow(f"dpkg -i {version}.deb\n{change}\nsystemctl enable --now quorate\nquorate ready -wait 2m")
+            host.follow(f"dpkg -i {version}.deb\n{change}\nsystemctl enable --now quorate")
             before = config.read_text()
             host.follow("apt install -y ./next.deb\nsystemctl restart quorate\nquorate ready -wait 2m")
             check(config.read_text() == before, f"an upgrade from {version} keeps the {kind} quorate.hcl")

@@ -22,6 +22,7 @@ def check_paths(host: SystemdHost) -> None:
         config.write_text('audit { file = "/srv/audit trail/log" }\n')
         is_valid, said = attempt("ssh", host.address, "quorate config check -config-dir /etc/quorate")
         starts, _ = attempt("ssh", host.address, "systemctl restart quorate")
+        said = " ".join(said.split())
         is_explained = problem in said if problem else "cannot write" not in said
         check(is_valid == starts == (not problem) and is_explained, f"config check agrees with start: {problem}", said)
         config.unlink()
