@@ -34,13 +34,14 @@ impl Credential {
     /// Makes each use call `read`, whose errors must not contain the secret. `name` identifies the credential in the
     /// log. Two credentials with the same `definition` are equal, whatever their values.
     #[must_use]
-    pub fn reread_with(
+    pub fn reread_with<E: fmt::Display>(
         self,
         name: String,
         definition: String,
         syntax: Syntax,
-        read: impl Fn() -> Result<String, String> + Send + Sync + 'static,
+        read: impl Fn() -> Result<String, E> + Send + Sync + 'static,
     ) -> Self {
+        let read = move || read().map_err(|error| error.to_string());
         let last_good = Mutex::new(LastGood::new(self.configured.clone()));
         Self { source: Some(Arc::new(Source { name, definition, read: Box::new(read), syntax, last_good })), ..self }
     }

@@ -290,12 +290,12 @@ impl<R: Registers> StateHandler<R> {
         let mut records = Values::new();
         if call.request.content().is_some() || matches!(call.request, StateRequest::Restore { .. } | StateRequest::Show)
         {
-            for key in applied::state_version_keys(&call.task) {
+            for key in applied::last_success_keys(&call.task) {
                 // Saving the new state matters more than retaining an old one.
                 records.extend(self.registers.get(&key).await.ok().flatten().map(|value| (key.clone(), value)));
             }
         }
-        let last_applied = applied::state_version(&call.task, &state_index, &records);
+        let last_applied = state_index.left_by(applied::last_success(&call.task, &records));
         let is_large =
             [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();

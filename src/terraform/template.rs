@@ -212,7 +212,7 @@ pub fn credential(
     };
     let env = env.clone();
     Credential::from(rendered).reread_with(template.0.to_string(), template.1.clone(), syntax, move || {
-        render_from_files(&template, &env, read_non_empty).map(|it| it.texts.1).map_err(|error| error.to_string())
+        render_from_files(&template, &env, read_non_empty).map(|it| it.texts.1)
     })
 }
 

@@ -21,8 +21,7 @@ use super::{
 };
 use crate::cluster::{ClusterVersion, Feature};
 use crate::rollout::DependencyProgress;
-use crate::state::StateIndex;
-use crate::task::{SavedHistory, SeenNamesByQuery, TaskName};
+use crate::task::{RunId, SavedHistory, SeenNamesByQuery, TaskName};
 
 /// Maximum size of a value that contains full instances. A rejected write would block all later ones.
 const MAX_VALUE_SIZE: usize = VALUE_MAX / 2;
@@ -87,20 +86,15 @@ pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> B
     PROGRESS.decode_all(values, undecodable)
 }
 
-/// Returns the keys of the registers that [`state_version`] reads.
-pub fn state_version_keys(task: &str) -> [String; 2] {
+/// Returns the keys of the registers that [`last_success`] reads.
+pub fn last_success_keys(task: &str) -> [String; 2] {
     [WORKSPACE.register.key(task), SYNC.register.key(task)]
 }
 
-/// Returns the Terraform state version that a task's last successful apply left: the one that it recorded, which
-/// it may not have written itself. Releases up to 0.5 record none, so a version by that run counts too.
-pub fn state_version(task: &str, index: &StateIndex, values: &Values) -> Option<u64> {
-    let recorded = WORKSPACE.get(values, task).and_then(|workspace| workspace.applied_version);
+/// Returns the ID of a task's last successful run, and the Terraform state version that it recorded.
+pub fn last_success(task: &str, values: &Values) -> (Option<RunId>, Option<u64>) {
     let run = SYNC.get(values, task).and_then(|sync| sync.successful_run());
-    let mut versions = index.versions.iter();
-    let version =
-        versions.rfind(|it| Some(it.number) == recorded || it.token.is_some_and(|token| Some(token.run) == run));
-    version.map(|version| version.number)
+    (run, WORKSPACE.get(values, task).and_then(|workspace| workspace.applied_version))
 }
 
 /// Returns the writes that accompany a new event.

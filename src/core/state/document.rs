@@ -9,6 +9,7 @@ use super::content::StateMetadata;
 use super::orphans::{Orphans, Unencoded};
 use super::token::Token;
 use super::{RETAINED_VERSIONS, UNSAVED_STATES_MAX};
+use crate::ids::RunId;
 
 /// The key prefix for state indexes. No other key has this prefix.
 pub const INDEX_PREFIX: &str = "state/";
@@ -184,6 +185,13 @@ impl StateIndex {
     pub fn version(&self, number: Option<u64>) -> Option<&Version> {
         let number = number.or(self.current)?;
         self.versions.iter().find(|version| version.number == number)
+    }
+
+    /// Returns the retained version that a successful run left: the one that it recorded, which it may not have written
+    /// itself. Releases up to 0.5 record none, so a version by that run counts too.
+    pub fn left_by(&self, (run, recorded): (Option<RunId>, Option<u64>)) -> Option<u64> {
+        let is_by_run = |version: &Version| version.token.is_some_and(|token| Some(token.run) == run);
+        self.versions.iter().rfind(|it| Some(it.number) == recorded || is_by_run(it)).map(|version| version.number)
     }
 
     /// Returns the number of the next version. It never shares a slot with the version `last_applied`.

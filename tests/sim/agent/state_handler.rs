@@ -33,7 +33,7 @@ fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (StateDe
     let content = state::required_content_key(&call, &before).and_then(|key| values.get(&key).cloned());
     let fence =
         RUN.get(values, &task).map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
-    let last_applied = quorate_core::records::applied::state_version(&task, &before, values);
+    let last_applied = before.left_by(quorate_core::records::applied::last_success(&task, values));
     let decision = state::decide(call, before.clone(), content, fence, last_applied, leadership, 0);
     if decision.response != StateResponse::Done {
         return (decision, HoldChanges::default());
