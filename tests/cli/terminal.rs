@@ -190,3 +190,26 @@ task { name = "lb"  command = ["sh", "-c", "echo HTTP $((400 + 3)) >&2; false"] 
         assert!(!text.contains("HTTP 403"), "{text}");
     }
 }
+
+#[test]
+fn the_cause_is_shown_before_the_retries_finish_but_not_to_a_read_token() {
+    let config = r#"
+access { default = "read" }
+task {
+  name    = "lb"
+  command = ["sh", "-c", "echo HTTP $((400 + 3)); echo '[WARNING]: deprecated' >&2; false"]
+  policy { base = "10m"  cap = "10m" }
+}
+"#;
+    let mut site = ApiSite::new(1, config);
+    site.bootstrap();
+    let created = site.admin(0, &["token", "create", "-json", "-role", "operate"]);
+    let created: serde_json::Value = serde_json::from_slice(&created.stdout).unwrap();
+    let task = || site.call(0, "GET", "/v1/cluster/tasks", None).1["tasks"][0].clone();
+    until("an attempt has failed", || task()["activity"]["state"] == "retrying");
+    assert!(!task().to_string().contains("HTTP 403"));
+    for args in ["status", "task show lb"] {
+        let mut command = terminal(&site, 80, &format!("\"$Q\" {args}"));
+        assert_once(&read(command.env("QUORATE_TOKEN", created["secret"].as_str().unwrap())), &["failing", "HTTP 403"]);
+    }
+}
