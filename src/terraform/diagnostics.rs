@@ -75,8 +75,18 @@ fn format_diagnostic(diagnostic: &Diagnostic) -> String {
     }
 }
 
-/// Returns a hint for an `init` error that Terraform cannot explain, because the fix is in the task configuration.
+/// Whether Consul rejected the name of a key. Terraform may wrap the message at any word.
+pub fn is_key_name_rejected(error: &str) -> bool {
+    error.split_whitespace().collect::<Vec<_>>().join(" ").contains("invalid key name")
+}
+
+/// Returns a hint for an error that Terraform cannot explain, because the fix is outside the module.
 pub(super) fn advice(output: &str) -> Option<&'static str> {
+    if is_key_name_rejected(output) && output.contains("500") {
+        return Some(
+            "Consul 1.21.5 rejects keys with a colon, such as a task's state. Upgrade Consul to 1.22 or later",
+        );
+    }
     output.contains("Local module path escapes module package").then_some(
         "Terraform treats the task's module directory as a self-contained package, so the module cannot use \
          sibling directories. In the task, specify their common parent directory, then two slashes, then the \

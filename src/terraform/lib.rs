@@ -61,6 +61,7 @@ mod testing;
 pub use backend::{ConsulAccess, ConsulTls, DefaultBackend, SelectedBackend};
 pub use binary::{Binary, BinaryError};
 pub use cache::Caches;
+pub use diagnostics::is_key_name_rejected;
 pub use inputs::Inputs;
 pub use run::{Action, Exit, Plan, Run};
 pub use settings::{Backend, Provider, RequiredProvider, Settings};

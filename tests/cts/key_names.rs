@@ -57,3 +57,11 @@ fn a_first_run_proceeds_only_if_a_listing_shows_that_cts_left_no_state() {
     let (error, created) = first_run(&consul, has_colon);
     assert!(created == 0 && error.contains("That key exists. Upgrade Consul"), "{error}");
 }
+
+#[test]
+fn an_agent_that_stores_its_state_in_consul_is_told_to_upgrade() {
+    let consul = Consul::start();
+    let sandbox = behind_proxy(&consul, |key| key.contains(':'));
+    let (code, log) = sandbox.start(&task("edge", "counted", SERVICES), &["-once"]);
+    assert!(code != 0 && log.contains("Upgrade Consul to 1.22"), "{log}");
+}

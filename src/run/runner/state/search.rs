@@ -14,7 +14,8 @@ use quorate_core::workspace::search::{
 use quorate_core::workspace::usage::Claim;
 use quorate_terraform::location::TASK_PLACEHOLDER;
 use quorate_terraform::{
-    Backend, DefaultBackend, SelectedBackend, StepKind, backend, backend_http, last_backend, location,
+    Backend, DefaultBackend, SelectedBackend, StepKind, backend, backend_http, is_key_name_rejected, last_backend,
+    location,
 };
 use tracing::warn;
 
@@ -398,11 +399,6 @@ fn difference(previous_backend: &Backend, current_backend: &Backend) -> BackendD
     } else {
         BackendDifference::Other
     }
-}
-
-/// Whether Consul rejected the name of a key. Terraform may wrap the message at any word.
-fn is_key_name_rejected(error: &str) -> bool {
-    error.split_whitespace().collect::<Vec<_>>().join(" ").contains("invalid key name")
 }
 
 /// `state pull` prints nothing if there is no state.
