@@ -3,6 +3,7 @@
 //! A credential is reread whenever it is used. While its file is unusable, the last good value stays in effect.
 //! [`crate::tls`] applies the same rule to certificates.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,6 +13,11 @@ use crate::text_file;
 
 /// Whether a reread value has the form that its service expects.
 pub type Syntax = fn(&str) -> bool;
+
+type SharedValue = Arc<Mutex<LastGood<SecretString>>>;
+
+/// The last good values by name and definition. They belong to the process, so that a reload keeps them.
+static LAST_GOOD: Mutex<BTreeMap<(String, String), SharedValue>> = Mutex::new(BTreeMap::new());
 
 /// A token, password or secret URL that is either fixed or read from files.
 #[derive(Clone, Default)]
@@ -27,12 +33,13 @@ struct Source {
     definition: String,
     read: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
     syntax: Syntax,
-    last_good: Mutex<LastGood<SecretString>>,
+    last_good: SharedValue,
 }
 
 impl Credential {
     /// Makes each use call `read`, whose errors must not contain the secret. `name` identifies the credential in the
-    /// log. Two credentials with the same `definition` are equal, whatever their values.
+    /// log. Two credentials with the same `definition` are equal, whatever their values. An empty credential takes
+    /// the last good value, if there is one.
     #[must_use]
     pub fn reread_with<E: fmt::Display>(
         self,
@@ -42,8 +49,18 @@ impl Credential {
         read: impl Fn() -> Result<String, E> + Send + Sync + 'static,
     ) -> Self {
         let read = move || read().map_err(|error| error.to_string());
-        let last_good = Mutex::new(LastGood::new(self.configured.clone()));
-        Self { source: Some(Arc::new(Source { name, definition, read: Box::new(read), syntax, last_good })), ..self }
+        let mut values = LAST_GOOD.lock().unwrap_or_else(PoisonError::into_inner);
+        let first_value = || Arc::new(Mutex::new(LastGood::new(self.configured.clone())));
+        let last_good = Arc::clone(values.entry((name.clone(), definition.clone())).or_insert_with(first_value));
+        let configured = if self.configured.expose().trim().is_empty() {
+            last_good.lock().unwrap_or_else(PoisonError::into_inner).value.clone()
+        } else {
+            self.configured
+        };
+        Self {
+            configured,
+            source: Some(Arc::new(Source { name, definition, read: Box::new(read), syntax, last_good })),
+        }
     }
 
     /// Makes each use read a file that contains only the credential.
@@ -77,6 +94,12 @@ impl Credential {
     /// Returns the value from when the configuration was loaded. Requests use [`Self::current`].
     pub fn expose(&self) -> &str {
         self.configured.expose()
+    }
+
+    /// Whether the latest call of [`Self::current`] found its files unusable.
+    pub fn is_stale(&self) -> bool {
+        let source = self.source.as_ref();
+        source.is_some_and(|source| source.last_good.lock().unwrap_or_else(PoisonError::into_inner).error.is_some())
     }
 
     /// Whether the value comes from files, and can therefore change.
@@ -164,6 +187,8 @@ mod tests {
             fs::write(&path, unusable).unwrap();
             assert_eq!(copy.current().expose(), "second", "{unusable:?}");
         }
+        let reloaded = Credential::default().reread_from(path, is_token);
+        assert_eq!((reloaded.expose(), reloaded.current().expose(), reloaded.is_stale()), ("second", "second", true));
     }
 
     #[test]

@@ -333,6 +333,7 @@ pub(super) fn consul_access(settings: &Settings) -> Option<ConsulAccess> {
     Some(ConsulAccess {
         address,
         token: if token.is_empty() { url_credentials.token } else { token },
+        is_token_stale: false,
         auth: auth.or(url_credentials.auth),
         kv_path: consul.kv_path.clone(),
         tls,

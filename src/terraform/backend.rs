@@ -20,6 +20,8 @@ pub struct ConsulAccess {
     pub address: String,
     /// The ACL token, or empty if there is none.
     pub token: SecretString,
+    /// Whether `token` is the last good value of a file that is now unusable.
+    pub is_token_stale: bool,
     /// The username and password for basic authentication.
     pub auth: Option<(String, SecretString)>,
     /// The configured KV prefix, such as `consul-terraform-sync/`. [`state_path`] derives the backend's `path` from it.
@@ -197,6 +199,8 @@ fn environment(access: &ConsulAccess) -> BTreeMap<String, String> {
     ]
     .into_iter()
     .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|value| !value.is_empty())?)))
+    // Terraform prefers the file to the token, and fails if it cannot use it.
+    .chain(access.is_token_stale.then(|| ("CONSUL_HTTP_TOKEN_FILE".to_owned(), String::new())))
     .collect_map()
 }
 
@@ -302,6 +306,7 @@ mod tests {
         ConsulAccess {
             address: "consul:8501".to_owned(),
             token: "secret".into(),
+            is_token_stale: false,
             auth: Some(("me".to_owned(), "pass".into())),
             kv_path: "cts/".to_owned(),
             tls: Some(ConsulTls {

@@ -14,11 +14,17 @@ use test_support::{Consul, Sandbox, free_port, until};
 use crate::harness::{CtsAgent, CtsSandbox, task};
 use crate::state::SERVICES;
 
+const ACL: &str = r#"acl { enabled = true default_policy = "deny" tokens { master = "root" agent = "root" } }"#;
 const STATE_RULES: &str = r#"key_prefix "" { policy = "write" } session_prefix "" { policy = "write" }
 agent_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
 
 fn faults(agent: &CtsAgent<'_>) -> String {
     agent.get("cluster/tasks")["consul"]["faults"].to_string()
+}
+
+fn reload(sandbox: &CtsSandbox) {
+    let output = sandbox.command(&["reload", &format!("-http-addr=127.0.0.1:{}", sandbox.port)]).output().unwrap();
+    assert!(output.status.success() && !format!("{output:?}").contains("restart"), "{output:?}");
 }
 
 /// Writes `ca.pem` and a key pair for each side, all from a new CA.
@@ -70,8 +76,7 @@ fn a_new_ca_and_client_certificate_are_used_and_unusable_files_are_not() {
 
 #[test]
 fn a_new_consul_token_reaches_watches_and_terraform_and_a_weaker_one_removes_nothing() {
-    let acl = "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }";
-    let consul = Consul::start_with(acl, Some("root"));
+    let consul = Consul::start_with(ACL, Some("root"));
     consul.put("acl/policy", &json!({"Name": "weak", "Rules": STATE_RULES}));
     consul.register("api", "api-1", "10.0.0.1");
     let mut sandbox = CtsSandbox::new(&consul);
@@ -92,9 +97,10 @@ fn a_new_consul_token_reaches_watches_and_terraform_and_a_weaker_one_removes_not
     let token = rotate("global-management", token);
     consul.register("api", "api-2", "10.0.0.2");
     checkpoint.wait(1);
-    let reload = sandbox.command(&["reload", &format!("-http-addr=127.0.0.1:{}", sandbox.port)]).output().unwrap();
-    assert!(reload.status.success() && !format!("{reload:?}").contains("restart"), "{reload:?}");
+    reload(&sandbox);
 
+    fs::remove_file(&file).unwrap();
+    reload(&sandbox);
     fs::write(&file, "").unwrap();
     consul.register("api", "api-3", "10.0.0.3");
     checkpoint.wait(2);
@@ -106,6 +112,25 @@ fn a_new_consul_token_reaches_watches_and_terraform_and_a_weaker_one_removes_not
     checkpoint.wait(3);
     assert_eq!(sandbox.resources("edge"), ["api-1", "api-2", "api-3", "api-4"]);
     until("the fault clears", || faults(&agent) == "[]");
+}
+
+#[test]
+fn terraform_and_a_reload_use_the_last_good_token_while_its_file_is_missing() {
+    let consul = Consul::start_with(ACL, Some("root"));
+    let sandbox = CtsSandbox::new(&consul);
+    let file = sandbox.path().join("token");
+    fs::write(&file, "root").unwrap();
+    sandbox.configure(&task("edge", "addresses", SERVICES));
+    let agent = sandbox.spawn_with_env(&[("CONSUL_HTTP_TOKEN_FILE", &file)]);
+    agent.wait_up(1);
+    agent.wait_ready();
+    let checkpoint = agent.checkpoint("edge");
+
+    fs::remove_file(&file).unwrap();
+    reload(&sandbox);
+    consul.register("api", "api-1", "10.0.0.1");
+    checkpoint.wait(1);
+    assert_eq!(sandbox.resources("edge"), ["api-1"]);
 }
 
 /// Starts a server that responds with an empty list. Returns its URL and the heads of its requests.

@@ -48,7 +48,9 @@ impl fmt::Display for TlsProblem {
                 "certificate has expired or is not yet valid: check its dates and the clock of this machine"
             }
             Self::ClientCertificateRequired => "the server refuses the connection: certificate required",
-            Self::ClientCertificateRejected => "the server does not trust the client's certificate: bad certificate",
+            Self::ClientCertificateRejected => {
+                "the server does not trust the client's certificate: bad certificate (check its dates and its CA)"
+            }
             Self::ClientExpired => "the server rejected the client's certificate: it has expired or is not yet valid",
             Self::ShortKey => "the certificate or its CA has an RSA key of less than 2048 bits: replace that key",
             Self::UnsupportedSignature => {

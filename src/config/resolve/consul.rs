@@ -78,14 +78,13 @@ fn token(raw: &RawConsul, config_context: &ConfigContext<'_>, problems: &mut Dia
         return token;
     };
     let path = config_context.path(file);
-    match quorate_base::text_file::read_secret(&path) {
-        Ok(token) => Credential::from(token).reread_from(path, is_token),
-        Err(error) => {
-            let message = format!("the token file {file} from CONSUL_HTTP_TOKEN_FILE {error}");
-            problems.add(Diagnostic::error(message).help("fix the file, or unset the variable"));
-            Credential::default()
-        }
+    let result = quorate_base::text_file::read_secret(&path);
+    let token = Credential::from(result.as_ref().cloned().unwrap_or_default()).reread_from(path, is_token);
+    if let Some(error) = result.err().filter(|_| token.expose().is_empty()) {
+        let message = format!("the token file {file} from CONSUL_HTTP_TOKEN_FILE {error}");
+        problems.add(Diagnostic::error(message).help("fix the file, or unset the variable"));
     }
+    token
 }
 
 fn auth(

@@ -17,21 +17,31 @@ pub(super) fn render(
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
 ) -> String {
+    try_render(raw, (block, key), with_vault, config_context).unwrap_or_else(|error| {
+        problems.add(unreadable(raw, error));
+        String::new()
+    })
+}
+
+fn try_render(
+    raw: &Spanned<String>,
+    setting: (&str, &str),
+    with_vault: bool,
+    config_context: &ConfigContext<'_>,
+) -> Result<String, String> {
     if !is_template(&raw.value) {
-        return raw.value.clone();
+        return Ok(raw.value.clone());
     }
-    let template = located(raw, (block, key));
+    let template = located(raw, setting);
     if with_vault && lookups(&template, true).is_ok_and(|found_lookups| found_lookups.keys().any(Lookup::is_vault)) {
-        return raw.value.clone();
+        return Ok(raw.value.clone());
     }
-    match render_local(&template, config_context.env) {
-        Ok(rendered) => rendered.texts.1,
-        Err(error) => {
-            let help = "the value is read when the agent starts, by the agent's user";
-            problems.add(Diagnostic::error(error.to_string()).at(&raw.span, "referenced here").help(help));
-            String::new()
-        }
-    }
+    render_local(&template, config_context.env).map(|rendered| rendered.texts.1).map_err(|error| error.to_string())
+}
+
+fn unreadable(raw: &Spanned<String>, error: String) -> Diagnostic {
+    let help = "the value is read when the agent starts, by the agent's user";
+    Diagnostic::error(error).at(&raw.span, "referenced here").help(help)
 }
 
 /// Renders a credential for an outside service, like [`render`]. `syntax` applies to the values that are reread later.
@@ -43,8 +53,13 @@ pub(super) fn credential(
     config_context: &ConfigContext<'_>,
     problems: &mut Diagnostics,
 ) -> Credential {
-    let rendered = render(raw, setting, with_vault, config_context, problems);
-    template::credential(&rendered, located(raw, setting), config_context.env, syntax)
+    let rendered = try_render(raw, setting, with_vault, config_context);
+    let value = rendered.as_deref().unwrap_or_default();
+    let credential = template::credential(value, located(raw, setting), config_context.env, syntax);
+    if let Some(error) = rendered.err().filter(|_| credential.expose().is_empty()) {
+        problems.add(unreadable(raw, error));
+    }
+    credential
 }
 
 fn located(raw: &Spanned<String>, (block, key): (&str, &str)) -> (TextLocation, String) {

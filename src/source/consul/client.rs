@@ -105,6 +105,11 @@ impl Client {
         self.pinned_credentials.clone().unwrap_or_else(|| self.settings.current_credentials())
     }
 
+    /// Whether the token's file was unusable when it was last read.
+    pub fn is_token_stale(&self) -> bool {
+        self.settings.token.is_stale()
+    }
+
     /// Whether Vault issues the credentials, so that they differ after each restart.
     pub fn has_leased_credentials(&self) -> bool {
         self.settings.leased_credentials.get().is_some()

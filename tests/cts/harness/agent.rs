@@ -94,8 +94,12 @@ impl CtsSandbox {
 
     /// Starts a daemon with the latest configuration.
     pub(crate) fn spawn(&self) -> CtsAgent<'_> {
+        self.spawn_with_env(&[])
+    }
+
+    pub(crate) fn spawn_with_env(&self, env: &[(&str, &Path)]) -> CtsAgent<'_> {
         let mut daemon = Agent::single("the daemon", self.path().to_owned(), ApiClient::local(self.port));
-        daemon.start_as(&mut self.command(&["start", "-config-file=config.hcl"]));
+        daemon.start_as(self.command(&["start", "-config-file=config.hcl"]).envs(env.iter().copied()));
         CtsAgent { sandbox: self, daemon }
     }
 

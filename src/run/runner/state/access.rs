@@ -98,7 +98,8 @@ impl StateAccess {
         let current = self.secrets.consul().map(consul::Client::credentials).unwrap_or_default();
         // `access` may have credentials from the address.
         let token = if current.token.is_empty() { access.token } else { current.token };
-        Some(ConsulAccess { token, auth: current.auth.or(access.auth), ..access })
+        let is_token_stale = self.secrets.consul().is_some_and(consul::Client::is_token_stale);
+        Some(ConsulAccess { token, is_token_stale, auth: current.auth.or(access.auth), ..access })
     }
 
     /// Returns the Consul settings for comparing runs, which do not change when credentials are rotated.
