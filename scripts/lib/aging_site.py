@@ -73,7 +73,8 @@ class Site:
             name = f"web-{number}"
             service = {"ID": name, "Service": "web", "Port": 1024 + number}
             self.consul.expect("PUT", "/v1/catalog/deregister", {"Node": f"web-{number - INSTANCES}"})
-            self.consul.expect("PUT", "/v1/catalog/register", {"Node": name, "Address": "192.0.2.1", "Service": service})
+            node = {"Node": name, "Address": "192.0.2.1", "Service": service}
+            self.consul.expect("PUT", "/v1/catalog/register", node)
             self.veteran.cli("task wait", f"-added={name}", "pool-*")
 
     def replace_machine(self) -> None:
