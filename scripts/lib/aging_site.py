@@ -103,8 +103,7 @@ class Site:
             self.deploy("balancer", module=module, description=f"edit {number}.{edit}")
         self.deploy(f"preview-{number}", command=["true"])
         self.change_instances(5)
-        # A failover right after a deletion can leave the task's logs until they expire, which takes days.
-        self.veteran.cli("task delete", "-auto-approve", f"preview-{number}")
         self.replace_machine()
+        self.veteran.cli("task delete", "-auto-approve", f"preview-{number}")
         self.fail_over()
         self.change_instances(5)
